@@ -48,16 +48,10 @@ pub mod node;
 pub mod transport;
 
 #[doc(hidden)]
-pub mod server;
+pub mod handlers;
 
 #[doc(hidden)]
 pub mod api;
-
-#[doc(hidden)]
-pub mod gateway;
-
-#[doc(hidden)]
-pub mod admin;
 
 #[doc(hidden)]
 pub mod backup;
@@ -72,13 +66,13 @@ pub mod net;
 pub mod telemetry;
 
 #[doc(hidden)]
-pub mod compat;
+pub mod etcd;
 
 #[doc(hidden)]
 pub mod testpoints;
 
 #[doc(hidden)]
-pub mod process;
+pub mod output;
 
 #[doc(hidden)]
 pub mod start;
@@ -89,15 +83,14 @@ pub mod cli;
 #[doc(hidden)]
 pub mod app;
 
-mod moved;
-mod platform;
-mod sync;
-mod tasks;
+mod os;
 mod version;
 
 // The paths of release 0.1.0.
 #[doc(hidden)]
 pub use self::{
+    api::{admin, gateway},
+    handlers as server,
     net::{address, dial, tls},
     proto::json_nesting,
     raft::peer_claim,

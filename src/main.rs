@@ -4,9 +4,9 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::process::ExitCode;
 
-use raft_node::compat::{self, Launch};
 use raft_node::config::NodeConfig;
-use raft_node::process::{exit, log};
+use raft_node::etcd::launcher::{self, Launch};
+use raft_node::output::{exit, log};
 use raft_node::{app, cli};
 
 /// glibc's allocator retains freed memory, so a member whose data shrank would stay at its peak
@@ -37,7 +37,7 @@ fn main() -> ExitCode {
 
 /// Runs with etcd's command line.
 fn launch(arguments: &[OsString]) -> ExitCode {
-    match compat::launch(arguments, std::env::vars_os()) {
+    match launcher::launch(arguments, std::env::vars_os()) {
         Ok(Launch::Run(config)) => run(&config),
         Ok(Launch::PrintEnv { variables, warnings }) => {
             for warning in warnings {

@@ -15,9 +15,9 @@ use serde::{Deserialize, Deserializer, de};
 use serde_json::{Value, json};
 use tonic::Code;
 
+use crate::handlers::{Error, Server};
 use crate::kv::usage::{Grouping, Usage};
 use crate::kv::{Access, Permission, PermissionKind, RangeRequest};
-use crate::server::{Error, Server};
 
 use super::etcd::context::caller_of;
 use super::etcd::error::to_status;

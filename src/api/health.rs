@@ -15,9 +15,9 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
+use crate::handlers::HealthMonitor;
 use crate::node::{self, Handle, NoStore};
 use crate::raft::NodeId;
-use crate::server::HealthMonitor;
 
 /// Maximum number of watches on the peer port. They run on the consensus thread, and any host may
 /// open them.

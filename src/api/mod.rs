@@ -1,11 +1,14 @@
-//! gRPC: etcd's API for clients, and the services for members and joining nodes.
+//! The protocols: etcd's API in gRPC and in JSON, the probes and the console, and the peers'
+//! services.
 //!
-//! A request passes the `pipeline`, and reaches a handler in `etcd`. The handler converts it, calls
-//! an operation of [`server`](crate::server), and converts the outcome. Handlers have no state.
-//! `peer` has the services of the peer port.
+//! A gRPC request passes the `pipeline`, and reaches a service in `etcd`. The service converts it,
+//! calls an operation of [`handlers`](crate::handlers), and converts the outcome. Services have no
+//! state. `gateway` turns JSON into gRPC, `admin` serves HTTP, and `peer` serves the peer port.
 
+pub mod admin;
 pub(crate) mod console;
 pub(crate) mod etcd;
+pub mod gateway;
 mod health;
 pub mod health_client;
 pub(crate) mod peer;
@@ -20,6 +23,7 @@ use tonic::service::Routes;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_reflection::server::Builder;
 
+use crate::handlers::{MESSAGE_BYTES_MAX, Membership, Server};
 use crate::net::dial::Dialer;
 use crate::proto;
 use crate::proto::node::node_registration_server::NodeRegistrationServer;
@@ -28,7 +32,6 @@ use crate::proto::raft::leader_server::LeaderServer;
 use crate::proto::raft::leadership_server::LeadershipServer;
 use crate::proto::raft::membership_server::MembershipServer;
 use crate::proto::raft::replicas_server::ReplicasServer;
-use crate::server::{MESSAGE_BYTES_MAX, Membership, Server};
 use crate::telemetry::metrics::{RpcName, Rpcs};
 
 use pipeline::methods;

@@ -6,22 +6,22 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 use crate::api;
+use crate::handlers::Membership;
 use crate::node;
 use crate::node::driver::PeerSender;
 use crate::node::{Event, Members, PeerTable, ReplyChannels};
-use crate::process::exit;
+use crate::os::sync::MutexExt;
+use crate::output::exit;
 use crate::proto::raft::LeaseQuestion;
 use crate::raft::peer_claim::{Claim, ClaimCheck};
 use crate::raft::{DirectoryId, Message, NodeId};
-use crate::server::Membership;
-use crate::sync::MutexExt;
 use crate::transport::{Delivery, Inbox, LeaseReply, Transport};
 
 use super::host::Host;
 use super::peer_calls;
 use super::remedies::Remedies;
 use super::round_trips::RoundTrips;
-use crate::tasks::survey::{Rejection, SharedDirectories};
+use crate::app::tasks::survey::{Rejection, SharedDirectories};
 
 /// Receives what the transport reports, and passes it to the driver and to the list of members.
 #[derive(Clone)]

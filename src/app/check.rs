@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use crate::cli;
-use crate::compat::DryRun;
+use crate::etcd::launcher::DryRun;
 use crate::start::security::Security;
 
 use super::authentication::faults_of_secrets;

@@ -3,7 +3,7 @@
 
 use tokio::sync::mpsc;
 
-use crate::process::exit;
+use crate::output::exit;
 use crate::storage::Options;
 use crate::testpoints::{self, FORM_AT_ONCE};
 

@@ -31,15 +31,15 @@
 //! | `read_batcher` | requests one read index for all reads that wait |
 //! | `proposal_batcher` | passes commands that arrived together to the driver in one event |
 //! | `reply_batcher` | replies to the callers of commands that were applied |
-//! | `server::LeaseBatcher` | sends lease requests to the leader, in batches |
-//! | `server::Hub` | delivers new events to the matching watches |
-//! | `server::HealthMonitor` | notifies streams when this member's health changes, and when it shuts down |
+//! | `handlers::LeaseBatcher` | sends lease requests to the leader, in batches |
+//! | `handlers::Hub` | delivers new events to the matching watches |
+//! | `handlers::HealthMonitor` | notifies streams when this member's health changes, and when it shuts down |
 //! | `keep_alarms`, `compare_data` | raises and clears alarms, and bounds held history; compares the members' data |
 //! | `compact_automatically` | compacts history, if that is configured |
 //! | `Backups::run` | writes backups, if that is configured |
 //! | `delete_abandoned_keys` | deletes the keys of clients that left a lock or an election |
 //! | `ResponseMemory::cancel_stalled` | cancels responses that their clients do not read |
-//! | `server::Overview` | collects the status of all members for the console |
+//! | `handlers::Overview` | collects the status of all members for the console |
 //! | `tasks::load::sample` | samples the load from clients, for the console |
 //! | `trace::Exporter` | sends traces of requests, if there is a collector |
 //! | `publish`, `tasks::memory::give_back` | publishes this member's name and address; returns freed memory to the system |
@@ -61,7 +61,7 @@
 //! | clients → responses | lists to sort or free | [`RESPONSE_WORK_MAX`](serve::RESPONSE_WORK_MAX) | `clients` does it itself |
 //! | clients → passwords | logins, new passwords | [`PASSWORDS_MAX`](authentication::PASSWORDS_MAX) | `RESOURCE_EXHAUSTED` to the client |
 //! | transport → driver | messages | [`MESSAGES_MAX`](node::MESSAGES_MAX) | the peer's stream waits |
-//! | peer port, transport → survey | reports of callers; rejections | [`QUEUE_MAX`](crate::tasks::survey::QUEUE_MAX) | `UNAVAILABLE` to the caller; the transport waits |
+//! | peer port, transport → survey | reports of callers; rejections | [`QUEUE_MAX`](crate::app::tasks::survey::QUEUE_MAX) | `UNAVAILABLE` to the caller; the transport waits |
 //! | threads → driver | completions | [`COMPLETIONS_MAX`](node::COMPLETIONS_MAX) | the thread waits |
 //! | clients → exporter of traces | traced calls | 1024 | the trace is lost, and counted |
 //! | applier, driver → reply batcher | outcomes of commands | the proposals that wait | – |
@@ -94,6 +94,7 @@ mod stand_in;
 mod starter;
 mod stop;
 mod supervisor;
+mod tasks;
 mod unused;
 mod workers;
 
@@ -107,6 +108,6 @@ pub(crate) use supervisor::{GRACEFUL, Presence, State, Supervisor};
 #[doc(hidden)]
 pub use crate::{
     cli::{health, inspect, version},
-    process::{exit, log},
+    output::{exit, log},
     start::StartError,
 };

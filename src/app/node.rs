@@ -33,10 +33,10 @@ use super::settings::{
 use super::stand_in::StandIn;
 use super::unused;
 use super::workers::{Workers, WorkersParts, open_disk};
+use crate::app::tasks::freshness::Reach;
+use crate::app::tasks::survey::SurveyParts;
+use crate::app::tasks::{archive, memory_guard};
 use crate::start::{Bootstrap, Identity, Opened, Start};
-use crate::tasks::freshness::Reach;
-use crate::tasks::survey::SurveyParts;
-use crate::tasks::{archive, memory_guard};
 
 /// Maximum number of peer messages queued for the driver.
 pub(super) const MESSAGES_MAX: usize = 1024;

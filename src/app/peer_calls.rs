@@ -11,6 +11,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
 use crate::api;
+use crate::handlers::{LeaderCalls, PeerContact, PeerReports, TransferCalls};
 use crate::node::status::conditions::Conditions;
 use crate::node::status::load::CountedSample;
 use crate::node::{
@@ -20,7 +21,6 @@ use crate::node::{
 use crate::proto::CONDITIONS_KEY;
 use crate::proto::raft as wire;
 use crate::raft::{Index, NodeId, Term};
-use crate::server::{LeaderCalls, PeerContact, PeerReports, TransferCalls};
 use crate::transport::{LeaseReply, PeerCalls, PeerCounts};
 
 /// Makes the calls through the transport, once there is one.

@@ -126,7 +126,7 @@ mod tests {
 
     use super::*;
     use crate::kv::{DecodeError, SnapshotError};
-    use crate::process::exit;
+    use crate::output::exit;
     use crate::raft::{EntryId, Index, Term};
 
     fn remedies(peers: &str) -> Remedies {

@@ -9,8 +9,8 @@ use tracing::{info, warn};
 
 use crate::config::NodeConfig;
 use crate::node::Members;
+use crate::os::sync::MutexExt;
 use crate::raft::NodeId;
-use crate::sync::MutexExt;
 use crate::telemetry::metrics::Metrics;
 
 /// A round trip is too long if it exceeds the shortest election timeout divided by this. A leader

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use tracing::{error, info, warn};
 
+use crate::app::tasks::memory;
 use crate::config::{Config, NodeConfig};
 use crate::net::listener::raise_descriptor_limit;
 use crate::node::survey::Verdict;
-use crate::process::{exit, log};
+use crate::output::{exit, log};
 use crate::start::cause::Cause;
 use crate::start::{Identity, StartError, pod, security};
-use crate::tasks::memory;
 
 use super::host::Host;
 use super::remedies::Remedies;

@@ -3,17 +3,17 @@
 
 use std::sync::{Arc, OnceLock};
 
+use crate::handlers;
 use crate::kv;
 use crate::net::tls;
-use crate::server;
 use crate::start::security::Security;
 use crate::telemetry::metrics::{self, Metrics};
 use crate::transport::{self, PeerCalls};
 
 /// The function that updates and writes the metrics.
 pub(super) fn scrape(
-    operations: server::Server,
-    overview: server::Overview,
+    operations: handlers::Server,
+    overview: handlers::Overview,
     metrics: &Arc<Metrics>,
     peer_calls: Arc<OnceLock<PeerCalls>>,
     security: Security,
@@ -33,7 +33,7 @@ pub(super) fn scrape(
             metrics::mirror(&metrics.store.txns, txns);
             metrics.keys.set(i64::try_from(store.live_keys()).unwrap_or(i64::MAX));
         });
-        let server::WatchCounts { streams, watches, behind, events, refused } =
+        let handlers::WatchCounts { streams, watches, behind, events, refused } =
             operations.watches().counts();
         let signed = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
         metrics.watches.streams.set(signed(streams));
@@ -75,7 +75,7 @@ fn traffic(peer: transport::PeerCounts) -> metrics::PeerTraffic {
 
 fn note_conditions(
     metrics: &metrics::ConditionMetrics,
-    operations: &server::Server,
+    operations: &handlers::Server,
     security: &Security,
 ) {
     let alarms = operations.known_alarms();

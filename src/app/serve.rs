@@ -13,11 +13,12 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::service::Routes;
 use tracing::{error, info};
 
-use crate::admin;
 use crate::api;
 use crate::api::ClientConnection;
+use crate::api::admin;
+use crate::api::gateway;
 use crate::config::{AutoCompaction, Endpoint, NodeConfig};
-use crate::gateway;
+use crate::handlers;
 use crate::net::dial;
 use crate::net::listener::{
     ConnectionSlot, Connections, Encryption, Incoming, IntakeLimits, Socket, remote_addr,
@@ -27,10 +28,9 @@ use crate::node::client::reply_batcher::{self, ReplyBatch};
 use crate::node::client::{proposal_batcher, read_batcher};
 use crate::node::driver::{Driver, DriverParts};
 use crate::node::{Event, Handle, ReplyChannels};
-use crate::platform::threads::{SystemError, end_runtime, runtime, start_thread};
-use crate::process::exit;
+use crate::os::threads::{SystemError, end_runtime, runtime, start_thread};
+use crate::output::exit;
 use crate::raft::Attributes;
-use crate::server;
 use crate::start::StartError;
 use crate::start::listeners::{ClientListeners, peer_port};
 use crate::start::round::Token;
@@ -50,12 +50,12 @@ use super::round_trips::RoundTrips;
 use super::scrape::scrape;
 use super::settings::{REQUESTS_MAX, VERSIONS};
 use super::snapshots::Transfers;
-use crate::start::{Identity, import};
-use crate::tasks::survey::{self, SurveyParts};
-use crate::tasks::{
+use crate::app::tasks::survey::{self, SurveyParts};
+use crate::app::tasks::{
     conditions, freshness, load, memory, memory_guard, metrics_port, preferred_leader, publish,
     quotas, readiness, scheduled_backups, scrub, size, stale_files, traces,
 };
+use crate::start::{Identity, import};
 
 /// Maximum number of long lists queued for sorting or freeing.
 pub(super) const RESPONSE_WORK_MAX: usize = 64;
@@ -230,7 +230,7 @@ impl Clients {
         let memory = response_memory(config)?;
         runtime.spawn(memory.clone().cancel_stalled());
         let progress_interval = Duration::from_millis(config.watch_progress_interval_ms);
-        let operations = server::Server::new(handle.clone(), memory)
+        let operations = handlers::Server::new(handle.clone(), memory)
             .with_watch_memory(config.client_limits.watch_memory_bytes)
             .with_txn_ops_max(config.max_txn_ops)
             .with_progress_interval(progress_interval);
@@ -241,7 +241,7 @@ impl Clients {
         if let Some(pod) = config.pod.clone() {
             runtime.spawn(size::follow(pod, handle.clone(), Arc::clone(&calls) as _));
         }
-        let overview = server::Overview::new(handle.clone(), calls);
+        let overview = handlers::Overview::new(handle.clone(), calls);
         runtime.spawn(overview.clone().run());
         let operations = operations.with_overview(overview.clone());
         let (tokens, passwords) = (
@@ -379,7 +379,7 @@ pub(super) fn client_port(
 fn guard_memory(
     config: &NodeConfig,
     port: &Incoming<ClientConnection>,
-    operations: &server::Server,
+    operations: &handlers::Server,
     host: &Host,
 ) -> Result<(), SystemError> {
     let Host::Process = host else { return Ok(()) };
@@ -389,7 +389,7 @@ fn guard_memory(
 fn start_server_tasks(
     runtime: &Runtime,
     config: &NodeConfig,
-    operations: &server::Server,
+    operations: &handlers::Server,
     host: Host,
 ) {
     runtime.spawn(memory::give_back());
@@ -422,15 +422,15 @@ fn start_batchers(
 }
 
 /// Creates the memory limit for large responses, and starts the thread that sorts and frees them.
-fn response_memory(config: &NodeConfig) -> Result<server::ResponseMemory, SystemError> {
-    let (work, to_do) = thread_channel::sync_channel::<server::Work>(RESPONSE_WORK_MAX);
+fn response_memory(config: &NodeConfig) -> Result<handlers::ResponseMemory, SystemError> {
+    let (work, to_do) = thread_channel::sync_channel::<handlers::Work>(RESPONSE_WORK_MAX);
     // It ends with the services, which have the other end of the channel.
     start_thread("responses", move || {
         while let Ok(work) = to_do.recv() {
             work();
         }
     })?;
-    Ok(server::ResponseMemory::new(config.response_memory_bytes, work))
+    Ok(handlers::ResponseMemory::new(config.response_memory_bytes, work))
 }
 
 /// The connection info of requests to the client port.
@@ -480,7 +480,7 @@ impl Addresses {
 
 /// Compares this member's data with those of the others. If they differ from the majority's, the
 /// member ends, because nothing that it serves could be trusted.
-async fn compare_data(operations: server::Server, interval_ms: u64, host: Host) {
+async fn compare_data(operations: handlers::Server, interval_ms: u64, host: Host) {
     let interval = (interval_ms > 0).then(|| Duration::from_millis(interval_ms));
     operations.clone().compare_data(interval).await;
     let is_replica = operations.handle().status().replica;
@@ -497,11 +497,11 @@ async fn compare_data(operations: server::Server, interval_ms: u64, host: Host) 
 }
 
 /// How much history automatic compaction keeps, if the operator has turned it on.
-fn retention(config: &NodeConfig) -> Option<server::Retention> {
+fn retention(config: &NodeConfig) -> Option<handlers::Retention> {
     match config.auto_compaction {
         AutoCompaction::Off => None,
-        AutoCompaction::Period(period) => Some(server::Retention::Period(period)),
-        AutoCompaction::Revisions(kept) => Some(server::Retention::Revisions(kept)),
+        AutoCompaction::Period(period) => Some(handlers::Retention::Period(period)),
+        AutoCompaction::Revisions(kept) => Some(handlers::Retention::Revisions(kept)),
     }
 }
 
@@ -509,7 +509,7 @@ fn retention(config: &NodeConfig) -> Option<server::Retention> {
 /// election.
 fn lease_ttl_min_s(config: &NodeConfig) -> i64 {
     let outlives_ms = config.election_timeout_max_ms.saturating_mul(3).div_ceil(2);
-    i64::try_from(outlives_ms.div_ceil(1000)).unwrap_or(i64::MAX).max(server::LEASE_TTL_MIN_S)
+    i64::try_from(outlives_ms.div_ceil(1000)).unwrap_or(i64::MAX).max(handlers::LEASE_TTL_MIN_S)
 }
 
 pub(super) fn schemes(config: &NodeConfig) -> api::Schemes {

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::admin;
 use crate::api;
+use crate::api::admin;
 use crate::config::NodeConfig;
 use crate::node::client::admission::ADMITTED_BYTES_MAX;
 use crate::node::{

@@ -14,10 +14,10 @@ use crate::node::workers::applier::Applier;
 use crate::node::workers::received::Receiving;
 use crate::node::workers::sending::Sending;
 use crate::node::workers::throttle::{Demand, Throttle};
-use crate::platform::threads::off_loop;
+use crate::os::sync::MutexExt;
+use crate::os::threads::off_loop;
 use crate::raft::SnapshotMeta;
 use crate::storage::{Disk, SnapshotStore};
-use crate::sync::MutexExt;
 use crate::transport::{SnapshotSink, SnapshotSource, Snapshots};
 
 /// The shortest pause of a sender that gives way. A piece costs the network and the consensus

@@ -13,16 +13,17 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tracing::warn;
 
+use crate::api::{self, admin};
+use crate::app::tasks::metrics_port;
 use crate::config::NodeConfig;
+use crate::handlers;
 use crate::node::clock::Watchdog;
 use crate::node::{Event, Handle, Member, Reply, ReplyChannels, RequestError};
-use crate::platform::threads::{SystemError, end_runtime, runtime, start_thread};
+use crate::os::threads::{SystemError, end_runtime, runtime, start_thread};
 use crate::raft::NodeId;
 use crate::start::listeners::ClientListeners;
 use crate::start::security::Security;
 use crate::start::{Awaited, StartError};
-use crate::tasks::metrics_port;
-use crate::{admin, api, server};
 
 use super::host::Host;
 use super::peer_calls::CallsByTransport;
@@ -166,10 +167,10 @@ impl Parts {
         handle.conditions().start_awaits = Some(awaited.get());
         runtime.spawn(refuse(requested, handle.clone(), watchdog, awaited));
 
-        let memory = server::ResponseMemory::new(0, thread_channel::sync_channel(0).0);
-        let operations = server::Server::new(handle.clone(), memory).without_node();
+        let memory = handlers::ResponseMemory::new(0, thread_channel::sync_channel(0).0);
+        let operations = handlers::Server::new(handle.clone(), memory).without_node();
         let overview =
-            server::Overview::new(handle, Arc::new(CallsByTransport::new(Arc::default())));
+            handlers::Overview::new(handle, Arc::new(CallsByTransport::new(Arc::default())));
         runtime.spawn(operations.leases().clone().run());
         runtime.spawn(operations.health().clone().run());
         runtime.spawn(overview.clone().run());

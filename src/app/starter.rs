@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::config::{Config, NodeConfig};
-use crate::platform::threads::runtime;
+use crate::os::threads::runtime;
 use crate::start::listeners::ClientListeners;
 use crate::start::security::Security;
 use crate::start::{Identity, Start, StartError, pod};

@@ -14,7 +14,7 @@ use tracing::warn;
 use crate::kv::Store;
 use crate::node::survey::FIRST_INDEX;
 use crate::node::{Event, Handle, Member};
-use crate::platform::threads::start_thread;
+use crate::os::threads::start_thread;
 use crate::raft::{NodeId, Role};
 use crate::telemetry::log_detail::detail;
 

@@ -11,9 +11,9 @@ use tokio::sync::{mpsc, oneshot};
 use crate::config::NodeConfig;
 use crate::node::Handle;
 use crate::node::survey::Verdict;
-use crate::platform::threads::{runtime, start_thread};
+use crate::os::sync::MutexExt;
+use crate::os::threads::{runtime, start_thread};
 use crate::start::StartError;
-use crate::sync::MutexExt;
 
 use super::host::Host;
 use super::node::Node;

@@ -6,7 +6,7 @@ use std::sync::RwLock;
 use bytes::{Buf, Bytes};
 
 use crate::kv::{Machine, SnapshotCursor, SnapshotError, SnapshotLoader};
-use crate::sync::RwLockExt;
+use crate::os::sync::RwLockExt;
 
 use super::error::Error;
 

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use prost::Message;
 use tokio::sync::Notify;
 
-use crate::sync::MutexExt;
+use crate::os::sync::MutexExt;
 
 pub use super::format::segment::Point;
 use super::format::segment::{ArchivedEntry, Link, RECORDS_MAX, Segment};

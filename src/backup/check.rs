@@ -77,15 +77,15 @@ pub(crate) fn revision<S: Source + ?Sized>(source: &S) -> Result<i64, Error> {
 
 /// The content of the bucket `meta`.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Meta {
+pub(crate) struct Meta {
     /// The last entry of the log that the file contains.
-    pub(super) applied: u64,
+    pub(crate) applied: u64,
     /// The revision of the last compaction; 0 without one.
-    pub(super) compacted: i64,
+    pub(crate) compacted: i64,
 }
 
 /// Also checks the version of the schema, so it is called before any other bucket is read.
-pub(super) fn meta<S: Source + ?Sized>(
+pub(crate) fn meta<S: Source + ?Sized>(
     reader: &Reader<'_, S>,
     buckets: &BTreeMap<Vec<u8>, Bucket>,
 ) -> Result<Meta, Error> {

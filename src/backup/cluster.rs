@@ -79,7 +79,7 @@ impl Cluster {
     }
 
     /// `peer` in etcd's JSON. A member announces its client URLs whenever it starts.
-    pub(super) fn json(&self, peer: &Peer) -> Value {
+    pub(crate) fn json(&self, peer: &Peer) -> Value {
         let Peer { id, name, is_learner, .. } = peer;
         json!({ "id": id, "name": name, "peerURLs": [self.url(peer)], "isLearner": is_learner })
     }
@@ -96,7 +96,7 @@ impl Cluster {
 
     /// The buckets that only etcd's own database has. Without a version in `cluster`, the first
     /// leader records that of its release.
-    pub(super) fn buckets(&self) -> Vec<(&'static str, schema::Entries)> {
+    pub(crate) fn buckets(&self) -> Vec<(&'static str, schema::Entries)> {
         let row = |id: u64, value: String| (format!("{id:x}").into_bytes(), value.into_bytes());
         let members = self.peers.iter().map(|peer| row(peer.id, self.json(peer).to_string()));
         let removed = self.removed.iter().map(|id| row(*id, "removed".to_owned()));

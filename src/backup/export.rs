@@ -95,7 +95,7 @@ impl Export {
 
     /// Makes the database of an etcd member of `cluster`, with the history of `store`. A write may
     /// depend on a read of the past, so the histories of all members must begin alike.
-    pub(super) fn for_member_of(self, cluster: &Cluster, store: &Store) -> Self {
+    pub(crate) fn for_member_of(self, cluster: &Cluster, store: &Store) -> Self {
         let scan = LiveScan::oldest(store);
         let history = scan.revision() + 1..=store.revision();
         Self {

@@ -66,7 +66,7 @@ impl Footprint {
     }
 
     /// Adds something that compaction does not remove.
-    pub(super) fn add(&mut self, bytes: u64) {
+    pub(crate) fn add(&mut self, bytes: u64) {
         for size in [&mut self.history, &mut self.live, &mut self.peak] {
             size.add(Size::of_one(bytes));
         }
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     /// It has overwritten and deleted keys, a lease and users.
-    const DATABASE: &[u8] = include_bytes!("data_dir/testdata/member/snap/db");
+    const DATABASE: &[u8] = include_bytes!("../etcd/data_dir/testdata/member/snap/db");
 
     #[test]
     fn keys_and_sizes_do_not_depend_on_the_memory_for_measuring() {

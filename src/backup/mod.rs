@@ -8,30 +8,24 @@
 //! The file contains the keys at one revision, with their revisions and versions, and the leases,
 //! users and roles, and the deletions of that revision. Earlier history counts as compacted.
 //!
-//! [`data_dir`] reads the whole directory of a stopped etcd member, with its log, and writes a new
-//! one.
-//!
 //! Deliberately absent: modifying a file, free pages, alarms.
 
-mod check;
+pub(crate) mod check;
 pub(crate) mod cluster;
-pub(crate) mod data_dir;
-mod export;
-mod footprint;
+pub(crate) mod export;
+pub(crate) mod footprint;
 mod page;
-mod pinned;
+pub(crate) mod pinned;
 mod prefixes;
-mod reader;
-mod restore;
-mod schema;
+pub(crate) mod reader;
+pub(crate) mod restore;
+pub(crate) mod schema;
 #[cfg(test)]
 mod tests;
 mod tree;
 
 pub use check::Content;
 pub(crate) use check::revision;
-#[cfg(feature = "sim")]
-pub use data_dir::bare;
 pub use export::Export;
 pub(crate) use footprint::{Footprint, Size};
 pub(crate) use prefixes::largest_prefixes;

@@ -14,7 +14,7 @@ pub(super) const BRANCH_ELEMENT_BYTES: usize = 16;
 
 pub(super) const BRANCH: u16 = 0x01;
 pub(super) const LEAF: u16 = 0x02;
-pub(super) const META: u16 = 0x04;
+pub(crate) const META: u16 = 0x04;
 pub(super) const FREELIST: u16 = 0x10;
 
 /// A flag of an element in a leaf: its value is a bucket.
@@ -58,7 +58,7 @@ pub(super) fn fill(out: &mut Vec<u8>, from: usize) {
 }
 
 /// Writes the meta page `number`.
-pub(super) fn meta(out: &mut Vec<u8>, number: u64, meta: &Meta) {
+pub(crate) fn meta(out: &mut Vec<u8>, number: u64, meta: &Meta) {
     let from = out.len();
     header(out, number, META, 0, 0);
     let begin = out.len();

@@ -12,7 +12,7 @@ use super::reader::{Error, Reader, Source};
 use super::schema;
 
 /// A database whose changing pages are in memory.
-pub(super) struct Pinned<S> {
+pub(crate) struct Pinned<S> {
     source: S,
     /// The results of reads, by offset and length.
     reads: RefCell<BTreeMap<(u64, usize), Vec<u8>>>,
@@ -20,7 +20,7 @@ pub(super) struct Pinned<S> {
 }
 
 impl<S: Source> Pinned<S> {
-    pub(super) fn new(source: S) -> Self {
+    pub(crate) fn new(source: S) -> Self {
         let pinned = Self { source, reads: RefCell::default(), is_recording: true };
         // Whoever reads the damaged part reports it.
         drop(pinned.read_changing_pages());
@@ -66,11 +66,12 @@ mod tests {
 
     #[test]
     fn later_commits_are_not_seen() {
-        let before: &[u8] = include_bytes!("data_dir/testdata/before-users.db");
+        let before: &[u8] = include_bytes!("../etcd/data_dir/testdata/before-users.db");
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(&file, before).expect("writes");
         let pinned = Pinned::new(OnDisk::open(file.path()).expect("opens"));
-        std::fs::write(&file, include_bytes!("data_dir/testdata/with-users.db")).expect("writes");
+        std::fs::write(&file, include_bytes!("../etcd/data_dir/testdata/with-users.db"))
+            .expect("writes");
         let expected = Footprint::of(before, usize::MAX).expect("reads");
         assert_eq!(Footprint::of(&pinned, usize::MAX).expect("reads"), expected);
     }

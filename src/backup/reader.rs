@@ -169,7 +169,7 @@ fn database_bytes<S: Source + ?Sized>(source: &S) -> Result<u64, Error> {
 }
 
 /// The trees of a file. Only [`verify`] finds damage within keys and values.
-pub(super) struct Reader<'s, S: Source + ?Sized> {
+pub(crate) struct Reader<'s, S: Source + ?Sized> {
     source: &'s S,
     meta: Meta,
     /// No page belongs to two trees or twice to one, which bounds the work for any file.
@@ -178,13 +178,13 @@ pub(super) struct Reader<'s, S: Source + ?Sized> {
 
 impl<'s, S: Source + ?Sized> Reader<'s, S> {
     /// Finds the root.
-    pub(super) fn open(source: &'s S) -> Result<Self, Error> {
+    pub(crate) fn open(source: &'s S) -> Result<Self, Error> {
         let meta = find_meta(source, database_bytes(source)?)?;
         Ok(Self { source, meta, pages_left: Cell::new(meta.end) })
     }
 
     /// The buckets, by name.
-    pub(super) fn buckets(&self) -> Result<BTreeMap<Vec<u8>, Bucket>, Error> {
+    pub(crate) fn buckets(&self) -> Result<BTreeMap<Vec<u8>, Bucket>, Error> {
         let mut buckets = BTreeMap::new();
         self.walk_page(self.meta.root, DEPTH_MAX, &mut |flags, key, value| {
             let root = value.first_chunk().map(|root| u64::from_le_bytes(*root));
@@ -202,7 +202,7 @@ impl<'s, S: Source + ?Sized> Reader<'s, S> {
     }
 
     /// Calls `visit` with the entries of a bucket, in order.
-    pub(super) fn walk(
+    pub(crate) fn walk(
         &self,
         bucket: &Bucket,
         visit: &mut impl FnMut(&[u8], Bytes) -> Result<(), Error>,
@@ -294,7 +294,7 @@ impl<'s, S: Source + ?Sized> Reader<'s, S> {
 }
 
 /// The location of a bucket's entries.
-pub(super) enum Bucket {
+pub(crate) enum Bucket {
     At(u64),
     /// A small bucket is a leaf within the entry of the bucket itself.
     Inline(Bytes),

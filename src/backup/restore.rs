@@ -16,7 +16,7 @@ use super::reader::{self, Bucket, Error, Reader, Source};
 use super::{check, schema};
 
 /// The approximate size of a chunk of the snapshot.
-pub(super) const CHUNK_BYTES: usize = 64 << 10;
+pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 
 /// The maximum initial revision of a cluster. It leaves headroom for any number of writes.
 const REVISION_MAX: i64 = 1 << 62;
@@ -138,7 +138,7 @@ impl Backup {
     }
 }
 
-pub(super) fn leases<S: Source + ?Sized>(
+pub(crate) fn leases<S: Source + ?Sized>(
     reader: &Reader<'_, S>,
     buckets: &BTreeMap<Vec<u8>, Bucket>,
 ) -> Result<BTreeMap<LeaseId, LeaseState>, Error> {
@@ -157,7 +157,7 @@ pub(super) fn leases<S: Source + ?Sized>(
     Ok(leases)
 }
 
-pub(super) fn auth<S: Source + ?Sized>(
+pub(crate) fn auth<S: Source + ?Sized>(
     reader: &Reader<'_, S>,
     buckets: &BTreeMap<Vec<u8>, Bucket>,
 ) -> Result<Auth, Error> {

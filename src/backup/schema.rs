@@ -13,17 +13,17 @@ use super::reader::Error;
 
 /// The buckets, in the order of their names.
 pub(super) const AUTH: &str = "auth";
-pub(super) const ROLES: &str = "authRoles";
+pub(crate) const ROLES: &str = "authRoles";
 pub(super) const USERS: &str = "authUsers";
-pub(super) const KEYS: &str = "key";
+pub(crate) const KEYS: &str = "key";
 pub(super) const LEASES: &str = "lease";
-pub(super) const META: &str = "meta";
+pub(crate) const META: &str = "meta";
 
 /// Buckets that only etcd's own database has.
-pub(super) const ALARMS: &str = "alarm";
-pub(super) const CLUSTER: &str = "cluster";
-pub(super) const MEMBERS: &str = "members";
-pub(super) const REMOVED_MEMBERS: &str = "members_removed";
+pub(crate) const ALARMS: &str = "alarm";
+pub(crate) const CLUSTER: &str = "cluster";
+pub(crate) const MEMBERS: &str = "members";
+pub(crate) const REMOVED_MEMBERS: &str = "members_removed";
 
 /// The entry of `meta` with the index of the last applied entry, in big-endian.
 pub(super) const APPLIED: &str = "consistent_index";
@@ -34,9 +34,9 @@ pub(super) const COMPACTIONS: [&[u8]; 2] = [b"finishedCompactRev", b"scheduledCo
 /// The entry of `meta` with the version of the schema. etcd writes it from 3.6 on.
 pub(super) const VERSION: &str = "storageVersion";
 /// The entry of `meta` with Raft's voters and learners, as JSON. etcd writes it from 3.5 on.
-pub(super) const ROLES_IN_RAFT: &str = "confState";
+pub(crate) const ROLES_IN_RAFT: &str = "confState";
 /// The entry of `cluster` with the lowest release among the members.
-pub(super) const CLUSTER_VERSION: &[u8] = b"clusterVersion";
+pub(crate) const CLUSTER_VERSION: &[u8] = b"clusterVersion";
 /// The entry of `auth` whose value is 1 while authentication is on.
 pub(super) const AUTH_ENABLED: &[u8] = b"authEnabled";
 /// The entry of `auth` with the auth revision, in big-endian.
@@ -73,7 +73,7 @@ pub(super) fn deletion(main: i64, sub: u32) -> Vec<u8> {
 }
 
 /// Decodes the revision in a key, and whether it is that of a deletion.
-pub(super) fn parse_revision(key: &[u8]) -> Result<(i64, u32, bool), Error> {
+pub(crate) fn parse_revision(key: &[u8]) -> Result<(i64, u32, bool), Error> {
     let parse = || {
         let (main, rest) = key.split_first_chunk()?;
         let (sub, rest) = rest.strip_prefix(b"_")?.split_first_chunk()?;
@@ -94,7 +94,7 @@ pub(super) fn parse_compaction(value: &[u8]) -> Result<i64, Error> {
 }
 
 /// The major and minor number of a version such as `3.6.0`.
-pub(super) fn parse_version(text: &[u8]) -> Option<(u32, u32)> {
+pub(crate) fn parse_version(text: &[u8]) -> Option<(u32, u32)> {
     let mut numbers = std::str::from_utf8(text).ok()?.split('.').map(str::parse);
     Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }
@@ -109,7 +109,7 @@ pub(super) fn check_version(text: &[u8]) -> Result<(), Error> {
 
 /// Decodes a change of a key. None for a row that only marks a revision, as `etcdutl snapshot
 /// restore --bump-revision` and [`Export`](super::Export) write it.
-pub(super) fn parse_change(value: Bytes) -> Result<Option<mvccpb::KeyValue>, Error> {
+pub(crate) fn parse_change(value: Bytes) -> Result<Option<mvccpb::KeyValue>, Error> {
     if value.is_empty() {
         return Ok(None);
     }
@@ -132,7 +132,7 @@ pub(super) fn lease(state: LeaseState) -> Vec<u8> {
 pub(super) type Entries = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// The buckets for users and roles, in order.
-pub(super) fn auth(auth: &Auth) -> [(&'static str, Entries); 3] {
+pub(crate) fn auth(auth: &Auth) -> [(&'static str, Entries); 3] {
     let facts = vec![
         (AUTH_ENABLED.to_vec(), vec![u8::from(auth.is_enabled())]),
         (AUTH_REVISION.to_vec(), auth.revision().to_be_bytes().to_vec()),
@@ -172,12 +172,12 @@ pub(super) fn parse_role(value: Bytes) -> Result<(String, Vec<Permission>), Erro
 }
 
 /// Whether a role lists a range twice, which [`parse_role`] hides.
-pub(super) fn repeats_a_range(role: Bytes) -> bool {
+pub(crate) fn repeats_a_range(role: Bytes) -> bool {
     let listed = authpb::Role::decode(role.clone()).map_or(0, |role| role.key_permission.len());
     parse_role(role).is_ok_and(|(_, merged)| merged.len() < listed)
 }
 
-pub(super) fn permission_message(permission: Permission) -> authpb::Permission {
+pub(crate) fn permission_message(permission: Permission) -> authpb::Permission {
     let Permission { kind, key, range_end } = permission;
     let kind = match kind {
         PermissionKind::Read => Type::Read,
@@ -187,7 +187,7 @@ pub(super) fn permission_message(permission: Permission) -> authpb::Permission {
     authpb::Permission { perm_type: kind.into(), key, range_end }
 }
 
-pub(super) fn permission(message: &authpb::Permission) -> Permission {
+pub(crate) fn permission(message: &authpb::Permission) -> Permission {
     let kind = match message.perm_type() {
         Type::Read => PermissionKind::Read,
         Type::Write => PermissionKind::Write,
@@ -219,7 +219,7 @@ fn text(name: &[u8]) -> Result<String, Error> {
 }
 
 /// The entries of the bucket `meta`, which describe the file.
-pub(super) fn meta(compacted: i64, index: u64, term: u64) -> Vec<(&'static str, Vec<u8>)> {
+pub(crate) fn meta(compacted: i64, index: u64, term: u64) -> Vec<(&'static str, Vec<u8>)> {
     let mut entries = vec![
         (APPLIED, index.to_be_bytes().to_vec()),
         (VERSION, STORAGE_VERSION.as_bytes().to_vec()),

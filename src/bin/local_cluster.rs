@@ -14,7 +14,7 @@ use std::time::Instant;
 
 use raft_node::embed::{self, Cluster, Member};
 use raft_node::node::Status;
-use raft_node::process::exit::CONFIGURATION;
+use raft_node::output::exit::CONFIGURATION;
 use raft_node::raft::{NodeId, Role};
 use raft_node::start::StartError;
 use tokio::signal::unix::{SignalKind, signal};

@@ -9,11 +9,11 @@ use std::time::{Duration, SystemTime};
 use bytesize::ByteSize;
 use rustix::fs::{Access, access};
 
-use crate::backup::data_dir::History;
-use crate::compat::{Action, DryRun, RevertFlags};
 use crate::config::NodeConfig;
+use crate::etcd::data_dir::History;
+use crate::etcd::launcher::{Action, DryRun, RevertFlags};
 use crate::net::tls::Port;
-use crate::process::{exit, log};
+use crate::output::{exit, log};
 use crate::start::StartError;
 use crate::start::capacity::{loading_bytes, planned_bytes};
 use crate::start::cause::Cause;

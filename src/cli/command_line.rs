@@ -1,4 +1,5 @@
-//! The command line, read by clap. Under the name `etcd`, [`compat`](crate::compat) reads it.
+//! The command line, read by clap. Under the name `etcd`, [`launcher`](crate::etcd::launcher) reads
+//! it.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -7,8 +8,9 @@ use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 
-use crate::process::exit;
-use crate::{compat, config};
+use crate::config;
+use crate::etcd::launcher;
+use crate::output::exit;
 
 use super::client::Connection;
 use super::completions::completions;
@@ -168,7 +170,7 @@ fn explain(error: &clap::Error, arguments: &[OsString]) -> String {
     }
     if error.kind() != ErrorKind::UnknownArgument
         || !flag.starts_with('-')
-        || !compat::is_flag(flag)
+        || !launcher::is_flag(flag)
     {
         return error.to_string().trim_end().to_owned();
     }

@@ -4,11 +4,11 @@ use std::io;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use crate::admin::advice::{Advice, Diagnosis, Severity};
+use crate::api::admin::advice::{Advice, Diagnosis, Severity};
 use crate::config::NodeConfig;
 use crate::net::address::HostPort;
 use crate::net::dial::{self, Dialer};
-use crate::process::{exit, log};
+use crate::output::{exit, log};
 use crate::start::cause::Cause;
 use crate::start::description::Description;
 use crate::start::directory::Directory;

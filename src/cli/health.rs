@@ -8,7 +8,7 @@ use crate::api::health_client::{self, HealthCheckError};
 use crate::config::{Config, NodeConfig};
 use crate::net::address::HostPort;
 use crate::net::dial::describe;
-use crate::process::exit;
+use crate::output::exit;
 
 use super::client::{Access, Connection, variable};
 use super::neighbour::{Uses, beside, has_own_settings, own_dialer, runs_here};

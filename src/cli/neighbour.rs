@@ -12,11 +12,11 @@ use std::process::ExitCode;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::compat::{self, Launch};
 use crate::config::{ArchiveUrl, ForeignVariables, NodeConfig, PREFIX};
+use crate::etcd::launcher::{self, Launch};
 use crate::net::dial::Dialer;
 use crate::net::tls::Dialling;
-use crate::process::exit;
+use crate::output::exit;
 
 use super::outcome::{complain, say};
 
@@ -162,7 +162,7 @@ impl Neighbour {
         let variables = self.variables.iter().cloned();
         let mut full = match &self.flags {
             None => NodeConfig::for_this_process(variables).ok()?,
-            Some(flags) => match compat::launch(flags, variables).ok()? {
+            Some(flags) => match launcher::launch(flags, variables).ok()? {
                 Launch::Run(config) => *config,
                 _ => return None,
             },

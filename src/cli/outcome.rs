@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 
-use crate::process::{exit, log};
+use crate::output::{exit, log};
 
 pub(super) fn say(line: &str) {
     log::print(&mut io::stdout(), line);

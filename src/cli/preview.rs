@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use crate::backup::Footprint;
-use crate::backup::data_dir::{self, DataDir, History, Member, Offer, Paths};
 use crate::config::NodeConfig;
+use crate::etcd::data_dir::{self, DataDir, History, Member, Offer, Paths};
 use crate::start::StartError;
 use crate::start::capacity::Capacity;
 use crate::start::decision::check_copy;

@@ -1,4 +1,4 @@
-//! The configuration: environment variables, and nothing else. [`compat`](crate::compat)
+//! The configuration: environment variables, and nothing else. [`launcher`](crate::etcd::launcher)
 //! translates etcd's flags to them.
 //!
 //! A node does not start with a wrong configuration. All errors are reported at once, each in one

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::oneshot;
 
-use crate::platform::threads::start_thread;
+use crate::os::sync::MutexExt;
+use crate::os::threads::start_thread;
 use crate::start::StartError;
-use crate::sync::MutexExt;
 
 use super::control::Control;
 use super::member::Member;

@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Builder;
 use tokio::sync::watch;
 
-use crate::platform::threads::{runtime, start_thread};
+use crate::os::threads::{runtime, start_thread};
 
 /// The pause after `accept` fails, as it does when the process is out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(10);

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use crate::sync::MutexExt;
+use crate::os::sync::MutexExt;
 
 use super::store::Store;
 use super::store::sizes::Sizes;

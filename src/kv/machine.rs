@@ -3,7 +3,7 @@
 
 use std::sync::Mutex;
 
-use crate::sync::MutexExt;
+use crate::os::sync::MutexExt;
 use crate::testpoints::mutate;
 
 use super::auth::{self, AuthResponse, AuthSwitch, Envelope};

@@ -39,7 +39,7 @@
 //!
 //! # Deliberately absent
 //!
-//! - Passwords and tokens. A user has only the hash of its password here, and `server` checks it.
+//! - Passwords and tokens. A user has only the hash of its password here, and `handlers` checks it.
 //! - The expiry of leases. The leader measures time and proposes the revocation as a command.
 //! - Linearizability of reads, the quota, and limits on the size of requests. The node and the API
 //!   are responsible for them.

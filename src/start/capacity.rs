@@ -3,9 +3,9 @@
 
 use bytesize::ByteSize;
 
-use crate::backup::data_dir::History;
 use crate::backup::{Footprint, Size};
 use crate::config::{MemoryLimit, NodeConfig};
+use crate::etcd::data_dir::History;
 use crate::kv::Sizes;
 pub(crate) use crate::node::space::Capacity;
 use crate::node::space::Quota;

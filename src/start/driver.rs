@@ -11,10 +11,10 @@ use crate::api::peer::vacancy;
 use crate::config::NodeConfig;
 use crate::net::address::HostPort;
 use crate::node::replay::{Replayed, replay};
-use crate::platform::threads::{end_runtime, runtime};
+use crate::os::sync::MutexExt;
+use crate::os::threads::{end_runtime, runtime};
 use crate::raft::DirectoryId;
 use crate::storage::{self, Fence, Options, PeerDirectories, RealDisk};
-use crate::sync::MutexExt;
 use crate::telemetry::log_detail::detail;
 
 use super::ask::Asker;

@@ -8,7 +8,7 @@ use tonic::service::Routes;
 use tracing::error;
 
 use crate::config::NodeConfig;
-use crate::platform::threads::{end_runtime, runtime, start_thread};
+use crate::os::threads::{end_runtime, runtime, start_thread};
 use crate::raft::NodeId;
 use crate::telemetry::metrics::PortMetrics;
 use crate::transport;

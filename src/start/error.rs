@@ -9,8 +9,8 @@ use crate::config::LastMember;
 use crate::kv::SnapshotError;
 use crate::net::address::HostPort;
 use crate::node::replay;
-use crate::platform::threads::SystemError;
-use crate::process::exit;
+use crate::os::threads::SystemError;
+use crate::output::exit;
 use crate::raft::{EntryId, NodeId};
 use crate::storage;
 

@@ -3,8 +3,8 @@
 
 use std::num::NonZeroU64;
 
-use crate::backup::data_dir::Outcome;
 use crate::config::{NodeConfig, Peer};
+use crate::etcd::data_dir::Outcome;
 use crate::net::address::HostPort;
 use crate::node::survey::Formation;
 use crate::raft::{Configuration, NodeId};

@@ -11,7 +11,7 @@ use crate::net::listener::{
     Socket, remote_addr,
 };
 use crate::net::tls::{PeerConnection, PresentedCertificate};
-use crate::platform::threads::SystemError;
+use crate::os::threads::SystemError;
 use crate::telemetry::metrics::PortMetrics;
 
 use super::error::StartError;

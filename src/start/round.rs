@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sha2::{Digest, Sha256};
 
-use crate::backup::data_dir::{Offer, Outcome};
 use crate::config::NodeConfig;
+use crate::etcd::data_dir::{Offer, Outcome};
 use crate::net::address::HostPort;
 use crate::node::survey::Report;
 use crate::raft::NodeId;

@@ -11,7 +11,7 @@ use tracing::{info, warn};
 use crate::config::{Endpoint, NodeConfig};
 use crate::net::dial::Dialer;
 use crate::net::tls::{self, Dialling, PeerIdentity, Role, Watcher};
-use crate::platform::threads::start_thread;
+use crate::os::threads::start_thread;
 use crate::transport::{self, PeerClient, PeerSecret};
 
 use super::error::StartError;

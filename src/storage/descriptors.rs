@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
 
-use crate::sync::MutexExt;
+use crate::os::sync::MutexExt;
 
 /// How many descriptors are held in reserve.
 const RESERVED_MAX: usize = 4;

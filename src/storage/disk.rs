@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 
-use crate::platform::{self, Space};
+use crate::os::{self, Space};
 
 use super::descriptors::DescriptorReserve;
 use super::error::{Context, Error};
@@ -200,7 +200,7 @@ impl Disk for RealDisk {
 
     fn forget_cached(&self, name: &str) {
         if let Ok(file) = self.open(name, Access::Read) {
-            platform::forget_cached(&file.0);
+            os::forget_cached(&file.0);
         }
     }
 
@@ -240,11 +240,11 @@ impl DiskFile for RealFile {
     }
 
     fn allocate_zeros(&self, bytes: u64) -> io::Result<()> {
-        platform::allocate_zeros(&self.0, bytes)
+        os::allocate_zeros(&self.0, bytes)
     }
 
     fn start_writeback(&self, bytes: Range<u64>) {
-        platform::start_writeback(&self.0, bytes);
+        os::start_writeback(&self.0, bytes);
     }
 
     fn sync_data(&self) -> io::Result<()> {

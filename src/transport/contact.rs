@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::net::dial::Gauge;
+use crate::os::sync::MutexExt;
 use crate::raft::types::NodeId;
-use crate::sync::MutexExt;
 
 /// A peer that is silent for longer counts as unreachable. Members exchange frames twice a second,
 /// which leaves a margin for late ones. A dead member is detected within a second.

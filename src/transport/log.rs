@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 
+use crate::os::sync::MutexExt;
 use crate::raft::types::NodeId;
-use crate::sync::MutexExt;
 use crate::telemetry::log_limit::LogLimit;
 
 use super::decode::Error;

@@ -29,10 +29,10 @@ use super::log::Log;
 use super::pending_calls::PendingCalls;
 use super::queue::{Dropped, Slot};
 use super::route::{Dialled, Kind, Path, Stream};
+use crate::os::sync::{MutexExt, RwLockExt};
 use crate::proto::raft as wire;
 use crate::raft::message::Message;
 use crate::raft::types::{NodeId, Term};
-use crate::sync::{MutexExt, RwLockExt};
 
 /// Maximum number of vote requests and `TimeoutNow` messages that wait to be sent to a peer.
 const CALLS_MAX: usize = 16;

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tonic::transport::Channel;
 
+use crate::os::sync::MutexExt;
 use crate::proto::raft as wire;
-use crate::sync::MutexExt;
 
 /// Maximum number of pending requests of one peer. It retries the others.
 const WAITING_MAX: usize = 128;

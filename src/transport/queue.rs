@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
 
-use crate::sync::MutexExt;
+use crate::os::sync::MutexExt;
 
 /// The limits of a queue.
 #[derive(Clone, Copy, Debug)]

@@ -24,7 +24,7 @@ use tonic::service::Routes;
 use tracing::warn;
 
 use crate::net::tls::PeerConnection;
-use crate::sync::MutexExt;
+use crate::os::sync::MutexExt;
 use crate::telemetry::log_limit::LogLimit;
 
 const HEADER: &str = "raft-secret";

@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, RwLock};
 
 use bytes::Bytes;
+use raft_node::handlers::{
+    Caller, Credentials, Kinds, ResponseMemory, Server, WatchRequest, WatchResponse,
+};
 use raft_node::kv::{
     Access, AuthRequest, Command, Compare, CompareResult, CompareTarget, DeleteRangeRequest,
     Envelope, Error, Identity, KeySet, LogPosition, Machine, Origin, Permission, PermissionKind,
     PutRequest, RangeRequest, RequestOp, SnapshotCursor, SnapshotLoader, TxnRequest,
 };
 use raft_node::node::Handle;
-use raft_node::server::{
-    Caller, Credentials, Kinds, ResponseMemory, Server, WatchRequest, WatchResponse,
-};
 use tokio::sync::watch;
 
 use super::Rng;

@@ -266,7 +266,7 @@ fn arbitrary_environment_causes_no_panic() {
 
 /// The only file of that kind in a directory of etcd, without the zeros that end a segment.
 fn etcd_file(directory: &str, kind: &str) -> Vec<u8> {
-    let testdata = concat!(env!("CARGO_MANIFEST_DIR"), "/src/backup/data_dir/testdata");
+    let testdata = concat!(env!("CARGO_MANIFEST_DIR"), "/src/etcd/data_dir/testdata");
     let entries = std::fs::read_dir(format!("{testdata}/{directory}/member/{kind}"));
     let mut paths = entries.expect("a fixture").map(|entry| entry.expect("an entry").path());
     let path = paths.find(|path| path.extension().is_some_and(|ending| ending == kind));

@@ -15,8 +15,9 @@ use bytes::Bytes;
 use prost::Message as _;
 use raft_node::api::bare as api;
 use raft_node::archive::Segment;
-use raft_node::backup::bare as etcd;
 use raft_node::config::Config;
+use raft_node::etcd::bare as etcd;
+use raft_node::handlers::{JwtOptions, Tokens};
 use raft_node::kv::{
     Command, CompactionRequest, Envelope, LogPosition, Machine, RangeRequest, Response,
     SnapshotCursor, SnapshotLoader, Store,
@@ -29,7 +30,6 @@ use raft_node::raft::types::{
     Configuration, Entry, EntryId, HardState, Index, NodeId, Payload, Proposal, RequestId,
     SnapshotMeta, Term,
 };
-use raft_node::server::{JwtOptions, Tokens};
 use raft_node::storage::disk::{Access, Disk, DiskFile};
 use raft_node::storage::testing::SimDisk;
 use raft_node::storage::{self, DataDir, Error, Identity, Options, Record};

@@ -11,7 +11,7 @@ use crate::tree::{File, Finding, Tree};
 const WIRING: [&str; 4] = ["main", "lib", "app", "embed"];
 
 /// Every module may use these: marks and mutants, the locks, and the version.
-const COMMON: [&str; 3] = ["testpoints", "sync", "version"];
+const COMMON: [&str; 3] = ["testpoints", "os::sync", "version"];
 
 /// Ids, terms and indexes.
 const RAFT_TYPES: &[&str] = &["raft::types", "raft::Role"];
@@ -30,7 +30,7 @@ const NODE_HANDLE: &[&str] = &[
     "node::LeaseTime",
 ];
 /// The translated settings, and what a start would do with them.
-const DRY_RUN: &[&str] = &["compat", "start"];
+const DRY_RUN: &[&str] = &["etcd::launcher", "start"];
 /// Metrics and logging, without the exporter of traces.
 const METRICS: &[&str] = &[
     "telemetry::causes",
@@ -41,15 +41,16 @@ const METRICS: &[&str] = &[
     "telemetry::times",
 ];
 
-/// Each module, and the paths that it may use. A path includes everything below it, even when
+/// Each module, and the paths that it may use. The longest name that contains a file counts.
+/// A path includes everything below it, even when
 /// re-exported by a parent module.
 const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
     ("raft", &[]),
     ("kv", &[]),
-    ("storage", &[RAFT_TYPES, &["raft::peer_claim", "platform"]]),
+    ("storage", &[RAFT_TYPES, &["raft::peer_claim", "os"]]),
     ("node", &[METRICS, &["raft", "kv", "storage", "archive::feed"]]),
     (
-        "server",
+        "handlers",
         &[
             NODE_HANDLE,
             RAFT_TYPES,
@@ -63,12 +64,12 @@ const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
             NODE_HANDLE,
             RAFT_TYPES,
             RAFT_CHANGES,
-            &["server", "kv", "backup"],
+            &["handlers", "kv", "backup"],
             &["proto", "net", "telemetry"],
         ],
     ),
-    ("gateway", &[&["proto"]]),
-    ("admin", &[NODE_HANDLE, RAFT_TYPES, METRICS, &["server", "kv"]]),
+    ("api::gateway", &[&["proto"]]),
+    ("api::admin", &[NODE_HANDLE, RAFT_TYPES, METRICS, &["handlers", "kv"]]),
     (
         "transport",
         &[
@@ -78,44 +79,44 @@ const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
             &["raft::message", "raft::peer_claim", "proto", "net"],
         ],
     ),
-    ("net", &[METRICS, &["platform"]]),
+    ("net", &[METRICS, &["os"]]),
     ("telemetry", &[&["proto"]]),
     ("backup", &[&["kv", "proto"]]),
-    ("archive", &[METRICS, &["kv", "backup", "config", "platform::threads"]]),
+    ("archive", &[METRICS, &["kv", "backup", "config", "os::threads"]]),
     (
         "start",
         &[
             &["raft", "kv", "storage", "node::replay", "node::survey", "backup", "archive"],
             &["api", "transport", "net", "proto", "telemetry::log_detail", "telemetry::metrics"],
-            &["config", "node::space", "platform", "process::exit"],
+            &["config", "etcd::data_dir", "node::space", "os", "output::exit"],
         ],
     ),
     (
-        "tasks",
+        "app::tasks",
         &[
-            &["raft", "kv", "storage", "node", "server", "backup", "archive", "start"],
+            &["raft", "kv", "storage", "node", "handlers", "backup", "archive", "start"],
             &["api", "transport", "net", "proto", "telemetry"],
-            &["config", "platform"],
+            &["config", "etcd::data_dir", "os"],
         ],
     ),
     (
         "cli",
         &[
             RAFT_TYPES,
-            &["storage", "backup", "archive", "api", "net", "config", "process"],
+            &["storage", "backup", "archive", "api", "net", "config", "output"],
             DRY_RUN,
-            &["admin::advice", "proto"],
+            &["api::admin::advice", "proto"],
             // The way back to etcd reads a member's log.
-            &["kv", "node::replay", "raft"],
+            &["etcd::data_dir", "kv", "node::replay", "raft"],
         ],
     ),
-    ("compat", &[&["config", "net::address"]]),
+    ("etcd::data_dir", &[&["backup", "kv", "proto"]]),
+    ("etcd::launcher", &[&["config", "net::address"]]),
     ("config", &[&["net::address", "net::tls::settings"]]),
-    ("process", &[METRICS, &["config", "moved", "platform", "storage::error"]]),
-    ("moved", &[]),
+    ("output", &[METRICS, &["config", "os", "storage::error"]]),
+    ("etcd", &[]),
     ("proto", &[]),
-    ("platform", &[]),
-    ("sync", &[]),
+    ("os", &[]),
     ("testpoints", &[]),
     ("version", &[]),
 ];
@@ -123,10 +124,13 @@ const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
 pub fn check(tree: &Tree) -> Vec<Finding> {
     let library = code::library(tree);
     let mut findings = Vec::new();
-    for (file, code) in library.iter().filter(|(file, _)| !WIRING.contains(&file.top_module())) {
-        let module = file.top_module();
-        let Some((_, allowed)) = DEPENDENCIES.iter().find(|(name, _)| *name == module) else {
-            findings.push(file.finding(0, format!("`{module}` has no list of dependencies")));
+    for (file, code) in &library {
+        let (top, path) = (file.top_module(), file.module().join("::") + "::");
+        let rows = DEPENDENCIES.iter().filter(|(name, _)| path.starts_with(&format!("{name}::")));
+        let Some(&(module, allowed)) = rows.max_by_key(|(name, _)| name.len()) else {
+            if !WIRING.contains(&top) {
+                findings.push(file.finding(0, format!("`{top}` has no list of dependencies")));
+            }
             continue;
         };
         let allowed = [&allowed.concat()[..], &COMMON, &[module]].concat();
@@ -210,6 +214,13 @@ mod tests {
         ] {
             assert_eq!(findings("src/storage/wal.rs", text).len(), 1, "{text}");
         }
+    }
+
+    #[test]
+    fn inner_module_has_its_own_list() {
+        assert_eq!(findings("src/app/tasks/a.rs", "use crate::app::run;").len(), 1);
+        assert_eq!(findings("src/api/gateway/a.rs", "use crate::kv;").len(), 1);
+        assert_eq!(findings("src/api/a.rs", "use crate::kv;"), [""; 0]);
     }
 
     #[test]

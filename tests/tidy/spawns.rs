@@ -5,15 +5,14 @@ use crate::tree::{Finding, Tree};
 
 /// The wiring, and the code that starts a task for each connection or batch of reads, or a thread
 /// for the wiring.
-const ALLOWED: [&str; 8] = [
+const ALLOWED: [&str; 7] = [
     "src/app/",
     "src/embed/",
     "src/start/",
-    "src/tasks/",
     "src/net/listener/",
     "src/api/pipeline/http_server.rs",
     "src/node/client/read_batcher.rs",
-    "src/platform/threads.rs",
+    "src/os/threads.rs",
 ];
 
 const STARTS: [&str; 5] = ["spawn", "spawn_blocking", "spawn_local", "spawn_scoped", "JoinSet"];

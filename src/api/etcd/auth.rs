@@ -7,10 +7,10 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::api::pipeline::response_body::{any, small};
+use crate::handlers::{Error, Outcome, Password};
 use crate::kv::{self, AuthRead, AuthRequest, AuthResponse, Permission, PermissionKind};
 use crate::proto::authpb::permission::Type;
 use crate::proto::{authpb, etcdserverpb as pb};
-use crate::server::{Error, Outcome, Password};
 
 use super::context::Call;
 use super::error::to_status;

@@ -2,13 +2,13 @@
 
 use tonic::{Request, Response, Status};
 
+use crate::handlers::{Error, Membership};
 use crate::kv::Access;
 use crate::net::address::HostPort;
 use crate::node::Member;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::cluster_server::{Cluster, ClusterServer};
 use crate::raft::{ChangeError, NodeId, TargetRole};
-use crate::server::{Error, Membership};
 
 use super::context::Context;
 use super::error::to_status;

@@ -14,12 +14,12 @@ use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use crate::api::pipeline::response_body::Recipient;
+use crate::handlers::{Caller, ConnectionId, Credentials, Server};
 use crate::kv::Access;
 use crate::net::listener::{ClientConnection, Traffic};
 use crate::proto::etcdserverpb::ResponseHeader;
 use crate::proto::frame;
 use crate::raft::Term;
-use crate::server::{Caller, ConnectionId, Credentials, Server};
 use crate::telemetry::stages::{self, Stage};
 
 use super::error::to_status;

@@ -6,6 +6,7 @@
 
 use tonic::Status;
 
+use crate::handlers;
 use crate::kv;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -13,13 +14,12 @@ use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::proto::etcdserverpb::request_op::Request as Op;
 use crate::proto::etcdserverpb::response_op::Response as OpResponse;
 use crate::proto::mvccpb;
-use crate::server;
 
 use super::error::to_status;
 
 /// Converts a read. The handler checks the `serializable` flag.
 pub(crate) fn range(request: pb::RangeRequest) -> Result<kv::RangeRequest, Status> {
-    let invalid = |_| to_status(server::Error::InvalidSortOption);
+    let invalid = |_| to_status(handlers::Error::InvalidSortOption);
     let sort_order = match SortOrder::try_from(request.sort_order).map_err(invalid)? {
         SortOrder::None => kv::SortOrder::None,
         SortOrder::Ascend => kv::SortOrder::Ascend,

@@ -5,8 +5,8 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::api::pipeline::response_body::{any, small, streamed};
+use crate::handlers::{LeaderKey, Outcome};
 use crate::proto::v3electionpb as pb;
-use crate::server::{LeaderKey, Outcome};
 
 use super::context::Call;
 use super::convert;

@@ -7,10 +7,10 @@
 
 use tonic::{Code, Status};
 
+use crate::handlers::{self, Error};
 use crate::kv;
 use crate::node::RequestError;
 use crate::raft::ChangeError;
-use crate::server::{self, Error};
 
 /// The status for `error`.
 pub(crate) fn to_status(error: impl Into<Error>) -> Status {
@@ -58,13 +58,13 @@ const fn row(error: Error) -> (Code, &'static str) {
             "etcdserver: re-configuration failed due to not enough started members",
         ),
         Error::Learner => (Code::FailedPrecondition, "etcdserver: rpc not supported for learner"),
-        Error::NotReady => (Code::Unavailable, server::NOT_READY),
+        Error::NotReady => (Code::Unavailable, handlers::NOT_READY),
         Error::QuotaTooSmall => (
             Code::FailedPrecondition,
             "etcdserver: the data exceed the quota of that member: give it the voters' \
              RAFT_QUOTA_BYTES and memory limit",
         ),
-        Error::ReplicaStale => (Code::Unavailable, server::REPLICA_STALE),
+        Error::ReplicaStale => (Code::Unavailable, handlers::REPLICA_STALE),
         Error::AuthDisabled => {
             (Code::FailedPrecondition, "etcdserver: authentication is not enabled")
         }

@@ -5,9 +5,9 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::api::pipeline::response_body::{large, small, streamed};
+use crate::handlers::{Consistency, Outcome, RangeChunk};
 use crate::kv;
 use crate::proto::etcdserverpb as pb;
-use crate::server::{Consistency, Outcome, RangeChunk};
 
 use super::context::{Call, decode};
 use super::encode::Parts;

@@ -14,10 +14,10 @@ use tonic::{Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use crate::api::pipeline::response_body::{any, small};
+use crate::handlers::{Caller, Error, LeaseAnswer, Outcome};
 use crate::kv::LeaseId;
 use crate::node::{LeaseTime, RequestError};
 use crate::proto::etcdserverpb as pb;
-use crate::server::{Caller, Error, LeaseAnswer, Outcome};
 
 use super::context::{Call, Context};
 use super::error::to_status;

@@ -2,9 +2,9 @@
 
 use tonic::{Code, Request, Response, Status};
 
+use crate::handlers::Error;
 use crate::proto::v3lockpb as pb;
 use crate::proto::v3lockpb::lock_server::{Lock, LockServer};
-use crate::server::Error;
 
 use super::context::Context;
 use super::context::caller;

@@ -11,6 +11,7 @@ use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
 use crate::api::{CLUSTER_VERSION, STORAGE_VERSION, VERSION};
+use crate::handlers::Error;
 use crate::kv::{self, Access, Alarm, AlarmKind, AlarmRequest};
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::AlarmType;
@@ -18,7 +19,6 @@ use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::downgrade_request::DowngradeAction;
 use crate::proto::etcdserverpb::maintenance_server::{Maintenance, MaintenanceServer};
 use crate::raft::NodeId;
-use crate::server::Error;
 use crate::telemetry::metrics::without_patch;
 
 use super::context::Context;

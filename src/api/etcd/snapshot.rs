@@ -16,11 +16,11 @@ use crate::api::STORAGE_VERSION;
 use crate::api::pipeline::stall::Stall;
 use crate::backup::Export;
 use crate::backup::cluster::{Cluster, Peer};
+use crate::handlers::{Error, Outgoing, REPLICA_STALE, STEP_KEYS, Server};
 use crate::net::listener::Traffic;
 use crate::node::Member;
+use crate::os::sync::MutexExt;
 use crate::proto::etcdserverpb::SnapshotResponse;
-use crate::server::{Error, Outgoing, REPLICA_STALE, STEP_KEYS, Server};
-use crate::sync::MutexExt;
 
 use super::error::to_status;
 
@@ -207,9 +207,9 @@ mod tests {
     use tonic::Code;
 
     use super::*;
+    use crate::handlers::{ResponseMemory, STALL_TIMEOUT};
     use crate::kv::{Command, LogPosition, Machine, PutRequest};
     use crate::node::Handle;
-    use crate::server::{ResponseMemory, STALL_TIMEOUT};
 
     /// A member whose store has one value, of several blobs.
     fn server() -> Server {

@@ -16,12 +16,12 @@ use tonic::body::Body;
 use tonic::{Status, Streaming};
 
 use crate::api::pipeline::response_body::trailers;
+use crate::handlers::{Caller, Error, Kinds, NO_WATCH, WatchRequest, WatchResponse, WatchStream};
 use crate::kv::KeySet;
 use crate::net::listener::Traffic;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
-use crate::server::{Caller, Error, Kinds, NO_WATCH, WatchRequest, WatchResponse, WatchStream};
 
 use super::context::{Call, Context};
 use super::error::to_status;

@@ -14,10 +14,10 @@ use prost::encoding::{WireType, encode_key, encode_varint, message};
 use tonic::Status;
 
 use crate::api::ANSWER_BYTES_MAX;
+use crate::handlers::{Error, SharedEvent};
 use crate::kv;
 use crate::proto::frame::{self, HEAD_BYTES};
 use crate::proto::{etcdserverpb as pb, mvccpb};
-use crate::server::{Error, SharedEvent};
 
 use super::convert;
 use super::encode::encode_key_value;

@@ -1,4 +1,4 @@
-//! `raft.v1.Import`: members compare their copies of etcd's data (`backup::data_dir`).
+//! `raft.v1.Import`: members compare their copies of etcd's data (`etcd::data_dir`).
 
 use std::num::NonZeroU64;
 
@@ -7,7 +7,7 @@ use tonic::service::Routes;
 use tonic::transport::Channel;
 use tonic::{Extensions, Request, Response, Status};
 
-use crate::backup::data_dir::{Offer, Outcome, Position, Successor};
+use crate::etcd::data_dir::{Offer, Outcome, Position, Successor};
 use crate::net::address::HostPort;
 use crate::proto::raft as wire;
 use crate::proto::raft::import_client::ImportClient;

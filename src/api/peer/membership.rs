@@ -8,6 +8,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status};
 
 use crate::api::etcd::error::to_status;
+use crate::handlers::{self, LostDirectory, NotRegistered};
 use crate::net::address::HostPort;
 use crate::net::dial::Dialer;
 use crate::net::tls::PeerConnection;
@@ -19,7 +20,6 @@ use crate::proto::{CAPACITY_KEY, ID_TO_USE_KEY, ONLY_COPY_KEY};
 use crate::raft::{
     ADDRESS_BYTES_MAX, ChangeError, DirectoryId, NodeId, REMOVED_MAX, REPLICAS_MAX, Term,
 };
-use crate::server::{self, LostDirectory, NotRegistered};
 
 /// Limits the callers that wait for DNS lookups.
 const LOOKUPS_MAX: usize = 64;
@@ -119,7 +119,7 @@ fn refusal_to_rejoin(error: NotRegistered) -> Status {
 
 /// The implementation of the service.
 pub(crate) struct MembershipService {
-    membership: server::Membership<NoStore>,
+    membership: handlers::Membership<NoStore>,
     dialer: Dialer,
     /// Limits the callers that wait for DNS lookups.
     lookups: Semaphore,
@@ -128,13 +128,13 @@ pub(crate) struct MembershipService {
 impl MembershipService {
     /// The `dialer` is the one that the transport uses.
     pub(crate) fn server(
-        membership: server::Membership<NoStore>,
+        membership: handlers::Membership<NoStore>,
         dialer: Dialer,
     ) -> MembershipServer<Self> {
         MembershipServer::new(Self::new(membership, dialer))
     }
 
-    fn new(membership: server::Membership<NoStore>, dialer: Dialer) -> Self {
+    fn new(membership: handlers::Membership<NoStore>, dialer: Dialer) -> Self {
         Self { membership, dialer, lookups: Semaphore::new(LOOKUPS_MAX) }
     }
 
@@ -217,10 +217,10 @@ impl Membership for MembershipService {
 }
 
 /// The implementation of `raft.v1.Replicas`.
-pub(crate) struct ReplicasService(server::Membership<NoStore>);
+pub(crate) struct ReplicasService(handlers::Membership<NoStore>);
 
 impl ReplicasService {
-    pub(crate) fn server(membership: server::Membership<NoStore>) -> ReplicasServer<Self> {
+    pub(crate) fn server(membership: handlers::Membership<NoStore>) -> ReplicasServer<Self> {
         ReplicasServer::new(Self(membership))
     }
 }
@@ -243,7 +243,7 @@ impl Replicas for ReplicasService {
 /// Refuses a node that the data do not fit. A member keeps its role, whether it `asks_to_vote` or
 /// not. Nodes before release 0.4.0 name no capacity.
 async fn check_capacity(
-    membership: &server::Membership<NoStore>,
+    membership: &handlers::Membership<NoStore>,
     metadata: &MetadataMap,
     id: NodeId,
     asks_to_vote: bool,
@@ -261,7 +261,7 @@ async fn check_capacity(
 }
 
 /// The reply to a new member.
-fn acceptance(membership: &server::Membership<NoStore>) -> wire::JoinReply {
+fn acceptance(membership: &handlers::Membership<NoStore>) -> wire::JoinReply {
     let members = membership.list().into_iter();
     let members = members
         .map(|member| wire::Address { id: member.id.get(), address: member.peer_addr })
@@ -332,7 +332,7 @@ mod tests {
                 }
             }
         });
-        MembershipService::new(server::Membership::new(handle.without_store()), dialer)
+        MembershipService::new(handlers::Membership::new(handle.without_store()), dialer)
     }
 
     /// Checks a call from `ip`, without a certificate and without the secret.

@@ -7,6 +7,7 @@
 use futures_util::future::BoxFuture;
 use tonic::{Code, Request, Response, Status};
 
+use crate::handlers::{Membership, Registered};
 use crate::node::NoStore;
 use crate::proto::TOKEN_KEY;
 use crate::proto::node::node_registration_server::{NodeRegistration, NodeRegistrationServer};
@@ -14,7 +15,6 @@ use crate::proto::node::{
     Empty, NodeInfo, NodeList, RegisterResponse, RequestVoteArgs, RequestVoteReply, Signal,
 };
 use crate::raft::{NodeId, Term};
-use crate::server::{Membership, Registered};
 
 use super::membership;
 

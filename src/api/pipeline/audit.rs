@@ -14,8 +14,8 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use crate::api::etcd::context::{Login, caller_of};
+use crate::handlers::{Caller, Server};
 use crate::net::listener::ClientConnection;
-use crate::server::{Caller, Server};
 
 use super::methods::Method;
 

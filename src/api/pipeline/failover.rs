@@ -16,8 +16,8 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::api::etcd::error::to_status;
+use crate::handlers::Error;
 use crate::node::RequestError;
-use crate::server::Error;
 
 use super::methods::{LONG, Method, RETRIED, WRITE};
 

@@ -133,11 +133,11 @@ mod tests {
 
     use super::*;
     use crate::api::{self, CallLogs, Names, Scheme, Schemes};
+    use crate::handlers::{ResponseMemory, Server};
     use crate::kv::Machine;
     use crate::net::listener::Connections;
     use crate::net::listener::{IntakeLimits, listen};
     use crate::node::Handle;
-    use crate::server::{ResponseMemory, Server};
     use crate::telemetry::metrics::{Constants, Metrics, PortMetrics};
 
     const PATIENCE: Duration = Duration::from_secs(20);

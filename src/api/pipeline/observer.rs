@@ -14,9 +14,9 @@ use http_body_util::BodyExt;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use crate::handlers::Server;
 use crate::net::listener::ClientConnection;
 use crate::proto::frame::MessageCounter;
-use crate::server::Server;
 use crate::telemetry::metrics::{RpcCall, RpcKind, Rpcs};
 use crate::telemetry::stages::Stages;
 use crate::telemetry::trace::{Call, Trace, Tracer};

@@ -19,10 +19,10 @@ use tower::{Service, ServiceExt};
 
 use crate::api::etcd::context::{Call, Context};
 use crate::api::etcd::error::to_status;
+use crate::handlers::{Error, Server};
 use crate::net::listener::ClientConnection;
 use crate::node::RequestError;
 use crate::proto::timeout::{TIMEOUT_HEADER, parse_timeout};
-use crate::server::{Error, Server};
 use crate::telemetry::metrics::Rpcs;
 
 use super::failover::{Client, Failover};

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use crate::sync::MutexExt;
+use crate::os::sync::MutexExt;
 use crate::telemetry::log_limit::LogLimit;
 use crate::telemetry::stages::{Stage, Stages};
 use crate::telemetry::trace::Call;

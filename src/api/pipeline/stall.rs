@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::handlers::{STALL_MAX, STALL_TIMEOUT};
 use crate::net::listener::{Direction, Progress, Traffic};
-use crate::server::{STALL_MAX, STALL_TIMEOUT};
 
 /// The least time between two looks at the connection.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);

@@ -17,12 +17,12 @@ use tonic::{Code, Request, Status};
 use tower::ServiceExt;
 
 use crate::api::{ClientConnection, ClientService};
+use crate::handlers::{Caller, PasswordWork, Passwords, Tokens};
 use crate::kv::{Access, Error, RangeRequest};
 use crate::net::tls::PresentedCertificate;
 use crate::proto::etcdserverpb::auth_client::AuthClient;
 use crate::proto::etcdserverpb::kv_client::KvClient;
 use crate::proto::{authpb, etcdserverpb as pb, v3electionpb as election};
-use crate::server::{Caller, PasswordWork, Passwords, Tokens};
 
 use super::{METHODS, TestServer, assert_refused, get, member, put};
 
@@ -469,7 +469,7 @@ async fn lease_keys_require_read_permission() {
 
 #[test]
 fn debug_output_hides_passwords() {
-    let caller = crate::server::Credentials::Token(Arc::from("secret"));
+    let caller = crate::handlers::Credentials::Token(Arc::from("secret"));
     assert!(!format!("{caller:?}").contains("secret"));
 }
 

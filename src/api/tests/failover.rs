@@ -131,7 +131,7 @@ async fn write_waits_for_an_election_but_not_for_a_long_catch_up() {
     for (leader, read_ms, expected) in [
         (None, 3000, Ok(())),
         (Some(2), 100, Ok(())),
-        (Some(2), 3000, Err(server::Error::NotReady)),
+        (Some(2), 3000, Err(handlers::Error::NotReady)),
     ] {
         let (handle, mut ends) = Handle::for_tests(Arc::default(), Vec::new());
         ends.status.send_modify(|status| {
@@ -143,7 +143,7 @@ async fn write_waits_for_an_election_but_not_for_a_long_catch_up() {
             tokio::time::sleep(Duration::from_millis(read_ms)).await;
             let _ = reply.send(Ok(()));
         });
-        let memory = server::ResponseMemory::new(0, std::sync::mpsc::sync_channel(0).0);
+        let memory = handlers::ResponseMemory::new(0, std::sync::mpsc::sync_channel(0).0);
         assert_eq!(Server::new(handle, memory).wait_for_start().await, expected, "{leader:?}");
     }
 }

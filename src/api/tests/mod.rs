@@ -19,11 +19,13 @@ use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
+use crate::handlers::{self, Caller, Consistency, Outcome, Server};
 use crate::kv;
 use crate::net::dial::Dialer;
 use crate::node::{
     self, Applied, Event, Handle, Limits, Member, ReplyChannels, RequestError, TestEnds,
 };
+use crate::os::sync::RwLockExt;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::cluster_client::ClusterClient;
 use crate::proto::etcdserverpb::kv_client::KvClient;
@@ -31,8 +33,6 @@ use crate::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use crate::proto::node::Empty;
 use crate::proto::node::node_registration_client::NodeRegistrationClient;
 use crate::raft::{Index, NodeId, Role, Term};
-use crate::server::{self, Caller, Consistency, Outcome, Server};
-use crate::sync::RwLockExt;
 use crate::telemetry::metrics::{Constants, Format, Metrics, RpcKind};
 
 use super::pipeline::methods::{LEARNER, METHODS, Method};
@@ -111,8 +111,8 @@ async fn member(leads: bool) -> TestServer {
     let metrics = Arc::new(Metrics::of(Constants::default(), super::rpc_names()));
     let rpcs = Arc::clone(&metrics.rpcs);
     let (work, to_do) = std::sync::mpsc::sync_channel(8);
-    std::thread::spawn(move || to_do.into_iter().map(|work: server::Work| work()).count());
-    let memory = server::ResponseMemory::new(RESPONSE_MEMORY_BYTES, work);
+    std::thread::spawn(move || to_do.into_iter().map(|work: handlers::Work| work()).count());
+    let memory = handlers::ResponseMemory::new(RESPONSE_MEMORY_BYTES, work);
     tokio::spawn(memory.clone().cancel_stalled());
     let pages = axum::Router::new();
     let names = super::Names::default();
@@ -124,7 +124,7 @@ async fn member(leads: bool) -> TestServer {
     });
     let logs = super::CallLogs { audit: Some(audit), ..super::CallLogs::default() };
     let server = Server::new(handle.clone(), memory)
-        .with_authentication(server::Tokens::signed(auth::TOKEN_TTL), auth::passwords());
+        .with_authentication(handlers::Tokens::signed(auth::TOKEN_TTL), auth::passwords());
     tokio::spawn(server.watches().clone().run());
     tokio::spawn(server.leases().clone().run());
     tokio::spawn(server.health().clone().run());
@@ -137,7 +137,7 @@ async fn member(leads: bool) -> TestServer {
         Box::pin(async move { Ok(candidate.get() == 1 && term > Term(5)) })
     });
     let services = tonic::service::Routes::default();
-    let membership = server::Membership::new(handle.clone());
+    let membership = handlers::Membership::new(handle.clone());
     let routes = super::peer_routes(membership, Dialer::plain(), request_vote, services);
     let serving = transport::Server::builder().add_routes(routes);
     tokio::spawn(serving.serve_with_incoming(incoming));

@@ -1,7 +1,7 @@
 //! Calls with a JSON Web Token from before a change of users or roles.
 
+use crate::handlers::{Caller, Consistency, Credentials, JwtOptions, Tokens};
 use crate::kv::{AuthRequest, Command, Envelope, Error, LeaseId, Origin, RangeRequest};
-use crate::server::{Caller, Consistency, Credentials, JwtOptions, Tokens};
 
 use super::auth::{TOKEN_TTL, enable, passwords, with_users};
 use super::member;

@@ -8,7 +8,7 @@ use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::kv_client::KvClient;
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
-use crate::server::{self, Caller, Consistency};
+use crate::handlers::{self, Caller, Consistency};
 
 use super::{RESPONSE_MEMORY_BYTES, all, assert_refused, get, kilobytes, member, put};
 
@@ -102,7 +102,7 @@ async fn range_stream_keeps_its_revision_until_compaction() {
     assert!(keys < 100, "something is left");
     kv.compact(pb::CompactionRequest { revision, physical: true }).await.expect("done");
     let end = stream.next().await.map(|_| ()).expect_err("the revision is gone");
-    assert_eq!(end, server::Error::Kv(kv::Error::Compacted));
+    assert_eq!(end, handlers::Error::Kv(kv::Error::Compacted));
 }
 
 fn blank() -> kv::RangeRequest {

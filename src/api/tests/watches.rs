@@ -16,13 +16,13 @@ use tonic::{Code, Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 use tower::ServiceExt;
 
+use crate::handlers::Caller;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::kv_client::KvClient;
 use crate::proto::etcdserverpb::watch_client::WatchClient;
 use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::frame::MessageCounter;
-use crate::server::Caller;
 
 use super::{CLUSTER_ID, REQUEST_BYTES_MAX, member, put};
 

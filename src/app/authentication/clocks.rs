@@ -14,7 +14,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 use tracing::warn;
 
-use crate::sync::MutexExt;
+use crate::os::sync::MutexExt;
 use crate::transport::{CallTimeouts, Callee, PeerClient};
 
 /// The maximum time that the first logins wait for an unresponsive member.

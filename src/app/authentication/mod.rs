@@ -19,11 +19,11 @@ use crate::api;
 use crate::config::{
     AuditLog, NodeConfig, ROOT_PASSWORD, ROOT_PASSWORD_FILE, RootPassword, TokenKind,
 };
-use crate::platform::threads::{SystemError, off_loop, start_thread};
-use crate::process::log;
-use crate::server::{JwtOptions, PasswordWork, Passwords, Tokens};
+use crate::handlers::{JwtOptions, PasswordWork, Passwords, Tokens};
+use crate::os::sync::MutexExt;
+use crate::os::threads::{SystemError, off_loop, start_thread};
+use crate::output::log;
 use crate::start::StartError;
-use crate::sync::MutexExt;
 use crate::transport::PeerClient;
 
 use clocks::Clocks;

@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout};
 use crate::archive::error::Error;
 use crate::archive::format::envelope;
 use crate::config::Cloud;
-use crate::sync::MutexExt;
+use crate::os::sync::MutexExt;
 
 use super::credentials::{self, Variables};
 use super::{Bucket, Usage};

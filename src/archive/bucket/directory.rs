@@ -17,8 +17,8 @@ use tempfile::NamedTempFile;
 
 use crate::archive::error::Error;
 use crate::archive::format::name::History;
-use crate::platform::threads::off_loop;
-use crate::sync::MutexExt;
+use crate::os::sync::MutexExt;
+use crate::os::threads::off_loop;
 
 use super::Bucket;
 

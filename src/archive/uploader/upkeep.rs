@@ -13,7 +13,7 @@ use crate::archive::error::Error;
 use crate::archive::format::name::History;
 use crate::archive::restore::replay::{Limits, restore};
 use crate::archive::restore::target::Target;
-use crate::sync::RwLockExt;
+use crate::os::sync::RwLockExt;
 
 use super::observe::{Job, Verified};
 use super::{Member, Uploader};

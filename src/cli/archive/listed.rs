@@ -9,7 +9,7 @@ use crate::archive::{
     self, Archive, Catalog, Error, Failure, Limits, ObjectStorage, Restored, Target, Usage,
 };
 use crate::config::{ArchiveUrl, NodeConfig};
-use crate::process::exit;
+use crate::output::exit;
 
 use super::text::{Refusal, remark};
 

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tokio::sync::Notify;
 
 use crate::archive::{Cause, Change, KeyChange, Utc};
-use crate::process::exit;
+use crate::output::exit;
 
 use super::command::{Detail, LogOptions};
 use super::listed::Listed;

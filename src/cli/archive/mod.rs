@@ -14,7 +14,7 @@ mod undo;
 use std::process::ExitCode;
 
 use crate::config::NodeConfig;
-use crate::process::exit;
+use crate::output::exit;
 
 use command::Command;
 use listed::Listed;

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use bytesize::ByteSize;
 
 use crate::archive::{self, BackupFile, Error, Failure, Moment, Restored, Target, Utc};
-use crate::process::exit;
+use crate::output::exit;
 
 use super::listed::Listed;
 use super::text::{Refusal, print, remark, report};

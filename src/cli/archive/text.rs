@@ -6,7 +6,7 @@ use std::io;
 use crate::archive::{Error, Failure};
 use crate::cli::client;
 use crate::cli::outcome::deliver;
-use crate::process::{exit, log};
+use crate::output::{exit, log};
 
 /// An exit code, and the reason for it.
 #[derive(Debug)]

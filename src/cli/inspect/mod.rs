@@ -13,7 +13,7 @@ use std::{fs, io};
 use serde::Serialize;
 
 use crate::backup::{self, Content, OnDisk};
-use crate::process::exit;
+use crate::output::exit;
 use crate::storage::{self, RealDisk, inspect};
 
 use super::neighbour::{Uses, beside};

@@ -19,7 +19,7 @@ use crate::cli::outcome::{block_on, complain};
 use crate::config::{LogFormat, NodeConfig, PodAddress, reachable};
 use crate::net::address::HostPort;
 use crate::net::dial::Dialer;
-use crate::process::exit;
+use crate::output::exit;
 use crate::start::pod::declaration::{declared_last, mark_deleted, resolve};
 use crate::start::pod::size::DNS_CACHE_MAX;
 

@@ -9,7 +9,7 @@ use tokio::net::lookup_host;
 use crate::cli::client::Failure;
 use crate::cli::outcome::{block_on, complain, say};
 use crate::config::PodAddress;
-use crate::process::exit;
+use crate::output::exit;
 use crate::proto::etcdserverpb::cluster_client::ClusterClient;
 use crate::proto::etcdserverpb::{Member, MemberRemoveRequest};
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::cli::client::{Access, Failure};
 use crate::cli::doctor::{self, Failing};
 use crate::cli::outcome::{block_on, complain, say};
-use crate::process::exit;
+use crate::output::exit;
 use crate::proto::etcdserverpb::kv_client::KvClient;
 use crate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 

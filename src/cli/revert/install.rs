@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Access, access};
 
 use crate::backup::Footprint;
-use crate::backup::data_dir::{DataDir, Paths};
 use crate::config::NodeConfig;
+use crate::etcd::data_dir::{DataDir, Paths};
 use crate::start::capacity::Capacity;
 use crate::start::import::marker_path;
 use crate::start::import::stale::{
@@ -177,7 +177,7 @@ fn stage(
 ) -> io::Result<Footprint> {
     let (paths, new) = (Paths::new(staging, Some(staged_log)), &mut source.directory);
     new.write(source.machine.store(), &paths)?;
-    let unreadable = |error: crate::backup::data_dir::Error| io::Error::other(error.cause());
+    let unreadable = |error: crate::etcd::data_dir::Error| io::Error::other(error.cause());
     let read = DataDir::open(&paths).map_err(unreadable)?;
     let footprint = paths.footprint(Capacity::of(config).keys_max()).map_err(unreadable)?;
     let is_whole = (footprint.revision, footprint.keys) == source.expected

@@ -22,9 +22,9 @@ use bytesize::ByteSize;
 
 use crate::backup::Footprint;
 use crate::backup::cluster::Cluster;
-use crate::backup::data_dir::Paths;
-use crate::compat::RevertFlags;
 use crate::config::NodeConfig;
+use crate::etcd::data_dir::Paths;
+use crate::etcd::launcher::RevertFlags;
 use crate::start::StartError;
 use crate::start::cause::Cause;
 use crate::start::directory::Directory;

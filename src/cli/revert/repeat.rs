@@ -3,9 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::backup::data_dir::{DataDir, Paths};
-use crate::compat::RevertFlags;
 use crate::config::NodeConfig;
+use crate::etcd::data_dir::{DataDir, Paths};
+use crate::etcd::launcher::RevertFlags;
 
 use super::decision::Refusal;
 use super::install::{self, Earlier, has_log};

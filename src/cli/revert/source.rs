@@ -7,10 +7,10 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use crate::backup::cluster::{Cluster, Peer};
-use crate::backup::data_dir::{NewDirectory, Position};
 use crate::backup::{Backup, OnDisk};
-use crate::compat::RevertFlags;
 use crate::config::NodeConfig;
+use crate::etcd::data_dir::{NewDirectory, Position};
+use crate::etcd::launcher::RevertFlags;
 use crate::kv::{Envelope, LogPosition, Machine};
 use crate::node::replay::{Replayed, replay};
 use crate::raft::{Configuration, DirectoryId, Entry, EntryId, NodeId, Payload};

@@ -11,7 +11,7 @@
 //! the command that turns authentication on. So a token is valid on all members, but not after
 //! authentication was turned off.
 //!
-//! Deliberately absent: the verification of passwords and tokens, which is in `server`.
+//! Deliberately absent: the verification of passwords and tokens, which is in `handlers`.
 
 mod administration;
 mod encoding;

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 
 use crate::kv::types::RangeRequest;
-use crate::sync::MutexExt;
+use crate::os::sync::MutexExt;
 
 use super::key::Key;
 use super::revision::Revision;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use crate::kv::snapshot::error::SnapshotError;
-use crate::sync::MutexExt;
+use crate::os::sync::MutexExt;
 
 /// The revisions that readers need. Clones share them.
 #[derive(Clone, Debug, Default)]

@@ -8,7 +8,7 @@
 //! One command may delete the whole store. So the events of a revision with many changes are read
 //! in steps ([`RevisionReader`]), and are never in memory all at once.
 //!
-//! Deliberately absent: queues, streams and slow clients. They are in `server`.
+//! Deliberately absent: queues, streams and slow clients. They are in `handlers`.
 
 mod interval;
 mod owners;

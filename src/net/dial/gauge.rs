@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::net::TcpStream;
 
-use crate::platform::tcp::tcp_bytes;
-use crate::sync::MutexExt;
+use crate::os::sync::MutexExt;
+use crate::os::tcp::tcp_bytes;
 
 /// `TCP_USER_TIMEOUT`: the kernel ends a connection whose bytes stay unacknowledged for so long.
 pub(super) const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(20);

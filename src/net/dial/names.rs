@@ -17,7 +17,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::sync::MutexExt;
+use crate::os::sync::MutexExt;
 
 use crate::telemetry::causes::describe;
 

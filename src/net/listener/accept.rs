@@ -22,7 +22,7 @@ use tracing::warn;
 
 use crate::net::tls::{self, PresentedCertificate};
 use crate::net::token_bucket::{Rate, TokenBucket};
-use crate::platform::threads::SystemError;
+use crate::os::threads::SystemError;
 use crate::telemetry::log_limit::LogLimit;
 
 use super::connection::{ByteStream, Connection, Timeouts, set_options};

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 
-use crate::sync::MutexExt;
+use crate::os::sync::MutexExt;
 use crate::telemetry::log_limit::LogLimit;
 use crate::telemetry::metrics::PortMetrics;
 

@@ -20,8 +20,8 @@ use tokio_rustls::server::TlsStream;
 use tracing::{debug, warn};
 
 use crate::net::tls::{self, PresentedCertificate};
-use crate::platform::threads::{SystemError, start_thread};
-use crate::sync::MutexExt;
+use crate::os::sync::MutexExt;
+use crate::os::threads::{SystemError, start_thread};
 use crate::telemetry::log_limit::LogLimit;
 
 use super::connection::ByteStream;

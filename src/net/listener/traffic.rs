@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 
 use tracing::debug;
 
-use crate::platform::tcp::{TcpBytes, tcp_bytes};
+use crate::os::tcp::{TcpBytes, tcp_bytes};
 
 use super::port_log::PortLog;
 

@@ -9,7 +9,7 @@ use rustls::ClientConfig;
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
-use crate::sync::RwLockExt;
+use crate::os::sync::RwLockExt;
 
 use super::certificate::Certificate;
 use super::files::{self, Contents, Fault, Faults, Material};

@@ -23,8 +23,8 @@ use crate::node::status::members::{Member, Members};
 use crate::node::status::timeline::Timeline;
 use crate::node::status::{MemberReport, Status};
 use crate::node::workers::disk_space::DiskSpace;
+use crate::os::sync::{MutexExt, RwLockExt};
 use crate::raft::{Change, Configuration, Index, NodeId};
-use crate::sync::{MutexExt, RwLockExt};
 use crate::telemetry::stages::{self, Stage};
 
 use super::admission::Admission;

@@ -19,8 +19,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::node::workers::throttle::{Demand, pause_after};
+use crate::os::sync::MutexExt;
 use crate::raft::{Entry, Payload};
-use crate::sync::MutexExt;
 
 /// The size from which a command is large, and the size up to which it is small. Commands in
 /// between are not paced and cause no pacing: a client whose values vary a little is not slowed

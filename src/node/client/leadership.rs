@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use crate::node::priority::{Priority, Standing};
+use crate::os::sync::MutexExt;
 use crate::raft::NodeId;
-use crate::sync::MutexExt;
 
 /// The priority of this member, and the state that decides when it requests leadership.
 #[derive(Debug, Default)]

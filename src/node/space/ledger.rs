@@ -11,7 +11,7 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use crate::node::client::reply::Applied;
 use crate::node::error::RequestError;
-use crate::sync::MutexExt;
+use crate::os::sync::MutexExt;
 use crate::testpoints::mutate;
 
 use super::rules::{Charge, Decision, Level};

@@ -24,8 +24,8 @@ use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::kv::{Command, StoreFigures};
+use crate::os::sync::MutexExt;
 use crate::raft::{Configuration, NodeId};
-use crate::sync::MutexExt;
 use crate::telemetry::stages::{self, Stage};
 use crate::testpoints::mutate;
 

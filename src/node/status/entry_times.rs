@@ -6,8 +6,8 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
+use crate::os::sync::MutexExt;
 use crate::raft::{Entry, Index, Persist, PersistSeq};
-use crate::sync::MutexExt;
 use crate::telemetry::times::UnixClock;
 
 pub use crate::telemetry::times::{EntryTime, Interval};

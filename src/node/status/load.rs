@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
-use crate::sync::MutexExt;
+use crate::os::sync::MutexExt;
 
 /// The time between samples.
 pub const SAMPLE_INTERVAL_MS: u64 = 5000;

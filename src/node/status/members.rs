@@ -8,8 +8,8 @@ use std::sync::{Arc, RwLock};
 
 use tokio::sync::watch;
 
+use crate::os::sync::RwLockExt;
 use crate::raft::{Attributes, Configuration, NodeId};
-use crate::sync::RwLockExt;
 
 /// A member of the cluster, as clients and operators know it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 
 use crate::node::clock;
+use crate::os::sync::MutexExt;
 use crate::raft::Term;
-use crate::sync::MutexExt;
 
 use super::TimelineEvent;
 

@@ -8,9 +8,9 @@ use std::sync::{Arc, RwLock};
 use bytes::{Bytes, BytesMut};
 
 use crate::kv::{Machine, SnapshotCursor, SnapshotError};
+use crate::os::sync::RwLockExt;
 use crate::raft::SnapshotMeta;
 use crate::storage::Disk;
-use crate::sync::RwLockExt;
 
 use super::applier::Applier;
 use super::snapshot_stream::{self, CHUNK_BYTES};

@@ -7,7 +7,7 @@ use std::sync::RwLock;
 use bytes::{Buf, Bytes, BytesMut};
 
 use crate::kv::{self, Machine, SnapshotCursor, SnapshotLoader};
-use crate::sync::RwLockExt;
+use crate::os::sync::RwLockExt;
 
 // The names of release 0.1.0.
 #[doc(hidden)]

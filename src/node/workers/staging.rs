@@ -7,8 +7,8 @@
 use std::sync::{Arc, Mutex};
 
 use crate::kv::{Machine, StoreFigures};
+use crate::os::sync::MutexExt;
 use crate::raft::EntryId;
-use crate::sync::MutexExt;
 
 /// An old state within this fraction of the limit is not worth freeing first.
 const NEGLIGIBLE_PART: u64 = 16;

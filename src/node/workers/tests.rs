@@ -2,10 +2,10 @@
 
 use crate::kv::{Command, LogPosition, Machine, PutRequest, StoreHash};
 use crate::node::replay::replay;
+use crate::os::sync::RwLockExt;
 use crate::raft::{Configuration, Entry, EntryId, Index, NodeId, Payload, SnapshotMeta, Term};
 use crate::storage::testing::SimDisk;
 use crate::storage::{Disk, Identity, Options};
-use crate::sync::RwLockExt;
 
 use super::applier::Applier;
 use super::received::Receiving;

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::sync::MutexExt;
+use crate::os::sync::MutexExt;
 
 /// The bytes that one step of throttled work moves.
 pub(crate) const STEP_BYTES: usize = 256 << 10;

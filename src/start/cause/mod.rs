@@ -4,8 +4,8 @@
 mod remedies;
 mod text;
 
-use crate::backup::data_dir::{Member, Position};
 use crate::config::NodeConfig;
+use crate::etcd::data_dir::{Member, Position};
 use crate::net::address::HostPort;
 use crate::node::survey::Stall;
 use crate::raft::NodeId;

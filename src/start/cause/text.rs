@@ -1,7 +1,7 @@
 //! The description of each cause. That of a wait is the predicate of a sentence about the member.
 
-use crate::backup::data_dir::{Member, Position};
 use crate::config::NodeConfig;
+use crate::etcd::data_dir::{Member, Position};
 use crate::node::survey::Stall;
 use crate::raft::NodeId;
 use crate::start::error::{RestoreError, StartError};

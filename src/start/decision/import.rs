@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow::{Break, Continue};
 
-use crate::backup::data_dir::{Outcome, Position, Turn, is_outvoted};
 use crate::config::{ForceNewCluster, LastMember, NodeConfig};
+use crate::etcd::data_dir::{Outcome, Position, Turn, is_outvoted};
 use crate::net::address::HostPort;
 use crate::node::survey::Report;
 use crate::start::cause::Cause;

@@ -1,8 +1,8 @@
 //! Each guard with the case that it stops, and the nearest case that it lets pass. Whole lives of
 //! clusters are in `tests/sim/starts`.
 
-use crate::backup::data_dir::{Member, Offer, Outcome, Position, Successor};
 use crate::config::member_id;
+use crate::etcd::data_dir::{Member, Offer, Outcome, Position, Successor};
 use crate::node::survey::Report;
 use crate::raft::{EntryId, Index, Term};
 use crate::start::description::Description;

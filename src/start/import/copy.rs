@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use crate::backup::data_dir::{DataDir, Member, Offer, Outcome, Position, Successor};
 use crate::config::{self, NodeConfig};
+use crate::etcd::data_dir::{DataDir, Member, Offer, Outcome, Position, Successor};
 use crate::net::address::HostPort;
 use crate::node::survey::Report;
 use crate::raft::NodeId;

@@ -6,12 +6,12 @@ use tracing::{info, warn};
 
 use crate::api::etcd::convert;
 use crate::backup::Footprint;
-use crate::backup::data_dir::{self, DataDir, History, Paths};
 use crate::config::NodeConfig;
+use crate::etcd::data_dir::{self, DataDir, History, Paths};
 use crate::kv::Machine;
 use crate::node::replay::{self, Replayed};
 use crate::node::survey::FIRST_INDEX;
-use crate::platform::threads::off_loop;
+use crate::os::threads::off_loop;
 use crate::raft::types::NUMBER_MAX;
 use crate::raft::{EntryId, Index, Term};
 use crate::start::capacity::Capacity;

@@ -28,8 +28,8 @@ use tracing::warn;
 
 use crate::api::peer::import::{ImportService, ImportState};
 use crate::api::peer::survey::SurveyService;
-use crate::backup::data_dir::{self, Paths};
 use crate::config::NodeConfig;
+use crate::etcd::data_dir::{self, Paths};
 use crate::proto::raft::import_server::ImportServer;
 use crate::storage::{self, RealDisk};
 use crate::transport;
@@ -44,7 +44,7 @@ use super::security::Security;
 use decision::{Facts, Found};
 use record::own_path;
 
-pub use crate::backup::data_dir::{Member, Offer, Outcome, Position};
+pub use crate::etcd::data_dir::{Member, Offer, Outcome, Position};
 pub use copy::EtcdCopy;
 pub(crate) use copy::crossed;
 pub(super) use install::OpenCopy;

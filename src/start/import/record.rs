@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup::data_dir::{Outcome, Position, Successor};
 use crate::config::NodeConfig;
+use crate::etcd::data_dir::{Outcome, Position, Successor};
 use crate::start::json_file;
 
 /// Version 1 has no checksums, and its files are never retired.

@@ -10,8 +10,8 @@ use std::time::SystemTime;
 
 use tracing::{info, warn};
 
-use crate::backup::data_dir::Outcome;
 use crate::config::NodeConfig;
+use crate::etcd::data_dir::Outcome;
 use crate::kv::Store;
 use crate::raft::Configuration;
 use crate::start::identity::Bootstrap;
@@ -234,7 +234,7 @@ pub(crate) fn unused_name(directory: &Path, name: &str) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::data_dir::Successor;
+    use crate::etcd::data_dir::Successor;
     use crate::raft::NodeId;
 
     fn put_database(directory: &Path, content: &str) {

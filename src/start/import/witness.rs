@@ -72,7 +72,7 @@ impl Witness {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::data_dir::{Member, Offer, Position};
+    use crate::etcd::data_dir::{Member, Offer, Position};
 
     #[test]
     fn only_a_member_of_etcd_that_began_empty_gets_an_answer() {

@@ -19,8 +19,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 
+use crate::os::sync::MutexExt;
 use crate::raft::types::{EntryId, Index, SnapshotMeta};
-use crate::sync::MutexExt;
 use crate::testpoints::{Mark, mark, mutate};
 
 use super::disk::{Access, Disk, DiskFile};

@@ -13,8 +13,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::inode::{Inode, Keep, Lie, SECTOR_BYTES};
 use super::rng::Rng;
+use crate::os::sync::MutexExt;
 use crate::storage::disk::{Access, Disk, DiskFile};
-use crate::sync::MutexExt;
 
 /// A fault of one operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
-use crate::sync::MutexExt;
+use crate::os::sync::MutexExt;
 
 /// One other member.
 #[derive(Clone, Debug)]

@@ -10,7 +10,7 @@ use crate::eventually;
 use crate::steps::host::Host;
 
 /// `make.sh` in that folder has the commands that wrote it. cargo runs tests in the top folder.
-const FIXTURE: &str = "src/backup/data_dir/testdata";
+const FIXTURE: &str = "src/etcd/data_dir/testdata";
 
 const SEGMENT: &str = "member/wal/0000000000000000-0000000000000000.wal";
 

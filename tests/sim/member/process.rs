@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
+use raft_node::handlers::{Hub, WatchLimits};
 use raft_node::kv::Machine;
 use raft_node::node::clock::Watchdog;
 use raft_node::node::replay::Replayed;
@@ -16,7 +17,6 @@ use raft_node::node::{
 };
 use raft_node::raft::peer_claim::{Claim, ClaimCheck};
 use raft_node::raft::{DirectoryId, Index, NodeId, SnapshotMeta};
-use raft_node::server::{Hub, WatchLimits};
 use raft_node::storage::testing::SimDisk;
 use raft_node::storage::{self, PeerDirectories, SnapshotStore, SpareJob};
 use raft_node::telemetry::metrics::Metrics;

@@ -7,12 +7,12 @@ use std::pin::Pin;
 
 use futures_util::FutureExt;
 use harness::checkers::{Answer, Freshness, OperationId, Request, Sender, Time};
+use raft_node::handlers::{
+    Caller, Consistency, Credentials, Error, ResponseMemory, Server, WatchRequest, WatchStream,
+};
 use raft_node::kv::{Command, Error as Refusal, Response, Store};
 use raft_node::node::{
     Applied, Event, Handle, ProposalReply, Replies, ReplyChannels, RequestError,
-};
-use raft_node::server::{
-    Caller, Consistency, Credentials, Error, ResponseMemory, Server, WatchRequest, WatchStream,
 };
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;

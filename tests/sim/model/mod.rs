@@ -18,7 +18,7 @@ mod setup;
 mod specs;
 mod steps;
 #[allow(dead_code, reason = "the search uses only mutexes")]
-#[path = "../../../src/sync.rs"]
+#[path = "../../../src/os/sync.rs"]
 mod sync;
 mod system_state;
 pub mod trials;

@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, RwLock, mpsc as thread_channel};
 use std::time::Duration;
 
+use raft_node::handlers::{ResponseMemory, Server};
 use raft_node::kv::{Envelope, EventKind, LogPosition, Machine};
 use raft_node::node::clock::Watchdog;
 use raft_node::node::{
     Applied, Event, Handle, Limits, Member, ProposalReply, ReplyChannels, RequestError, Status,
 };
 use raft_node::raft::{Index, NodeId, Term};
-use raft_node::server::{ResponseMemory, Server};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::rng::Rng;

@@ -8,12 +8,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use libtest_mimic::{Failed, Trial};
+use raft_node::handlers::{Caller, Server};
 use raft_node::kv::{
     AuthRequest, Command, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseId,
     LeaseRevokeRequest, PutRequest, RequestOp, SnapshotCursor, SnapshotError, Store, TxnRequest,
 };
 use raft_node::node::RequestError;
-use raft_node::server::{Caller, Server};
 use tokio::time::{sleep, timeout};
 
 use crate::rng::Rng;

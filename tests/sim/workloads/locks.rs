@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use libtest_mimic::Failed;
+use raft_node::handlers::{Caller, Consistency, Error, Server};
 use raft_node::kv::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, Error as Refusal, LeaseId,
     RequestOp, TxnRequest,
 };
-use raft_node::server::{Caller, Consistency, Error, Server};
 
 use crate::faults::{Decision, Fault, Whom};
 use crate::hosts;

@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use harness::checkers::Sender;
+use raft_node::handlers::{
+    Error, Kinds, NO_WATCH, SharedEvent, WatchLimits, WatchRequest, WatchResponse, WatchStream,
+};
 use raft_node::kv::{
     Command, Event, EventKind, KeySet, KeyValue, LogPosition, Machine, RangeRequest, Store,
-};
-use raft_node::server::{
-    Error, Kinds, NO_WATCH, SharedEvent, WatchLimits, WatchRequest, WatchResponse, WatchStream,
 };
 
 use crate::log::Log;

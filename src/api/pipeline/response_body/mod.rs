@@ -19,10 +19,10 @@ use tonic::body::Body;
 
 use crate::api::etcd::encode::{self, Part, Parts};
 use crate::api::etcd::error::to_status;
+use crate::handlers::{self, Error, Reservation, ResponseMemory};
 use crate::net::listener::Traffic;
+use crate::os::sync::MutexExt;
 use crate::proto::frame;
-use crate::server::{self, Error, Reservation, ResponseMemory};
-use crate::sync::MutexExt;
 
 use super::stall::Stall;
 
@@ -167,7 +167,7 @@ impl Outgoing {
     }
 }
 
-impl server::Outgoing for Outgoing {
+impl handlers::Outgoing for Outgoing {
     fn cancel_if_stalled(&self) -> bool {
         let mut state = self.state.locked();
         let is_stalled = |taken: Instant| self.stall.locked().is_over_limit(taken.elapsed());

@@ -7,7 +7,7 @@ use http_body::Body as _;
 use prost::Message;
 use tonic::Code;
 
-use crate::server::{Outgoing as _, STALL_TIMEOUT};
+use crate::handlers::{Outgoing as _, STALL_TIMEOUT};
 
 use super::*;
 use crate::api::etcd::convert;
@@ -22,7 +22,7 @@ const HEADER: pb::ResponseHeader =
 
 fn memory() -> ResponseMemory {
     let (work, to_do) = sync_channel(8);
-    std::thread::spawn(move || to_do.into_iter().map(|work: crate::server::Work| work()).count());
+    std::thread::spawn(move || to_do.into_iter().map(|work: crate::handlers::Work| work()).count());
     ResponseMemory::new(64 << 20, work)
 }
 

@@ -39,7 +39,7 @@ macro_rules! files {
             $((concat!("/", $own), include_str!(concat!("page/", $own))),)*
             $((
                 concat!("/admin/console/", $shared),
-                include_str!(concat!("../../../admin/console/", $shared)),
+                include_str!(concat!("../../../api/admin/console/", $shared)),
             ),)*
         ]
     };

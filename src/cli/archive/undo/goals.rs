@@ -10,7 +10,7 @@ use crate::cli::archive::listed::Listed;
 use crate::cli::archive::selection::{revision_flags, unix_time_hint};
 use crate::cli::archive::text::{Refusal, keys, remark};
 use crate::kv::{self, EventKind};
-use crate::process::exit;
+use crate::output::exit;
 use crate::proto::mvccpb::KeyValue;
 
 use super::cluster::Span;

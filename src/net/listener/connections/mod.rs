@@ -24,7 +24,7 @@ use tracing::warn;
 
 use crate::net::tls::MemberStreams;
 use crate::net::token_bucket::{Rate, TokenBucket};
-use crate::sync::MutexExt;
+use crate::os::sync::MutexExt;
 use crate::telemetry::metrics::PortMetrics;
 
 use super::client_connection::ClientConnection;

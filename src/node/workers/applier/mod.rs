@@ -29,9 +29,9 @@ use crate::node::client::reply_batcher::ReplyBatch;
 use crate::node::error::RequestError;
 use crate::node::event::Event;
 use crate::node::replay::{self, Error};
+use crate::os::sync::{MutexExt, RwLockExt};
 use crate::raft::{Configuration, Entry, EntryId, Index, Payload, SnapshotMeta};
 use crate::storage::{Disk, SnapshotReader, SnapshotStore};
-use crate::sync::{MutexExt, RwLockExt};
 use crate::telemetry::metrics::Metrics;
 use crate::testpoints::{Mark, mark, mutate};
 

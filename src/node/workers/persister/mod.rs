@@ -21,9 +21,9 @@ use tracing::warn;
 
 use crate::node::client::reply::ReplyChannels;
 use crate::node::event::Event;
+use crate::os::sync::MutexExt;
 use crate::raft::{Entry, EntryId, Persist, PersistSeq, SnapshotMeta};
 use crate::storage::{self, Disk, SnapshotInfo, SnapshotStore, SpareJob, SpareSegment, Wal};
-use crate::sync::MutexExt;
 use crate::telemetry::metrics::Metrics;
 use crate::testpoints::{Mark, mark, mutate};
 

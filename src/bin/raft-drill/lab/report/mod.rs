@@ -377,7 +377,7 @@ mod tests {
 
     #[test]
     fn colours_are_those_of_the_page() {
-        let page = include_str!("../../../../admin/console/console.css");
+        let page = include_str!("../../../../api/admin/console/console.css");
         let colours =
             OWN_STYLE.split(['{', ';']).map(str::trim).filter(|one| one.starts_with("--"));
         assert_eq!(colours.filter(|colour| page.contains(colour)).count(), 8);

@@ -1,0 +1,93 @@
+//! Advice: the conditions that need a person, each with its effect on clients and its remedy.
+//!
+//! The console receives it with `/cluster`, and `raft-node doctor` from `/advice`. Neither route
+//! needs a login, so advice never names a key.
+
+mod cards;
+mod rules;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use serde::{Deserialize, Serialize};
+
+use crate::handlers::ClusterView;
+use crate::node::clock;
+
+use super::Admin;
+
+/// The response of `/advice`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Diagnosis {
+    /// The name of the member whose view this is.
+    pub(crate) by: String,
+    pub(crate) advice: Vec<Advice>,
+}
+
+/// One condition, with all members that have it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Advice {
+    /// A stable name, for scripts and for the console's buttons.
+    pub(crate) kind: String,
+    pub(crate) severity: Severity,
+    pub(crate) title: String,
+    pub(crate) findings: Vec<Finding>,
+    /// What clients notice.
+    pub(crate) effect: String,
+    pub(crate) remedy: String,
+    /// It contains no name or other text of a user, so it is safe to paste.
+    pub(crate) command: String,
+    pub(crate) manual: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Severity {
+    /// Clients fail, or data is at stake.
+    Critical,
+    Warning,
+}
+
+/// The evidence for a condition, in one sentence.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Finding {
+    pub(crate) text: String,
+    /// How far a member has caught up.
+    pub(crate) percent: Option<u64>,
+}
+
+/// The advice for `view`, the gravest first.
+pub(super) fn of(admin: &Admin, view: &ClusterView) -> Vec<Advice> {
+    let handle = admin.server.handle();
+    let reached = admin.overview.contacts().into_iter().filter(|peer| peer.reached);
+    let (revision, compacted) =
+        handle.with_store(|store| (store.revision(), store.compacted_revision()));
+    rules::advise(&rules::Facts {
+        view,
+        reached: reached.map(|peer| peer.id).collect(),
+        has_leader: handle.status().leader.is_some(),
+        alarms: handle.with_store(|store| store.alarms().collect()),
+        revision,
+        is_compacted: compacted >= revision,
+        now_ms: clock::unix_ms(),
+    })
+}
+
+pub(super) async fn show(State(admin): State<Admin>) -> Response {
+    let mut views = admin.overview.subscribe();
+    // Only the second view shows a member that does not answer.
+    for _ in 0..2 {
+        if views.changed().await.is_err() {
+            return StatusCode::SERVICE_UNAVAILABLE.into_response();
+        }
+    }
+    let view = Arc::clone(&views.borrow());
+    let by = admin.server.handle().status().name.to_string();
+    let diagnosis = Diagnosis { by, advice: of(&admin, &view) };
+    ([(header::CACHE_CONTROL, "no-store")], Json(diagnosis)).into_response()
+}

@@ -1,0 +1,373 @@
+//! Decides which advice applies, without I/O. Where an alert watches the same condition, the
+//! threshold is the alert's.
+
+use std::time::Duration;
+
+use bytesize::ByteSize;
+
+use crate::handlers::{ClusterView, MemberView};
+use crate::kv::{Alarm, AlarmKind};
+use crate::node::MemberReport;
+use crate::raft::NodeId;
+use crate::telemetry::metrics::ArchiveReport;
+
+use super::cards::{self, Card};
+use super::{Advice, Finding};
+
+const QUOTA_PERCENT: u64 = 80;
+/// Quotas that follow one memory limit differ a little, because reports are of different moments.
+const EQUAL_QUOTA_PERCENT: u64 = 95;
+const CERTIFICATE_DAYS: i64 = 14;
+const ARCHIVE_INTERVALS: u64 = 24;
+const DAY_S: i64 = 86_400;
+/// What a disk needs for the log, beside the room for a snapshot.
+const SPARE_BYTES: u64 = 256 << 20;
+const SLOW_SYNC_US: u64 = 100_000;
+/// A disk is judged by the samples of this time.
+const SYNC_WINDOW_MS: u64 = 60_000;
+const REPLICA_LAG_MS: u64 = 5000;
+/// Clients can raise a thousand alarms.
+const FINDINGS_MAX: usize = 16;
+
+/// What one member knows.
+pub(super) struct Facts<'a> {
+    pub(super) view: &'a ClusterView,
+    /// The members that it hears. Their reports may still be late.
+    pub(super) reached: Vec<NodeId>,
+    pub(super) has_leader: bool,
+    /// Each with whether a member raised it.
+    pub(super) alarms: Vec<(Alarm, bool)>,
+    pub(super) revision: i64,
+    /// Whether a compaction at that revision would be refused.
+    pub(super) is_compacted: bool,
+    pub(super) now_ms: u64,
+}
+
+impl Facts<'_> {
+    fn is_away(&self, view: &MemberView) -> bool {
+        view.silent.is_some() && !self.reached.contains(&view.member.id)
+    }
+
+    /// The last report of a member that is away says nothing about the present.
+    fn reports(&self) -> impl Iterator<Item = (&MemberView, &MemberReport)> {
+        let present = self.view.members.iter().filter(|view| !self.is_away(view));
+        present.filter_map(|view| Some((view, view.report.as_deref()?)))
+    }
+
+    fn name(&self, id: u64) -> String {
+        let mut members = self.view.members.iter().map(|view| &view.member);
+        let named = members.find(|member| member.id.get() == id && !member.name.is_empty());
+        named.map_or_else(|| format!("member {id:x}"), |member| member.name.clone())
+    }
+}
+
+pub(super) fn advise(facts: &Facts<'_>) -> Vec<Advice> {
+    let mut advisor = Advisor { facts, advice: Vec::new() };
+    if let Some(awaited) = facts.reports().find_map(|(_, own)| own.conditions.start_awaits.as_ref())
+    {
+        advisor.find(&cards::STARTING, facts.view.by.get(), awaited);
+        return advisor.advice;
+    }
+    advisor.quorum();
+    if let Some(awaited) =
+        facts.reports().find_map(|(_, own)| own.conditions.survey_awaits.as_ref())
+    {
+        advisor.find(&cards::WAITING, facts.view.by.get(), awaited);
+    }
+    advisor.alarms();
+    for view in facts.view.members.iter().filter(|view| view.member.replica) {
+        advisor.replica(view);
+    }
+    for (view, report) in facts.reports() {
+        advisor.progress(view, report);
+        advisor.disk(view, report);
+        advisor.upkeep(view.member.id.get(), report);
+        advisor.archive(view, report);
+    }
+    advisor.advice.sort_by_key(|advice| advice.severity);
+    advisor.advice
+}
+
+struct Advisor<'a> {
+    facts: &'a Facts<'a>,
+    advice: Vec<Advice>,
+}
+
+impl Advisor<'_> {
+    /// Adds the sentence that has `member` as its subject.
+    fn find(&mut self, card: &Card, member: u64, predicate: &str) {
+        let text = format!("{} {predicate}.", self.facts.name(member));
+        self.add(card, member, Finding { text, percent: None });
+    }
+
+    fn add(&mut self, card: &Card, member: u64, finding: Finding) {
+        if let Some(known) = self.advice.iter_mut().find(|advice| advice.kind == card.kind) {
+            known.findings.push(finding);
+            return known.findings.truncate(FINDINGS_MAX);
+        }
+        let command = card.command.replace("$REVISION", &self.facts.revision.to_string());
+        self.advice.push(Advice {
+            kind: card.kind.to_owned(),
+            severity: card.severity,
+            title: card.title.to_owned(),
+            findings: vec![finding],
+            effect: card.effect.to_owned(),
+            remedy: card.remedy.to_owned(),
+            command: command.replace("$MEMBER", &format!("{member:x}")),
+            manual: card.manual.to_owned(),
+        });
+    }
+
+    fn quorum(&mut self) {
+        let facts = self.facts;
+        let (own, members) = (facts.view.by.get(), &facts.view.members);
+        let voters = || members.iter().filter(|view| !view.member.learner);
+        let is_empty = |view: &MemberView| {
+            view.report.as_ref().is_some_and(|report| report.conditions.is_empty())
+        };
+        // A member that is being rebuilt elects no leader.
+        let counts =
+            |view: &&MemberView| !facts.is_away(view) && (facts.has_leader || !is_empty(view));
+        let (all, present) = (voters().count(), voters().filter(counts).count());
+        let needed = all / 2 + 1;
+        // A follower needs to reach only its leader.
+        let is_led = facts
+            .reports()
+            .any(|(view, report)| report.leader_confirmed && view.member.id != facts.view.by);
+        let lacks_data = facts
+            .reports()
+            .any(|(view, report)| report.conditions.is_empty() && view.member.id == facts.view.by);
+        let card = match (facts.has_leader, present >= needed || is_led) {
+            (false, _) if lacks_data => &cards::WAITING,
+            (true, true) => &cards::MEMBER_DOWN,
+            (false, true) => &cards::NO_LEADER,
+            (_, false) => &cards::NO_QUORUM,
+        };
+        let mut needs_count = !facts.has_leader;
+        for view in members.iter().filter(|view| facts.is_away(view)) {
+            let id = view.member.id.get();
+            let mut serving = facts.reports().filter(|(_, report)| report.ready);
+            if serving.any(|(_, report)| report.conditions.fenced_peers.contains_key(&id)) {
+                self.find(&cards::FENCED, id, "came up with the data of another history");
+            } else if facts.view.awaits_rebuild(view) {
+                self.find(&cards::REBUILDING, id, "runs without its data, and asks to be rebuilt");
+            } else if !view.member.replica
+                && !facts.alarms.contains(&(Alarm { member: id, kind: AlarmKind::Corrupt }, true))
+            {
+                let seconds = view.silent.as_ref().map_or(0, |(time, _)| time.as_secs());
+                let time = humantime::format_duration(Duration::from_secs(seconds));
+                let predicate = if view.has_stopped {
+                    format!("stopped cleanly {time} ago, and has not rejoined")
+                } else {
+                    format!("has not answered for {time}")
+                };
+                self.find(card, id, &predicate);
+                needs_count = true;
+            }
+        }
+        if lacks_data && !facts.has_leader {
+            self.find(card, own, "has no data yet");
+        } else if needs_count {
+            self.find(
+                card,
+                own,
+                &format!("reaches {present} of {all} voters, and a quorum is {needed}"),
+            );
+        }
+    }
+
+    fn replica(&mut self, view: &MemberView) {
+        let (id, is_away) = (view.member.id.get(), self.facts.is_away(view));
+        let seconds = |ms: u64| humantime::format_duration(Duration::from_secs(ms / 1000));
+        if let Some((silence, _)) = view.silent.as_ref().filter(|_| is_away) {
+            let silence = seconds(silence.as_millis() as u64);
+            self.find(&cards::REPLICA, id, &format!("has not answered for {silence}"));
+        }
+        // A replica that has no data yet gets the advice for a rebuild.
+        let report = view.report.as_ref().filter(|report| !report.conditions.is_empty());
+        let Some((report, lag)) = report.zip(view.replica_lag) else { return };
+        let age = match lag.ms {
+            Some(..=REPLICA_LAG_MS) => None,
+            Some(ms) => Some(format!("up to {} old", seconds(ms))),
+            None => Some("of unknown age".to_owned()),
+        };
+        if let Some(age) = age {
+            let predicate = match lag.revisions {
+                0 => format!("has data {age}"),
+                revisions => format!("has data {age}, and lacks {revisions} or more revisions"),
+            };
+            self.find(&cards::REPLICA, id, &predicate);
+        }
+        if !is_away && percent(report.data_bytes, report.quota_bytes) >= QUOTA_PERCENT {
+            let (data, quota) = (ByteSize(report.data_bytes), ByteSize(report.quota_bytes));
+            self.find(&cards::REPLICA, id, &format!("holds {data}, and its quota is {quota}"));
+        }
+    }
+
+    fn alarms(&mut self) {
+        let facts = self.facts;
+        let mut raisers = Vec::new();
+        for &(Alarm { member, kind }, is_automatic) in &facts.alarms {
+            match (kind, is_automatic) {
+                (AlarmKind::NoSpace, true) => raisers.push(member),
+                (AlarmKind::NoSpace, false) => {
+                    self.find(&cards::NOSPACE_RAISED, member, "is named in the alarm");
+                }
+                (AlarmKind::Corrupt, false) => {
+                    self.find(&cards::CORRUPT, member, "is named in an alarm that a client raised");
+                }
+                (AlarmKind::Corrupt, true) if member == 0 => {
+                    let text = "No majority of the members has the same hash.".to_owned();
+                    self.add(&cards::CORRUPT, member, Finding { text, percent: None });
+                }
+                (AlarmKind::Corrupt, true) => {
+                    self.find(&cards::DIVERGED, member, "has another hash than the majority");
+                }
+            }
+        }
+        self.quota(&raisers);
+    }
+
+    /// Names the fullest member. Quotas may differ, and the raiser of an alarm may be away.
+    fn quota(&mut self, raisers: &[u64]) {
+        let facts = self.facts;
+        let members = facts.view.members.iter().filter(|view| !view.member.replica);
+        let members =
+            members.filter(|view| !facts.is_away(view) || raisers.contains(&view.member.id.get()));
+        let reports = members.filter_map(|view| Some((view.member.id, view.report.as_deref()?)));
+        let used = |report: &MemberReport| percent(report.data_bytes, report.quota_bytes);
+        let fullest =
+            reports.clone().max_by_key(|(id, report)| (used(report), *id == facts.view.by));
+        let Some((id, report)) = fullest else { return };
+        let card = match (raisers.is_empty(), facts.is_compacted) {
+            (false, false) => &cards::NOSPACE,
+            (false, true) => &cards::NOSPACE_COMPACTED,
+            (true, _) if used(report) < QUOTA_PERCENT => return,
+            (true, false) => &cards::NEAR_QUOTA,
+            (true, true) => &cards::NEAR_QUOTA_COMPACTED,
+        };
+        let (data, quota) = (ByteSize(report.data_bytes), ByteSize(report.quota_bytes));
+        self.find(
+            card,
+            id.get(),
+            &format!("holds {data} of keys and history, and its quota is {quota}"),
+        );
+        if let Some((roomiest, other)) = reports.max_by_key(|(_, report)| report.quota_bytes)
+            && report.quota_bytes < other.quota_bytes / 100 * EQUAL_QUOTA_PERCENT
+        {
+            let (name, larger) = (facts.name(roomiest.get()), ByteSize(other.quota_bytes));
+            let predicate = format!(
+                "limits the cluster, because {name} has a quota of {larger}: give all members the \
+                 same memory limit and RAFT_QUOTA_BYTES, or remove the small member"
+            );
+            self.find(card, id.get(), &predicate);
+        }
+    }
+
+    fn progress(&mut self, view: &MemberView, report: &MemberReport) {
+        let id = view.member.id.get();
+        if let Some(index) = report.conditions.halted_before {
+            return self.find(&cards::HALTED, id, &format!("does not understand entry {index}"));
+        }
+        let card = match (report.conditions.is_empty(), report.conditions.snapshot_bytes > 0) {
+            (true, _) => &cards::REBUILDING,
+            (false, true) if view.member.replica => &cards::REPLICA,
+            (false, receives) if receives || (view.lags && !view.member.replica) => &cards::LAGGING,
+            (false, _) => return,
+        };
+        let committed = self.facts.reports().map(|(_, report)| report.commit_index.0).max();
+        let (applied, committed) = (report.applied_index.0, committed.unwrap_or_default());
+        if let received @ 1.. = report.conditions.snapshot_bytes {
+            let sizes = self.facts.reports().map(|(_, report)| report.data_bytes);
+            let whole = sizes.fold(received, u64::max);
+            let (name, part, all) = (self.facts.name(id), ByteSize(received), ByteSize(whole));
+            let text = format!("{name} has received {part} of a snapshot of at most {all}.");
+            self.add(card, id, Finding { text, percent: Some(percent(received, whole)) });
+        } else if applied < committed {
+            let text =
+                format!("{} has applied {applied} of {committed} entries.", self.facts.name(id));
+            self.add(card, id, Finding { text, percent: Some(percent(applied, committed)) });
+        } else if report.conditions.is_empty() && self.facts.has_leader {
+            self.find(card, id, "waits for the cluster's data");
+        }
+    }
+
+    fn disk(&mut self, view: &MemberView, report: &MemberReport) {
+        let (id, conditions) = (view.member.id.get(), &report.conditions);
+        if conditions.disk_damaged {
+            self.find(&cards::DISK_DAMAGED, id, "has found damage in files that a start needs");
+        }
+        if conditions.disk_full {
+            return self.find(&cards::DISK_FULL, id, "has no room for its log");
+        }
+        let needed = ByteSize(report.data_bytes.saturating_add(SPARE_BYTES));
+        if let Some(free) = conditions.disk_free_bytes.map(ByteSize).filter(|free| *free < needed) {
+            self.find(&cards::DISK_FILLS, id, &format!("has {free} free, and needs {needed}"));
+        }
+        let samples = view.load.after(view.load.latest_ms().saturating_sub(SYNC_WINDOW_MS));
+        let syncs = samples.iter().map(|sample| sample.syncs).filter(|syncs| syncs.calls > 0);
+        let mut p99s: Vec<u64> = syncs.map(|syncs| syncs.p99_us).collect();
+        p99s.sort_unstable();
+        // The lower median of at least two samples: one slow sync is no slow disk.
+        let usual_us = if p99s.len() < 2 { 0 } else { p99s[(p99s.len() - 1) / 2] };
+        if usual_us > SLOW_SYNC_US {
+            let predicate = format!("takes {} ms to sync its log (p99)", usual_us / 1000);
+            self.find(&cards::DISK_SLOW, id, &predicate);
+        } else if conditions.disk_stalled {
+            self.find(&cards::DISK_SLOW, id, "waits for a write that has stalled");
+        }
+    }
+
+    fn upkeep(&mut self, id: u64, report: &MemberReport) {
+        let now_s = (self.facts.now_ms / 1000).cast_signed();
+        for (port, expires_s) in &report.conditions.certificates {
+            let state = match expires_s.saturating_sub(now_s).div_euclid(DAY_S) {
+                ..0 => "has expired".to_owned(),
+                0 => "expires within a day".to_owned(),
+                days @ 1..CERTIFICATE_DAYS => format!("expires within {} days", days + 1),
+                _ => continue,
+            };
+            self.find(
+                &cards::CERTIFICATE,
+                id,
+                &format!("has a certificate for its {port} port that {state}"),
+            );
+        }
+        if let Some(error) = &report.conditions.backup_error {
+            self.find(&cards::BACKUP, id, &format!("reports: {error}"));
+        }
+        if self.facts.reports().any(|(_, other)| other.version != report.version) {
+            self.find(&cards::VERSIONS, id, &format!("runs {}", report.version));
+        }
+    }
+
+    fn archive(&mut self, view: &MemberView, report: &MemberReport) {
+        let Some(archive) = &report.conditions.archive else { return };
+        let (id, lag_s) = (view.member.id.get(), archive.lag_ms / 1000);
+        // Only the leader uploads, so a follower's lag is news only if the leader sees no trouble.
+        let is_leader_unaware = self.facts.reports().any(|(_, leader)| {
+            let is_sound = |own: &ArchiveReport| own.error.is_none() && !is_overdue(own);
+            leader.leader_confirmed && leader.conditions.archive.as_ref().is_none_or(is_sound)
+        });
+        let predicate = match &archive.error {
+            Some(error) => format!("reports: {error}"),
+            None if !is_overdue(archive) => return,
+            None if report.leader_confirmed => format!("has archived no write for {lag_s} s"),
+            None if is_leader_unaware && report.ready && !view.lags => format!(
+                "has seen no upload for {lag_s} s: the leader's RAFT_ARCHIVE_URL is unset, or \
+                 names another place"
+            ),
+            None => return,
+        };
+        self.find(&cards::ARCHIVE, id, &predicate);
+    }
+}
+
+fn is_overdue(archive: &ArchiveReport) -> bool {
+    archive.lag_ms > archive.interval_ms.saturating_mul(ARCHIVE_INTERVALS)
+}
+
+/// 0 if `whole` is.
+fn percent(part: u64, whole: u64) -> u64 {
+    part.saturating_mul(100).checked_div(whole).unwrap_or(0)
+}

@@ -1,0 +1,216 @@
+//! Each rule at its threshold. The browser tests cause the conditions for real.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::handlers::{ClusterView, MemberView};
+use crate::kv::{Alarm, AlarmKind};
+use crate::node::status::freshness::ReplicaLag;
+use crate::node::{CallSample, Handle, LoadHistory, LoadSample, Member, MemberReport};
+use crate::raft::{Index, NodeId};
+use crate::telemetry::metrics::ArchiveReport;
+
+use super::Advice;
+use super::rules::{Facts, advise};
+
+fn id(number: u64) -> NodeId {
+    NodeId::new(number).unwrap()
+}
+
+/// The kinds of advice at member 1, the leader of three, after `change`.
+fn kinds(reached: &[u64], change: impl FnOnce(&mut [MemberView])) -> String {
+    let advice = advice(reached, change, |_| ());
+    advice.into_iter().map(|advice| advice.kind).collect::<Vec<_>>().join(" ")
+}
+
+fn advice(
+    reached: &[u64],
+    change: impl FnOnce(&mut [MemberView]),
+    change_facts: impl FnOnce(&mut Facts),
+) -> Vec<Advice> {
+    let report = Handle::for_tests(Arc::default(), vec![]).0.report();
+    let member = |number| MemberView {
+        member: Member {
+            id: id(number),
+            name: String::new(),
+            peer_addr: String::new(),
+            client_addrs: Vec::new(),
+            learner: false,
+            replica: false,
+        },
+        report: Some(Arc::new(MemberReport {
+            leader_confirmed: number == 1,
+            data_bytes: 0,
+            quota_bytes: 100,
+            commit_index: Index(9),
+            ..report.clone()
+        })),
+        load: LoadHistory::default(),
+        silent: None,
+        has_stopped: false,
+        lags: false,
+        replica_lag: None,
+    };
+    let mut view = ClusterView { by: id(1), members: [1, 2, 3].map(member).to_vec() };
+    change(&mut view.members);
+    let reached = reached.iter().copied().map(id).collect();
+    let mut facts = Facts {
+        view: &view,
+        reached,
+        has_leader: view.members[0].report.as_ref().is_some_and(|own| own.leader_confirmed),
+        alarms: Vec::new(),
+        revision: 1,
+        is_compacted: false,
+        now_ms: 0,
+    };
+    change_facts(&mut facts);
+    advise(&facts)
+}
+
+fn with_report(change: impl FnOnce(&mut MemberReport)) -> String {
+    kinds(&[2, 3], |members| change(Arc::make_mut(members[1].report.as_mut().unwrap())))
+}
+
+#[test]
+fn conditions_begin_at_their_thresholds() {
+    let data = |bytes| with_report(|report| report.data_bytes = bytes);
+    assert_eq!([79, 80].map(data), ["", "near-quota"]);
+    let free = |mib: u64| with_report(|report| report.conditions.disk_free_bytes = Some(mib << 20));
+    assert_eq!([256, 255].map(free), ["", "disk-fills"]);
+    let expiry = |days: i64| {
+        with_report(|report| {
+            report.conditions.certificates = [("peer".to_owned(), days * 86_400)].into();
+        })
+    };
+    assert_eq!([14, 13, -1].map(expiry), ["", "certificate", "certificate"]);
+    assert_eq!(with_report(|report| report.conditions.halted_before = Some(3)), "halted");
+    assert_eq!(with_report(|report| report.version = "0.0.1".to_owned()), "versions");
+}
+
+#[test]
+fn follower_reports_a_leader_that_does_not_archive() {
+    let with_lag = |lag_ms, ready| {
+        with_report(|report| {
+            report.ready = ready;
+            let archive = ArchiveReport { lag_ms, interval_ms: 1000, ..ArchiveReport::default() };
+            report.conditions.archive = Some(archive);
+        })
+    };
+    assert_eq!([24_000, 24_001].map(|lag_ms| with_lag(lag_ms, true)), ["", "archive"]);
+    assert_eq!(with_lag(24_001, false), "", "a member that catches up cannot judge the archive");
+}
+
+#[test]
+fn one_slow_sync_is_no_slow_disk() {
+    let synced = |p99s_ms: &[u64]| {
+        let samples = p99s_ms.iter().zip(1..).map(|(ms, at_ms)| {
+            let syncs = CallSample { calls: 1, p50_us: 0, p99_us: ms * 1000 };
+            LoadSample { at_ms, syncs, ..LoadSample::default() }
+        });
+        kinds(&[2, 3], |members| members[2].load.add(samples))
+    };
+    assert_eq!([&[900][..], &[1, 900], &[1, 900, 101]].map(synced), ["", "", "disk-slow"]);
+}
+
+#[test]
+fn member_with_a_late_report_is_not_away() {
+    let with_silent_peers = |reached| {
+        kinds(reached, |members| {
+            for member in &mut members[1..] {
+                member.silent = Some((Duration::ZERO, String::new()));
+            }
+        })
+    };
+    assert_eq!([&[2, 3][..], &[2], &[]].map(with_silent_peers), ["", "member-down", "no-quorum"]);
+}
+
+#[test]
+fn member_without_data_makes_no_quorum() {
+    let advice = [false, true].map(|lacks_data| {
+        kinds(&[2], |members| {
+            Arc::make_mut(members[0].report.as_mut().unwrap()).leader_confirmed = false;
+            let conditions = &mut Arc::make_mut(members[1].report.as_mut().unwrap()).conditions;
+            (conditions.lacks_data, conditions.is_intact) = (lacks_data, !lacks_data);
+            members[2].silent = Some((Duration::ZERO, String::new()));
+        })
+    });
+    assert!(advice[0] == "no-leader" && advice[1].starts_with("no-quorum"), "{advice:?}");
+}
+
+#[test]
+fn only_a_member_without_its_data_is_being_rebuilt() {
+    let advice = [true, false].map(|is_intact| {
+        with_report(|report| {
+            (report.conditions.lacks_data, report.conditions.is_intact) = (true, is_intact);
+        })
+    });
+    assert_eq!(advice, ["", "rebuilding"]);
+}
+
+#[test]
+fn snapshot_on_its_way_is_shown_for_every_role() {
+    for (lacks_data, is_replica, expected) in
+        [(true, true, "rebuilding"), (false, true, "replica"), (false, false, "lagging")]
+    {
+        let receives = |members: &mut [MemberView]| {
+            members[1].member.replica = is_replica;
+            let conditions = &mut Arc::make_mut(members[1].report.as_mut().unwrap()).conditions;
+            (conditions.lacks_data, conditions.snapshot_bytes) = (lacks_data, 5);
+            conditions.is_intact = !lacks_data;
+        };
+        let advice = advice(&[2, 3], receives, |_| ());
+        let [card] = &advice[..] else { panic!("{advice:?}") };
+        assert!(card.kind == expected && card.findings[0].percent.is_some(), "{card:?}");
+    }
+}
+
+#[test]
+fn silent_member_that_asks_to_rejoin_is_not_down() {
+    let advice = [10_000, 40_000].map(|now_ms| {
+        kinds(&[2], |members| {
+            members[2].silent = Some((Duration::ZERO, String::new()));
+            let conditions = &mut Arc::make_mut(members[1].report.as_mut().unwrap()).conditions;
+            conditions.rejoining_peers.insert(3, 0);
+            conditions.expire(now_ms);
+        })
+    });
+    assert_eq!(advice, ["rebuilding", "member-down"]);
+}
+
+#[test]
+fn full_store_names_the_small_member_and_a_command_that_works() {
+    for (quota_bytes, is_compacted, findings, command) in
+        [(95, false, 1, "etcdctl compact 1"), (50, true, 2, "etcdctl get")]
+    {
+        let small = |members: &mut [MemberView]| {
+            let report = Arc::make_mut(members[2].report.as_mut().unwrap());
+            (report.data_bytes, report.quota_bytes) = (quota_bytes, quota_bytes);
+        };
+        let advice = advice(&[2, 3], small, |facts| {
+            facts.alarms = vec![(Alarm { member: 3, kind: AlarmKind::NoSpace }, true)];
+            facts.is_compacted = is_compacted;
+        });
+        let [card] = &advice[..] else { panic!("{advice:?}") };
+        assert!(card.kind == "nospace" && card.command.starts_with(command), "{card:?}");
+        assert_eq!(card.findings.len(), findings, "{card:?}");
+        assert!(card.findings.iter().all(|one| one.text.starts_with("member 3")), "{card:?}");
+    }
+}
+
+#[test]
+fn replica_has_advice_of_its_own_and_none_about_the_cluster() {
+    let of_replica = |reached: &[u64], ms, change: fn(&mut MemberView)| {
+        kinds(reached, |members| {
+            let replica = &mut members[2];
+            (replica.member.learner, replica.member.replica) = (true, true);
+            replica.replica_lag = Some(ReplicaLag { revisions: 0, ms });
+            change(replica);
+        })
+    };
+    let lags = [Some(5000), Some(5001), None];
+    assert_eq!(lags.map(|ms| of_replica(&[2, 3], ms, |_| ())), ["", "replica", "replica"]);
+    let away = |view: &mut MemberView| view.silent = Some((Duration::ZERO, String::new()));
+    assert_eq!(of_replica(&[2], Some(0), away), "replica");
+    let full = |view: &mut MemberView| Arc::make_mut(view.report.as_mut().unwrap()).data_bytes = 99;
+    assert_eq!(of_replica(&[2, 3], Some(0), full), "replica");
+}

@@ -1,0 +1,74 @@
+//! `/health`: etcd's original health check, whose response load balancers and scripts parse.
+
+use axum::extract::{RawQuery, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+
+use crate::handlers::{Consistency, REPLICA_STALE};
+use crate::kv::AlarmKind;
+
+use super::probes;
+use super::{Admin, query_values, text};
+
+/// This member is healthy if there is no alarm, a leader is known and a read succeeds. With
+/// `?serializable=true` only this member is checked. `?exclude=NOSPACE` ignores that alarm.
+pub(super) async fn show(State(admin): State<Admin>, RawQuery(query): RawQuery) -> Response {
+    let serializable = query_values(query.as_deref(), "serializable").first() == Some(&"true");
+    let excluded = query_values(query.as_deref(), "exclude");
+    let result = check(&admin, &excluded, serializable).await;
+    admin.checks.count(result.is_ok());
+    match result {
+        Ok(()) => text(StatusCode::OK, body(true, "")),
+        Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, body(false, &reason) + "\n"),
+    }
+}
+
+async fn check(admin: &Admin, excluded: &[&str], serializable: bool) -> Result<(), String> {
+    let alarms = admin.server.known_alarms();
+    let mut alarms = alarms.into_iter().map(|alarm| alarm_name(alarm.kind));
+    if let Some(alarm) = alarms.find(|name| !excluded.contains(name)) {
+        return Err(format!("ALARM {alarm}"));
+    }
+    if !serializable && admin.server.require_leader().is_err() {
+        return Err("RAFT NO LEADER".to_owned());
+    }
+    // This form is a liveness probe, and a restart would not help a member that waits for data.
+    if serializable && admin.server.refuse_without_data().is_err() {
+        return Ok(());
+    }
+    // Nor would it help a replica that is behind.
+    if admin.server.handle().is_stale() {
+        return if serializable { Ok(()) } else { Err(format!("RANGE ERROR:{REPLICA_STALE}")) };
+    }
+    let consistency =
+        if serializable { Consistency::Serializable } else { Consistency::Linearizable };
+    probes::read(&admin.server, consistency).await.map_err(|error| format!("RANGE ERROR:{error}"))
+}
+
+/// The name of this kind of alarm in etcd.
+pub(super) const fn alarm_name(kind: AlarmKind) -> &'static str {
+    match kind {
+        AlarmKind::NoSpace => "NOSPACE",
+        AlarmKind::Corrupt => "CORRUPT",
+    }
+}
+
+/// The body in etcd's form. `health` is a string, not a boolean, because clients compare it as
+/// text.
+fn body(healthy: bool, reason: &str) -> String {
+    serde_json::json!({ "health": healthy.to_string(), "reason": reason }).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::body;
+
+    #[test]
+    fn body_is_byte_for_byte_what_etcd_sends() {
+        assert_eq!(body(true, ""), r#"{"health":"true","reason":""}"#);
+        assert_eq!(
+            body(false, "RAFT NO LEADER"),
+            r#"{"health":"false","reason":"RAFT NO LEADER"}"#
+        );
+    }
+}

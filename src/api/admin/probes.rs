@@ -1,0 +1,193 @@
+//! `/livez` and `/readyz`: named checks, each also available under its own path.
+//!
+//! A member is alive if a restart would not help it, and ready if it should receive requests. The
+//! names and texts are those of etcd; the checks `event_loop` and `started` exist only here.
+
+use std::fmt::Write as _;
+
+use axum::extract::{Path, RawQuery, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+
+use crate::handlers::{self, Consistency, Server};
+
+use super::{Admin, query_values, text};
+
+/// A check, which succeeds or fails with a reason.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Check {
+    /// The event loop has run recently, and the disk has answered.
+    EventLoop,
+    /// There is no CORRUPT alarm for this member. (Damage on disk stops the process.)
+    DataCorruption,
+    /// This member's store can be read, whatever it holds. A restart would bring it no data.
+    StoreRead,
+    /// A client's serializable read succeeds.
+    SerializableRead,
+    /// The latest data of the cluster can be read here.
+    LinearizableRead,
+    /// This release understands all committed entries.
+    Apply,
+    /// This member is a voter or a replica.
+    NonLearner,
+    /// This member has applied all that was committed when it started, and is not shutting down.
+    Started,
+}
+
+const LIVEZ: &[Check] = &[Check::EventLoop, Check::StoreRead];
+
+const READYZ: &[Check] = &[
+    Check::DataCorruption,
+    Check::SerializableRead,
+    Check::LinearizableRead,
+    Check::Apply,
+    Check::NonLearner,
+    Check::Started,
+];
+
+/// Reads this member's store, even if it is out of date.
+fn read_own_data(server: &Server) {
+    assert!(server.revision() >= 1, "an empty store has revision 1");
+}
+
+/// Runs the steps that every read with this consistency takes.
+pub(super) async fn read(server: &Server, consistency: Consistency) -> Result<(), String> {
+    if server.handle().status().lacks_data {
+        // A linearizable read would wait for its whole time-out, and so would the probe.
+        return Err("this member has not received the cluster's data yet".to_owned());
+    }
+    server.wait_for(consistency).await.map_err(|error| match error {
+        handlers::Error::Request(error) => format!("etcdserver: {error}"),
+        handlers::Error::NotReady => handlers::NOT_READY.to_owned(),
+        handlers::Error::ReplicaStale => handlers::REPLICA_STALE.to_owned(),
+        other => format!("{other:?}"),
+    })?;
+    read_own_data(server);
+    Ok(())
+}
+
+pub(super) async fn livez(State(admin): State<Admin>, RawQuery(query): RawQuery) -> Response {
+    answer(&admin.server, LIVEZ, query.as_deref()).await
+}
+
+pub(super) async fn readyz(State(admin): State<Admin>, RawQuery(query): RawQuery) -> Response {
+    answer(&admin.server, READYZ, query.as_deref()).await
+}
+
+pub(super) async fn livez_one(
+    State(admin): State<Admin>,
+    Path(name): Path<String>,
+    RawQuery(query): RawQuery,
+) -> Response {
+    answer_one(&admin.server, LIVEZ, &name, query.as_deref()).await
+}
+
+pub(super) async fn readyz_one(
+    State(admin): State<Admin>,
+    Path(name): Path<String>,
+    RawQuery(query): RawQuery,
+) -> Response {
+    answer_one(&admin.server, READYZ, &name, query.as_deref()).await
+}
+
+/// Runs all checks except those in `?exclude=`.
+async fn answer(server: &Server, checks: &[Check], query: Option<&str>) -> Response {
+    let excluded = query_values(query, "exclude");
+    let checks: Vec<Check> =
+        checks.iter().copied().filter(|check| !excluded.contains(&check.name())).collect();
+    run(server, &checks, query).await
+}
+
+/// Runs the check with this name. `?exclude=` has no effect here.
+async fn answer_one(
+    server: &Server,
+    checks: &[Check],
+    name: &str,
+    query: Option<&str>,
+) -> Response {
+    match checks.iter().find(|check| check.name() == name) {
+        Some(check) => run(server, &[*check], query).await,
+        None => text(StatusCode::NOT_FOUND, "404 page not found\n".to_owned()),
+    }
+}
+
+async fn run(server: &Server, checks: &[Check], query: Option<&str>) -> Response {
+    let mut report = String::new();
+    let mut passed = true;
+    for check in checks {
+        let written = match check.run(server).await {
+            Ok(()) => writeln!(report, "[+]{} ok", check.name()),
+            Err(reason) => {
+                passed = false;
+                writeln!(report, "[-]{} failed: {reason}", check.name())
+            }
+        };
+        written.expect("writing to a string succeeds");
+    }
+    if !passed {
+        // After a failure, the report always has all checks. Go's `http.Error` adds the second line
+        // end.
+        return text(StatusCode::SERVICE_UNAVAILABLE, report + "\n");
+    }
+    if query_values(query, "verbose").is_empty() {
+        report.clear();
+    }
+    text(StatusCode::OK, report + "ok\n")
+}
+
+impl Check {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::EventLoop => "event_loop",
+            Self::DataCorruption => "data_corruption",
+            Self::StoreRead | Self::SerializableRead => "serializable_read",
+            Self::LinearizableRead => "linearizable_read",
+            Self::Apply => "apply",
+            Self::NonLearner => "non_learner",
+            Self::Started => "started",
+        }
+    }
+
+    async fn run(self, server: &Server) -> Result<(), String> {
+        match self {
+            Self::EventLoop if server.handle().status().alive => Ok(()),
+            Self::EventLoop => Err("the event loop or the disk is stalled".to_owned()),
+            Self::DataCorruption => data_corruption(server),
+            Self::StoreRead => {
+                read_own_data(server);
+                Ok(())
+            }
+            Self::SerializableRead => read(server, Consistency::Serializable).await,
+            Self::LinearizableRead => read(server, Consistency::Linearizable).await,
+            Self::Apply => applies(server),
+            Self::NonLearner => non_learner(server),
+            Self::Started => started(server),
+        }
+    }
+}
+
+fn applies(server: &Server) -> Result<(), String> {
+    match server.handle().status().halted_before {
+        Some(index) => Err(format!("entry {index} is not understood: start a later release")),
+        None => Ok(()),
+    }
+}
+
+fn data_corruption(server: &Server) -> Result<(), String> {
+    if server.is_corrupt() { Err("alarm activated: CORRUPT".to_owned()) } else { Ok(()) }
+}
+
+fn non_learner(server: &Server) -> Result<(), String> {
+    server.refuse_at_learner().map_err(|_| "not supported for learner".to_owned())
+}
+
+fn started(server: &Server) -> Result<(), String> {
+    let status = server.handle().status();
+    if status.shutting_down {
+        Err("shutting down".to_owned())
+    } else if !status.applied_at_start {
+        Err("still applying what was committed at the start".to_owned())
+    } else {
+        Ok(())
+    }
+}

@@ -1,0 +1,227 @@
+//! `/status`: the state of this member as JSON.
+
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use axum::http::{HeaderValue, header};
+use axum::response::{IntoResponse, Response};
+use serde::Serialize;
+
+use crate::handlers::PeerContact;
+use crate::kv::Alarm;
+use crate::node::status::freshness::ReplicaLag;
+use crate::node::{Member, Status};
+use crate::telemetry::metrics::ArchiveReport;
+
+use super::Admin;
+use super::health::alarm_name;
+
+/// A member as this one sees it.
+#[derive(Debug, Serialize)]
+#[expect(clippy::struct_excessive_bools, reason = "scripts want each by its name")]
+struct MemberView {
+    id: u64,
+    name: String,
+    peer_addr: String,
+    client_addrs: Vec<String>,
+    learner: bool,
+    replica: bool,
+    /// Null unless it is a replica that has reported.
+    lag: Option<LagView>,
+    leader: bool,
+    this: bool,
+}
+
+/// How far a replica is behind.
+#[derive(Debug, Serialize)]
+pub(super) struct LagView {
+    /// At least so many.
+    revisions: u64,
+    /// At most so many. Null if that is unknown.
+    seconds: Option<f64>,
+}
+
+impl From<ReplicaLag> for LagView {
+    fn from(ReplicaLag { revisions, ms }: ReplicaLag) -> Self {
+        Self { revisions, seconds: ms.map(|ms| Duration::from_millis(ms).as_secs_f64()) }
+    }
+}
+
+/// Another member, and how this one reaches it.
+#[derive(Debug, Serialize)]
+struct PeerView {
+    id: u64,
+    /// Whether a connection with it is open, and it has sent something recently.
+    reached: bool,
+    /// The time since it was last heard. Null if it was not heard since this member started.
+    last_contact_seconds: Option<f64>,
+    /// Its match index. Null unless this member leads.
+    match_index: Option<u64>,
+}
+
+/// The whole response.
+#[expect(clippy::struct_excessive_bools, reason = "the page wants each by its name")]
+#[derive(Debug, Serialize)]
+struct StatusView {
+    name: String,
+    node_id: u64,
+    /// Hexadecimal, as etcd prints it. Many JSON readers would round such a large number.
+    cluster_id: String,
+    /// The version of etcd whose API is served.
+    version: &'static str,
+    /// The version of this program.
+    node_version: &'static str,
+    node_commit: Option<&'static str>,
+    role: &'static str,
+    replica: bool,
+    /// Null unless this member is a replica.
+    lag: Option<LagView>,
+    term: u64,
+    leader: Option<u64>,
+    commit_index: u64,
+    applied_index: u64,
+    last_index: u64,
+    /// The size of the log since the latest snapshot.
+    log_bytes: u64,
+    revision: i64,
+    compact_revision: i64,
+    db_size_bytes: u64,
+    proposals_pending: usize,
+    alive: bool,
+    ready: bool,
+    applied_at_start: bool,
+    disk_stalled: bool,
+    /// The entry that this release does not understand. It has applied all before it, and nothing
+    /// since.
+    halted_before: Option<u64>,
+    leader_confirmed: bool,
+    leader_priority: u16,
+    shutting_down: bool,
+    members: Vec<MemberView>,
+    peers: Vec<PeerView>,
+    alarms: Vec<AlarmView>,
+    /// Null if the archive is off.
+    archive: Option<ArchiveReport>,
+}
+
+/// An alarm that this member knows.
+#[derive(Debug, Serialize)]
+struct AlarmView {
+    member: u64,
+    alarm: &'static str,
+}
+
+fn alarm_view(alarm: Alarm) -> AlarmView {
+    AlarmView { member: alarm.member, alarm: alarm_name(alarm.kind) }
+}
+
+pub(super) async fn show(State(admin): State<Admin>) -> Response {
+    const NO_STORE: HeaderValue = HeaderValue::from_static("no-store");
+    let view = view(&admin);
+    ([(header::CACHE_CONTROL, NO_STORE)], Json(view)).into_response()
+}
+
+/// All members except this one.
+fn peers(members: &[Member], contacts: &[PeerContact], status: &Status) -> Vec<PeerView> {
+    let others = members.iter().filter(|member| member.id != status.node_id);
+    let peer = |member: &Member| {
+        let contact = contacts.iter().find(|contact| contact.id == member.id);
+        let last_contact = contact.and_then(|contact| contact.last_contact);
+        PeerView {
+            id: member.id.get(),
+            reached: contact.is_some_and(|contact| contact.reached),
+            last_contact_seconds: last_contact.map(|time| time.as_secs_f64()),
+            match_index: status.match_indexes.get(&member.id).map(|index| index.0),
+        }
+    };
+    others.map(peer).collect()
+}
+
+fn view(admin: &Admin) -> StatusView {
+    let Admin { server, overview, versions, .. } = admin;
+    let handle = server.handle();
+    let status = handle.status();
+    let (revision, compact_revision, db_size_bytes) = handle
+        .with_store(|store| (store.revision(), store.compacted_revision(), store.size_bytes()));
+    let members = handle.members();
+    let peers = peers(&members, &overview.contacts(), &status);
+    let member_view = |member: Member| MemberView {
+        lag: overview.replica_lag(&member).map(LagView::from),
+        leader: status.leader == Some(member.id),
+        this: member.id == status.node_id,
+        id: member.id.get(),
+        name: member.name,
+        peer_addr: member.peer_addr,
+        client_addrs: member.client_addrs,
+        learner: member.learner,
+        replica: member.replica,
+    };
+    StatusView {
+        name: status.name.to_string(),
+        node_id: status.node_id.get(),
+        cluster_id: format!("{:x}", status.cluster_id),
+        version: versions.server,
+        node_version: versions.node,
+        node_commit: crate::version::commit(),
+        role: status.role.as_str(),
+        replica: status.replica,
+        lag: handle.replica_lag().map(LagView::from),
+        term: status.term.0,
+        leader: status.leader.map(crate::raft::NodeId::get),
+        commit_index: status.commit.0,
+        applied_index: status.applied.0,
+        last_index: status.last_index.0,
+        log_bytes: status.log_bytes,
+        revision,
+        compact_revision,
+        db_size_bytes,
+        proposals_pending: status.proposals_pending,
+        alive: status.alive,
+        ready: status.ready,
+        applied_at_start: status.applied_at_start,
+        disk_stalled: status.disk_stalled,
+        halted_before: status.halted_before.map(|index| index.0),
+        leader_confirmed: status.leader_confirmed,
+        leader_priority: handle.leadership().standing().priority.0,
+        shutting_down: status.shutting_down,
+        members: members.into_iter().map(member_view).collect(),
+        peers,
+        alarms: server.known_alarms().into_iter().map(alarm_view).collect(),
+        archive: handle.conditions().archive.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::sync::Arc;
+
+    use serde_json::json;
+
+    use super::*;
+    use crate::raft::{Index, NodeId};
+
+    #[test]
+    fn peers_include_a_member_without_contact() {
+        let [own, heard, silent] = [1, 2, 3].map(|id| NodeId::new(id).expect("positive"));
+        let member = |id| Member {
+            id,
+            name: String::new(),
+            peer_addr: String::new(),
+            client_addrs: Vec::new(),
+            learner: false,
+            replica: false,
+        };
+        let last_contact = Some(Duration::from_millis(250));
+        let contacts = [PeerContact { id: heard, reached: true, last_contact }];
+        let match_indexes = Arc::new(BTreeMap::from([(heard, Index(9))]));
+        let status = Status { match_indexes, ..Status::leading(own) };
+        let peers = peers(&[own, heard, silent].map(member), &contacts, &status);
+        let expected = json!([
+            {"id": 2, "reached": true, "last_contact_seconds": 0.25, "match_index": 9},
+            {"id": 3, "reached": false, "last_contact_seconds": null, "match_index": null},
+        ]);
+        assert_eq!(serde_json::to_value(peers).expect("JSON"), expected);
+    }
+}

@@ -1,0 +1,268 @@
+//! Runs the [archive](crate::archive)'s uploader on a thread of its own, because it compresses and
+//! encrypts.
+
+use std::fs::File;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::{Arc, RwLock, mpsc};
+use std::time::{Duration, SystemTime};
+
+use sha2::{Digest, Sha256};
+use tokio::runtime::Builder;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+use tracing::warn;
+
+use crate::archive::{
+    self, Archive, DiskRoom, Feed, ObjectStorage, Settings, Uploader, Usage, Writer,
+};
+use crate::config::{ArchiveUrl, Archiving, NodeConfig};
+use crate::kv::Machine;
+use crate::node::replay::Replayed;
+use crate::node::{Event, Handle, Status};
+use crate::os::threads::{end_runtime, runtime, start_thread};
+use crate::raft::{DirectoryId, Role};
+use crate::start::StartError;
+use crate::storage::{self, Disk, RealDisk};
+use crate::telemetry::metrics::Metrics;
+
+/// The size of the feed: a 32nd of the memory limit, within these bounds.
+const FEED_BYTES: (u64, u64) = (2 << 20, 64 << 20);
+/// The largest store that a verification replays where the memory has no known limit.
+const REPLAY_BYTES_UNLIMITED: u64 = 256 << 20;
+/// The disk space that a spooled base leaves for the log, besides that for a snapshot: a quarter of
+/// the disk, and at most this.
+const LOG_RESERVE_BYTES: u64 = 256 << 20;
+/// Maximum time for the last upload of a member that stops.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// An archive whose settings are checked.
+pub(crate) struct Prepared {
+    archive: Archive<ObjectStorage>,
+    archiving: Archiving,
+    memory_bytes: Option<u64>,
+}
+
+/// The parts of a running member that the uploader reads.
+pub(crate) struct Source {
+    pub(crate) handle: Handle,
+    pub(crate) machine: Arc<RwLock<Machine>>,
+    pub(crate) disk: RealDisk,
+    pub(crate) directory: DirectoryId,
+}
+
+/// The thread. It ends when this is dropped.
+pub(crate) struct Running {
+    flush: oneshot::Sender<()>,
+    flushed: mpsc::Receiver<()>,
+}
+
+impl Prepared {
+    /// None if the archive is off. A bucket that is down prevents no start; a wrong setting does.
+    pub(crate) fn new(config: &NodeConfig) -> Result<Option<Self>, StartError> {
+        let Some(archiving) = config.archiving.clone() else { return Ok(None) };
+        let wrong = |why| StartError::File { variable: "RAFT_ARCHIVE_URL", why };
+        if let ArchiveUrl::Directory(path) = &archiving.url {
+            check_directory(path, &config.data_dir).map_err(wrong)?;
+        }
+        let usage = Usage::Upload { data_dir: &config.data_dir };
+        let archive =
+            Archive::open(&archiving.url, &config.archive_access, usage).map_err(wrong)?;
+        Ok(Some(Self { archive, archiving, memory_bytes: config.memory_limit.bytes() }))
+    }
+
+    /// The feed for the applier.
+    pub(crate) fn feed(&self, replayed: &Replayed<RealDisk>) -> Arc<Feed> {
+        let bytes = (self.memory_bytes.unwrap_or(u64::MAX) / 32).clamp(FEED_BYTES.0, FEED_BYTES.1);
+        let clock = || SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        Arc::new(replayed.feed(bytes as usize, clock))
+    }
+
+    pub(crate) fn start(
+        self,
+        feed: Arc<Feed>,
+        source: Source,
+        metrics: &Metrics,
+    ) -> Result<Running, StartError> {
+        let Archiving { interval, retention, verify_interval, .. } = self.archiving;
+        let settings = Settings {
+            cluster_id: source.handle.status().cluster_id,
+            writer: writer(source.directory),
+            interval,
+            retention,
+            verify_interval,
+            replay_bytes: self.memory_bytes.map_or(REPLAY_BYTES_UNLIMITED, |limit| limit / 8),
+        };
+        let (machine, metrics) = (Arc::clone(&source.machine), metrics.archive.clone());
+        let uploader = Uploader::new(self.archive, source, machine, feed, settings, metrics);
+        let runtime = runtime(Builder::new_current_thread())?;
+        let ((flush, flush_asked), (done, flushed)) = (oneshot::channel(), mpsc::channel());
+        start_thread("archive", move || {
+            runtime.block_on(async {
+                let asked = tokio::select! {
+                    never = uploader.run() => match never {},
+                    asked = flush_asked => asked,
+                };
+                if asked.is_ok() && timeout(FLUSH_TIMEOUT, uploader.flush()).await != Ok(Ok(())) {
+                    warn!("the last writes are not archived yet: the next leader uploads them");
+                }
+            });
+            drop(done);
+            end_runtime(runtime);
+        })?;
+        Ok(Running { flush, flushed })
+    }
+}
+
+/// What is suspicious about the path of an archive's directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Doubt {
+    /// It reads like a bucket's URL without its scheme.
+    Url,
+    Relative,
+    /// A new archive would begin on the file system of the data or of `/`, as it does if a mount is
+    /// missing.
+    OwnDisk,
+}
+
+/// `device` returns the file system of a path that exists.
+fn doubt(
+    path: &Path,
+    is_new: bool,
+    data_dir: &Path,
+    device: impl Fn(&Path) -> Option<u64>,
+) -> Option<Doubt> {
+    let text = path.to_string_lossy();
+    let first = text.split('/').next().unwrap_or_default().to_ascii_lowercase();
+    let is_host = first.contains('.') && !first.starts_with('.');
+    if text.contains('/') && (is_host || ["s3", "gs", "az"].contains(&first.as_str())) {
+        return Some(Doubt::Url);
+    }
+    if path.is_relative() && !first.starts_with('.') {
+        return Some(Doubt::Relative);
+    }
+    let [own, data, root] =
+        [path, data_dir, Path::new("/")].map(|path| path.ancestors().find_map(&device));
+    (is_new && (own == data || own == root)).then_some(Doubt::OwnDisk)
+}
+
+/// Refuses a mistyped URL, unless a directory of that name shows that it is in use.
+fn check_directory(path: &Path, data_dir: &Path) -> Result<(), String> {
+    let directory = std::path::absolute(path).map_err(|error| error.to_string())?;
+    let directory = directory.display();
+    let is_new = !path.read_dir().is_ok_and(|mut entries| entries.next().is_some());
+    match doubt(path, is_new, data_dir, |path| Some(path.metadata().ok()?.dev())) {
+        Some(Doubt::Url) if !path.is_dir() => {
+            return Err(format!(
+                "this would be the local directory {directory}. For a bucket, write \
+                 s3://BUCKET/PREFIX, and name the server in AWS_ENDPOINT_URL. For a directory, \
+                 begin with / or ./"
+            ));
+        }
+        Some(Doubt::Url | Doubt::Relative) => warn!(
+            %directory,
+            "RAFT_ARCHIVE_URL has no scheme, so the archive is a local directory and no bucket. If \
+             that is meant, begin the path with / or ./"
+        ),
+        Some(Doubt::OwnDisk) => warn!(
+            %directory,
+            "a new archive begins on this machine's own disk, and is lost with that disk. If \
+             another file system belongs there, mount it"
+        ),
+        None => {}
+    }
+    if path.starts_with(data_dir) {
+        warn!("RAFT_ARCHIVE_URL is inside RAFT_DATA_DIR: the archive is lost with the data");
+    }
+    Ok(())
+}
+
+impl Running {
+    /// Uploads the last entries. Clients that have used up the grace period do not prevent that.
+    pub(crate) fn finish(self) {
+        // Errors mean that the thread has ended, or that it will without being awaited.
+        let _ = self.flush.send(());
+        let _ = self.flushed.recv_timeout(FLUSH_TIMEOUT);
+    }
+}
+
+impl archive::Member for Source {
+    async fn leadership_change(&self, known: Option<u64>) -> Option<u64> {
+        let term = |status: &Status| {
+            let leads = status.role == Role::Leader && status.applied_at_start;
+            (leads && !status.lacks_data).then_some(status.term.0)
+        };
+        let mut statuses = self.handle.watch_status();
+        let changed = statuses.wait_for(|status| term(status) != known).await;
+        match changed.map(|status| term(&status)) {
+            Ok(term) => term,
+            Err(_) => std::future::pending().await,
+        }
+    }
+
+    async fn catch_up(&self) -> bool {
+        // Not `Handle::read_index`: background work would give way to this read, as to a client's.
+        let (reply, outcome) = oneshot::channel();
+        self.handle.status().leader.is_some()
+            && self.handle.requests().send(Event::Read { reply }).await.is_ok()
+            && matches!(outcome.await, Ok(Ok(())))
+    }
+
+    fn peers(&self) -> Vec<Writer> {
+        let rebuilt = self.handle.membership().directories.into_values();
+        let met = storage::recorded_directories(&self.disk).into_values();
+        met.chain(rebuilt.filter(|directory| !directory.is_vacant())).map(writer).collect()
+    }
+
+    fn spool_file(&self) -> Option<File> {
+        tempfile::tempfile_in(self.disk.path("")).ok()
+    }
+
+    fn disk_room(&self) -> DiskRoom {
+        let log_bytes = self.disk.total_bytes().map_or(u64::MAX, |total| total / 4);
+        DiskRoom {
+            free_bytes: self.disk.free_bytes().unwrap_or(0),
+            reserve_bytes: log_bytes.min(LOG_RESERVE_BYTES) + self.handle.figures().size_bytes(),
+        }
+    }
+}
+
+/// A directory id authenticates its member, so the archive gets no part of it but a short hash.
+fn writer(directory: DirectoryId) -> Writer {
+    let hash = Sha256::digest(directory.0.to_le_bytes());
+    Writer(u32::from_be_bytes(*hash.first_chunk().expect("a hash is longer")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_that_may_be_no_directory_raise_a_doubt() {
+        let device = |path: &Path| match path.to_str()? {
+            "/" | "/mnt" => Some(1),
+            "/data" => Some(2),
+            "/mnt/nfs" | "." | ".." => Some(3),
+            _ => None,
+        };
+        for (path, is_new, expected) in [
+            ("minio.example.com/bucket", true, Some(Doubt::Url)),
+            ("s3//bucket/prod", true, Some(Doubt::Url)),
+            ("S3/bucket", false, Some(Doubt::Url)),
+            ("backups/production", false, Some(Doubt::Relative)),
+            ("archive.d", true, Some(Doubt::Relative)),
+            ("/mnt/unmounted/archive", true, Some(Doubt::OwnDisk)),
+            ("/data/archive", true, Some(Doubt::OwnDisk)),
+            ("/mnt/in-use", false, None),
+            ("/mnt/nfs/archive", true, None),
+            ("./minio.example.com", true, None),
+            ("../archive", true, None),
+        ] {
+            assert_eq!(
+                doubt(path.as_ref(), is_new, "/data/1".as_ref(), device),
+                expected,
+                "{path}"
+            );
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! Records what the console needs and no event reports: conditions, and the times of revisions.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use crate::handlers::Server;
+use crate::node::clock;
+use crate::node::status::conditions::Conditions;
+use crate::start::security::Security;
+use crate::telemetry::metrics::Metrics;
+use crate::transport::PeerCalls;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) async fn record(
+    server: Server,
+    metrics: Arc<Metrics>,
+    security: Security,
+    calls: Arc<OnceLock<PeerCalls>>,
+) {
+    let handle = server.handle();
+    loop {
+        // A member that catches up would give old revisions new times.
+        if handle.status().applied_at_start {
+            let revision = handle.figures().revision();
+            server.revision_times().note(clock::unix_ms(), revision);
+        }
+        let certificates = [("client", &security.clients), ("peer", &security.peers)]
+            .into_iter()
+            .filter_map(|(name, port)| Some((name.to_owned(), port.as_ref()?.expires_s()?)))
+            .collect();
+        handle.conditions().certificates = certificates;
+        handle.conditions().expire(clock::unix_ms());
+        handle.conditions().disk_damaged = metrics.disk_damages.get() > 0;
+        let archive = metrics.archive.report().map(|mut report| {
+            report.error = report.error.as_ref().map(Conditions::excerpt);
+            report
+        });
+        handle.conditions().archive = archive;
+        handle.conditions().snapshot_bytes = calls.get().map_or(0, PeerCalls::snapshot_bytes);
+        tokio::time::sleep(INTERVAL).await;
+    }
+}

@@ -1,0 +1,202 @@
+//! Keeps clients from pushing the process over its memory limit.
+//!
+//! The budgets bound each use of memory, but a full store leaves no room for all of them at once,
+//! and the buffers of connections have no budget. So this thread compares the memory in use with
+//! the limit, and sheds connections before the system would kill the member (ADR 43). If the data
+//! themselves do not fit, the log says so first.
+
+use std::cell::Cell;
+use std::path::Path;
+use std::sync::Weak;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use bytesize::ByteSize;
+use tracing::{error, warn};
+
+use crate::config::{MemoryLimit, NodeConfig, SocketMemory};
+use crate::handlers::{ConnectionId, Server};
+use crate::kv::Sizes;
+use crate::net::listener::{ClientConnection, Connections, Shortage};
+use crate::os::Resident;
+use crate::os::threads::{SystemError, start_thread};
+use crate::start::capacity::IDLE_BYTES;
+use crate::telemetry::log_limit::LogLimit;
+
+/// This fraction of the limit stays free, for the kernel and for the growth between two checks.
+const RESERVE_PART: u64 = 8;
+
+/// Connections may always hold this fraction of the limit, and a few of the largest requests.
+const GRANTED_PART: u64 = 32;
+const GRANTED_BYTES_MIN: u64 = 8 << 20;
+
+/// The next check comes before memory that grows at this rate has reached the reserve.
+const GROWTH_BYTES_PER_MS: u64 = 2 << 20;
+const PAUSE_MS_MIN: u64 = 5;
+const PAUSE_MS_MAX: u64 = 1000;
+
+/// A shortage that grows by this much slows the reading of all connections.
+const GROWTH_BYTES_MIN: u64 = 1 << 20;
+
+/// The pause in a shortage that connections have not caused. That may last for days.
+const LASTING_SHORTAGE_PAUSE_MS: u64 = 25;
+
+/// How often a lasting shortage is logged.
+const LOG_INTERVAL: Duration = Duration::from_mins(1);
+
+fn usable_bytes(limit_bytes: u64) -> u64 {
+    limit_bytes - limit_bytes / RESERVE_PART
+}
+
+fn pause(ms: u64) -> Duration {
+    Duration::from_millis(ms.clamp(PAUSE_MS_MIN, PAUSE_MS_MAX))
+}
+
+/// The memory of the process. If the system does not say, the store's own estimate counts.
+fn in_use_bytes(resident: &io::Result<u64>, sizes: &Sizes) -> u64 {
+    *resident.as_ref().unwrap_or(&(IDLE_BYTES + sizes.used + sizes.held + sizes.surcharge))
+}
+
+/// Watches the memory while a start reads the data directory, until the result is dropped. The
+/// start goes on after the error: the limit may be a mere setting, or there may be swap.
+pub(crate) fn watch_loading(config: &NodeConfig) -> Result<mpsc::Sender<()>, SystemError> {
+    let (loading, loaded) = mpsc::channel();
+    let Some(limit_bytes) = config.memory_limit.bytes() else { return Ok(loading) };
+    let files = fs::read_dir(&config.data_dir).into_iter().flatten().flatten();
+    let files_bytes: u64 = files.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
+    let resident = Resident::open();
+    start_thread("loading", move || {
+        while let Ok(used_bytes) = resident.bytes() {
+            let Some(free_bytes) = usable_bytes(limit_bytes).checked_sub(used_bytes) else {
+                let planned_bytes = MemoryLimit::planned_bytes(files_bytes.max(used_bytes));
+                return error!(
+                    "the data hardly fit into the memory limit of {}, and the system may kill \
+                     this member: loading has taken {} so far, and the data directory has {}. \
+                     Nothing is lost. Give the member about {} of memory, or what it had before. \
+                     To lower the limit, first delete keys and compact. If the cluster has shrunk \
+                     without this member, empty its directory. See \"Sizing\" in docs/install.md",
+                    ByteSize(limit_bytes),
+                    ByteSize(used_bytes),
+                    ByteSize(files_bytes),
+                    ByteSize(planned_bytes),
+                );
+            };
+            if loaded.recv_timeout(pause(free_bytes / GROWTH_BYTES_PER_MS))
+                != Err(RecvTimeoutError::Timeout)
+            {
+                return;
+            }
+        }
+    })?;
+    Ok(loading)
+}
+
+/// Starts the thread, if there is a limit. It ends with the client `port`.
+pub(crate) fn start(
+    limit: MemoryLimit,
+    port: Weak<Connections>,
+    server: Server,
+) -> Result<(), SystemError> {
+    let Some(limit_bytes) = limit.bytes() else { return Ok(()) };
+    let mut guard = Guard {
+        limit_bytes,
+        server,
+        resident: Resident::open(),
+        is_unreadable: Cell::new(false),
+        sockets: SocketMemory::find(read),
+        calm_bytes: 0,
+        logged: LogLimit::new(1, LOG_INTERVAL),
+    };
+    let run = move || {
+        while let Some(pause_ms) = port.upgrade().map(|port| guard.check(&port)) {
+            std::thread::sleep(pause(pause_ms));
+        }
+    };
+    start_thread("memory", run).map(drop)
+}
+
+fn read(path: &Path) -> Option<String> {
+    fs::read_to_string(path).ok()
+}
+
+struct Guard {
+    limit_bytes: u64,
+    server: Server,
+    resident: Resident,
+    is_unreadable: Cell<bool>,
+    sockets: SocketMemory,
+    /// The use of memory from which growth is measured.
+    calm_bytes: u64,
+    logged: LogLimit<()>,
+}
+
+impl Guard {
+    fn used_bytes(&self) -> u64 {
+        let resident = self.resident.bytes();
+        if let Err(error) = &resident
+            && !self.is_unreadable.replace(true)
+        {
+            warn!(%error, "/proc/self/statm cannot be read: the memory in use is only estimated");
+        }
+        in_use_bytes(&resident, &self.server.handle().space().level().sizes)
+            + self.sockets.bytes(read)
+    }
+
+    /// Frees memory if it is short. Returns the milliseconds until the next check.
+    fn check(&mut self, port: &Connections) -> u64 {
+        let (usable_bytes, now_bytes) = (usable_bytes(self.limit_bytes), self.used_bytes());
+        self.calm_bytes = now_bytes.min(self.calm_bytes);
+        if let Some(free_bytes) = usable_bytes.checked_sub(now_bytes) {
+            return free_bytes / GROWTH_BYTES_PER_MS;
+        }
+        // Input that no request has taken yet belongs to no budget, so shedding alone misses it.
+        if now_bytes - self.calm_bytes >= GROWTH_BYTES_MIN {
+            self.calm_bytes = now_bytes;
+            port.begin_backpressure();
+        }
+        mimalloc::collect(true);
+        let Some(missing_bytes) = self.used_bytes().checked_sub(usable_bytes) else {
+            return PAUSE_MS_MIN;
+        };
+        // Before anything that waits for the store: loading a snapshot holds its lock.
+        self.log_shortage(usable_bytes + missing_bytes);
+        if self.server.handle().free_held_history(true) {
+            warn!("memory is short: a backup or long read ends, since it keeps compacted history");
+        }
+        let granted_bytes = (self.limit_bytes / GRANTED_PART).max(GRANTED_BYTES_MIN);
+        let of_watches =
+            |client: &ClientConnection| self.server.watches().held_bytes(ConnectionId(client.id()));
+        let counts_sockets = self.sockets.bytes(read) > 0;
+        let shortage = Shortage { missing_bytes, granted_bytes, counts_sockets };
+        if port.shed(shortage, of_watches) { PAUSE_MS_MIN } else { LASTING_SHORTAGE_PAUSE_MS }
+    }
+
+    fn log_shortage(&mut self, used_bytes: u64) {
+        if self.logged.admit((), Instant::now()).is_none() {
+            return;
+        }
+        let level = self.server.handle().space().level();
+        warn!(
+            memory_bytes = used_bytes,
+            memory_limit_bytes = self.limit_bytes,
+            data_bytes = level.sizes.used,
+            quota_bytes = level.quota_bytes,
+            "memory is nearly full. If the system kills this member, the data do not fit: give it \
+             at least the other members' memory limit, or delete keys and compact. See \
+             \"Sizing\" in docs/install.md"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unreadable_memory_use_counts_as_the_estimate_of_the_store() {
+        let sizes = Sizes { used: 100, held: 20, surcharge: 3, ..Sizes::default() };
+        assert_eq!(in_use_bytes(&Ok(7), &sizes), 7);
+        assert_eq!(in_use_bytes(&Err(io::ErrorKind::NotFound.into()), &sizes), IDLE_BYTES + 123);
+    }
+}

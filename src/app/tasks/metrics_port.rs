@@ -1,0 +1,74 @@
+//! The port for probes and metrics (`RAFT_METRICS_LISTEN`). It serves no data, so it can be plain
+//! while the client port demands certificates.
+
+use std::net::TcpListener;
+
+use axum::Router;
+use axum::http::{Request, StatusCode};
+use axum::response::IntoResponse;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use prometheus_client::metrics::gauge::Gauge;
+use tokio::runtime::Runtime;
+use tokio_stream::StreamExt;
+use tower::ServiceExt;
+
+use crate::config::Endpoint;
+use crate::net::listener::{Connections, Incoming, IntakeLimits};
+use crate::net::tls;
+use crate::os::threads::SystemError;
+use crate::telemetry::metrics::PortMetrics;
+
+/// The first segment of the paths that are served: etcd's, and `/version`.
+const SERVED: [&str; 5] = ["metrics", "health", "livez", "readyz", "version"];
+
+/// The connection limit per listener. Connections use reserved descriptors; the idlest is evicted.
+const CONNECTIONS_MAX: usize = 32;
+const STREAMS_MAX: u32 = 16;
+
+/// Serves the part of `pages` for probes and metrics until `runtime` ends. Closes count as those
+/// of `clients`.
+pub(crate) fn start(
+    runtime: &Runtime,
+    listeners: Vec<Endpoint<TcpListener>>,
+    pages: &Router,
+    client_tls: Option<&tls::Port>,
+    clients: &PortMetrics,
+) -> Result<(), SystemError> {
+    for Endpoint { address, tls } in listeners {
+        let counts = PortMetrics { open: Gauge::default(), ..clients.clone() };
+        let slots = Connections::new("metrics", CONNECTIONS_MAX, counts);
+        let incoming = Incoming::new(runtime, address, slots, IntakeLimits::PEERS, |_, _, _| ())?
+            .with_tls("metrics", client_tls.filter(|_| tls).cloned())?;
+        runtime.spawn(serve(incoming, pages.clone()));
+    }
+    Ok(())
+}
+
+async fn serve(mut incoming: Incoming<()>, pages: Router) {
+    let mut builder = Builder::new(TokioExecutor::new());
+    // Without a timer, headers would have no time limit.
+    builder.http1().timer(TokioTimer::new());
+    builder.http2().max_concurrent_streams(STREAMS_MAX);
+    let service = service_fn(move |request: Request<hyper::body::Incoming>| {
+        let pages = pages.clone();
+        async move {
+            if request.uri().path().split('/').nth(1).is_some_and(|first| SERVED.contains(&first)) {
+                pages.oneshot(request).await
+            } else {
+                Ok((StatusCode::NOT_FOUND, "404 page not found\n").into_response())
+            }
+        }
+    });
+    while let Some(Ok(connection)) = incoming.next().await {
+        let traffic = connection.traffic();
+        let serving =
+            builder.serve_connection(TokioIo::new(connection), service.clone()).into_owned();
+        tokio::spawn(async move {
+            if let Err(error) = serving.await {
+                traffic.report_end(&*error);
+            }
+        });
+    }
+}

@@ -1,0 +1,155 @@
+//! Searches the data directory for damage at regular intervals. So damage is found while this
+//! member still has everything in memory, and not at its next start. The data is read from the
+//! disk, not from the cache of the kernel.
+//!
+//! After damage, the member makes a new snapshot. Then it no longer needs the older log and the
+//! previous snapshot, but still needs the newest segment of the log until that is full. If the
+//! member restarts before that and this segment is damaged, the other members send it the data
+//! again (`raft::rejoin`).
+//!
+//! The files can also be removed while the member runs. It would not notice, because it has its
+//! files open and all data in memory. So the thread checks whether the files exist more often than
+//! it reads them. It only reports the loss, and leaves the rest to the operator: a restart recovers
+//! the data from the other members, but without them it would destroy the last copy.
+
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use rand::random_range;
+use tokio::sync::mpsc;
+use tracing::{info, warn};
+
+use crate::config::NodeConfig;
+use crate::node::{Event, Handle, ReplyChannels};
+use crate::os;
+use crate::os::threads::start_thread;
+use crate::start::StartError;
+use crate::storage::{self, Disk as _, RealDisk, inspect};
+use crate::telemetry::metrics::Metrics;
+
+/// The lowest priority, as `nice` counts it, so that the log has precedence at the disk.
+const NICE: i32 = 19;
+
+/// The initial delay before the files are read again after damage was found.
+const REPAIR_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// The interval between checks that the files still exist.
+const PRESENCE_INTERVAL: Duration = Duration::from_mins(1);
+
+/// A weak sender to the node, valid while it runs.
+type Requests = mpsc::WeakSender<Event<ReplyChannels>>;
+
+/// Starts the thread, unless the operator has turned this off. The thread ends when it notices that
+/// the node has ended.
+pub(crate) fn start(
+    config: &NodeConfig,
+    handle: &Handle,
+    metrics: &Arc<Metrics>,
+) -> Result<(), StartError> {
+    let interval = Duration::from_millis(config.scrub_interval_ms);
+    if interval.is_zero() {
+        return Ok(());
+    }
+    let disk = RealDisk::open(&config.data_dir)?;
+    let (requests, metrics) = (handle.requests().downgrade(), Arc::clone(metrics));
+    start_thread("scrub", move || {
+        os::lower_thread_priority(NICE);
+        scrub(&disk, interval, &requests, &metrics);
+    })?;
+    Ok(())
+}
+
+fn scrub(disk: &RealDisk, interval: Duration, requests: &Requests, metrics: &Metrics) {
+    let (mut rest, mut was_damaged) = (interval, false);
+    loop {
+        // Random, so that members that start together do not read at the same time.
+        if is_emptied_within(disk, rest.mul_f64(random_range(0.75..1.0)), requests) {
+            let data_dir = disk.path("");
+            metrics.disk_damages.set(1);
+            warn!(
+                data_dir = %data_dir.display(),
+                "the data directory was emptied. This member continues with what it has in memory. \
+                 Restart it while the others run: they rebuild it"
+            );
+            return;
+        }
+        let Some(requests) = requests.upgrade() else { return };
+        let damages = damages(disk);
+        metrics.disk_damages.set(i64::try_from(damages.len()).unwrap_or(i64::MAX));
+        if damages.is_empty() {
+            if was_damaged {
+                info!("the data directory is sound again");
+            }
+            (rest, was_damaged) = (interval, false);
+            continue;
+        }
+        for damage in &damages {
+            warn!("{damage}. A new snapshot is made, so that the damaged data is not needed");
+        }
+        if requests.blocking_send(Event::SaveSnapshot).is_err() {
+            return;
+        }
+        (rest, was_damaged) = (rest_after_damage(rest, was_damaged, interval), true);
+    }
+}
+
+/// Waits for `rest`, or until the node ends. True as soon as the files of the running node are
+/// gone.
+fn is_emptied_within(disk: &RealDisk, rest: Duration, requests: &Requests) -> bool {
+    let began = Instant::now();
+    loop {
+        thread::sleep(rest.saturating_sub(began.elapsed()).min(PRESENCE_INTERVAL));
+        // The identity is written before this thread starts. It is read first: a node that has
+        // ended may begin again with an empty directory.
+        let is_emptied = matches!(storage::identity(disk), Ok(None));
+        let runs = requests.upgrade().is_some_and(|requests| !requests.is_closed());
+        if !runs || is_emptied || began.elapsed() >= rest {
+            return runs && is_emptied;
+        }
+    }
+}
+
+/// The pause after damage was found. It doubles while the damage stays: with few writes the newest
+/// segment is needed for weeks, and each time all files are read and a snapshot is written.
+fn rest_after_damage(rest: Duration, was_damaged: bool, interval: Duration) -> Duration {
+    let next = if was_damaged { 2 * rest } else { REPAIR_TIMEOUT };
+    next.min(interval)
+}
+
+/// The damage that would make a start fail. Files that change while they are read can look damaged,
+/// so only damage that is found twice counts.
+fn damages(disk: &RealDisk) -> Vec<String> {
+    let read = || -> Result<Vec<String>, storage::Error> {
+        for name in disk.list().unwrap_or_default() {
+            disk.forget_cached(&name);
+        }
+        Ok(inspect::directory(disk)?.all_damages().map(ToString::to_string).collect())
+    };
+    let first = read().unwrap_or_else(|error| vec![error.to_string()]);
+    if first.is_empty() {
+        return first;
+    }
+    let second = read().unwrap_or_else(|error| vec![error.to_string()]);
+    first.into_iter().filter(|damage| second.contains(damage)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scrub_backs_off_while_damage_persists() {
+        const DAY: Duration = Duration::from_hours(24);
+        let mut rest = DAY;
+        let rests = (0..30).map(|times| {
+            rest = rest_after_damage(rest, times > 0, DAY);
+            rest
+        });
+        let rests: Vec<Duration> = rests.collect();
+        assert_eq!(rests[..3], [REPAIR_TIMEOUT, 2 * REPAIR_TIMEOUT, 4 * REPAIR_TIMEOUT]);
+        assert_eq!(rests.last(), Some(&DAY));
+        let second = Duration::from_secs(1);
+        assert_eq!(rest_after_damage(second, false, second), second, "never after the interval");
+    }
+}

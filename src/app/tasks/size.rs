@@ -1,0 +1,80 @@
+//! Removes the members of surplus pods, when [`size`] says so.
+//!
+//! Only a member whose pod is deleted looks, and a leader that misses the last member. So a healthy
+//! cluster sends no query, and the DNS has no answer in its cache when a scale-down begins.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+use crate::config::Pod;
+use crate::handlers::PeerReports;
+use crate::node::{Handle, LoadHistory, RequestError};
+use crate::raft::{Change, NodeId};
+use crate::start::pod::declaration::{declared_last, is_deleted};
+use crate::start::pod::size::{self, PodMember, PodState};
+
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(crate) async fn follow(pod: Pod, handle: Handle, peers: Arc<dyn PeerReports>) {
+    let mut known_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
+    let mut failure = None;
+    loop {
+        let is_deleted = is_deleted(&pod);
+        handle.conditions().is_deleted = is_deleted;
+        let members = handle.members().into_iter().filter_map(|member| {
+            let (id, ordinal) = (member.id, pod.address.ordinal_of(&member.peer_addr)?);
+            let known_for = known_since.entry(id).or_insert_with(Instant::now).elapsed();
+            Some(PodMember { id, ordinal, known_for, state: None })
+        });
+        let members: Vec<PodMember> = members.collect();
+        known_since.retain(|id, _| members.iter().any(|one| one.id == *id));
+        let last = members.iter().max_by_key(|one| one.ordinal).map(|one| one.id);
+        let misses_last = handle.status().leader_confirmed
+            && peers.contacts().iter().any(|peer| Some(peer.id) == last && !peer.reached);
+        if is_deleted || misses_last {
+            let latest = remove_surplus(&pod, &handle, &*peers, members).await.err();
+            let latest = latest.map(|why| why.to_string());
+            if let Some(why) = latest.as_ref().filter(|_| latest != failure) {
+                warn!(why, "the members of surplus pods are not removed yet");
+            }
+            failure = latest;
+        }
+        sleep(LOOK_INTERVAL).await;
+    }
+}
+
+async fn remove_surplus(
+    pod: &Pod,
+    handle: &Handle,
+    peers: &dyn PeerReports,
+    mut members: Vec<PodMember>,
+) -> Result<(), RequestError> {
+    let declared = declared_last(pod, members.iter().map(|one| one.ordinal).collect()).await;
+    let Some(last) = declared.filter(|last| members.iter().any(|one| one.ordinal > *last)) else {
+        return Ok(());
+    };
+    join_all(members.iter_mut().map(async |one| one.state = state(handle, peers, one.id).await))
+        .await;
+    let surplus = size::surplus(last, &members);
+    if !surplus.is_empty() {
+        handle.change_membership(surplus.into_iter().map(Change::Remove).collect()).await?;
+        info!("removed the members of the pods after {}", pod.address.name_of(last));
+    }
+    Ok(())
+}
+
+async fn state(handle: &Handle, peers: &dyn PeerReports, id: NodeId) -> Option<PodState> {
+    let report = if id == handle.status().node_id {
+        handle.report()
+    } else {
+        timeout(REPORT_TIMEOUT, peers.report(id, LoadHistory::default())).await.ok()?.ok()?
+    };
+    let is_deleted = report.conditions.is_deleted;
+    Some(PodState { is_ready: report.ready, is_deleted, uptime: report.uptime })
+}

@@ -1,0 +1,69 @@
+//! Retires etcd's files as soon as the store or the members differ from what was imported.
+
+use std::fs;
+use std::time::Duration;
+
+use tokio::runtime::Runtime;
+use tokio::time::timeout;
+use tracing::warn;
+
+use crate::config::NodeConfig;
+use crate::etcd::data_dir::Outcome;
+use crate::net::tls::PeerIdentity;
+use crate::node::Handle;
+use crate::os::threads::off_loop;
+use crate::start::import::stale::{EtcdFiles, is_stale};
+use crate::start::import::way_back::{self, Record};
+use crate::start::{Identity, json_file};
+
+/// Changes of users, leases and members make no revision.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+pub(crate) fn start(runtime: &Runtime, config: &NodeConfig, identity: &Identity, handle: &Handle) {
+    record_settings(config);
+    let is_by_id = config.peer_tls.as_ref().is_some_and(|tls| tls.identity == PeerIdentity::Id);
+    if is_by_id && identity.imported.is_some() && identity.id != config.node_id {
+        warn!(
+            "since the import, this member's id is {}, and not RAFT_NODE_ID. Unless the peer \
+             certificates name the new ids, set RAFT_PEER_TLS_IDENTITY=host on all members",
+            identity.id
+        );
+    }
+    if let Some(mut files) = EtcdFiles::find(config, identity.is_launched) {
+        files.began_empty =
+            identity.imported.is_none() && handle.status().cluster_id == identity.plain_cluster_id;
+        let imported = identity.imported.clone().filter(|_| !files.are_stale());
+        runtime.spawn(run(files, imported, handle.clone()));
+    }
+}
+
+/// Replaces any earlier record, which may name other settings.
+fn record_settings(config: &NodeConfig) {
+    let [record, outdated] =
+        [way_back::FILE, way_back::WAL_FLAG].map(|name| config.data_dir.join(name));
+    match json_file::write(&record, &Record::of(config)) {
+        Ok(()) => drop(fs::remove_file(outdated)),
+        Err(error) => {
+            drop(fs::remove_file(record));
+            warn!(%error, "the settings are not recorded, so the way back to etcd needs all flags");
+        }
+    }
+}
+
+async fn run(files: EtcdFiles, imported: Option<Outcome>, handle: Handle) {
+    let mut revisions = handle.revisions();
+    let are_stale = || {
+        let members = handle.membership();
+        handle.with_store(|store| is_stale(imported.as_ref(), files.began_empty, store, &members))
+    };
+    while handle.status().lacks_data || !are_stale() {
+        if let Ok(Err(_)) = timeout(LOOK_EVERY, revisions.changed()).await {
+            return;
+        }
+    }
+    let retire = move || {
+        files.retire();
+        Ok(())
+    };
+    drop(off_loop(retire).await);
+}

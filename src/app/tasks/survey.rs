@@ -1,0 +1,451 @@
+//! Runs the surveys of [`Survey`], and carries out what it decides: the replica's participation,
+//! the lineage on the disk, and the fence.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
+
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, MissedTickBehavior};
+use tonic::transport::Channel;
+use tracing::{error, warn};
+
+use crate::api::peer::survey::{self, Answer, Call, SurveyService};
+use crate::config::NodeConfig;
+use crate::net::address::HostPort;
+use crate::node::survey::{
+    Finding, Lineage, Local, Participation, Report, SURVEY_RETRY_MS, Settings, Source, Stall,
+    Survey, Verdict,
+};
+use crate::node::{Event, Handle, NoStore, ReplyChannels, ViewReply};
+use crate::os::sync::MutexExt;
+use crate::os::threads::off_loop;
+use crate::proto::raft::survey_server::SurveyServer;
+use crate::raft::peer_claim::PeerRejection;
+use crate::raft::{DirectoryId, EntryId, Index, NodeId, Term};
+use crate::start::cause::Cause;
+use crate::start::{Bootstrap, Identity};
+use crate::storage::{self, PeerDirectories, RealDisk};
+use crate::telemetry::log_detail::detail;
+use crate::transport::{self, CallTimeouts, Callee, PeerClient};
+
+/// The capacity of the task's queues for calls and for rejections.
+pub(crate) const QUEUE_MAX: usize = 64;
+/// How long a fenced member tries to tell the others why it stops.
+const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long an empty member waits before it says what it waits for.
+const EMPTY_NOTICE: Duration = Duration::from_secs(3);
+/// The same for a member of a cluster, whose status has reported the lack of a leader by then.
+const LEADERLESS_NOTICE: Duration = Duration::from_secs(15);
+/// Maximum number of findings that are remembered as logged. Any host can cause some.
+const LOGGED_MAX: usize = 256;
+/// A sentinel for the current commit index.
+const LATEST: Index = Index(u64::MAX);
+
+/// A peer that refuses this member's connections, and why; or with `None`, one that accepts them.
+pub(crate) type Rejection = (NodeId, Option<PeerRejection>);
+
+/// The members' directory ids, which the transport checks and the survey reports.
+pub(crate) type SharedDirectories = Arc<Mutex<PeerDirectories<RealDisk>>>;
+
+/// The inputs of the survey task.
+pub(crate) struct SurveyParts {
+    config: NodeConfig,
+    settings: Settings,
+    disk: RealDisk,
+    verdict: watch::Sender<Option<Verdict>>,
+}
+
+impl SurveyParts {
+    /// The parts for the member in `disk`, and where its verdict will arrive. A directory without a
+    /// history gets its origin now.
+    pub(crate) fn new(
+        config: &NodeConfig,
+        identity: &Identity,
+        bootstrap: &Bootstrap,
+        disk: &RealDisk,
+        directory: DirectoryId,
+        forms_at_once: bool,
+    ) -> Result<(Self, watch::Receiver<Option<Verdict>>), storage::Error> {
+        let (disk, (verdict, decided)) = (disk.clone(), watch::channel(None));
+        if !storage::has_data(&disk) {
+            let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+            storage::ORIGIN.write(&disk, now.as_millis() as u64)?;
+        }
+        let learned = Some(storage::FAMILY.read(&disk)?).filter(|family| *family != 0);
+        let family = (!identity.peers.is_empty()).then_some(identity.plain_cluster_id).or(learned);
+        let settings = Settings {
+            id: identity.node_id(),
+            address: identity.address.to_string(),
+            cluster_id: bootstrap.cluster_id,
+            is_founder: !identity.peers.is_empty() || !bootstrap.first.voters.is_empty(),
+            is_launched: identity.is_launched,
+            forced: storage::new_cluster(&disk)?,
+            imported: identity
+                .imported
+                .as_ref()
+                .map(|one| EntryId { term: Term(one.last.term), index: Index(one.last.index) }),
+            directory,
+            process: rand::random(),
+            lineage: Lineage { origin_ms: storage::ORIGIN.read(&disk)?, family },
+            initial: bootstrap.first.voters.clone(),
+            configured: identity.others.iter().map(HostPort::to_string).collect(),
+            formation: bootstrap.formation,
+            forms_at_once,
+        };
+        Ok((Self { config: config.clone(), settings, disk, verdict }, decided))
+    }
+}
+
+/// The running member, as the task sees it.
+pub(crate) struct Member {
+    pub(crate) events: mpsc::Sender<Event<ReplyChannels>>,
+    pub(crate) handle: Handle<NoStore>,
+    pub(crate) directories: SharedDirectories,
+    pub(crate) client: PeerClient,
+    /// For the time limits.
+    pub(crate) transport: transport::Config,
+}
+
+impl Member {
+    /// Its state now, with the entry at `probe`. `None` once the driver has ended.
+    async fn local(&self, began: Instant, probe: Index) -> Option<Local> {
+        let (tell, log) = oneshot::channel();
+        let reply = ViewReply(Box::new(|log| drop(tell.send(log))));
+        self.events.send(Event::View { probe, reply }).await.ok()?;
+        let log = log.await.ok()?;
+        let met = self.directories.locked().met().clone();
+        let (now_ms, figures) = (began.elapsed().as_millis() as u64, self.handle.figures());
+        Some(Local { now_ms, log, met, is_store_unused: figures.is_unused() })
+    }
+}
+
+/// One address that is surveyed.
+struct Target {
+    channel: Channel,
+    /// `None` while an exchange is in progress.
+    due: Option<Instant>,
+    /// The commit index at the previous attempt. When a partition heals, Raft may be faster than
+    /// the survey; the entry to compare is the last one from before that.
+    probe: Index,
+}
+
+/// An address, when it was asked, and its answer.
+type Exchanged = (String, Instant, Answer);
+
+struct Task {
+    survey: Survey,
+    member: Member,
+    disk: RealDisk,
+    began: Instant,
+    targets: BTreeMap<String, Target>,
+    exchanges: FuturesUnordered<BoxFuture<'static, Exchanged>>,
+    participation: Participation,
+    floor: EntryId,
+    newcomers: Vec<NodeId>,
+    stored: Lineage,
+    /// Each finding is logged once per process.
+    logged: BTreeMap<(String, Finding), u64>,
+    /// Since when the member does not serve, and the reason that was reported.
+    stalled: Option<(Instant, Option<Stall>)>,
+}
+
+/// Starts the task. Returns the service for the peer port, and where rejections go.
+pub(crate) fn start(
+    parts: SurveyParts,
+    member: Member,
+) -> (SurveyServer<SurveyService>, mpsc::Sender<Rejection>) {
+    let ((calls, called), (rejections, rejected)) =
+        (mpsc::channel(QUEUE_MAX), mpsc::channel(QUEUE_MAX));
+    tokio::spawn(run(parts, member, called, rejected));
+    (SurveyService::server(calls), rejections)
+}
+
+/// Surveys until there is a verdict, or the driver has ended.
+async fn run(
+    parts: SurveyParts,
+    member: Member,
+    mut calls: mpsc::Receiver<Call>,
+    mut rejections: mpsc::Receiver<Rejection>,
+) -> Option<()> {
+    let SurveyParts { config, settings, disk, verdict } = parts;
+    let (stored, began) = (settings.lineage, Instant::now());
+    let mut task = Task {
+        survey: Survey::new(settings, &member.local(began, LATEST).await?.log),
+        member,
+        disk,
+        began,
+        targets: BTreeMap::new(),
+        exchanges: FuturesUnordered::new(),
+        participation: Participation::Waiting,
+        floor: EntryId::default(),
+        newcomers: Vec::new(),
+        stored,
+        logged: BTreeMap::new(),
+        stalled: None,
+    };
+    let mut ticks = tokio::time::interval(Duration::from_millis(SURVEY_RETRY_MS));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    while task.survey.verdict().is_none() {
+        let local = tokio::select! {
+            now = ticks.tick() => task.ask_due(now).await?,
+            Some(exchanged) = task.exchanges.next() => task.on_exchanged(exchanged).await?,
+            Some((theirs, reply)) = calls.recv() => {
+                let local = task.on_report(Source::Called, &theirs).await?;
+                drop(reply.send(task.survey.report(&local)));
+                local
+            }
+            Some((by, why)) = rejections.recv() => task.on_rejection(by, why).await?,
+        };
+        task.follow(&local).await?;
+        task.report_stall(&config, &local);
+    }
+    drop((calls, rejections));
+    verdict.send_replace(task.end().await);
+    Some(())
+}
+
+impl Task {
+    fn local(&self, probe: Index) -> impl Future<Output = Option<Local>> {
+        self.member.local(self.began, probe)
+    }
+
+    /// Begins an exchange with every address that is due.
+    async fn ask_due(&mut self, now: Instant) -> Option<Local> {
+        let local = self.local(LATEST).await?;
+        let addresses = self.survey.addresses(&local.log);
+        self.targets.retain(|address, _| addresses.contains(address));
+        for address in addresses {
+            let Some(target) = self.target(&address, now) else {
+                self.survey.on_silence(&address);
+                continue;
+            };
+            if target.due.take_if(|due| *due <= now).is_some() {
+                let probe = std::mem::replace(&mut target.probe, local.log.committed.index);
+                let channel = target.channel.clone();
+                let own = self.survey.request(&self.local(probe).await?, &address);
+                self.exchanges.push(self.exchange(address, now, channel, own));
+            }
+        }
+        Some(local)
+    }
+
+    /// `None` if the address in the log is malformed.
+    fn target(&mut self, address: &str, now: Instant) -> Option<&mut Target> {
+        if !self.targets.contains_key(address) {
+            let transport::Config { dial_timeout, keepalive_timeout, .. } = self.member.transport;
+            let channel =
+                self.member.client.channel(&address.parse().ok()?, dial_timeout, keepalive_timeout);
+            let target = Target { channel, due: Some(now), probe: LATEST };
+            self.targets.insert(address.to_owned(), target);
+        }
+        self.targets.get_mut(address)
+    }
+
+    fn exchange(
+        &self,
+        address: String,
+        now: Instant,
+        channel: Channel,
+        own: Report,
+    ) -> BoxFuture<'static, Exchanged> {
+        let (client, timeout) = (self.member.client.clone(), self.member.transport.dial_timeout);
+        let timeouts = CallTimeouts { dial: timeout, response: timeout };
+        let exchange = move |channel, metadata| survey::exchange(channel, metadata, own);
+        Box::pin(async move {
+            let theirs = client.call_peer(Callee::Channel(channel), timeouts, exchange).await;
+            (address, now, theirs.into())
+        })
+    }
+
+    async fn on_exchanged(&mut self, (address, asked, theirs): Exchanged) -> Option<Local> {
+        let local = match &theirs {
+            Answer::Report(theirs) => self.on_report(Source::Asked(&address), theirs).await?,
+            Answer::Unsupported => {
+                self.survey.on_unsupported(&address);
+                self.local(LATEST).await?
+            }
+            Answer::Silence => {
+                self.survey.on_silence(&address);
+                self.local(LATEST).await?
+            }
+        };
+        let pause_ms = Survey::pause_ms(&local.log, &address, matches!(theirs, Answer::Report(_)));
+        if let Some(target) = self.targets.get_mut(&address) {
+            target.due = Some(asked + Duration::from_millis(pause_ms));
+        }
+        Some(local)
+    }
+
+    async fn on_report(&mut self, from: Source<'_>, theirs: &Report) -> Option<Local> {
+        let local = self.local(theirs.probe.map_or(LATEST, |probe| probe.id.index)).await?;
+        let finding = self.survey.on_report(&local, from, theirs);
+        self.record_fence(finding, theirs);
+        if let Some(finding) = finding {
+            self.on_finding(finding, theirs);
+        }
+        if let Some(Verdict::Fenced(fence)) = self.survey.verdict() {
+            let (peer, addr) = (theirs.id.get(), theirs.address.as_str());
+            let (own_last, peer_last) = (local.log.last, theirs.last);
+            let reason = fence.reason.as_str();
+            detail!(reason, peer, addr, %own_last, %peer_last, "a report fences this directory");
+        }
+        Some(local)
+    }
+
+    /// A fenced member exits, so only its witnesses can tell the console why it is gone.
+    fn record_fence(&self, finding: Option<Finding>, theirs: &Report) {
+        let handle = &self.member.handle;
+        let mut members = handle.members().into_iter();
+        if !members.any(|member| member.id == theirs.id && member.peer_addr == theirs.address) {
+            return;
+        }
+        let is_apart = theirs.superseded_by.is_some()
+            || matches!(
+                finding,
+                Some(Finding::OtherHistory | Finding::Contradicts | Finding::Stranger)
+            );
+        let config = handle.membership();
+        let fenced = &mut handle.conditions().fenced_peers;
+        fenced.retain(|id, _| NodeId::new(*id).is_some_and(|id| !config.was_removed(id)));
+        if is_apart && !theirs.is_unused {
+            fenced.insert(theirs.id.get(), theirs.process);
+        } else if fenced.get(&theirs.id.get()) != Some(&theirs.process) {
+            fenced.remove(&theirs.id.get());
+        }
+    }
+
+    fn on_finding(&mut self, finding: Finding, theirs: &Report) {
+        if finding == Finding::Recreated
+            && let Err(error) = self.member.directories.locked().forget(theirs.id)
+        {
+            warn!(%error, "the record of a peer's earlier directory was not deleted");
+        }
+        let key = (theirs.address.clone(), finding);
+        if (self.logged.len() < LOGGED_MAX || self.logged.contains_key(&key))
+            && self.logged.insert(key, theirs.process) != Some(theirs.process)
+        {
+            log_finding(finding, theirs);
+        }
+    }
+
+    async fn on_rejection(&mut self, by: NodeId, why: Option<PeerRejection>) -> Option<Local> {
+        if self.survey.on_rejection(by, why)
+            && let Some(why) = why
+        {
+            let meaning = match why {
+                PeerRejection::Removed => "this member was removed from the cluster",
+                PeerRejection::ClusterLeft => "the peer belongs to a forced new cluster",
+                PeerRejection::OtherDirectory => "the peer knows it with another data directory",
+                PeerRejection::ClusterHasData => "the cluster has data that this member lacks",
+            };
+            warn!(peer = by.get(), ?why, "a peer rejects this member: {meaning}");
+        }
+        self.local(LATEST).await
+    }
+
+    /// Carries out what has been decided so far.
+    async fn follow(&mut self, local: &Local) -> Option<()> {
+        self.survey.check(local);
+        let (extent, floor) = (self.survey.participation(local), self.survey.floor(local));
+        let is_removed = self.survey.verdict() == Some(&Verdict::Removed);
+        let newcomers = self.survey.newcomers(local);
+        let is_change =
+            (self.participation, self.floor, &self.newcomers) != (extent, floor, &newcomers);
+        (self.participation, self.floor, self.newcomers) = (extent, floor, newcomers.clone());
+        // The peers may have started since the last campaign.
+        let campaigns = extent == Participation::Campaigning && !local.log.leads;
+        if !is_removed && (is_change || campaigns) {
+            self.member.events.send(Event::Participate { extent, floor, newcomers }).await.ok()?;
+        }
+        let lineage = self.survey.lineage();
+        if std::mem::replace(&mut self.stored, lineage) != lineage {
+            let disk = self.disk.clone();
+            let store = move || {
+                storage::ORIGIN.write(&disk, lineage.origin_ms)?;
+                storage::FAMILY.write(&disk, lineage.family.unwrap_or_default())
+            };
+            // If this fails, the next start learns the lineage again.
+            drop(off_loop(move || Ok(store())).await);
+        }
+        Some(())
+    }
+
+    /// Logs a lasting stall with its remedy. The advice for a member of a cluster knows more than
+    /// the survey, so it shows only the stall of an empty member.
+    fn report_stall(&mut self, config: &NodeConfig, local: &Local) {
+        let Some(stall) = self.survey.stall(local) else {
+            if self.stalled.take().is_some() {
+                self.member.handle.conditions().survey_awaits = None;
+            }
+            return;
+        };
+        let is_empty = matches!(stall, Stall::Founders(_) | Stall::NoData);
+        let (since, reported) = self.stalled.get_or_insert((Instant::now(), None));
+        let is_lasting = since.elapsed() > if is_empty { EMPTY_NOTICE } else { LEADERLESS_NOTICE };
+        if is_lasting && reported.replace(stall.clone()).as_ref() != Some(&stall) {
+            let text = Cause::Stalled(stall).explain(config);
+            warn!("this member {text}");
+            self.member.handle.conditions().survey_awaits = is_empty.then_some(text);
+        }
+    }
+
+    /// Makes a fence durable, and tells the other members of it.
+    async fn end(mut self) -> Option<Verdict> {
+        let verdict = self.survey.verdict()?.clone();
+        let Verdict::Fenced(fence) = verdict.clone() else { return Some(verdict) };
+        let disk = self.disk.clone();
+        let written = off_loop(move || fence.write(&disk).map_err(std::io::Error::other)).await;
+        if let Err(error) = written {
+            error!(%error, "the fence was not written: a restart would serve this directory");
+        }
+        let local = self.local(LATEST).await?;
+        let own = self.survey.report(&local);
+        if own.superseded_by.is_some() || own.is_rolled_back {
+            self.exchanges.clear();
+            for (address, target) in &self.targets {
+                let (channel, own) = (target.channel.clone(), self.survey.request(&local, address));
+                let told = self.exchange(address.clone(), self.began, channel, own);
+                self.exchanges.push(told);
+            }
+            drop(tokio::time::timeout(FAREWELL_TIMEOUT, self.exchanges.count()).await);
+        }
+        Some(verdict)
+    }
+}
+
+fn log_finding(finding: Finding, theirs: &Report) {
+    let what = match finding {
+        Finding::Stranger => {
+            "a member of another cluster was met: check the addresses in RAFT_PEERS, RAFT_JOIN and \
+             `member list` of both. See \"Another cluster\" in docs/recovery.md"
+        }
+        Finding::Clone => "a second process runs on a clone of this data directory, and is refused",
+        Finding::Forced => {
+            "a process that is not at this peer's address has forced a new cluster with its data. \
+             It is a copy and has to stop, unless the peer stays away"
+        }
+        Finding::OtherHistory => {
+            "a peer has another data directory than this history knows, and has to stop. The data \
+             here is kept: see \"Two histories\" in docs/recovery.md"
+        }
+        Finding::Recreated => "a peer got a new data directory before this member had any data",
+        Finding::RolledBack => {
+            "a peer has returned with less than it acknowledged: its volume was rolled back, and \
+             it has to be rebuilt"
+        }
+        Finding::Ahead => {
+            "this member lacks entries that it acknowledged to a peer. It refuses clients, and is \
+             rebuilt as soon as the other members are a quorum without it"
+        }
+        Finding::Contradicts => {
+            "a peer has committed entries that this leader lacks, and has to stop: acknowledged \
+             writes were lost. See \"A rolled-back volume\" in docs/recovery.md"
+        }
+    };
+    let (peer, cluster) = (theirs.id.get(), format!("{:016x}", theirs.cluster_id));
+    warn!(peer, addr = theirs.address, cluster, peer_last = %theirs.last, "{what}");
+}

@@ -1,0 +1,304 @@
+//! Applies the entries of etcd's log that its database lacks.
+//!
+//! The log also has the requests that etcd rejected, so each must have etcd's outcome here. If
+//! that outcome is not certain, the import fails.
+
+use std::collections::BTreeSet;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+
+use crate::kv::{
+    self, Access, AuthRequest, Command, Envelope, Identity, LeaseId, LogPosition, Machine, Origin,
+    RequestOp,
+};
+use crate::proto::etcdserverpb as pb;
+use crate::proto::etcdserverpb::alarm_request::AlarmAction;
+use crate::proto::etcdserverpb::request_op::Request as Op;
+
+use super::database::History;
+use super::messages::{Body, Entry, Payload};
+use crate::backup::schema;
+
+/// Converts a transaction as the API does; none if the API rejects it.
+pub(crate) type ConvertTxn = fn(pb::TxnRequest) -> Option<kv::TxnRequest>;
+
+/// etcd's state machine.
+pub(super) struct Replay {
+    pub(super) machine: Machine,
+    /// Kept apart from the machine, because they are not imported.
+    pub(super) alarms: BTreeSet<(u64, i32)>,
+    /// Whether some role in etcd may list a range twice. The machine has those merged.
+    pub(super) repeats_a_range: bool,
+    pub(super) history: History,
+    pub(super) convert: ConvertTxn,
+}
+
+impl Replay {
+    pub(super) fn has_alarm(&self, kind: pb::AlarmType) -> bool {
+        self.alarms.iter().any(|(_, active)| *active == kind as i32)
+    }
+
+    /// Applies the next entry. The error says why its outcome in etcd is not known.
+    pub(super) fn apply(&mut self, entry: &Entry) -> Result<(), &'static str> {
+        let Payload::Request(request) = entry.payload().ok_or("it cannot be decoded")? else {
+            return Ok(());
+        };
+        let header = request.header.unwrap_or_default();
+        let identity = Identity { user: header.user.into(), revision: header.auth_revision };
+        let Some(body) = request.body else { return Ok(()) };
+        let Some(command) = self.admit(body, &identity)? else { return Ok(()) };
+        match (self.execute(command.clone())?, command) {
+            (Some(kv::Error::Compacted | kv::Error::FutureRevision), Command::Txn(txn)) => {
+                self.expect_no_change(txn, "etcd's members differ on whether its read fails it")
+            }
+            (
+                Some(kv::Error::InvalidAuthManagement),
+                Command::Auth(AuthRequest::RoleGrantPermission { .. }),
+            ) => Err("only some releases of etcd grant a permission for an empty range"),
+            // In all other cases, etcd has rejected the same requests.
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the error with which the store rejects `command`, if it does.
+    fn execute(&mut self, command: Command) -> Result<Option<kv::Error>, &'static str> {
+        // An entry may take two commands, and the store keeps no position.
+        let at = LogPosition { term: 1, index: self.machine.applied() + 1 };
+        let is_txn = matches!(command, Command::Txn(_));
+        match self.machine.apply(at, Envelope { origin: Origin::Member, command }) {
+            // etcd validates a request before it writes it to the log.
+            Err(kv::Error::TooManyOps | kv::Error::DuplicateKey) => {
+                Err("it is a transaction that only etcd accepts")
+            }
+            Err(kv::Error::Compacted) if is_txn && self.history == History::Compacted => {
+                Err("it reads history that is not imported")
+            }
+            outcome => Ok(outcome.err()),
+        }
+    }
+
+    /// For a transaction that etcd may have applied or rejected: both are the same only if it
+    /// changes nothing. Where no client waits, etcd drops the outermost reads before all checks.
+    fn expect_no_change(
+        &mut self,
+        mut txn: kv::TxnRequest,
+        why: &'static str,
+    ) -> Result<(), &'static str> {
+        for branch in [&mut txn.success, &mut txn.failure] {
+            branch.retain(|op| !matches!(op, RequestOp::Range(_)));
+        }
+        let before = self.machine.store().revision();
+        self.execute(Command::Txn(txn))?;
+        if self.machine.store().revision() == before { Ok(()) } else { Err(why) }
+    }
+
+    /// The command for `body`; none if etcd's permissions or alarms reject it.
+    fn admit(&mut self, body: Body, identity: &Identity) -> Result<Option<Command>, &'static str> {
+        let store = self.machine.store();
+        let permits = |access| store.permits(identity, access).is_ok();
+        Ok(match body {
+            Body::Put(put) => self.admit_write(Op::RequestPut(put), identity)?,
+            Body::DeleteRange(range) => {
+                self.admit_write(Op::RequestDeleteRange(range), identity)?
+            }
+            Body::Txn(txn) => self.admit_write(Op::RequestTxn(txn), identity)?,
+            Body::Compact(pb::CompactionRequest { revision, .. }) => {
+                Some(Command::Compact(kv::CompactionRequest { revision }))
+            }
+            Body::LeaseGrant(pb::LeaseGrantRequest { id, ttl }) => {
+                let grant = kv::LeaseGrantRequest { id: LeaseId(id), ttl_s: ttl };
+                (!self.has_alarm(pb::AlarmType::Nospace)).then_some(Command::LeaseGrant(grant))
+            }
+            Body::LeaseRevoke(pb::LeaseRevokeRequest { id }) => {
+                let id = LeaseId(id);
+                let has_keys = store.lease_keys_above(id, b"").next().is_some();
+                let is_permitted = !has_keys || permits(Access::LeaseRenewal(id));
+                let auth = store.auth();
+                let is_outdated = auth.is_enabled() && identity.revision < auth.revision();
+                if has_keys && is_permitted && is_outdated {
+                    return Err("only some releases of etcd accept its outdated token");
+                }
+                let revoke = kv::LeaseRevokeRequest { id, expired_in: None };
+                is_permitted.then_some(Command::LeaseRevoke(revoke))
+            }
+            Body::Alarm(request) => {
+                let alarm = (request.member_id, request.alarm);
+                match request.action() {
+                    AlarmAction::Activate => self.alarms.insert(alarm),
+                    AlarmAction::Deactivate => self.alarms.remove(&alarm),
+                    AlarmAction::Get => false,
+                };
+                None
+            }
+            Body::UserChangePassword(change)
+                if change.password.is_empty() && change.hashed_password.is_empty() =>
+            {
+                return Err("only some releases of etcd let a user log in with its empty password");
+            }
+            body if permits(Access::Administration) => match administration(body) {
+                Some(request) if may_list_twice(store.auth(), &request, self.repeats_a_range) => {
+                    return Err("etcd may add its permission to an earlier one, or replace that");
+                }
+                request => {
+                    let repeats = |request| may_repeat_a_range(store.auth(), request);
+                    self.repeats_a_range |= request.as_ref().is_some_and(repeats);
+                    request.map(Command::Auth)
+                }
+            },
+            _ => None,
+        })
+    }
+
+    fn admit_write(
+        &mut self,
+        op: Op,
+        identity: &Identity,
+    ) -> Result<Option<Command>, &'static str> {
+        let is_txn = matches!(op, Op::RequestTxn(_));
+        let txn = match op {
+            Op::RequestTxn(txn) => txn,
+            op => {
+                let success = vec![pb::RequestOp { request: Some(op) }];
+                pb::TxnRequest { success, ..pb::TxnRequest::default() }
+            }
+        };
+        let txn = (self.convert)(txn).ok_or("it is a transaction that only etcd accepts")?;
+        let is_full = self.has_alarm(pb::AlarmType::Nospace);
+        if is_full && operations(&txn).any(|op| matches!(op, RequestOp::Put(_))) {
+            return Ok(None);
+        }
+        let store = self.machine.store();
+        let permits = |txn: &kv::TxnRequest| store.permits(identity, Access::Txn(txn)).is_ok();
+        if permits(&txn) {
+            // Since 3.5.33, 3.6.14 and 3.7.1, etcd's quota also counts nested transactions.
+            if is_full && has_put(&txn) {
+                let why = "only some releases of etcd apply its nested put under the alarm NOSPACE";
+                return self.expect_no_change(txn, why).map(|()| None);
+            }
+            return Ok(Some(Command::Txn(txn)));
+        }
+        if is_txn && permits(&always_checked(&txn)) {
+            self.expect_no_change(txn, "etcd does not always check the permission that it lacks")?;
+        }
+        Ok(None)
+    }
+}
+
+fn operations(txn: &kv::TxnRequest) -> impl Iterator<Item = &RequestOp> {
+    txn.success.iter().chain(&txn.failure)
+}
+
+/// Whether there is a put in any branch, at any depth.
+fn has_put(txn: &kv::TxnRequest) -> bool {
+    operations(txn).any(|op| match op {
+        RequestOp::Put(_) => true,
+        RequestOp::Txn(nested) => has_put(nested),
+        RequestOp::Range(_) | RequestOp::DeleteRange(_) => false,
+    })
+}
+
+/// Earlier releases of etcd check no permissions for nested transactions, nor for the lease and
+/// the previous value of a put in a transaction. Reads are checked only where a client waits.
+fn always_checked(txn: &kv::TxnRequest) -> kv::TxnRequest {
+    let checked = |op: &RequestOp| match op {
+        RequestOp::Put(put) => {
+            Some(RequestOp::Put(kv::PutRequest { lease: 0, prev_kv: false, ..put.clone() }))
+        }
+        RequestOp::Range(_) | RequestOp::Txn(_) => None,
+        RequestOp::DeleteRange(_) => Some(op.clone()),
+    };
+    kv::TxnRequest {
+        compare: txn.compare.clone(),
+        success: txn.success.iter().filter_map(checked).collect(),
+        failure: txn.failure.iter().filter_map(checked).collect(),
+    }
+}
+
+/// Whether `request` grants a permission that etcd may list beside the one that it replaces here.
+/// etcd looks only at a role's first permission with the same key, and the store has no such order.
+pub(super) fn may_list_twice(
+    auth: &kv::Auth,
+    request: &AuthRequest,
+    repeats_a_range: bool,
+) -> bool {
+    let Some((new, held)) = same_key(auth, request) else { return false };
+    let changes_kind = held.iter().any(|old| old.range_end == new.range_end && old != new);
+    (held.len() > 1 || repeats_a_range) && changes_kind && new.kind != kv::PermissionKind::ReadWrite
+}
+
+/// Whether etcd may list a range twice after `request`, even if both entries mean the same as one.
+fn may_repeat_a_range(auth: &kv::Auth, request: &AuthRequest) -> bool {
+    same_key(auth, request).is_some_and(|(new, held)| {
+        held.len() > 1 && held.iter().any(|old| old.range_end == new.range_end)
+    })
+}
+
+/// The permission that `request` grants, and those of its role that begin at the same key.
+fn same_key<'a>(
+    auth: &kv::Auth,
+    request: &'a AuthRequest,
+) -> Option<(&'a kv::Permission, Vec<kv::Permission>)> {
+    let AuthRequest::RoleGrantPermission { name, permission: Some(new) } = request else {
+        return None;
+    };
+    let held = auth.roles().filter(|(role, _)| role == name).flat_map(|(_, held)| held);
+    Some((new, held.filter(|old| old.key == new.key).collect()))
+}
+
+/// The change of users and roles in `body`; none if it has no valid one.
+fn administration(body: Body) -> Option<AuthRequest> {
+    Some(match body {
+        // The members agree on a secret when they serve.
+        Body::AuthEnable(_) => AuthRequest::Enable { secret: Bytes::new() },
+        Body::AuthDisable(_) => AuthRequest::Disable,
+        Body::UserAdd(add) => {
+            let no_password = add.options.is_some_and(|options| options.no_password);
+            let password_hash = match (no_password, add.hashed_password.as_str()) {
+                (true, _) => Bytes::new(),
+                (false, "") => hash(&add.password)?,
+                (false, hashed) => password_hash(&add.password, hashed)?,
+            };
+            AuthRequest::UserAdd { name: add.name, password_hash, no_password }
+        }
+        Body::UserChangePassword(change) => {
+            let password_hash = password_hash(&change.password, &change.hashed_password)?;
+            AuthRequest::UserChangePassword { name: change.name, password_hash }
+        }
+        Body::UserDelete(pb::AuthUserDeleteRequest { name }) => AuthRequest::UserDelete { name },
+        Body::UserGrantRole(pb::AuthUserGrantRoleRequest { user, role }) => {
+            AuthRequest::UserGrantRole { name: user, role }
+        }
+        Body::UserRevokeRole(pb::AuthUserRevokeRoleRequest { name, role }) => {
+            AuthRequest::UserRevokeRole { name, role }
+        }
+        Body::RoleAdd(pb::AuthRoleAddRequest { name }) => AuthRequest::RoleAdd { name },
+        Body::RoleDelete(pb::AuthRoleDeleteRequest { role }) => {
+            AuthRequest::RoleDelete { name: role }
+        }
+        Body::RoleGrantPermission(pb::AuthRoleGrantPermissionRequest { name, perm }) => {
+            AuthRequest::RoleGrantPermission {
+                name,
+                permission: perm.as_ref().map(schema::permission),
+            }
+        }
+        Body::RoleRevokePermission(pb::AuthRoleRevokePermissionRequest {
+            role,
+            key,
+            range_end,
+        }) => AuthRequest::RoleRevokePermission { name: role, key, range_end },
+        _ => return None,
+    })
+}
+
+/// etcd 3.4 writes the password to its log; later releases write the hash, in base64, and prefer
+/// the hash if there are both.
+fn password_hash(password: &str, hashed: &str) -> Option<Bytes> {
+    if hashed.is_empty() { hash(password) } else { STANDARD.decode(hashed).ok().map(Bytes::from) }
+}
+
+fn hash(password: &str) -> Option<Bytes> {
+    const ETCD_COST: u32 = 10;
+    bcrypt::hash(password, ETCD_COST).ok().map(Bytes::from)
+}

@@ -1,0 +1,150 @@
+//! Writes the files of an etcd member that has received a snapshot, and some entries after it.
+//! Every release from 3.4 on starts from those (ADR 49).
+
+use std::fs::{DirBuilder, File, OpenOptions};
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::Path;
+
+use prost::Message;
+use serde_json::{Map, Value, json};
+
+use crate::kv::Store;
+
+use super::messages::{
+    ConfState, EtcdRecord, HardState, Owner, SnapshotContent, SnapshotFile, SnapshotMark,
+    SnapshotMeta,
+};
+use super::tail::Tail;
+use super::{Paths, Position, wal};
+use crate::backup::cluster::Cluster;
+use crate::backup::export::Export;
+
+const KEYS_PER_STEP: usize = 1000;
+const FIRST_SEGMENT: &str = "0000000000000000-0000000000000000.wal";
+
+/// The content of a directory that is not written yet.
+#[derive(Debug)]
+pub(crate) struct NewDirectory {
+    /// The members as of `committed`.
+    pub(crate) cluster: Cluster,
+    pub(crate) member_id: u64,
+    pub(crate) committed: Position,
+    pub(crate) term: u64,
+    /// 0 for none.
+    pub(crate) vote: u64,
+    pub(crate) tail: Tail,
+    database: Export,
+}
+
+impl NewDirectory {
+    /// `store` has the entries up to `committed`. It may apply later ones before the files are
+    /// written.
+    pub(crate) fn new(
+        cluster: Cluster,
+        member_id: u64,
+        committed: Position,
+        store: &Store,
+    ) -> Self {
+        let database =
+            Export::new(store, committed.index, committed.term).for_member_of(&cluster, store);
+        let (term, vote, tail) = (committed.term, 0, Tail::default());
+        Self { cluster, member_id, committed, term, vote, tail, database }
+    }
+
+    /// The last entry of the log.
+    pub(crate) fn last(&self) -> Position {
+        let position =
+            |entry: &super::messages::Entry| Position { term: entry.term, index: entry.index };
+        self.tail.entries.last().map_or(self.committed, position)
+    }
+
+    /// Creates the files, durably, and with etcd's modes.
+    pub(crate) fn write(&mut self, store: &Store, paths: &Paths) -> io::Result<()> {
+        for folder in [&paths.snap, &paths.wal] {
+            DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+        }
+        create(&paths.snap.join("db"), |file| {
+            while let Some(part) =
+                self.database.step(store, KEYS_PER_STEP).map_err(io::Error::other)?
+            {
+                file.write_all(&part)?;
+            }
+            Ok(())
+        })?;
+        let Position { term, index } = self.committed;
+        let snapshot = paths.snap.join(format!("{term:016x}-{index:016x}.snap"));
+        create(&snapshot, |file| file.write_all(&self.snapshot()))?;
+        create(&paths.wal.join(FIRST_SEGMENT), |file| wal::write_segment(file, self.records()))
+    }
+
+    fn roles(&self) -> ConfState {
+        let (voters, learners) = (self.cluster.voters(), self.cluster.learners());
+        ConfState { voters, learners, auto_leave: false }
+    }
+
+    fn snapshot(&self) -> Vec<u8> {
+        let Position { term, index } = self.committed;
+        let meta = SnapshotMeta { members: self.roles(), index, term };
+        let v2_store = v2_store(&self.cluster).to_string().into();
+        let data = SnapshotContent { v2_store, meta }.encode_to_vec();
+        SnapshotFile { crc: crc32c::crc32c(&data), data: data.into() }.encode_to_vec()
+    }
+
+    fn records(&self) -> impl Iterator<Item = (i64, Vec<u8>)> {
+        let Position { term, index } = self.committed;
+        let owner = Owner { member_id: self.member_id, cluster_id: self.cluster.id };
+        let mark = SnapshotMark { index, term, members: Some(self.roles()) };
+        let state = HardState { term: self.term, vote: self.vote, commit: index };
+        let head = [
+            (EtcdRecord::OWNER, owner.encode_to_vec()),
+            // Every log of etcd begins with this.
+            (EtcdRecord::SNAPSHOT, SnapshotMark::default().encode_to_vec()),
+            (EtcdRecord::SNAPSHOT, mark.encode_to_vec()),
+        ];
+        let entries =
+            self.tail.entries.iter().map(|entry| (EtcdRecord::ENTRY, entry.encode_to_vec()));
+        head.into_iter().chain(entries).chain([(EtcdRecord::HARD_STATE, state.encode_to_vec())])
+    }
+}
+
+fn create(
+    path: &Path,
+    content: impl FnOnce(&mut BufWriter<File>) -> io::Result<()>,
+) -> io::Result<()> {
+    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    let mut file = BufWriter::new(file);
+    content(&mut file)?;
+    file.into_inner()?.sync_all()?;
+    File::open(path.with_file_name("."))?.sync_all()
+}
+
+/// The tree in which etcd keeps its members up to 3.5.
+fn v2_store(cluster: &Cluster) -> Value {
+    let members = cluster.peers.iter().map(|peer| {
+        let path = format!("/0/members/{:x}", peer.id);
+        let raft = json!({ "peerURLs": [cluster.url(peer)], "isLearner": peer.is_learner });
+        let name = json!({ "name": peer.name });
+        let files = [("raftAttributes", raft), ("attributes", name)]
+            .map(|(name, value)| file(&format!("{path}/{name}"), &value.to_string()));
+        folder(&path, files)
+    });
+    let removed = cluster.removed.iter().map(|id| file(&format!("/0/removed_members/{id:x}"), ""));
+    let lists = [folder("/0/members", members), folder("/0/removed_members", removed)];
+    let (_, root) = folder("/", [folder("/0", lists), folder("/1", [])]);
+    json!({ "Root": root, "CurrentIndex": 1, "CurrentVersion": 2 })
+}
+
+/// A node of that tree, and its name in its parent.
+type Node = (String, Value);
+
+fn file(path: &str, value: &str) -> Node {
+    let name = path.rsplit('/').next().unwrap_or_default();
+    (name.to_owned(), json!({ "Path": path, "Value": value }))
+}
+
+fn folder(path: &str, children: impl IntoIterator<Item = Node>) -> Node {
+    let (name, mut node) = file(path, "");
+    node["Children"] = Map::from_iter(children).into();
+    (name, node)
+}

@@ -1,0 +1,8 @@
+//! What replaces an installation of etcd: [`launcher`] reads etcd's flags, and `data_dir` reads and
+//! writes etcd's data directory.
+
+pub(crate) mod data_dir;
+pub mod launcher;
+
+#[cfg(feature = "sim")]
+pub use data_dir::bare;

@@ -1,0 +1,339 @@
+//! Authentication and authorization: identifies the user of a request and checks its permissions.
+//!
+//! Every operation is checked here. A read is checked before it reads the store and again
+//! afterwards, since permissions may change in the meantime. A write is checked before it is
+//! proposed, so that the log does not contain what would be rejected. The decisive check of a write
+//! is made when it is applied (see [`kv`]), so the command carries its user. A member that lags may
+//! not know the user, the permission or the token yet, so it rejects a request only after it has
+//! caught up to a read index, like a linearizable read.
+//!
+//! While authentication is off, a check only reads one number and ignores the credentials.
+
+mod administration;
+mod claims;
+mod jwt;
+mod jwt_keys;
+mod jwt_options;
+mod passwords;
+mod renewals;
+mod root;
+mod signed_tokens;
+mod tokens;
+mod turns;
+
+use std::sync::{Arc, OnceLock};
+use std::time::SystemTime;
+
+use crate::kv::{self, Access, Command, Envelope, Identity, KeySet, Origin, Store};
+use crate::testpoints::mutate;
+
+use super::{ConnectionId, Error, Server};
+
+pub use administration::Password;
+pub use jwt_options::{JwtError, JwtOptions};
+pub use passwords::{PasswordWork, Passwords};
+pub use tokens::Tokens;
+
+use claims::Claims;
+
+/// The sender of a request.
+#[derive(Clone, Debug, Default)]
+pub struct Caller {
+    /// The connection on which the request arrived, if it is known.
+    pub connection: Option<ConnectionId>,
+    credentials: Credentials,
+    /// The claims of the token, once they are verified: a call that waits for long may outlive its
+    /// token.
+    verified: OnceLock<Claims>,
+}
+
+/// What identifies the sender of a request. The `Debug` output does not contain the token.
+#[derive(Clone, Default)]
+pub enum Credentials {
+    /// Nothing.
+    #[default]
+    None,
+    /// A token, which has yet to be verified.
+    Token(Arc<str>),
+    /// The common name of a verified certificate.
+    Certificate(Arc<str>),
+    /// This member itself, which acts for the cluster. No client has these credentials.
+    Member,
+}
+
+impl std::fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::None => f.write_str("None"),
+            Self::Token(_) => f.write_str("Token"),
+            Self::Certificate(name) => f.debug_tuple("Certificate").field(name).finish(),
+            Self::Member => f.write_str("Member"),
+        }
+    }
+}
+
+impl Caller {
+    /// A client.
+    pub fn new(connection: Option<ConnectionId>, credentials: Credentials) -> Self {
+        Self { connection, credentials, verified: OnceLock::new() }
+    }
+
+    /// This member itself.
+    pub fn member() -> Self {
+        Self::new(None, Credentials::Member)
+    }
+
+    /// Whether it has credentials that `origin` ignores, because authentication was off.
+    pub(super) fn is_missing_from(&self, origin: &Origin) -> bool {
+        matches!(self.credentials, Credentials::Token(_) | Credentials::Certificate(_))
+            && *origin == Origin::default()
+    }
+}
+
+/// The auth revision at which a read was authorized.
+#[derive(Clone, Copy, Debug)]
+#[must_use = "permissions may change while something is read"]
+pub struct ReadPermit {
+    /// None if authentication was off.
+    revision: Option<u64>,
+}
+
+/// The user whose permissions a watch needs as long as it exists.
+#[derive(Clone, Debug, Default)]
+pub struct WatchOwner {
+    /// None if the watch was created without a certificate while authentication was off.
+    user: Option<Arc<str>>,
+}
+
+impl WatchOwner {
+    /// Checks that the user may read `keys` now.
+    pub(super) fn check(&self, store: &Store, keys: &KeySet) -> Result<(), kv::Error> {
+        mutate!(WatchOutlivesPermission => return Ok(()));
+        let of = |user: &Arc<str>| Identity {
+            user: Arc::clone(user),
+            // The current revision: a change ends the watch only if it removes the permission.
+            revision: store.auth().revision(),
+        };
+        let identity = self.user.as_ref().map(of).unwrap_or_default();
+        store.permits(&identity, Access::Watch(keys))
+    }
+}
+
+impl Server {
+    /// Sets how clients are authenticated.
+    #[must_use]
+    pub fn with_authentication(self, tokens: Tokens, passwords: Passwords) -> Self {
+        Self { tokens: Arc::new(tokens), passwords, ..self }
+    }
+
+    /// The user that `caller` is, as far as this member can verify it. While authentication is off,
+    /// it can verify certificates, but not the cluster's own tokens.
+    pub fn verified_user(&self, caller: &Caller) -> Option<Arc<str>> {
+        match self.origin_now(caller, &|_: &Store, _: &mut Origin| Ok(())) {
+            Ok(Origin::Client(identity)) if !identity.user.is_empty() => Some(identity.user),
+            Ok(Origin::Client(_) | Origin::Member) | Err(_) => None,
+        }
+    }
+
+    /// The permissions of `caller` as far as this member has applied the log, so without a quorum.
+    /// None if everything is permitted.
+    pub(crate) async fn known_permissions(
+        &self,
+        caller: &Caller,
+    ) -> Result<Option<Vec<kv::Permission>>, Error> {
+        self.wait_for(super::Consistency::Serializable).await?;
+        if self.handle.auth().revision().is_none() {
+            return Ok(None);
+        }
+        let user = self.verified_user(caller).ok_or(Error::InvalidToken)?;
+        Ok(self.handle.with_store(|store| store.auth().permissions_of(&user)))
+    }
+
+    /// Checks that `caller` has the permission for `access`.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::InvalidToken`], or [`Error::Kv`] with the reason.
+    pub async fn authorize(
+        &self,
+        caller: &Caller,
+        access: Access<'_>,
+    ) -> Result<ReadPermit, Error> {
+        let check = |store: &Store, origin: &mut Origin| match origin {
+            Origin::Client(identity) => store.permits(identity, access),
+            Origin::Member => Ok(()),
+        };
+        let before = self.handle.auth().revision();
+        let revision = match self.origin(caller, check).await? {
+            // Some accesses permit a user who was identified at an older revision.
+            Origin::Client(identity) if identity.revision > 0 => {
+                Some(identity.revision).max(before)
+            }
+            Origin::Client(_) | Origin::Member => before,
+        };
+        Ok(ReadPermit { revision })
+    }
+
+    /// Checks that users and permissions have not changed since `permit` was issued. To be called
+    /// after the read.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Kv`] with [`OldAuthRevision`](kv::Error::OldAuthRevision). The client can try
+    /// again.
+    pub fn ensure_still_permitted(&self, permit: ReadPermit) -> Result<(), Error> {
+        let now = self.handle.auth().revision();
+        if now.is_none() || now == permit.revision {
+            return Ok(());
+        }
+        Err(kv::Error::OldAuthRevision.into())
+    }
+
+    /// `command` with its origin, for the log. Checks that `caller` may propose it.
+    pub(super) async fn attributed(
+        &self,
+        caller: &Caller,
+        command: Command,
+    ) -> Result<Envelope, Error> {
+        if !matches!(caller.credentials, Credentials::Member) {
+            self.wait_for_root().await?;
+            self.wait_for_start().await?;
+        }
+        let mut envelope = Envelope::from(command);
+        if matches!(caller.credentials, Credentials::Member) {
+            // Marked even while authentication is off, since it may be on when the command is
+            // applied.
+            envelope.origin = Origin::Member;
+        } else if self.handle.auth().revision().is_some() {
+            let command = &envelope.command;
+            let check = |store: &Store, origin: &mut Origin| {
+                store.renew_identity(origin, command);
+                store.permits_command(origin, command)
+            };
+            envelope.origin = self.origin(caller, check).await?;
+        }
+        Ok(envelope)
+    }
+
+    /// The owner of a watch of `keys` that `caller` creates. Checks that it may read them.
+    pub(super) async fn watch_owner(
+        &self,
+        caller: &Caller,
+        keys: &KeySet,
+    ) -> Result<WatchOwner, Error> {
+        let check = |store: &Store, origin: &mut Origin| match origin {
+            Origin::Client(identity) => store.permits(identity, Access::Watch(keys)),
+            Origin::Member => Ok(()),
+        };
+        let has_token = matches!(caller.credentials, Credentials::Token(_));
+        if has_token && self.handle.auth().revision().is_none() {
+            // This member may have yet to learn that authentication is on. A watch needs no
+            // leader, so an error leaves it without a user.
+            let _ = self.handle.read_index().await;
+        }
+        let user = match (self.origin(caller, check).await?, &caller.credentials) {
+            (Origin::Client(identity), _) if identity.revision > 0 => Some(identity.user),
+            (_, Credentials::Certificate(name)) => Some(Arc::clone(name)),
+            (_, Credentials::None | Credentials::Token(_) | Credentials::Member) => None,
+        };
+        Ok(WatchOwner { user })
+    }
+
+    /// Identifies `caller` and runs `check` for it. A rejection is repeated after a read index.
+    async fn origin(
+        &self,
+        caller: &Caller,
+        check: impl Fn(&Store, &mut Origin) -> Result<(), kv::Error>,
+    ) -> Result<Origin, Error> {
+        if !matches!(caller.credentials, Credentials::Member) {
+            self.wait_for_root().await?;
+        }
+        if self.handle.auth().revision().is_none() {
+            return Ok(Origin::default());
+        }
+        if let Ok(origin) = self.origin_now(caller, &check) {
+            return Ok(origin);
+        }
+        // This member may lag and not know the permission yet.
+        self.handle.read_index().await?;
+        self.origin_now(caller, &check)
+    }
+
+    /// Identifies `caller` and runs `check`, against the state that this member has applied.
+    fn origin_now(
+        &self,
+        caller: &Caller,
+        check: &impl Fn(&Store, &mut Origin) -> Result<(), kv::Error>,
+    ) -> Result<Origin, Error> {
+        let claims = match (&caller.credentials, caller.verified.get()) {
+            (_, Some(verified)) => Some(verified.clone()),
+            (Credentials::Token(token), None) => {
+                Some(self.tokens.read(token).ok_or(Error::InvalidToken)?)
+            }
+            (Credentials::Certificate(name), None) => Some(Claims::certified(name)),
+            (Credentials::None | Credentials::Member, None) => None,
+        };
+        let (origin, checked, keys) = self.handle.with_store(|store| {
+            let auth = store.auth();
+            let mut origin = match (&claims, &caller.credentials) {
+                (Some(claims), _) => Origin::Client(Identity {
+                    user: Arc::clone(&claims.user),
+                    revision: claims.revision.unwrap_or(auth.revision()),
+                }),
+                (None, Credentials::Member) => Origin::Member,
+                (None, _) => Origin::default(),
+            };
+            let checked = check(store, &mut origin);
+            let unverified = claims.as_ref().filter(|claims| claims.unverified.is_some());
+            let keys =
+                unverified.map(|claims| (auth.secret().clone(), auth.credential(&claims.user)));
+            (origin, checked, keys)
+        });
+        // The result of the check is not revealed before the token is verified.
+        let mut verified = None;
+        if let (Some(claims), Some((secret, credential))) = (claims, keys) {
+            let credential = credential.ok_or(Error::InvalidToken)?;
+            if !self.tokens.verify(&claims, &secret, credential.revision, SystemTime::now()) {
+                return Err(Error::InvalidToken);
+            }
+            verified = Some(Claims { unverified: None, ..claims });
+        }
+        checked?;
+        // Only after a successful check: this member may lag, so after a rejection the token is
+        // verified again.
+        if let Some(claims) = verified {
+            // This fails only if another task of the same call has set it already.
+            let _ = caller.verified.set(claims);
+        }
+        Ok(origin)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::handlers::ResponseMemory;
+    use crate::kv::CompactionRequest;
+    use crate::node::Handle;
+
+    fn server() -> Server {
+        let (handle, _) = Handle::for_tests(Arc::default(), vec![]);
+        Server::new(handle, ResponseMemory::new(1 << 20, std::sync::mpsc::sync_channel(1).0))
+    }
+
+    #[tokio::test]
+    async fn internal_commands_are_marked_before_auth_is_enabled() {
+        let server = server();
+        let command = || Command::Compact(CompactionRequest { revision: 1 });
+        let envelope = server.attributed(&Caller::member(), command()).await.expect("it may");
+        assert_eq!(envelope.origin, Origin::Member);
+    }
+
+    #[tokio::test]
+    async fn a_certificate_names_the_owner_of_a_watch_before_authentication_is_on() {
+        let caller = Caller::new(None, Credentials::Certificate("ann".into()));
+        let keys = KeySet::One(Arc::from(*b"a"));
+        let owner = server().watch_owner(&caller, &keys).await.expect("it may");
+        assert_eq!(owner.user.as_deref(), Some("ann"));
+    }
+}

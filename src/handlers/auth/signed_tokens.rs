@@ -1,0 +1,126 @@
+//! The cluster's own tokens.
+//!
+//! etcd's simple tokens are random names that each member keeps in memory. Here a token is signed.
+//! It contains the user, the time of expiry and the revision of the password, and every member can
+//! verify it with a secret in the replicated state. So a token is valid on all members and after a
+//! restart. It becomes invalid when the user is deleted, when the password changes, and when
+//! authentication is turned off.
+//!
+//! As in etcd, each use renews a token, but only on the member that served the request.
+
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use futures_util::future::BoxFuture;
+use hmac::{Hmac, KeyInit, Mac};
+use sha2::Sha256;
+
+use crate::os::sync::MutexExt;
+
+use super::claims::{Claims, TokenSubject, UnverifiedSignature};
+use super::renewals::Renewals;
+
+/// The first signed byte.
+const VERSION: u8 = 1;
+
+/// The length of version, expiry and credential, which precede the user's name.
+const HEAD_BYTES: usize = 17;
+
+/// Longer tokens are invalid: names of users are much shorter.
+const TOKEN_BYTES_MAX: usize = 16 * 1024;
+
+type Clock = Box<dyn Fn(Vec<String>) -> BoxFuture<'static, SystemTime> + Send + Sync>;
+
+/// Issues and verifies the tokens.
+pub struct SignedTokens {
+    ttl_ms: u64,
+    renewals: Arc<Mutex<Renewals>>,
+    /// See [`Tokens::dated_by`](super::Tokens::dated_by).
+    pub(super) clock: Option<Clock>,
+}
+
+impl std::fmt::Debug for SignedTokens {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SignedTokens").field("ttl_ms", &self.ttl_ms).finish_non_exhaustive()
+    }
+}
+
+impl SignedTokens {
+    /// Tokens that expire `ttl` after their last use.
+    pub(super) fn new(ttl: Duration) -> Self {
+        Self { ttl_ms: millis(ttl), renewals: Arc::default(), clock: None }
+    }
+
+    /// See [`Tokens::resume`](super::Tokens::resume).
+    pub(super) fn resume(
+        &self,
+        saved: &[u8],
+        now: SystemTime,
+    ) -> impl Fn() -> Option<Vec<u8>> + use<> {
+        let latest_ms = since_epoch_ms(now).saturating_add(self.ttl_ms);
+        self.renewals.locked().load(saved, latest_ms);
+        let renewals = Arc::downgrade(&self.renewals);
+        move || Some(renewals.upgrade()?.locked().save())
+    }
+
+    pub(super) fn issue(&self, subject: &TokenSubject<'_>, now: SystemTime) -> String {
+        let until_ms = since_epoch_ms(now).saturating_add(self.ttl_ms);
+        let mut signed = vec![VERSION];
+        signed.extend(until_ms.to_be_bytes());
+        signed.extend(subject.credential.to_be_bytes());
+        signed.extend(subject.user.as_bytes());
+        let mut mac = signature(subject.secret);
+        mac.update(&signed);
+        let signature = mac.finalize().into_bytes();
+        format!("{}.{}", URL_SAFE_NO_PAD.encode(signed), URL_SAFE_NO_PAD.encode(signature))
+    }
+
+    /// Whether a token is valid now: its signature, the revision of the user's `credential`, and
+    /// the time. A success renews the token.
+    pub(super) fn verify(
+        &self,
+        token: &UnverifiedSignature,
+        secret: &[u8],
+        credential: u64,
+        now: SystemTime,
+    ) -> bool {
+        let mut mac = signature(secret);
+        mac.update(&token.signed);
+        !secret.is_empty()
+            && mac.verify_slice(&token.signature).is_ok()
+            && token.credential == credential
+            && self.renew(token, since_epoch_ms(now))
+    }
+
+    fn renew(&self, token: &UnverifiedSignature, now_ms: u64) -> bool {
+        let mut renewals = self.renewals.locked();
+        renewals.renew(token.signature, token.until_ms, now_ms, self.ttl_ms)
+    }
+}
+
+/// The claims of a token. None if it is malformed.
+pub(super) fn read(token: &str) -> Option<Claims> {
+    let (signed, signature) = token.split_once('.').filter(|_| token.len() <= TOKEN_BYTES_MAX)?;
+    let signed = URL_SAFE_NO_PAD.decode(signed).ok()?;
+    let signature = URL_SAFE_NO_PAD.decode(signature).ok()?.try_into().ok()?;
+    let (head, user) = signed.split_at_checked(HEAD_BYTES)?;
+    let number = |at: usize| head[at..].first_chunk().map(|bytes| u64::from_be_bytes(*bytes));
+    let (until_ms, credential) = (number(1)?, number(9)?);
+    let user = std::str::from_utf8(user).ok().filter(|_| head[0] == VERSION)?.into();
+    let unverified = Some(UnverifiedSignature { signed, signature, credential, until_ms });
+    Some(Claims { user, revision: None, unverified })
+}
+
+fn signature(secret: &[u8]) -> Hmac<Sha256> {
+    Hmac::new_from_slice(secret).expect("a secret of any length will do")
+}
+
+fn since_epoch_ms(now: SystemTime) -> u64 {
+    now.duration_since(SystemTime::UNIX_EPOCH).map_or(0, millis)
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

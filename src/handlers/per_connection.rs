@@ -1,0 +1,64 @@
+//! State that the requests of one connection share, for as long as one of them holds it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, Weak};
+
+use crate::os::sync::MutexExt;
+
+use super::ConnectionId;
+
+#[derive(Debug)]
+pub(super) struct PerConnection<T>(Mutex<Table<T>>);
+
+#[derive(Debug)]
+struct Table<T> {
+    entries: BTreeMap<ConnectionId, Weak<T>>,
+    /// The size at which dead entries are removed. It doubles, so their cost is amortised.
+    sweep_at: usize,
+}
+
+impl<T> PerConnection<T> {
+    pub(super) fn new() -> Self {
+        Self(Mutex::new(Table { entries: BTreeMap::new(), sweep_at: 0 }))
+    }
+
+    pub(super) fn get(&self, connection: ConnectionId) -> Option<Arc<T>> {
+        self.0.locked().entries.get(&connection)?.upgrade()
+    }
+
+    /// Without a `connection`, the state is not shared.
+    pub(super) fn get_or(
+        &self,
+        connection: Option<ConnectionId>,
+        new: impl FnOnce() -> T,
+    ) -> Arc<T> {
+        let Some(connection) = connection else { return Arc::new(new()) };
+        let mut table = self.0.locked();
+        if let Some(known) = table.entries.get(&connection).and_then(Weak::upgrade) {
+            return known;
+        }
+        if table.entries.len() >= table.sweep_at {
+            table.entries.retain(|_, state| state.strong_count() > 0);
+            table.sweep_at = 2 * table.entries.len();
+        }
+        let state = Arc::new(new());
+        table.entries.insert(connection, Arc::downgrade(&state));
+        state
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn state_is_shared_while_it_is_held_and_removed_later() {
+        let states = PerConnection::new();
+        let held = states.get_or(Some(ConnectionId(0)), || 7);
+        for id in 1..100 {
+            assert_eq!(*states.get_or(Some(ConnectionId(id)), || id), id);
+        }
+        assert!(Arc::ptr_eq(&held, &states.get_or(Some(ConnectionId(0)), || 8)));
+        assert!(states.0.locked().entries.len() <= 2);
+    }
+}

@@ -1,0 +1,253 @@
+//! The task that follows the store, and the streams of watches that are open.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use tokio::sync::Notify;
+use tokio::time::{MissedTickBehavior, sleep};
+
+use crate::kv::RevisionReader;
+use crate::node::{Handle, RequestError};
+use crate::os::sync::MutexExt;
+
+use super::super::health::is_leaderless;
+use super::super::{ConnectionId, Error};
+use super::WatchLimits;
+use super::memory::WatchMemory;
+use super::queue::{Item, Queue};
+use super::readers::{HeldReader, HeldReaders};
+use super::synced::{Source, Stream, Synced};
+use super::watcher::Watcher;
+
+/// The maximum number of streams of one member. Each takes some kilobytes, mostly in its HTTP/2
+/// connection.
+const STREAMS_MAX: usize = 1 << 17;
+
+/// How often the hub checks whether the member is stopping, has halted, or knows no leader.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The interval of that check while no stream is open.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Delivers new events to the synced watches of one member. Clones share the state.
+#[derive(Clone)]
+pub struct Hub {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    source: Source,
+    state: Mutex<State>,
+    /// Wakes the task when a watch is synced, and when the first stream opens.
+    joined: Notify,
+    /// The memory of all watches, synced or not.
+    memory: WatchMemory,
+}
+
+#[derive(Default)]
+struct State {
+    synced: Synced,
+    streams_opened: u64,
+    stopped: bool,
+}
+
+/// The number of streams, watches and events of a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WatchCounts {
+    /// Open streams.
+    pub streams: usize,
+    /// Watches.
+    pub watches: usize,
+    /// Watches that are behind, so that they read history.
+    pub behind: usize,
+    /// Events that were delivered to watches since the start.
+    pub events: u64,
+    /// Watches that were refused since the start, for lack of memory.
+    pub refused: u64,
+}
+
+impl Hub {
+    /// A hub for the member of `handle`.
+    pub fn new(handle: Handle, limits: WatchLimits) -> Self {
+        let (readers, events) = (HeldReaders::default(), AtomicU64::new(0));
+        let shared = Shared {
+            source: Source { handle, limits, readers, events },
+            state: Mutex::default(),
+            joined: Notify::new(),
+            memory: WatchMemory::new(limits.memory_bytes),
+        };
+        Self { shared: Arc::new(shared) }
+    }
+
+    /// The current counts.
+    pub fn counts(&self) -> WatchCounts {
+        let state = self.shared.state.locked();
+        let watches = self.shared.memory.watches();
+        WatchCounts {
+            streams: state.synced.streams.len(),
+            watches,
+            behind: watches.saturating_sub(state.synced.count),
+            events: self.shared.source.events.load(Ordering::Relaxed),
+            refused: self.shared.memory.refused(),
+        }
+    }
+
+    /// The memory of the watches of a connection, and of their unread events.
+    pub(crate) fn held_bytes(&self, client: ConnectionId) -> u64 {
+        self.shared.memory.held_bytes(client)
+    }
+
+    /// Counts delivered events.
+    pub(super) fn count_events(&self, events: usize) {
+        self.shared.source.events.fetch_add(events as u64, Ordering::Relaxed);
+    }
+
+    pub(super) fn handle(&self) -> &Handle {
+        &self.shared.source.handle
+    }
+
+    pub(super) fn memory(&self) -> &WatchMemory {
+        &self.shared.memory
+    }
+
+    pub(super) fn limits(&self) -> &WatchLimits {
+        &self.shared.source.limits
+    }
+
+    /// Delivers new events until the member stops.
+    pub async fn run(self) {
+        let mut revisions = self.handle().revisions();
+        let mut look = tokio::time::interval(POLL_INTERVAL);
+        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut led = Instant::now();
+        loop {
+            let (idle, unused) = {
+                let synced = &self.shared.state.locked().synced;
+                (synced.count == 0, synced.streams.is_empty())
+            };
+            let is_due = async {
+                if unused {
+                    sleep(IDLE_POLL_INTERVAL).await;
+                }
+                look.tick().await
+            };
+            tokio::select! {
+                // While there are no watches, writes do not wake this task.
+                changed = revisions.changed(), if !idle => {
+                    if changed.is_err() {
+                        return;
+                    }
+                    self.deliver_new().await;
+                }
+                () = self.shared.joined.notified() => self.deliver_new().await,
+                _ = is_due => self.look_at_member(&mut led),
+            }
+        }
+    }
+
+    /// Delivers the events of some new revisions. True if there may be more.
+    pub fn step(&self) -> bool {
+        self.shared.state.locked().synced.step(&self.shared.source)
+    }
+
+    async fn deliver_new(&self) {
+        while self.step() {
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Lets `reader` keep its history for a limited time.
+    pub(super) fn hold(&self, reader: RevisionReader) -> HeldReader {
+        self.shared.source.readers.hold(reader)
+    }
+
+    /// Releases the history of the readers whose time is over at `now`.
+    pub(super) fn release_history(&self, now: Instant) {
+        self.shared.source.readers.release(now);
+    }
+
+    fn look_at_member(&self, led: &mut Instant) {
+        self.release_history(Instant::now());
+        let status = self.handle().status();
+        let leaderless = is_leaderless(&status, led);
+        let ends_all = if status.shutting_down {
+            Some(RequestError::Stopped.into())
+        } else if status.halted_before.is_some() {
+            Some(RequestError::ApplyHalted.into())
+        } else {
+            self.handle().is_stale().then_some(Error::ReplicaStale)
+        };
+        let end = |stream: &Stream| {
+            let lacks_leader = leaderless && stream.requires_leader;
+            ends_all.or(lacks_leader.then_some(RequestError::NoLeader.into()))
+        };
+        let mut state = self.shared.state.locked();
+        let told = state.synced.revision();
+        state.synced.end_denied(self.handle(), told);
+        state.stopped |= status.shutting_down;
+        if ends_all.is_none() && !leaderless {
+            // Skips the scan: there may be very many streams, and none has to end.
+            return;
+        }
+        state.synced.streams.retain(|_, stream| match end(stream) {
+            Some(why) => {
+                stream.queue.push(Item::End(why));
+                false
+            }
+            None => true,
+        });
+    }
+
+    /// Registers a stream, and returns its number.
+    pub(super) fn open(&self, queue: &Arc<Queue>, requires_leader: bool) -> Result<u64, Error> {
+        let mut state = self.shared.state.locked();
+        if state.stopped {
+            return Err(Error::Request(RequestError::Stopped));
+        }
+        if state.synced.streams.len() >= STREAMS_MAX {
+            return Err(Error::Request(RequestError::TooManyRequests));
+        }
+        if state.synced.streams.is_empty() {
+            self.shared.joined.notify_one();
+        }
+        state.streams_opened += 1;
+        let number = state.streams_opened;
+        let stream = Stream::new(Arc::clone(queue), requires_leader);
+        state.synced.streams.insert(number, stream);
+        Ok(number)
+    }
+
+    /// Removes a stream and its watches.
+    pub(super) fn close<'a>(&self, stream: u64, watches: impl Iterator<Item = &'a Arc<Watcher>>) {
+        self.shared.state.locked().synced.streams.remove(&stream);
+        // Yields in between, since there may be very many watches.
+        watches.for_each(|watcher| self.leave(watcher));
+    }
+
+    /// Marks a watch as synced once it has read all history. False if the hub has since delivered
+    /// events that the watch has not read.
+    pub(super) fn join(&self, watcher: &Arc<Watcher>) -> bool {
+        let has_joined = self.shared.state.locked().synced.join(watcher, self.handle());
+        if has_joined {
+            self.shared.joined.notify_one();
+        }
+        has_joined
+    }
+
+    /// Removes a watch, if it is synced.
+    pub(super) fn leave(&self, watcher: &Arc<Watcher>) {
+        let synced = &mut self.shared.state.locked().synced;
+        synced.leave(watcher, synced.revision());
+    }
+
+    /// See [`Synced::notify_progress`].
+    pub(super) fn notify_progress(&self, stream: u64, watches: usize) {
+        self.shared.state.locked().synced.notify_progress(stream, watches, &self.shared.source);
+    }
+
+    /// See [`Synced::notify_progress_of`].
+    pub(super) fn notify_progress_of(&self, watcher: &Arc<Watcher>) {
+        self.shared.state.locked().synced.notify_progress_of(watcher);
+    }
+}

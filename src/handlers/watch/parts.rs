@@ -1,0 +1,89 @@
+//! Delivers a revision that is too large for a queue to one watch. It is read from history part by
+//! part, so that no more than one part is in memory.
+
+use std::sync::Arc;
+
+use crate::kv::{Compacted, RevisionReader};
+use crate::os::sync::MutexExt;
+
+use super::hub::Hub;
+use super::readers::HeldReader;
+use super::watcher::Watcher;
+use super::{SharedEvent, WatchResponse};
+
+/// The events of one revision for one watch.
+#[derive(Debug)]
+pub(super) struct Parts {
+    pub(super) watcher: Arc<Watcher>,
+    reader: HeldReader,
+    /// The events of the next part.
+    events: Vec<Arc<SharedEvent>>,
+    bytes: usize,
+    has_begun: bool,
+    has_ended: bool,
+}
+
+impl Parts {
+    /// Begins with the events that `reader` reads for `watcher`.
+    pub(super) fn new(watcher: Arc<Watcher>, reader: HeldReader) -> Self {
+        let (events, bytes) = (Vec::new(), 0);
+        let (has_begun, has_ended) = (false, false);
+        Self { watcher, reader, events, bytes, has_begun, has_ended }
+    }
+
+    /// Whether a part was returned, and another one has to follow it.
+    pub(super) fn are_begun(&self) -> bool {
+        self.has_begun
+    }
+
+    /// Whether the last part was returned.
+    pub(super) fn are_complete(&self) -> bool {
+        self.has_ended
+    }
+
+    /// The revision that is read.
+    pub(super) fn revision(&self) -> i64 {
+        self.reader.locked().reader.revision()
+    }
+
+    /// A reader of all events of the revision.
+    pub(super) fn restarted(&self) -> RevisionReader {
+        self.reader.locked().reader.restarted()
+    }
+
+    /// Reads some events. Returns the next part, once it has `bytes_max` bytes or nothing is left.
+    ///
+    /// # Errors
+    ///
+    /// The revision is compacted.
+    pub(super) fn step(
+        &mut self,
+        hub: &Hub,
+        bytes_max: usize,
+    ) -> Result<Option<WatchResponse>, Compacted> {
+        let changes_max = hub.limits().step_changes;
+        let mut held = self.reader.locked();
+        held.extend();
+        let reader = &mut held.reader;
+        let found = hub.handle().with_store(|store| reader.step(store, changes_max, bytes_max))?;
+        let (revision, has_ended) = (reader.revision(), reader.has_ended());
+        drop(held);
+        let Watcher { id, kinds, prev_kv, fragment, .. } = *self.watcher;
+        for event in found.into_iter().filter(|event| kinds.contain(event.kind)) {
+            self.bytes += event.size_bytes();
+            self.events.push(SharedEvent::new(event));
+        }
+        self.has_ended = has_ended;
+        if !has_ended && self.bytes < bytes_max {
+            return Ok(None);
+        }
+        self.bytes = 0;
+        let events: Arc<[_]> = std::mem::take(&mut self.events).into();
+        if events.is_empty() && !self.has_begun {
+            return Ok(None);
+        }
+        self.has_begun = true;
+        let (term, more) = (hub.handle().status().term, !has_ended);
+        Ok(Some(WatchResponse::Events { id, revision, term, events, prev_kv, fragment, more }))
+    }
+}

@@ -1,0 +1,350 @@
+//! Writes the log to each of its outputs, through a bounded buffer and on a thread of its own.
+//!
+//! A thread that logs never waits for an output, which may be a full disk or a pipe that is not
+//! read. If the buffer is full, lines are dropped and counted. The others are written in order, as
+//! many at a time as there are.
+
+use std::fs::{self, File};
+use std::io::{self, IsTerminal, Write};
+use std::path::Path;
+use std::sync::{Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+use tracing::warn;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+
+use crate::config::{Config, LogFormat, LogOutput, NodeConfig};
+use crate::os::sync::MutexExt;
+use crate::os::threads::{SystemError, start_thread};
+use crate::telemetry::log_detail;
+use crate::telemetry::metrics::LOG_LINES_LOST;
+
+/// The size of the buffer. Lines that do not fit are dropped.
+const PENDING_BYTES_MAX: usize = 1 << 20;
+
+/// How long the process waits at its end until the log is written.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The pause before the next attempt if an output is non-blocking and full.
+const FULL_PAUSE: Duration = Duration::from_millis(10);
+
+/// A buffer for each output.
+static LOG: OnceLock<Vec<Buffer>> = OnceLock::new();
+/// The buffer of the audit log.
+static AUDIT: OnceLock<Buffer> = OnceLock::new();
+
+/// The open outputs of the log.
+pub struct Outputs {
+    writers: Vec<Box<dyn Write + Send>>,
+    /// Whether all are terminals.
+    has_colours: bool,
+}
+
+impl Outputs {
+    /// Opens those of `RAFT_LOG_OUTPUTS`. The error is a line for the operator.
+    pub fn open(config: &NodeConfig) -> Result<Self, String> {
+        let mut outputs = Self { writers: Vec::new(), has_colours: true };
+        for output in &config.log_outputs {
+            match output {
+                LogOutput::StandardError => outputs.add(io::stderr()),
+                LogOutput::StandardOutput => outputs.add(io::stdout()),
+                LogOutput::File(path) => outputs.add(append_to(path).map_err(|error| {
+                    format!("RAFT_LOG_OUTPUTS: {} cannot be written: {error}", path.display())
+                })?),
+            }
+        }
+        Ok(outputs)
+    }
+
+    fn add(&mut self, writer: impl Write + IsTerminal + Send + 'static) {
+        self.has_colours &= writer.is_terminal();
+        self.writers.push(Box::new(writer));
+    }
+}
+
+fn append_to(path: &Path) -> io::Result<File> {
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    File::options().create(true).append(true).open(path)
+}
+
+/// Starts the log of the process, on the standard error.
+pub fn start(config: &Config) -> Result<(), SystemError> {
+    let has_colours = io::stderr().is_terminal();
+    let config = &NodeConfig::with_defaults(config);
+    start_on(config, Outputs { writers: vec![Box::new(io::stderr())], has_colours })
+}
+
+/// Starts the log of the process.
+pub fn start_on(config: &NodeConfig, outputs: Outputs) -> Result<(), SystemError> {
+    let Outputs { writers, has_colours } = outputs;
+    let buffers = LOG.get_or_init(|| writers.iter().map(|_| Buffer::default()).collect());
+    for (buffer, mut writer) in buffers.iter().zip(writers) {
+        start_thread("log", move || buffer.write_out(&mut writer))?;
+    }
+    let filter: Targets = config.log_filter.parse().expect("the configuration is checked");
+    let log = tracing_subscriber::registry().with(crate::output::moved::with_old_targets(&filter));
+    let lines = tracing_subscriber::fmt::layer()
+        .with_writer(move || LineWriter(buffers))
+        .log_internal_errors(false)
+        .with_target(false);
+    match config.log_format {
+        LogFormat::Text => log.with(lines.with_ansi(has_colours)).init(),
+        LogFormat::Json => {
+            log_detail::raise_to_info();
+            log.with(lines.json().flatten_event(true)).init();
+        }
+    }
+    Ok(())
+}
+
+/// Logs a line whatever the log level is.
+pub(super) fn write_unfiltered(why: &str) {
+    match LOG.get() {
+        Some(buffers) => drop(LineWriter(buffers).write_all(format!("{why}\n").as_bytes())),
+        None => print(&mut io::stderr(), why),
+    }
+}
+
+/// Waits a moment until the log is written. To be called before the process ends.
+pub fn flush() {
+    for buffer in AUDIT.get().into_iter().chain(LOG.get().into_iter().flatten()) {
+        buffer.flush(FLUSH_TIMEOUT);
+    }
+}
+
+/// A function that takes whole lines.
+pub(crate) type Sink = Box<dyn Fn(&[u8]) + Send + Sync>;
+
+/// Starts a thread with this name that writes lines to `out`. If an earlier node of this process
+/// has started it, that thread continues with its own output. Returns a non-blocking sink, which
+/// drops lines if the buffer is full, like the log.
+pub(crate) fn lines(
+    name: &'static str,
+    mut out: impl Write + Send + 'static,
+) -> Result<Sink, SystemError> {
+    let mut is_new = false;
+    let buffer: &'static Buffer = AUDIT.get_or_init(|| {
+        is_new = true;
+        Buffer::default()
+    });
+    if is_new {
+        start_thread(name, move || buffer.write_out(&mut out))?;
+    }
+    Ok(Box::new(|line| buffer.push(line)))
+}
+
+/// Prints a line for the caller of a command. Errors are ignored: the caller may have closed the
+/// output.
+pub fn print(out: &mut impl Write, line: &str) {
+    // An error could not be reported anywhere.
+    let _ = writeln!(out, "{line}").and_then(|()| out.flush());
+}
+
+/// Lines that wait to be written.
+#[derive(Debug, Default)]
+struct Buffer {
+    lines: Mutex<Lines>,
+    changed: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct Lines {
+    pending: Vec<u8>,
+    /// Whether the writer is writing lines that it has taken from here.
+    writing: bool,
+}
+
+impl Buffer {
+    fn lock(&self) -> MutexGuard<'_, Lines> {
+        self.lines.locked()
+    }
+
+    fn push(&self, line: &[u8]) {
+        let mut lines = self.lock();
+        if lines.pending.len() + line.len() > PENDING_BYTES_MAX {
+            LOG_LINES_LOST.inc();
+            return;
+        }
+        lines.pending.extend_from_slice(line);
+        drop(lines);
+        self.changed.notify_all();
+    }
+
+    /// Writes all lines. Never returns.
+    fn write_out(&self, out: &mut impl Write) {
+        let mut batch = Vec::new();
+        let mut broken_line = false;
+        let mut told = 0;
+        loop {
+            let mut lines = self.lock();
+            lines.writing = false;
+            self.changed.notify_all();
+            while lines.pending.is_empty() {
+                lines = self.changed.wait(lines).unwrap_or_else(PoisonError::into_inner);
+            }
+            batch.clear();
+            std::mem::swap(&mut lines.pending, &mut batch);
+            lines.writing = true;
+            drop(lines);
+            if broken_line {
+                batch.insert(0, b'\n');
+            }
+            let written = write_most(out, &batch);
+            let rest = &batch[written..];
+            broken_line = match batch[..written].last() {
+                Some(last) => *last != b'\n',
+                None => broken_line,
+            };
+            LOG_LINES_LOST.inc_by(rest.split_inclusive(|byte| *byte == b'\n').count() as u64);
+            let lost = LOG_LINES_LOST.get();
+            if rest.is_empty() && lost > told {
+                warn!(lines = lost - told, "log lines were lost: they could not be written");
+                told = lost;
+            }
+        }
+    }
+
+    fn flush(&self, timeout: Duration) {
+        let deadline = Instant::now() + timeout;
+        let mut lines = self.lock();
+        while lines.writing || !lines.pending.is_empty() {
+            let left = deadline.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                return;
+            }
+            let waited = self.changed.wait_timeout(lines, left);
+            lines = waited.unwrap_or_else(PoisonError::into_inner).0;
+        }
+    }
+}
+
+/// Writes `bytes` until `out` fails. Returns the number of bytes written.
+fn write_most(out: &mut impl Write, bytes: &[u8]) -> usize {
+    let mut written = 0;
+    while written < bytes.len() {
+        match out.write(&bytes[written..]) {
+            Ok(0) => break,
+            Ok(count) => written += count,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                std::thread::sleep(FULL_PAUSE);
+            }
+            Err(_) => break,
+        }
+    }
+    written
+}
+
+/// Passes each write, which is a whole line, to all buffers.
+struct LineWriter(&'static [Buffer]);
+
+impl Write for LineWriter {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.0.iter().for_each(|buffer| buffer.push(line));
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::thread;
+
+    use super::*;
+
+    /// Takes `room` bytes, and then nothing.
+    struct Narrow {
+        room: usize,
+        taken: Vec<u8>,
+    }
+
+    impl Write for Narrow {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            let count = bytes.len().min(self.room);
+            if count == 0 {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            self.room -= count;
+            self.taken.extend_from_slice(&bytes[..count]);
+            Ok(count)
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn full_output_takes_a_partial_write() {
+        let mut out = Narrow { room: 7, taken: Vec::new() };
+        assert_eq!(write_most(&mut out, b"one\ntwo\n"), 7);
+        assert_eq!(write_most(&mut out, b"three\n"), 0);
+        assert_eq!(out.taken, b"one\ntwo");
+    }
+
+    /// Forwards each write, but blocks until the test allows it.
+    struct StandingWriter {
+        open: mpsc::Receiver<()>,
+        out: mpsc::Sender<Vec<u8>>,
+    }
+
+    impl Write for StandingWriter {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.open.recv().expect("the test goes on");
+            self.out.send(bytes.to_vec()).expect("the test listens");
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn restarted_node_reuses_the_audit_writer() {
+        let begin = || {
+            let (held, open) = mpsc::channel();
+            let writer = StandingWriter { open, out: mpsc::channel().0 };
+            drop(lines("audit", writer).expect("the system has room"));
+            held
+        };
+        let (first, second) = (begin(), begin());
+        assert!(first.send(()).is_ok());
+        assert!(second.send(()).is_err(), "it was not dropped");
+    }
+
+    #[test]
+    fn blocked_writer_does_not_block_logging() {
+        let buffer: &'static Buffer = Box::leak(Box::default());
+        let (open, opened) = mpsc::channel();
+        let (out, written) = mpsc::channel();
+        thread::spawn(move || buffer.write_out(&mut StandingWriter { open: opened, out }));
+        let lost = LOG_LINES_LOST.get();
+        let line = [b"x".repeat(1023), b"\n".to_vec()].concat();
+        let lines_max = PENDING_BYTES_MAX / line.len();
+        buffer.push(&line);
+        while !buffer.lock().writing {
+            thread::yield_now();
+        }
+        // A full buffer, and at least one more line.
+        for _ in 0..=lines_max {
+            buffer.push(&line);
+        }
+        assert!(LOG_LINES_LOST.get() > lost, "the buffer is bounded");
+        buffer.flush(Duration::from_millis(1));
+        assert!(buffer.lock().writing, "the end of the process waits for a limited time");
+        open.send(()).expect("the writer waits");
+        open.send(()).expect("the writer waits");
+        let first = written.recv().expect("the writer goes on");
+        assert_eq!(first.last(), Some(&b'\n'), "whole lines are written");
+        assert!(written.recv().expect("the writer goes on").len() <= PENDING_BYTES_MAX);
+        buffer.flush(Duration::from_secs(10));
+        assert!(buffer.lock().pending.is_empty(), "everything that was taken is written");
+    }
+}

@@ -1,0 +1,150 @@
+//! The former paths of modules, for `RAFT_LOG`. A log line's target is the path of its module, and
+//! operators' filters name the paths that they know.
+
+use tracing_subscriber::filter::{LevelFilter, Targets};
+
+/// Modules that log: a former path, and the present one. A module may have had several.
+const MOVED: &[(&str, &str)] = &[
+    ("admin", "api::admin"),
+    ("api::slow_log", "api::pipeline::slow_log"),
+    ("app::backups", "app::tasks::scheduled_backups"),
+    ("app::bootstrap", "start::join"),
+    ("app::bootstrap::import", "start::import"),
+    ("app::bootstrap::new_cluster", "start::force"),
+    ("app::bootstrap::node_id", "start::driver"),
+    ("app::bootstrap::recover", "start::driver"),
+    ("app::bootstrap::restore", "start::restore"),
+    ("app::cli", "cli"),
+    ("app::exit", "output::exit"),
+    ("app::inspect", "cli::inspect"),
+    ("app::log", "output::log"),
+    ("app::memory", "app::tasks::memory"),
+    ("app::new_cluster", "start::force"),
+    ("app::port", "net::listener"),
+    ("app::port::http_server", "api::pipeline::http_server"),
+    ("app::preferred_leader", "app::tasks::preferred_leader"),
+    ("app::publish", "app::tasks::publish"),
+    ("app::recover", "start::driver"),
+    ("app::restore", "start::restore"),
+    ("app::scrub", "app::tasks::scrub"),
+    ("app::security", "start::security"),
+    ("app::survey", "app::tasks::survey"),
+    ("app::tasks::backups", "app::tasks::scheduled_backups"),
+    ("app::tasks::systemd", "app::tasks::readiness"),
+    ("backup::data_dir", "etcd::data_dir"),
+    ("compat", "etcd::launcher"),
+    ("gateway", "api::gateway"),
+    ("node::applier", "node::workers::applier"),
+    ("node::disk_space", "node::workers::disk_space"),
+    ("node::persister", "node::workers::persister"),
+    ("node::recovery", "node::replay"),
+    ("node::report", "node::status::report"),
+    ("node::snapshotter", "node::workers::snapshotter"),
+    ("node::startup", "node::survey"),
+    ("node::timeouts", "node::status::timeouts"),
+    ("platform", "os"),
+    ("process", "output"),
+    ("server", "handlers"),
+    ("start::growth", "start::driver"),
+    ("start::identify", "start::driver"),
+    ("start::open", "start::driver"),
+    ("tasks", "app::tasks"),
+    ("tasks::backups", "app::tasks::scheduled_backups"),
+    ("trace", "telemetry::trace"),
+];
+
+/// Extends `filter`, so that a directive for a module's old path applies to its present path.
+pub(crate) fn with_old_targets(filter: &Targets) -> Targets {
+    let mut added: Vec<(usize, String, LevelFilter)> = Vec::new();
+    for (old, new) in MOVED {
+        let (old, new) = (format!("raft_node::{old}"), format!("raft_node::{new}"));
+        // `Targets` matches by prefix, and lists the longest target first.
+        let longest = filter
+            .iter()
+            .find(|(target, _)| old.starts_with(target) || new.starts_with(target))
+            .filter(|(target, _)| !new.starts_with(target));
+        added.extend(longest.map(|(target, level)| (target.len(), new.clone(), level)));
+        added.extend(filter.iter().filter_map(|(target, level)| {
+            let below = target.strip_prefix(&old)?.strip_prefix("::")?;
+            Some((target.len(), format!("{new}::{below}"), level))
+        }));
+    }
+    // A later directive for the same target replaces an earlier one. So the most specific of a
+    // module's old paths comes last, and then the operator's own directives.
+    added.sort_by_key(|(length, ..)| *length);
+    Targets::new()
+        .with_default(filter.default_level().unwrap_or(LevelFilter::OFF))
+        .with_targets(added.into_iter().map(|(_, target, level)| (target, level)))
+        .with_targets(filter)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use tracing::Level;
+
+    use super::*;
+
+    fn logs_debug(filter: &str, module: &str) -> bool {
+        with_old_targets(&filter.parse().unwrap())
+            .would_enable(&format!("raft_node::{module}"), &Level::DEBUG)
+    }
+
+    #[test]
+    fn old_and_present_targets_select_a_moved_module() {
+        let accept = "net::listener::accept";
+        for target in ["app", "app::port", "app::port::accept", "net", accept] {
+            assert!(logs_debug(&format!("warn,raft_node::{target}=debug"), accept), "{target}");
+            assert!(!logs_debug(&format!("debug,raft_node::{target}=warn"), accept), "{target}");
+        }
+        assert!(!logs_debug("warn,raft_node::app::port::connections=debug", accept));
+        assert!(!logs_debug("warn,raft_node::app::port=debug", "net::dial"));
+        assert!(logs_debug("raft_node=warn,raft_node::net=debug", accept));
+        let filter = "raft_node::node=debug,raft_node::node::applier=warn";
+        assert!(!logs_debug(filter, "node::workers::applier"));
+        assert!(logs_debug(filter, "node::workers::persister"));
+    }
+
+    #[test]
+    fn each_former_path_selects_the_start_and_the_tasks() {
+        for (target, module) in [
+            ("app", "start::import"),
+            ("app", "output::exit"),
+            ("app::bootstrap", "start::join"),
+            ("app::bootstrap", "start::force"),
+            ("app::bootstrap::new_cluster", "start::force"),
+            ("app::new_cluster", "start::force"),
+            ("app::bootstrap::import", "start::import"),
+            ("app::bootstrap::restore", "start::restore::archive"),
+            ("app::security", "start::security"),
+            ("tasks", "app::tasks::survey"),
+            ("server::auth", "handlers::auth"),
+            ("app::survey", "app::tasks::survey"),
+            ("app::tasks", "app::tasks::scrub"),
+            ("app::tasks::scrub", "app::tasks::scrub"),
+            ("app::scrub", "app::tasks::scrub"),
+        ] {
+            assert!(logs_debug(&format!("warn,raft_node::{target}=debug"), module), "{target}");
+            assert!(!logs_debug(&format!("debug,raft_node::{target}=warn"), module), "{target}");
+        }
+        assert!(!logs_debug("warn,raft_node::app::bootstrap=debug", "start::security"));
+    }
+
+    #[test]
+    fn most_specific_of_several_former_paths_wins() {
+        for target in ["app::scrub", "tasks::scrub", "app::tasks::scrub"] {
+            let filter = format!("raft_node::app=debug,raft_node::{target}=warn");
+            assert!(!logs_debug(&filter, "app::tasks::scrub"), "{target}");
+            assert!(logs_debug(&filter, "app::tasks::survey"), "{target}");
+        }
+    }
+
+    #[test]
+    fn present_paths_exist() {
+        for (_, new) in MOVED {
+            let path = Path::new("src").join(new.replace("::", "/"));
+            assert!(path.is_dir() || path.with_extension("rs").is_file(), "{new}");
+        }
+    }
+}
