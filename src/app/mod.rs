@@ -16,7 +16,7 @@
 //! | `passwords`, one for two cores | hashes passwords | work, bounded | clients |
 //! | `clients` | runtime of the client port: gRPC and HTTP | sockets | clients |
 //! | `handshakes`, for each port with TLS | TLS handshakes | sockets | new connections |
-//! | `stand-in`, while a start waits | the client port: probes, advice, the console | sockets | clients |
+//! | `early-server`, while a start waits | the client port: probes, advice, the console | sockets | clients |
 //! | `early-port`, while an import or an empty pod waits | the peer port | sockets | peers |
 //! | `archive`, if that is on | the archive's uploader | applied entries, in a ring buffer | applier |
 //! | `loading`, `memory`, under a memory limit | watch the memory during and after the start | – | – |
@@ -79,6 +79,7 @@
 mod authentication;
 mod bridge;
 mod check;
+mod early_server;
 mod host;
 mod node;
 mod peer_calls;
@@ -90,7 +91,6 @@ mod serve;
 mod settings;
 mod signals;
 mod snapshots;
-mod stand_in;
 mod starter;
 mod stop;
 mod supervisor;

@@ -14,7 +14,7 @@ use crate::node::driver::{self, DriverParts, Inboxes};
 use crate::node::priority::Priority;
 use crate::node::survey::Verdict;
 use crate::node::workers::staging::Staging;
-use crate::node::{DiskSpace, EntryTimes, Event, Handle, Members, Replica, ReplyChannels, Status};
+use crate::node::{DiskSpace, Engine, EntryTimes, Event, Handle, Members, ReplyChannels, Status};
 use crate::raft::{Attributes, Configuration, NodeId};
 use crate::start::StartError;
 use crate::start::capacity::quota;
@@ -23,6 +23,7 @@ use crate::start::security::Security;
 use crate::storage::RealDisk;
 use crate::telemetry::metrics::Metrics;
 
+use super::early_server::EarlyServer;
 use super::host::Host;
 use super::remedies::Remedies;
 use super::serve::{ClientLinks, Clients, Consensus, Network};
@@ -30,7 +31,6 @@ use super::settings::{
     REQUESTS_MAX, first_status, limits, members, new_metrics, replica_config, tick,
     write_memory_bytes,
 };
-use super::stand_in::StandIn;
 use super::unused;
 use super::workers::{Workers, WorkersParts, open_disk};
 use crate::app::tasks::freshness::Reach;
@@ -88,7 +88,7 @@ struct Ports {
     peers: Vec<TcpListener>,
     clients: ClientListeners,
     /// Answers on the client port until the node does.
-    stand_in: StandIn,
+    early_server: EarlyServer,
 }
 
 impl Assembly<'_> {
@@ -137,7 +137,7 @@ impl Assembly<'_> {
     fn start(
         &self,
         Loaded { disk, opened, memory_watch }: Loaded,
-        Ports { peers, clients, stand_in }: Ports,
+        Ports { peers, clients, early_server }: Ports,
         archive: Option<archive::Prepared>,
     ) -> Result<Node, StartError> {
         let Self { config, identity, security, host } = *self;
@@ -193,11 +193,11 @@ impl Assembly<'_> {
             demand: handle.large_writes().demand().clone(),
         })?;
 
-        // `consensus` runs the driver and the peer port. The replica waits for the survey.
+        // `consensus` runs the driver and the peer port. The engine waits for the survey.
         let settings = replica_config(config, identity, bootstrap, own, replayed.restarts);
         let confirm_ticks = settings.raft.election_ticks_max;
-        let replica =
-            Replica::new(settings, replayed.restored, replayed.latest_snapshot, replayed.log_bytes);
+        let engine =
+            Engine::new(settings, replayed.restored, replayed.latest_snapshot, replayed.log_bytes);
         let (messages, from_peers) = mpsc::channel(MESSAGES_MAX);
         let driver = DriverParts {
             identity: driver::Identity {
@@ -205,7 +205,7 @@ impl Assembly<'_> {
                 cluster_id: bootstrap.cluster_id,
                 name: config.node_name.as_str().into(),
             },
-            replica: replica.with_leases(leases).waiting(),
+            replica: engine.with_leases(leases).waiting(),
             inboxes: Inboxes { completions: completed, peers: from_peers, clients: links.requests },
             persister,
             applier,
@@ -232,8 +232,8 @@ impl Assembly<'_> {
         let consensus =
             Consensus::start(config, identity, peers, &handle, network, driver, security)?;
 
-        // `clients` takes the client port over from the stand-in.
-        drop((stand_in, memory_watch));
+        // `clients` takes the client port over from the early server.
+        drop((early_server, memory_watch));
         let links =
             ClientLinks { peer_calls, replies: callers, reach, attributes, host: host.clone() };
         let clients =
@@ -260,13 +260,13 @@ impl Node {
         start: &mut Start,
         host: &Host,
         clients: ClientListeners,
-        stand_in: StandIn,
+        early_server: EarlyServer,
     ) -> Result<Self, StartError> {
         let archive = archive::Prepared::new(config)?;
         let peers = listen_for_peers(config, &config.more_peer_listen)?;
         let assembly = Assembly { config, identity, security, host };
         let loaded = assembly.load(start)?;
-        assembly.start(loaded, Ports { peers, clients, stand_in }, archive)
+        assembly.start(loaded, Ports { peers, clients, early_server }, archive)
     }
 
     /// Waits until this node has to end.

@@ -9,7 +9,7 @@ use crate::api::admin;
 use crate::config::NodeConfig;
 use crate::node::client::admission::ADMITTED_BYTES_MAX;
 use crate::node::{
-    LessorConfig, Limits, MatchIndexes, Member, ReplicaConfig, Status, clock, driver,
+    EngineConfig, LessorConfig, Limits, MatchIndexes, Member, Status, clock, driver,
 };
 use crate::raft::{self, DirectoryId, Index, LogCacheLimits, NodeId, Role, Term};
 use crate::start::{Bootstrap, Identity};
@@ -113,14 +113,14 @@ pub(super) fn replica_config(
     bootstrap: &Bootstrap,
     directory_id: DirectoryId,
     restarts: u64,
-) -> ReplicaConfig {
+) -> EngineConfig {
     // A tick need not last whole milliseconds.
     let tick_us = tick(config).as_micros() as u64;
     let ticks = |ms: u64| {
         u32::try_from((1000 * ms).div_ceil(tick_us)).expect("the configuration is bounded")
     };
     let election_ticks_max = ticks(config.election_timeout_max_ms);
-    ReplicaConfig {
+    EngineConfig {
         raft: raft::Config {
             id: identity.node_id(),
             directory_id,

@@ -1,6 +1,6 @@
 //! The sequence that starts a member, in a process of its own or embedded: read the certificates,
-//! identify the member, find its cluster, and start the node. A [`StandIn`] answers at the client
-//! port meanwhile.
+//! identify the member, find its cluster, and start the node. An [`EarlyServer`] answers at the
+//! client port meanwhile.
 
 use std::convert::Infallible;
 
@@ -14,9 +14,9 @@ use crate::start::{Identity, Start, StartError, pod};
 use crate::storage::{Fence, RealDisk};
 
 use super::authentication;
+use super::early_server::{EarlyServer, Phase};
 use super::host::Host;
 use super::node::Node;
-use super::stand_in::{Phase, StandIn};
 
 /// Runs the steps that wait for other members, which may take for ever.
 pub(super) trait Wait {
@@ -74,11 +74,11 @@ impl<'a> Starter<'a> {
         // A failure is reported later. The cause may be an etcd that still runs, which the import
         // explains better.
         let listeners = ClientListeners::bind(config).ok();
-        let stand_in =
-            StandIn::start(config, &security, &host, listeners.as_ref(), Phase::Identify)?;
-        let identified = Start::identify(config, security.clone(), stand_in.awaited());
+        let early_server =
+            EarlyServer::start(config, &security, &host, listeners.as_ref(), Phase::Identify)?;
+        let identified = Start::identify(config, security.clone(), early_server.awaited());
         let (start, identity) = waiter.wait(identified).map_err(Abort::Signalled)??;
-        drop(stand_in);
+        drop(early_server);
         Ok(Self { config, identity, security, host, listeners, start })
     }
 
@@ -97,13 +97,14 @@ impl<'a> Starter<'a> {
             drop(RealDisk::open(&config.data_dir));
             ClientListeners::bind(config)?
         };
-        let stand_in = |phase| StandIn::start(config, security, host, Some(&listeners), phase);
+        let early_server =
+            |phase| EarlyServer::start(config, security, host, Some(&listeners), phase);
         loop {
-            let finding = stand_in(Phase::FindCluster(identity.node_id()))?;
+            let finding = early_server(Phase::FindCluster(identity.node_id()))?;
             let found = start.find_cluster(may_rebuild, finding.awaited());
             waiter.wait(found).map_err(Abort::Signalled)??;
             drop(finding);
-            let opening = stand_in(Phase::Open(identity.node_id()))?;
+            let opening = early_server(Phase::Open(identity.node_id()))?;
             let clients = listeners.try_clone().map_err(StartError::from)?;
             match Node::assemble(config, identity, security, start, host, clients, opening) {
                 Err(error) => start.on_error(error)?,

@@ -1,4 +1,4 @@
-//! The event loop: it passes events to the [`Replica`] and executes its effects.
+//! The event loop: it passes events to the [`Engine`] and executes its effects.
 //!
 //! One iteration handles everything that has arrived. It does not wait for the disk, the state
 //! machine or a socket: these report by events. There are two exceptions, since switching threads
@@ -27,8 +27,8 @@ use crate::telemetry::metrics::{Metrics, mirror};
 use super::client::large_writes::LargeWrites;
 use super::client::reply::{ProposalReply, Reply, ReplyChannels};
 use super::clock::{Ticker, Watchdog};
+use super::engine::Engine;
 use super::event::{Effect, Event, PeerTable};
-use super::replica::Replica;
 use super::status::entry_times::EntryTimes;
 use super::status::members::Members;
 use super::status::report::Reporter;
@@ -95,8 +95,8 @@ pub struct Identity {
 pub struct DriverParts<D: Disk> {
     /// The identity of this member.
     pub identity: Identity,
-    /// The replica that the loop drives.
-    pub replica: Replica<ReplyChannels>,
+    /// The engine that the loop drives, under its public name of release 0.1.0.
+    pub replica: Engine<ReplyChannels>,
     /// Its inputs.
     pub inboxes: Inboxes,
     /// The log writer. Its queue is bounded by the core's windows.
@@ -126,7 +126,7 @@ pub struct DriverParts<D: Disk> {
 /// The event loop.
 pub struct Driver<S, D: Disk> {
     identity: Identity,
-    replica: Replica<ReplyChannels>,
+    engine: Engine<ReplyChannels>,
     inboxes: Inboxes,
     persister: persister::WalHandle<D>,
     applier: applier::ApplierHandle<D>,
@@ -142,7 +142,7 @@ pub struct Driver<S, D: Disk> {
     large_writes: LargeWrites,
     confirm_ticks: u32,
     disk_space: DiskSpace,
-    /// As last reported to the replica.
+    /// As last reported to the engine.
     disk_space_short: bool,
     match_indexes: MatchIndexes,
 }
@@ -150,13 +150,14 @@ pub struct Driver<S, D: Disk> {
 impl<S: PeerSender, D: Disk> Driver<S, D> {
     /// A loop whose messages leave through `peer_sender`.
     pub fn new(parts: DriverParts<D>, peer_sender: S) -> Self {
-        let DriverParts { identity, replica, inboxes, persister, applier, ticker, .. } = parts;
+        let DriverParts { identity, replica: engine, inboxes, persister, applier, ticker, .. } =
+            parts;
         let DriverParts { watchdog, status, metrics, disk_space, timeline, .. } = parts;
         let DriverParts { entry_times, large_writes, confirm_ticks, .. } = parts;
         let tick = ticker.length();
         Self {
             identity,
-            replica,
+            engine,
             inboxes,
             persister,
             applier,
@@ -190,7 +191,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         let mut timer = pin!(sleep_until(self.ticker.after(0).into()));
         loop {
             let Inboxes { completions, peers, clients } = &mut self.inboxes;
-            let idle_ticks = self.ticker.sleepable(self.replica.idle_ticks());
+            let idle_ticks = self.ticker.sleepable(self.engine.idle_ticks());
             // Moving the timer earlier costs a system call. So a timer set for the next tick is
             // kept, even if the member is idle between two requests of a single client.
             let (next_tick, wake) = (self.ticker.after(0), self.ticker.after(idle_ticks));
@@ -209,7 +210,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             };
             // Ticks that were slept through count like any others, and precede the new events.
             let slept = self.ticker.due_of(idle_ticks);
-            (0..slept).for_each(|_| self.replica.handle(Event::Tick));
+            (0..slept).for_each(|_| self.engine.handle(Event::Tick));
             if let Some(event) = first {
                 self.take(event);
             }
@@ -229,13 +230,12 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
     }
 
     fn tick(&mut self, ticks: u32) {
-        if ticks > TICKS_PER_HEARTBEAT && self.replica.seen().leader == Some(self.identity.node_id)
-        {
+        if ticks > TICKS_PER_HEARTBEAT && self.engine.seen().leader == Some(self.identity.node_id) {
             self.metrics.delays.late_heartbeats.inc();
         }
         for late in (0..ticks).rev() {
             let tick = if late == 0 { Event::Tick } else { Event::LateTick };
-            self.replica.handle(tick);
+            self.engine.handle(tick);
         }
         if ticks > 0 {
             self.persister.tick();
@@ -245,13 +245,13 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
     /// Polls the state that no event reports. Also called for ticks that were slept through: a
     /// follower that receives entries all the time may have no others.
     fn check_periodically(&mut self) {
-        let (least, longest) = self.replica.election_ticks();
+        let (least, longest) = self.engine.election_ticks();
         let seconds = self.timeouts.report(least, longest);
         self.metrics.election_timeout_seconds.set(seconds);
-        mirror(&self.metrics.leases.renewed, self.replica.leases_renewed());
+        mirror(&self.metrics.leases.renewed, self.engine.leases_renewed());
         let short = self.disk_space.is_short();
         if std::mem::replace(&mut self.disk_space_short, short) != short {
-            self.replica.handle(Event::DiskSpaceShort(short));
+            self.engine.handle(Event::DiskSpaceShort(short));
         }
         self.update_match_indexes();
     }
@@ -265,7 +265,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             Some((id, index?))
         };
         let latest: BTreeMap<NodeId, Index> =
-            self.replica.raft().match_indexes().filter_map(latest).collect();
+            self.engine.raft().match_indexes().filter_map(latest).collect();
         if latest != **known {
             self.match_indexes = Arc::new(latest);
         }
@@ -283,7 +283,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         self.handle(event);
     }
 
-    /// Passes an event to the replica, and records the times that it reveals.
+    /// Passes an event to the engine, and records the times that it reveals.
     fn handle(&mut self, event: Event<ReplyChannels>) {
         match &event {
             Event::Applied { index, .. } => self.entry_times.applied(*index),
@@ -291,7 +291,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             Event::Message(message) => self.reporter.received(&message.body, Instant::now),
             _ => {}
         }
-        self.replica.handle(event);
+        self.engine.handle(event);
     }
 
     fn drain_inboxes(&mut self) {
@@ -303,10 +303,10 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         }
     }
 
-    /// Executes the effects of the replica until there are none.
+    /// Executes the effects of the engine until there are none.
     fn perform(&mut self) {
         loop {
-            let effects = self.replica.flush();
+            let effects = self.engine.flush();
             if effects.is_empty() {
                 return;
             }
@@ -321,7 +321,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             Effect::Send(message) => self.peer_sender.send(message),
             Effect::Persist(persist) => {
                 // A leader must not block on the write: its followers would wait.
-                let may_wait = self.replica.seen().role != Role::Leader;
+                let may_wait = self.engine.seen().role != Role::Leader;
                 self.entry_times.writing(&persist);
                 if let Some(seq) = self.persister.submit(persist, may_wait) {
                     self.handle(Event::Persisted { seq });
@@ -396,7 +396,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
 
     /// Reports the last contact with a leader, and the first commit of a new one.
     fn report_contact(&mut self, ticked: bool) {
-        let (raft, seen) = (self.replica.raft(), self.replica.seen());
+        let (raft, seen) = (self.engine.raft(), self.engine.seen());
         let leads = seen.role == Role::Leader;
         if self.reporter.awaits_commit()
             && seen.leader.is_some()
@@ -445,13 +445,13 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
     }
 
     fn status_now(&self) -> Status {
-        let raft = self.replica.raft();
-        let seen = self.replica.seen();
-        let disk_stalled = self.replica.disk_stalled();
-        let halted_before = self.replica.halted_before();
-        let shutting_down = self.replica.stopping();
-        let applied_at_start = self.replica.caught_up();
-        let lacks_data = self.replica.lacks_data();
+        let raft = self.engine.raft();
+        let seen = self.engine.seen();
+        let disk_stalled = self.engine.disk_stalled();
+        let halted_before = self.engine.halted_before();
+        let shutting_down = self.engine.stopping();
+        let applied_at_start = self.engine.caught_up();
+        let lacks_data = self.engine.lacks_data();
         let (own, config) = (self.identity.node_id, raft.membership());
         // A node that joins has no configuration yet.
         let learner = config.learners.contains(&own) || config.voters.is_empty();
@@ -464,11 +464,11 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             term: seen.term,
             leader: seen.leader,
             commit: raft.committed(),
-            applied: self.replica.applied(),
+            applied: self.engine.applied(),
             last_index: raft.last_index(),
-            log_bytes: self.replica.log_bytes(),
+            log_bytes: self.engine.log_bytes(),
             match_indexes: Arc::clone(&self.match_indexes),
-            proposals_pending: self.replica.proposals_pending(),
+            proposals_pending: self.engine.proposals_pending(),
             // A restart would not free space on the disk.
             alive: !disk_stalled || self.disk_space.log_is_waiting(),
             ready: seen.leader.is_some()
@@ -482,7 +482,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
                 && raft.quorum_contact_ticks().is_some_and(|silent| silent <= self.confirm_ticks),
             applied_at_start,
             lacks_data,
-            is_intact: self.replica.is_intact(),
+            is_intact: self.engine.is_intact(),
             disk_stalled,
             halted_before,
             shutting_down,

@@ -1,4 +1,4 @@
-//! The inputs and outputs of a replica.
+//! The inputs and outputs of an engine.
 //!
 //! Every reply channel (`reply`) that enters by an [`Event`] leaves by exactly one [`Effect`].
 
@@ -15,11 +15,11 @@ use crate::raft::{
 };
 
 use super::client::reply::{Replies, Reply};
+use super::engine::lessor::LeaseTime;
 use super::error::RequestError;
-use super::replica::lessor::LeaseTime;
 use super::survey::{LogView, Participation};
 
-/// An input of [`Replica`](super::Replica).
+/// An input of [`Engine`](super::Engine).
 #[derive(Debug)]
 pub enum Event<T: Replies> {
     /// One tick of the clock passed.
@@ -133,7 +133,7 @@ pub enum Event<T: Replies> {
         /// Members that joined after its log ends, and that it accepts as candidates and leaders.
         newcomers: Vec<NodeId>,
     },
-    /// Requests [`Replica::view`](super::Replica::view).
+    /// Requests [`Engine::view`](super::Engine::view).
     View {
         /// The entry to compare with another member's.
         probe: Index,
@@ -142,7 +142,7 @@ pub enum Event<T: Replies> {
     },
 }
 
-/// A callback that passes a replica's view to another task.
+/// A callback that passes an engine's view to another task.
 pub struct ViewReply(pub Box<dyn FnOnce(LogView) + Send + Sync>);
 
 // A call consumes the callback, so nothing of it is seen after a panic.
@@ -176,7 +176,7 @@ pub struct PeerTable {
     pub removed: BTreeSet<NodeId>,
 }
 
-/// An output of [`Replica`](super::Replica).
+/// An output of [`Engine`](super::Engine).
 #[derive(Debug)]
 pub enum Effect<T: Replies> {
     /// Send this; it may be lost.
@@ -206,7 +206,7 @@ pub enum Effect<T: Replies> {
     TransferDone(T::Done),
     /// The membership change is committed.
     ChangeDone(T::Done),
-    /// The peers to connect to from now on. The first effect of a replica.
+    /// The peers to connect to from now on. The first effect of an engine.
     Peers(PeerTable),
     /// This member was removed from the cluster.
     Removed,

@@ -2,7 +2,7 @@
 //!
 //! | module | subject |
 //! |---|---|
-//! | [`replica`] | the member as a state machine without I/O: [`Event`]s in, [`Effect`]s out |
+//! | [`engine`] | the member as a state machine without I/O: [`Event`]s in, [`Effect`]s out |
 //! | [`driver`], [`event`], [`clock`] | the event loop, its inputs and outputs, and its ticks |
 //! | `workers` | the threads that write the log, apply it, and write snapshots |
 //! | `client` | the side of the callers: [`Handle`], admission control, batching |
@@ -17,13 +17,13 @@
 pub mod client;
 pub mod clock;
 pub mod driver;
+pub mod engine;
 pub mod error;
 pub mod event;
 #[cfg(any(test, feature = "sim"))]
 mod for_tests;
 pub mod priority;
 pub mod replay;
-pub mod replica;
 pub(crate) mod space;
 pub mod status;
 pub mod survey;
@@ -34,12 +34,12 @@ mod tests;
 
 pub use client::handle::{Handle, Limits, NoStore, SharedStore};
 pub use client::reply::{Applied, ProposalReply, Replies, Reply, ReplyChannels};
+pub use engine::lessor::{LeaseTime, LessorConfig};
+pub use engine::{Engine, EngineConfig};
 pub use error::RequestError;
 pub use event::{Effect, Event, LeaseRequest, PeerTable, ViewReply};
 #[cfg(any(test, feature = "sim"))]
 pub use for_tests::TestEnds;
-pub use replica::lessor::{LeaseTime, LessorConfig};
-pub use replica::{Replica, ReplicaConfig};
 pub use status::entry_times::{EntryTime, EntryTimes, Interval};
 pub use status::load::{CallSample, LoadHistory, LoadSample};
 pub use status::members::{Member, Members};
@@ -49,13 +49,17 @@ pub use workers::disk_space::DiskSpace;
 
 // The paths of release 0.1.0.
 #[doc(hidden)]
-pub use self::replay as recovery;
+pub use self::{
+    engine as replica,
+    engine::{Engine as Replica, EngineConfig as ReplicaConfig},
+    replay as recovery,
+};
 #[doc(hidden)]
 pub use client::{
     admission, handle, large_writes, proposal_batcher, read_batcher, reply, reply_batcher,
 };
 #[doc(hidden)]
-pub use replica::{intake, lessor, pending, pending_proposals, pending_reads as reads};
+pub use engine::{intake, lessor, pending, pending_proposals, pending_reads as reads};
 #[doc(hidden)]
 pub use status::{entry_times, load, members, timeline};
 #[doc(hidden)]

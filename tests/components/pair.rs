@@ -1,9 +1,9 @@
-//! Two members that need each other, without sockets and disks, for checks of what a replica does.
+//! Two members that need each other, without sockets and disks, for checks of what an engine does.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use raft_node::node::{Effect, Event, LessorConfig, Replica, ReplicaConfig};
+use raft_node::node::{Effect, Engine, EngineConfig, Event, LessorConfig};
 use raft_node::raft::{
     self, Configuration, DirectoryId, EntryId, HardState, Index, LogCacheLimits, Message, NodeId,
     Payload, Restored, SnapshotMeta,
@@ -12,7 +12,7 @@ use raft_node::raft::{
 /// The members 1 and 2. Every write and application succeeds at once.
 pub struct Pair {
     /// The replicas, in the order of their ids.
-    pub members: [Replica<u32>; 2],
+    pub members: [Engine<u32>; 2],
     /// The commands that were given to callers as their own.
     pub answers: Vec<(u32, Bytes)>,
 }
@@ -36,8 +36,8 @@ pub fn blank() -> Restored {
 
 impl Pair {
     /// Creates the members from their settings and their disk contents.
-    pub fn new(members: [(ReplicaConfig, Restored); 2]) -> Self {
-        let members = members.map(|(config, restored)| Replica::new(config, restored, Index(0), 0));
+    pub fn new(members: [(EngineConfig, Restored); 2]) -> Self {
+        let members = members.map(|(config, restored)| Engine::new(config, restored, Index(0), 0));
         Self { members, answers: Vec::new() }
     }
 
@@ -91,8 +91,8 @@ impl Pair {
 }
 
 /// Settings of a small member.
-pub fn settings(raw: u64, seed: u64) -> ReplicaConfig {
-    ReplicaConfig {
+pub fn settings(raw: u64, seed: u64) -> EngineConfig {
+    EngineConfig {
         raft: raft::Config {
             id: id(raw),
             directory_id: DirectoryId::default(),

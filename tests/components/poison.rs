@@ -5,8 +5,8 @@ use std::sync::RwLock;
 
 use bytes::{Bytes, BytesMut};
 use raft_node::kv::{Command, LogPosition, Machine, PutRequest, SnapshotCursor};
+use raft_node::node::engine::intake;
 use raft_node::node::replay;
-use raft_node::node::replica::intake;
 use raft_node::node::workers::received::Receiving;
 use raft_node::node::workers::snapshot_stream;
 use raft_node::raft::{

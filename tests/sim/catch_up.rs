@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use libtest_mimic::{Failed, Trial};
 use raft_node::kv::{Command, PutRequest};
-use raft_node::node::{Effect, Event, LessorConfig, Replica, ReplicaConfig};
+use raft_node::node::{Effect, Engine, EngineConfig, Event, LessorConfig};
 use raft_node::raft::{
     self, Attributes, Body, Configuration, DirectoryId, EntryId, HardState, Index, LogCacheLimits,
     Message, NodeId, Notice, Restored, SnapshotMeta,
@@ -45,7 +45,7 @@ enum Link {
 }
 
 struct World {
-    members: Vec<Replica<u32>>,
+    members: Vec<Engine<u32>>,
     network: VecDeque<Message>,
     now: u64,
     link: Link,
@@ -69,10 +69,10 @@ fn voters() -> Configuration {
     Configuration::of_voters([1, 2, 3].map(id))
 }
 
-fn replica(member: u64, members: &Configuration) -> Replica<u32> {
+fn engine(member: u64, members: &Configuration) -> Engine<u32> {
     // Member 1 is the first to campaign, and the others never do.
     let election_ticks_min = if member == 1 { 30 } else { 100_000 };
-    let config = ReplicaConfig {
+    let config = EngineConfig {
         raft: raft::Config {
             id: id(member),
             directory_id: DirectoryId::default(),
@@ -111,7 +111,7 @@ fn replica(member: u64, members: &Configuration) -> Replica<u32> {
         applied: Index(0),
         rejoined_in: None,
     };
-    Replica::new(config, restored, Index(0), 0)
+    Engine::new(config, restored, Index(0), 0)
 }
 
 impl World {
@@ -131,7 +131,7 @@ impl World {
 
     fn returning(config: Configuration, slow: Vec<NodeId>, transfer_ticks: u64) -> Self {
         let mut world = Self {
-            members: config.members().iter().map(|id| replica(id.get(), &config)).collect(),
+            members: config.members().iter().map(|id| engine(id.get(), &config)).collect(),
             config,
             slow,
             reads_ready: 0,
@@ -350,7 +350,7 @@ fn hopeless_laggard() -> Result<(), Failed> {
 pub fn replicas_take_turns() -> Result<(), Failed> {
     let mut world = World::with_replicas(SECOND / 10);
     (0..3).try_for_each(|_| world.expect_full_speed())?;
-    let applied: Vec<Index> = world.members.iter().map(Replica::applied).collect();
+    let applied: Vec<Index> = world.members.iter().map(Engine::applied).collect();
     let is_done = applied.iter().all(|index| *index == applied[0]) && world.snapshots_sent == 2;
     is_done.then_some(()).ok_or_else(|| format!("{applied:?}, {}", world.snapshots_sent).into())
 }

@@ -10,7 +10,7 @@ use std::rc::Rc;
 
 use raft_node::kv::{LeaseState, LogPosition, Machine, StoreHash};
 use raft_node::node::replay::Replayed;
-use raft_node::node::{Replica, Replies};
+use raft_node::node::{Engine, Replies};
 use raft_node::raft::testing::invariants::{
     Committed, Leaders, Watermarks, Written, assert_holds, configuration_in, is_quorum,
     revealed_is_durable,
@@ -223,11 +223,11 @@ impl Checker {
 
     /// Checks after any event that a member's state never regresses, and that each stage of the log
     /// lies within the previous one.
-    pub fn observe<T: Replies>(&mut self, at: usize, replica: &Replica<T>) {
-        let (raft, book) = (replica.raft(), &mut self.books[at]);
+    pub fn observe<T: Replies>(&mut self, at: usize, engine: &Engine<T>) {
+        let (raft, book) = (engine.raft(), &mut self.books[at]);
         let before = book.watermarks.hard_state.commit;
         assert_holds(book.watermarks.advance(raft));
-        assert_eq!(raft.applied_index(), replica.applied(), "member {at}: one applied index");
+        assert_eq!(raft.applied_index(), engine.applied(), "member {at}: one applied index");
         let commit = raft.committed();
         if commit > before && commit > self.committed() {
             self.first_committed(at, raft);
@@ -270,12 +270,7 @@ impl Checker {
     }
 
     /// A member reports another role, term or leader.
-    pub fn soft_state<T: Replies>(
-        &mut self,
-        at: usize,
-        soft_state: SoftState,
-        replica: &Replica<T>,
-    ) {
+    pub fn soft_state<T: Replies>(&mut self, at: usize, soft_state: SoftState, engine: &Engine<T>) {
         let SoftState { term, role, leader: _ } = soft_state;
         let id = Simulator::id(at);
         if role != Role::Leader || !assert_holds(self.leaders.elected(id, term)) {
@@ -286,7 +281,7 @@ impl Checker {
         let config = Rc::clone(self.books[at].issued.config());
         // A member that only an uncommitted entry removes may have to lead, to commit it (thesis
         // §4.2.2).
-        let committed = replica.raft().membership_at(replica.raft().committed());
+        let committed = engine.raft().membership_at(engine.raft().committed());
         let may_lead = config.is_voter(id) || committed.is_voter(id);
         assert!(may_lead, "member {at} leads and is no voter: {config:?}");
         let votes = |voter: NodeId| self.books[Simulator::place(voter)].may_have_voted(id, term);
@@ -294,7 +289,7 @@ impl Checker {
             is_quorum(&config, votes),
             "member {at} leads {term} without a quorum of {config:?}"
         );
-        let raft = replica.raft();
+        let raft = engine.raft();
         let contains = |last: EntryId| {
             last.index < raft.first_index() || raft.term_at(last.index) == Some(last.term)
         };

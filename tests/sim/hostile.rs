@@ -141,7 +141,7 @@ pub fn forged_snapshot_cannot_exhaust_indexes() -> Result<(), Failed> {
         let mut simulator = simulator(seed);
         let leader = simulator.leader().ok_or("nobody leads")?;
         let process = simulator.members[leader].process.as_ref().expect("nothing fails here");
-        let (term, config) = (process.replica.raft().term(), process.replica.raft().membership());
+        let (term, config) = (process.engine.raft().term(), process.engine.raft().membership());
         let meta =
             SnapshotMeta { last: EntryId { term, index: INDEX_MAX }, config: config.clone() };
         let at = (leader + 1) % 3;
@@ -164,7 +164,7 @@ pub fn forged_leader_transfer_has_no_effect() -> Result<(), Failed> {
         let leader = simulator.leader().ok_or("nobody leads")?;
         let before = (Some(leader), simulator.checker.elections);
         let process = simulator.members[leader].process.as_ref().expect("nothing fails here");
-        let term = process.replica.raft().term();
+        let term = process.engine.raft().term();
         let last = EntryId { term, index: Index(1 << 20) };
         for _ in 0..100 {
             let follower = (leader + 1 + rng.below(2) as usize) % 3;
@@ -192,7 +192,7 @@ fn works(simulator: &Simulator, seed: u64) -> Result<(), Failed> {
     let leader = simulator.leader().ok_or_else(|| format!("seed {seed}: nobody leads"))?;
     let id = Simulator::id(leader);
     for (at, process) in simulator.up() {
-        let raft = process.replica.raft();
+        let raft = process.engine.raft();
         if raft.leader() != Some(id) || raft.term() > TERM_MAX {
             let (term, leader) = (raft.term(), raft.leader());
             return Err(format!("seed {seed}: {at} is in {term} under {leader:?}").into());
@@ -295,7 +295,7 @@ fn say(simulator: &mut Simulator, at: usize, message: Message) {
 /// Forges a message that looks roughly plausible to `at`.
 fn forge(simulator: &Simulator, rng: &mut Rng, from: NodeId, at: usize) -> Message {
     let process = simulator.members[at].process.as_ref().expect("the caller has seen that it runs");
-    let raft = process.replica.raft();
+    let raft = process.engine.raft();
     let own = raft.term().0;
     let term = rng.pick(&[own, own + 1, own + 1, own + (1 << 33), 1 << 62, 0]);
     let last = raft.last_index();

@@ -343,7 +343,7 @@ impl Simulator {
         if self.members[at].process.is_none() || self.members[at].paused_until_us.is_some() {
             return;
         }
-        let term = Term(self.process(at).replica.raft().term().0 + terms_ahead);
+        let term = Term(self.process(at).engine.raft().term().0 + terms_ahead);
         if term == Term(0) {
             return;
         }

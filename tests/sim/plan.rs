@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_node::node::{LessorConfig, ReplicaConfig};
+use raft_node::node::{EngineConfig, LessorConfig};
 use raft_node::raft::{self, DirectoryId, LogCacheLimits, NodeId};
 use raft_node::storage::Options;
 
@@ -295,10 +295,10 @@ impl Plan {
         restarts: u64,
         seed: u64,
         addresses: BTreeMap<NodeId, String>,
-    ) -> ReplicaConfig {
+    ) -> EngineConfig {
         let sizes = &self.sizes;
         let ticks = |us: u64| us.div_ceil(self.tick_us) as u32;
-        ReplicaConfig {
+        EngineConfig {
             raft: raft::Config {
                 id,
                 directory_id: directory,

@@ -161,13 +161,13 @@ impl Simulator {
             let sound = self.sound();
             let members = || self.up().filter(|(at, _)| sound.contains(at)).map(|(_, p)| p);
             let applied: Vec<Index> = members().map(Process::applied).collect();
-            let last: Vec<Index> = members().map(|p| p.replica.raft().last_index()).collect();
-            let leaders: Vec<_> = members().map(|p| p.replica.raft().leader()).collect();
+            let last: Vec<Index> = members().map(|p| p.engine.raft().last_index()).collect();
+            let leaders: Vec<_> = members().map(|p| p.engine.raft().leader()).collect();
             let is_member = |id: NodeId| sound.contains(&Self::place(id));
             let led = leaders.iter().all(|one| one.is_some_and(is_member) && *one == leaders[0]);
             let standing = self.checker.configurations.standing();
-            let ready = members().all(|p| p.replica.caught_up());
-            let agreed = members().all(|p| p.replica.raft().membership() == &**standing);
+            let ready = members().all(|p| p.engine.caught_up());
+            let agreed = members().all(|p| p.engine.raft().membership() == &**standing);
             let stay = sound.is_disjoint(&self.stopping);
             let settled = stay && applied.len() == sound.len() && self.is_final(standing);
             let all = led && ready && agreed && settled;
@@ -229,7 +229,7 @@ impl Simulator {
         for (at, process) in self.up() {
             let owed: Vec<_> = process.open.range(..asked).collect();
             assert!(owed.is_empty(), "member {at} still owes {owed:?}");
-            assert_eq!(process.replica.proposals_pending(), 0, "member {at} keeps proposals");
+            assert_eq!(process.engine.proposals_pending(), 0, "member {at} keeps proposals");
         }
     }
 
@@ -276,7 +276,7 @@ impl Simulator {
     /// The state of every member, for a report.
     fn standing(&self) -> String {
         let one = |(at, process): (usize, &Process)| {
-            let raft = process.replica.raft();
+            let raft = process.engine.raft();
             format!(
                 "{at}: {:?} in {} of {:?}, log {} to {}, committed {}, applied {}",
                 raft.role(),

@@ -61,7 +61,7 @@ pub enum SimEvent {
     Saved { at: usize, life: u32 },
     /// A snapshot's next piece arrives.
     Piece { transfer: u64 },
-    /// A part of a member has an event for its replica.
+    /// A part of a member has an event for its engine.
     Give { at: usize, life: u32, event: Event<CallId> },
     /// A client's request arrives.
     Request { at: usize, life: u32, call_id: CallId },
@@ -349,8 +349,8 @@ impl Simulator {
     /// The running leader in the highest term, if there is one.
     pub fn leader(&self) -> Option<usize> {
         self.up()
-            .filter(|(_, process)| process.replica.seen().role == Role::Leader)
-            .max_by_key(|(_, process)| process.replica.seen().term)
+            .filter(|(_, process)| process.engine.seen().role == Role::Leader)
+            .max_by_key(|(_, process)| process.engine.seen().term)
             .map(|(at, _)| at)
     }
 
@@ -491,7 +491,7 @@ impl Simulator {
         }
         for late in (0..ticks.min(self.plan.election_ticks_max + 1)).rev() {
             let tick = if late == 0 { Event::Tick } else { Event::LateTick };
-            self.process(at).replica.handle(tick);
+            self.process(at).engine.handle(tick);
         }
         self.act(at);
         self.tick_log(at, life);
@@ -534,9 +534,9 @@ impl Simulator {
         let mut again = true;
         while again {
             again = false;
-            let effects = self.process(at).replica.flush();
-            let replica = &self.members[at].process.as_ref().expect("it acts").replica;
-            self.checker.observe(at, replica);
+            let effects = self.process(at).engine.flush();
+            let engine = &self.members[at].process.as_ref().expect("it acts").engine;
+            self.checker.observe(at, engine);
             for effect in effects {
                 again |= self.perform(at, effect);
                 if !self.lives(at, life) {
@@ -547,8 +547,8 @@ impl Simulator {
         self.speaks_with_all_needed(at);
         self.note_rebuilt(at);
         let process = self.members[at].process.as_mut().expect("it acts");
-        process.idle_ticks = process.replica.idle_ticks();
-        self.checker.acted(at, process.replica.raft());
+        process.idle_ticks = process.engine.idle_ticks();
+        self.checker.acted(at, process.engine.raft());
     }
 
     /// Performs one effect of a member. True if that gave it an event at once.
@@ -586,8 +586,8 @@ impl Simulator {
             Effect::Fail(call_id, why) => self.failed(at, call_id.into_inner(), why),
             Effect::Notice(_) => {}
             Effect::SoftState(soft_state) => {
-                let replica = &self.members[at].process.as_ref().expect("it acts").replica;
-                self.checker.soft_state(at, soft_state, replica);
+                let engine = &self.members[at].process.as_ref().expect("it acts").engine;
+                self.checker.soft_state(at, soft_state, engine);
                 self.trace(1, at, soft_state.term.0);
                 self.tell(|| format!("member {at}: {soft_state:?}"));
             }

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use raft_node::node::Event;
-use raft_node::node::priority::{self, Observation, Preference, Priority, Standing, Voter};
+use raft_node::node::priority::{self, Observation, Preference, Priority, Rank, Voter};
 use raft_node::raft::{NodeId, Role};
 
 use crate::faults::{Decision, Fault, MembershipRequest, Whom};
@@ -92,7 +92,7 @@ impl Simulator {
         }
         let is_ready = self.voter(at).is_some_and(|voter| voter.is_ready);
         let process = self.process(at);
-        let (seen, seat) = (process.replica.seen(), &mut process.seat);
+        let (seen, seat) = (process.engine.seen(), &mut process.seat);
         let leads = seen.role == Role::Leader;
         if priority.hands_over() {
             return self.hand_over(at, leads);
@@ -132,7 +132,7 @@ impl Simulator {
     /// The other voters that answer `at`.
     fn poll(&self, at: usize) -> Vec<Voter> {
         let process = self.members[at].process.as_ref().expect("it looks");
-        let places = process.replica.raft().membership().voters.iter().map(|id| Self::place(*id));
+        let places = process.engine.raft().membership().voters.iter().map(|id| Self::place(*id));
         let answers = |to: &usize| {
             *to != at
                 && self.network.passes(at, *to)
@@ -146,17 +146,17 @@ impl Simulator {
     fn voter(&self, at: usize) -> Option<Voter> {
         let member = &self.members[at];
         let process = member.process.as_ref().filter(|_| member.paused_until_us.is_none())?;
-        let (replica, preference) = (&process.replica, &process.seat.preference);
-        let is_ready = replica.seen().leader.is_some()
-            && replica.caught_up()
-            && !(replica.lacks_data() || replica.stopping() || replica.disk_stalled())
-            && replica.raft().membership().is_voter(member.id);
-        let standing = Standing {
+        let (engine, preference) = (&process.engine, &process.seat.preference);
+        let is_ready = engine.seen().leader.is_some()
+            && engine.caught_up()
+            && !(engine.lacks_data() || engine.stopping() || engine.disk_stalled())
+            && engine.raft().membership().is_voter(member.id);
+        let rank = Rank {
             priority: self.plan.sites.priority(at),
             is_backing_off: preference.is_backing_off(),
             has_yielded: preference.has_yielded(),
         };
-        Some(Voter { id: member.id, is_ready, standing })
+        Some(Voter { id: member.id, is_ready, rank })
     }
 
     /// Checks that no ready voter outranks the leader by `deadline_us`, unless it backs off or an
@@ -166,9 +166,9 @@ impl Simulator {
         while !self.plan.sites.priorities.is_empty() {
             let leader = self.leader().map(|at| (self.plan.sites.priority(at), self.poll(at)));
             let is_settled = leader.as_ref().is_some_and(|(own, others)| {
-                let standings = || others.iter().filter(|one| one.is_ready).map(|one| one.standing);
-                let is_chosen = standings().any(|one| one.has_yielded) && !own.hands_over();
-                is_chosen || standings().all(|one| one.priority <= *own || one.is_backing_off)
+                let ranks = || others.iter().filter(|one| one.is_ready).map(|one| one.rank);
+                let is_chosen = ranks().any(|one| one.has_yielded) && !own.hands_over();
+                is_chosen || ranks().all(|one| one.priority <= *own || one.is_backing_off)
             });
             if is_settled {
                 return self.plan.sites.priorities.clear();

@@ -74,11 +74,11 @@ impl Simulator {
 
     /// The entry before which a member has halted.
     fn halted(&self, at: usize) -> Option<Index> {
-        self.members[at].process.as_ref()?.replica.halted_before()
+        self.members[at].process.as_ref()?.engine.halted_before()
     }
 
     fn applied(&self, at: usize) -> Index {
-        self.members[at].process.as_ref().map_or(Index(0), |process| process.replica.applied())
+        self.members[at].process.as_ref().map_or(Index(0), |process| process.engine.applied())
     }
 
     fn run_for(&mut self, us: u64) {
@@ -216,7 +216,7 @@ pub fn outdated_member_bounds_its_log_and_resumes_after_snapshot() -> Result<(),
             let halted = simulator.halted(old);
             first = first.or(halted);
             let process = simulator.members[old].process.as_ref().ok_or("it is down")?;
-            let held_bytes = process.replica.raft().status().unapplied_bytes;
+            let held_bytes = process.engine.raft().status().unapplied_bytes;
             let bounded = halted.is_none() || held_bytes <= bytes_max;
             ensure(bounded, seed, &format!("{held_bytes} bytes that it does not apply"))?;
         }

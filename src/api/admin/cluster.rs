@@ -215,7 +215,7 @@ fn shown(report: &MemberReport) -> Report {
         shutting_down: report.shutting_down,
         events: report.events.iter().map(event).collect(),
         archive: report.conditions.archive.clone(),
-        leader_priority: report.conditions.standing.priority.0,
+        leader_priority: report.conditions.rank.priority.0,
     }
 }
 

@@ -183,7 +183,7 @@ fn view(admin: &Admin) -> StatusView {
         disk_stalled: status.disk_stalled,
         halted_before: status.halted_before.map(|index| index.0),
         leader_confirmed: status.leader_confirmed,
-        leader_priority: handle.leadership().standing().priority.0,
+        leader_priority: handle.leadership().rank().priority.0,
         shutting_down: status.shutting_down,
         members: members.into_iter().map(member_view).collect(),
         peers,

@@ -1,4 +1,4 @@
-//! Runs the surveys of [`Survey`], and carries out what it decides: the replica's participation,
+//! Runs the surveys of [`Survey`], and carries out what it decides: the engine's participation,
 //! the lineage on the disk, and the fence.
 
 use std::collections::BTreeMap;

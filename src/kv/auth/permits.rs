@@ -35,7 +35,7 @@ pub enum Access<'a> {
 }
 
 /// The permissions that apply to a request: all, or those of a user.
-enum Standing<'a> {
+enum Rights<'a> {
     Root,
     User(&'a User),
 }
@@ -103,9 +103,9 @@ impl Store {
             Command::Put(request) => self.permits_put(identity, request),
             Command::DeleteRange(request) => self.permits_deletion(identity, request),
             Command::Txn(request) => self.permits_txn(identity, request),
-            Command::LeaseGrant(_) => self.auth.standing(identity).map(drop),
+            Command::LeaseGrant(_) => self.auth.rights(identity).map(drop),
             Command::LeaseRevoke(request) if request.expired_in.is_none() => {
-                self.auth.standing(identity)?;
+                self.auth.rights(identity)?;
                 self.permits_lease(identity, WRITE, request.id)
             }
             Command::Alarm(request) if request.automatic => Ok(()),
@@ -160,11 +160,11 @@ impl Store {
         if self.auth.permits_administration(identity).is_ok() {
             return Ok(());
         }
-        match self.auth.standing(identity)? {
-            Standing::User(user) if !self.auth.union(user, kind).covers_all(keys) => {
+        match self.auth.rights(identity)? {
+            Rights::User(user) if !self.auth.union(user, kind).covers_all(keys) => {
                 Err(Error::PermissionDenied)
             }
-            Standing::Root | Standing::User(_) => Ok(()),
+            Rights::Root | Rights::User(_) => Ok(()),
         }
     }
 
@@ -175,11 +175,11 @@ impl Store {
         key: &[u8],
         range_end: &[u8],
     ) -> Result<(), Error> {
-        match self.auth.standing(identity)? {
-            Standing::User(user) if !self.auth.union(user, kind).covers(key, range_end) => {
+        match self.auth.rights(identity)? {
+            Rights::User(user) if !self.auth.union(user, kind).covers(key, range_end) => {
                 Err(Error::PermissionDenied)
             }
-            Standing::Root | Standing::User(_) => Ok(()),
+            Rights::Root | Rights::User(_) => Ok(()),
         }
     }
 }
@@ -194,7 +194,7 @@ impl Auth {
         if self.users.contains_key(&*identity.user) { Ok(()) } else { Err(Error::PermissionDenied) }
     }
 
-    fn standing(&self, identity: &Identity) -> Result<Standing<'_>, Error> {
+    fn rights(&self, identity: &Identity) -> Result<Rights<'_>, Error> {
         if identity.revision == 0 {
             return Err(Error::UserEmpty);
         }
@@ -204,7 +204,7 @@ impl Auth {
             return Err(Error::OldAuthRevision);
         }
         let user = self.users.get(&*identity.user).ok_or(Error::PermissionDenied)?;
-        if is_root(user) { Ok(Standing::Root) } else { Ok(Standing::User(user)) }
+        if is_root(user) { Ok(Rights::Root) } else { Ok(Rights::User(user)) }
     }
 
     fn union<'a>(

@@ -17,7 +17,7 @@ use crate::telemetry::stages::{self, Stage};
 
 use super::large_writes::{LargeWrites, Turn};
 
-/// Maximum bytes of admitted commands. It is below the bounds of the log writer, the replica and
+/// Maximum bytes of admitted commands. It is below the bounds of the log writer, the engine and
 /// the queue to a leader.
 pub const ADMITTED_BYTES_MAX: usize = 64 << 20;
 

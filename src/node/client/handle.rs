@@ -10,10 +10,10 @@ use tokio::time::timeout_at;
 
 use crate::kv;
 use crate::node::clock::Watchdog;
+use crate::node::engine::lessor::LeaseTime;
 use crate::node::error::RequestError;
 use crate::node::event::{Event, LeaseRequest};
 use crate::node::priority::Priority;
-use crate::node::replica::lessor::LeaseTime;
 use crate::node::space::{Claim, Quota, Replicated, Space};
 use crate::node::status::conditions::Conditions;
 use crate::node::status::entry_times::EntryTimes;
@@ -397,7 +397,7 @@ impl<S> Handle<S> {
                 is_intact: status.is_intact,
                 halted_before: status.halted_before.map(|index| index.0),
                 replica_lag: self.replica_lag(),
-                standing: self.leadership.standing(),
+                rank: self.leadership.rank(),
                 ..self.conditions().clone()
             },
         }

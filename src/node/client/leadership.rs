@@ -3,14 +3,14 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
-use crate::node::priority::{Priority, Standing};
+use crate::node::priority::{Priority, Rank};
 use crate::os::sync::MutexExt;
 use crate::raft::NodeId;
 
 /// The priority of this member, and the state that decides when it requests leadership.
 #[derive(Debug, Default)]
 pub(crate) struct Leadership {
-    standing: Mutex<Standing>,
+    rank: Mutex<Rank>,
     is_awaited: AtomicBool,
     was_outranked: AtomicBool,
     transfers: AtomicU64,
@@ -20,16 +20,16 @@ pub(crate) struct Leadership {
 impl Leadership {
     /// The state of a member that has just started.
     pub(crate) fn new(priority: Priority) -> Self {
-        let standing = Standing { priority, ..Standing::default() }.into();
-        Self { standing, is_awaited: priority.asks().into(), ..Self::default() }
+        let rank = Rank { priority, ..Rank::default() }.into();
+        Self { rank, is_awaited: priority.asks().into(), ..Self::default() }
     }
 
-    pub(crate) fn standing(&self) -> Standing {
-        *self.standing.locked()
+    pub(crate) fn rank(&self) -> Rank {
+        *self.rank.locked()
     }
 
-    pub(crate) fn set_standing(&self, standing: Standing) {
-        *self.standing.locked() = standing;
+    pub(crate) fn set_rank(&self, rank: Rank) {
+        *self.rank.locked() = rank;
     }
 
     /// Whether the last transfer was requested by a voter for its priority.
@@ -51,7 +51,7 @@ impl Leadership {
 
     /// Whether a transfer to this member is to be expected soon. None if it never asks.
     pub(crate) fn is_awaited(&self) -> Option<bool> {
-        self.standing().priority.asks().then(|| self.is_awaited.load(Ordering::Relaxed))
+        self.rank().priority.asks().then(|| self.is_awaited.load(Ordering::Relaxed))
     }
 
     pub(crate) fn set_awaited(&self, is_awaited: bool) {

@@ -1,7 +1,7 @@
 //! Batches concurrent linearizable reads into one driver event.
 //!
 //! The driver gets one event instead of hundreds, and a task of the callers' runtime wakes them
-//! instead of the driver's thread. The replica paces the read index requests (`pending_reads`).
+//! instead of the driver's thread. The engine paces the read index requests (`pending_reads`).
 
 use std::time::Instant;
 

@@ -9,8 +9,8 @@ use std::time::Instant;
 use tokio::sync::oneshot;
 
 use crate::kv;
+use crate::node::engine::lessor::LeaseTime;
 use crate::node::error::RequestError;
-use crate::node::replica::lessor::LeaseTime;
 use crate::raft::{Index, Term};
 
 /// The outcome of an applied command.

@@ -42,7 +42,7 @@ impl Priority {
 /// What a member tells the others about its wish to lead.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Standing {
+pub struct Rank {
     /// Its priority.
     pub priority: Priority,
     /// It will not ask soon, after faults or requests that failed.
@@ -59,21 +59,21 @@ pub struct Voter {
     /// It could serve as the leader.
     pub is_ready: bool,
     /// Its wish to lead.
-    pub standing: Standing,
+    pub rank: Rank,
 }
 
 /// Whether the voter `own` asks `leader` for leadership. It leaves that to a better one among the
 /// `others`, and does not undo an operator's move away from one that is as good.
 pub fn may_ask(own: NodeId, priority: Priority, leader: NodeId, others: &[Voter]) -> bool {
     let is_lower = |other: &Voter| {
-        mutate!(EqualPriorityAsks => return other.standing.priority <= priority);
-        other.standing.priority < priority
+        mutate!(EqualPriorityAsks => return other.rank.priority <= priority);
+        other.rank.priority < priority
     };
-    let precedes = |Voter { id, standing, .. }: &Voter| {
-        if standing.has_yielded {
-            return standing.priority >= priority;
+    let precedes = |Voter { id, rank, .. }: &Voter| {
+        if rank.has_yielded {
+            return rank.priority >= priority;
         }
-        !standing.is_backing_off && (standing.priority, Reverse(*id)) > (priority, Reverse(own))
+        !rank.is_backing_off && (rank.priority, Reverse(*id)) > (priority, Reverse(own))
     };
     others.iter().any(|other| other.id == leader && is_lower(other))
         && !others.iter().any(|other| other.id != leader && other.is_ready && precedes(other))
@@ -81,10 +81,9 @@ pub fn may_ask(own: NodeId, priority: Priority, leader: NodeId, others: &[Voter]
 
 /// The voter to which a leader with priority 0 hands over. None if all that are ready have 0 too.
 pub fn successor(others: &[Voter]) -> Option<NodeId> {
-    let fit = others.iter().filter(|other| other.is_ready && !other.standing.priority.hands_over());
-    let rank =
-        |one: &&Voter| (!one.standing.is_backing_off, one.standing.priority, Reverse(one.id));
-    fit.max_by_key(rank).map(|voter| voter.id)
+    let fit = others.iter().filter(|other| other.is_ready && !other.rank.priority.hands_over());
+    let order = |one: &&Voter| (!one.rank.is_backing_off, one.rank.priority, Reverse(one.id));
+    fit.max_by_key(order).map(|voter| voter.id)
 }
 
 #[cfg(test)]
@@ -97,8 +96,8 @@ mod tests {
 
     fn voter(raw: u64, priority: u16, state: &str) -> Voter {
         let (is_backing_off, has_yielded) = (state == "backs off", state == "yielded");
-        let standing = Standing { priority: Priority(priority), is_backing_off, has_yielded };
-        Voter { id: id(raw), is_ready: state != "unready", standing }
+        let rank = Rank { priority: Priority(priority), is_backing_off, has_yielded };
+        Voter { id: id(raw), is_ready: state != "unready", rank }
     }
 
     #[test]

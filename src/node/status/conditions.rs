@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::priority::Standing;
+use crate::node::priority::Rank;
 use crate::node::space::Quota;
 use crate::telemetry::metrics::ArchiveReport;
 
@@ -45,7 +45,8 @@ pub struct Conditions {
     pub(crate) rejoining_peers: BTreeMap<u64, u64>,
     /// None unless it is a replica.
     pub(crate) replica_lag: Option<ReplicaLag>,
-    pub(crate) standing: Standing,
+    #[serde(rename = "standing")]
+    pub(crate) rank: Rank,
     /// Its pod is deleted, and the preStop hook keeps it running.
     pub(crate) is_deleted: bool,
 }

@@ -11,7 +11,7 @@ pub(crate) const FIRST_INDEX: Index = Index(1);
 /// No cluster has this id.
 const NO_CLUSTER: u64 = 0;
 
-/// The log and the membership of a replica at one moment.
+/// The log and the membership of an engine at one moment.
 #[derive(Clone, Debug, Default)]
 #[allow(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct LogView {

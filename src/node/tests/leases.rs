@@ -23,7 +23,7 @@ fn cluster() -> (Cluster, u64) {
     let lease = LeaseState { id: LeaseId(7), ttl_s: 1000, remaining_s: 1 };
     let members = std::mem::take(&mut cluster.members).into_iter();
     cluster.members =
-        members.map(|(member, replica)| (member, replica.with_leases(vec![lease]))).collect();
+        members.map(|(member, engine)| (member, engine.with_leases(vec![lease]))).collect();
     cluster.halted = [1, 2, 3].map(id).into();
     let leader = cluster.elect();
     (cluster, leader)

@@ -168,7 +168,7 @@ fn member_removed_by_an_uncommitted_change_is_reached_after_restart() {
         applied: Index(0),
         rejoined_in: None,
     };
-    cluster.members.insert(id(1), Replica::new(config(id(1)), restored, Index(0), 0));
+    cluster.members.insert(id(1), Engine::new(config(id(1)), restored, Index(0), 0));
     let says = |body| Event::Message(Message { from: id(2), to: id(1), term: Term(1), body });
     for _ in 0..3 {
         cluster
@@ -196,7 +196,7 @@ fn joiner_dials_an_override_before_its_first_configuration() {
         rejoined_in: None,
     };
     let mut cluster = Cluster::new();
-    cluster.members.insert(id(3), Replica::new(config, blank, Index(0), 0));
+    cluster.members.insert(id(3), Engine::new(config, blank, Index(0), 0));
     cluster.perform(id(3));
     let dialled = [(id(1), "proxy:5001".to_owned()), (id(2), "node2:5001".to_owned())];
     assert_eq!(cluster.reached, Some(dialled.into()));

@@ -12,7 +12,7 @@ use crate::raft::{
 };
 
 use super::error::RequestError;
-use super::{Effect, Event, LeaseTime, LessorConfig, Replica, ReplicaConfig};
+use super::{Effect, Engine, EngineConfig, Event, LeaseTime, LessorConfig};
 
 mod leases;
 mod membership;
@@ -32,7 +32,7 @@ enum Heard {
 
 /// Three members; every disk write and application succeeds at once.
 struct Cluster {
-    members: BTreeMap<NodeId, Replica<u32>>,
+    members: BTreeMap<NodeId, Engine<u32>>,
     network: VecDeque<Message>,
     down: BTreeSet<NodeId>,
     /// Members whose writes never complete.
@@ -53,8 +53,8 @@ fn id(raw: u64) -> NodeId {
     NodeId::new(raw).expect("positive")
 }
 
-fn config(member: NodeId) -> ReplicaConfig {
-    ReplicaConfig {
+fn config(member: NodeId) -> EngineConfig {
+    EngineConfig {
         raft: raft::Config {
             id: member,
             directory_id: DirectoryId::default(),
@@ -90,7 +90,7 @@ impl Cluster {
         Self::with(config)
     }
 
-    fn with(config: impl Fn(NodeId) -> ReplicaConfig) -> Self {
+    fn with(config: impl Fn(NodeId) -> EngineConfig) -> Self {
         let members = [1, 2, 3].map(id);
         let restored = || Restored {
             hard_state: HardState::default(),
@@ -104,7 +104,7 @@ impl Cluster {
         };
         Self {
             members: members
-                .map(|member| (member, Replica::new(config(member), restored(), Index(0), 0)))
+                .map(|member| (member, Engine::new(config(member), restored(), Index(0), 0)))
                 .into(),
             network: VecDeque::new(),
             down: BTreeSet::new(),
@@ -130,8 +130,8 @@ impl Cluster {
     /// Executes the effects of `member` and reports their completion, until there are none.
     fn perform(&mut self, member: NodeId) {
         loop {
-            let replica = self.members.get_mut(&member).expect("a member");
-            let effects = replica.flush();
+            let engine = self.members.get_mut(&member).expect("a member");
+            let effects = engine.flush();
             if effects.is_empty() {
                 return;
             }
@@ -244,9 +244,9 @@ impl Cluster {
         for _ in 0..2000 {
             self.tick(1);
             let up = || self.members.iter().filter(|(member, _)| !self.down.contains(member));
-            let leader = up().find(|(_, replica)| replica.seen().role == Role::Leader);
+            let leader = up().find(|(_, engine)| engine.seen().role == Role::Leader);
             if let Some((leader, _)) = leader
-                && up().all(|(_, replica)| replica.seen().leader == Some(*leader))
+                && up().all(|(_, engine)| engine.seen().leader == Some(*leader))
             {
                 return leader.get();
             }
@@ -485,18 +485,18 @@ fn failed_snapshot_write_is_retried_with_backoff() {
         applied: Index(0),
         rejoined_in: None,
     };
-    let mut replica: Replica<u32> = Replica::new(config(id(1)), restored, Index(0), 2 << 20);
+    let mut engine: Engine<u32> = Engine::new(config(id(1)), restored, Index(0), 2 << 20);
     let longest = u64::from(config(id(1)).raft.election_ticks_max) << 6;
     let (mut asked_at, mut now) = (Vec::new(), 0);
-    replica.handle(Event::Shrunk { data_bytes: 0 });
+    engine.handle(Event::Shrunk { data_bytes: 0 });
     while asked_at.len() < 10 {
-        for effect in replica.flush() {
+        for effect in engine.flush() {
             if matches!(effect, Effect::SaveSnapshot) {
                 asked_at.push(now);
-                replica.handle(Event::SnapshotFailed);
+                engine.handle(Event::SnapshotFailed);
             }
         }
-        replica.handle(Event::Tick);
+        engine.handle(Event::Tick);
         now += 1;
     }
     let rests: Vec<u64> = asked_at.windows(2).map(|pair| pair[1] - pair[0]).collect();
@@ -504,12 +504,12 @@ fn failed_snapshot_write_is_retried_with_backoff() {
     assert!(rests.windows(2).all(|pair| pair[0] <= pair[1] + 8), "{rests:?}");
     assert!(rests[8].abs_diff(longest) <= 8, "{rests:?}");
     // A success resets the backoff.
-    while !replica.flush().iter().any(|effect| matches!(effect, Effect::SaveSnapshot)) {
-        replica.handle(Event::Tick);
+    while !engine.flush().iter().any(|effect| matches!(effect, Effect::SaveSnapshot)) {
+        engine.handle(Event::Tick);
     }
-    replica.handle(Event::SnapshotSaved { meta: base });
+    engine.handle(Event::SnapshotSaved { meta: base });
     for _ in 0..2 * longest {
-        replica.handle(Event::Tick);
-        assert!(!replica.flush().iter().any(|effect| matches!(effect, Effect::SaveSnapshot)));
+        engine.handle(Event::Tick);
+        assert!(!engine.flush().iter().any(|effect| matches!(effect, Effect::SaveSnapshot)));
     }
 }

@@ -12,7 +12,7 @@ const SNAPSHOT_BYTES: usize = 100_000;
 
 /// Member 1 with its disk.
 struct Follower {
-    replica: Replica<u32>,
+    engine: Engine<u32>,
     persister: Persister<SimDisk>,
     snapshots: SnapshotStore<SimDisk>,
 }
@@ -27,9 +27,9 @@ impl Follower {
 
     /// Handles a message, and executes the resulting writes.
     fn hear(&mut self, from: u64, term: u64, body: Body) {
-        self.replica.handle(message(from, term, body));
+        self.engine.handle(message(from, term, body));
         loop {
-            let effects = self.replica.flush();
+            let effects = self.engine.flush();
             if effects.is_empty() {
                 return;
             }
@@ -43,7 +43,7 @@ impl Follower {
             }
             self.persister.take_held().expect("the disk is sound");
             if let Some(seq) = self.persister.sync().expect("the disk is sound") {
-                self.replica.handle(Event::Persisted { seq });
+                self.engine.handle(Event::Persisted { seq });
             }
         }
     }
@@ -68,7 +68,7 @@ fn ignored_snapshot_does_not_block_the_next_leaders() {
     let found = replay(&disk.for_process(), options, identity, &members, 1 << 20);
     let found = found.expect("an empty disk");
     let mut follower = Follower {
-        replica: Replica::new(config(id(1)), found.restored, Index(0), 0),
+        engine: Engine::new(config(id(1)), found.restored, Index(0), 0),
         persister: Persister::new(found.wal, found.snapshots.clone()),
         snapshots: found.snapshots,
     };
@@ -89,21 +89,21 @@ fn ignored_snapshot_does_not_block_the_next_leaders() {
     assert_eq!(latest.meta, new);
 }
 
-/// Executes the disk and apply effects of `replica`. Returns the other effects.
-fn settle(replica: &mut Replica<u32>) -> Vec<Effect<u32>> {
+/// Executes the disk and apply effects of `engine`. Returns the other effects.
+fn settle(engine: &mut Engine<u32>) -> Vec<Effect<u32>> {
     let mut others = Vec::new();
     loop {
-        let effects = replica.flush();
+        let effects = engine.flush();
         if effects.is_empty() {
             return others;
         }
         for effect in effects {
             match effect {
-                Effect::Persist(batch) => replica.handle(Event::Persisted { seq: batch.seq }),
+                Effect::Persist(batch) => engine.handle(Event::Persisted { seq: batch.seq }),
                 Effect::Apply(entries) => {
                     let (last, _) = entries.last().expect("no batch is empty");
                     let (index, leases) = (last.id.index, Vec::new());
-                    replica.handle(Event::Applied { index, data_bytes: 0, leases });
+                    engine.handle(Event::Applied { index, data_bytes: 0, leases });
                 }
                 other => others.push(other),
             }
@@ -124,7 +124,7 @@ fn leader_sends_its_state_without_waiting_for_a_file() {
         applied: last.index,
         rejoined_in: None,
     };
-    let mut leader: Replica<u32> = Replica::new(config(id(1)), restored, last.index, 0);
+    let mut leader: Engine<u32> = Engine::new(config(id(1)), restored, last.index, 0);
     let probed = |effect: &Effect<u32>| match effect {
         Effect::Send(Message { body: Body::Append { prev, .. }, .. }) => Some(prev.index),
         _ => None,

@@ -13,7 +13,7 @@ use raft_node::node::workers::persister::{self, Persister};
 use raft_node::node::workers::snapshotter::{self, Saving};
 use raft_node::node::workers::staging::Staging;
 use raft_node::node::{
-    Event, Handle, Limits, PeerTable, Replica, ReplicaConfig, Replies, ReplyChannels, Status,
+    Engine, EngineConfig, Event, Handle, Limits, PeerTable, Replies, ReplyChannels, Status,
 };
 use raft_node::raft::peer_claim::{Claim, ClaimCheck};
 use raft_node::raft::{DirectoryId, Index, NodeId, SnapshotMeta};
@@ -59,8 +59,8 @@ pub struct Process {
     pub token: AddressToken,
     /// The data directories of the members.
     pub directories: PeerDirectories<SimDisk>,
-    /// The replica, between sockets and disk.
-    pub replica: Replica<CallId>,
+    /// The engine, between sockets and disk.
+    pub engine: Engine<CallId>,
     /// The state.
     pub machine: Arc<RwLock<Machine>>,
     /// The snapshot files.
@@ -97,7 +97,7 @@ pub struct Process {
     pub open: BTreeSet<CallId>,
     /// Events were taken in, and their effects are still pending.
     pub turning: bool,
-    /// The number of upcoming ticks that have no effect, according to the replica.
+    /// The number of upcoming ticks that have no effect, according to the engine.
     pub idle_ticks: u32,
     /// The state of its priority as a leader.
     pub seat: Seat,
@@ -106,10 +106,10 @@ pub struct Process {
 impl Process {
     /// Delivers a tick, and returns whether it may have effects. Idle ticks have none.
     pub fn tick(&mut self) -> bool {
-        self.replica.handle(Event::Tick);
+        self.engine.handle(Event::Tick);
         let Some(left) = self.idle_ticks.checked_sub(1) else { return true };
         self.idle_ticks = left;
-        let effects = self.replica.flush();
+        let effects = self.engine.flush();
         assert!(effects.is_empty(), "it would have slept: {effects:?}");
         false
     }
@@ -117,7 +117,7 @@ impl Process {
     /// Consumes the idle ones of `ticks`, which come before everything else, and returns the rest.
     pub fn sleep_through(&mut self, ticks: u32) -> u32 {
         let slept = ticks.min(std::mem::take(&mut self.idle_ticks));
-        (0..slept).for_each(|_| self.replica.handle(Event::Tick));
+        (0..slept).for_each(|_| self.engine.handle(Event::Tick));
         ticks - slept
     }
 
@@ -129,7 +129,7 @@ impl Process {
             _ => {}
         }
         self.idle_ticks = 0;
-        self.replica.handle(event);
+        self.engine.handle(event);
     }
 
     /// The last entry that the state machine holds.
@@ -141,7 +141,7 @@ impl Process {
     pub fn new(
         replayed: Replayed<SimDisk>,
         directories: PeerDirectories<SimDisk>,
-        config: ReplicaConfig,
+        config: EngineConfig,
         watch_limits: WatchLimits,
     ) -> Self {
         let (id, seed) = (config.raft.id, config.raft.seed);
@@ -150,8 +150,8 @@ impl Process {
         let staging_limit = [None, Some(20_000), Some(0)][(seed % 3) as usize];
         let staging = Staging::beside(&replayed.machine, staging_limit);
         let machine = Arc::new(RwLock::new(replayed.machine));
-        let replica =
-            Replica::new(config, replayed.restored, replayed.latest_snapshot, replayed.log_bytes)
+        let engine =
+            Engine::new(config, replayed.restored, replayed.latest_snapshot, replayed.log_bytes)
                 .with_leases(leases);
         let metrics = Arc::new(Metrics::new());
         let applier = Applier {
@@ -174,7 +174,7 @@ impl Process {
             contacts: Contacts::default(),
             token: AddressToken::new(seed.into()),
             directories,
-            replica,
+            engine,
             hub: Hub::new(handle.clone(), watch_limits),
             service: Service::new(handle, inbox),
             announced: false,
@@ -231,7 +231,7 @@ impl Process {
     }
 }
 
-/// A handle that reads the store, and sends its requests for the replica to `requests`.
+/// A handle that reads the store, and sends its requests for the engine to `requests`.
 fn handle_of(
     id: NodeId,
     machine: Arc<RwLock<Machine>>,

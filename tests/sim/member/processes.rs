@@ -94,7 +94,7 @@ impl Simulator {
         let rejoins = replayed.restored.rejoined_in.is_some() && is_empty;
         let addresses = self.told_addresses(at, rejoins);
         let whose = (self.members[at].id, directories.own());
-        let config = self.plan.replica(whose, replayed.restarts, seed, addresses);
+        let config = self.plan.engine(whose, replayed.restarts, seed, addresses);
         let member = &mut self.members[at];
         member.life += 1;
         member.process =
@@ -223,7 +223,7 @@ impl Simulator {
         let last_sync = Duration::from_micros(self.plan.pace.sync_us * member.disk_slow);
         let handed_over = hangs || !self.rng.one_in(3);
         let process = self.process(at);
-        let may_wait = process.replica.seen().role != Role::Leader;
+        let may_wait = process.engine.seen().role != Role::Leader;
         let is_busy = process.syncing || handed_over;
         let written = process.persister.submit(batch, may_wait, last_sync, is_busy);
         process.writes.extend(process.persister.jobs());
@@ -235,7 +235,7 @@ impl Simulator {
         self.checker.durable(at, seq);
         let wrote = self.members[at].disk.operations() > operations;
         self.note_group(at, wrote);
-        self.process(at).replica.handle(Event::Persisted { seq });
+        self.process(at).engine.handle(Event::Persisted { seq });
         true
     }
 
@@ -393,7 +393,7 @@ impl Simulator {
                 Err(why) => self.failed(at, call_id, why),
             }
         }
-        self.process(at).replica.handle(applied);
+        self.process(at).engine.handle(applied);
         self.announce(at);
         true
     }
@@ -473,7 +473,7 @@ impl Simulator {
         if let Some(before) = self.answer_slice(at, slice) {
             let process = self.process(at);
             process.idle_ticks = 0;
-            process.replica.handle(Event::ApplyHalted { before });
+            process.engine.handle(Event::ApplyHalted { before });
         }
         if !more {
             self.process(at).batch = None;

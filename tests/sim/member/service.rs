@@ -1,6 +1,6 @@
 //! The operations that clients of a member use: the production [`Server`] checks permissions, waits
 //! for read indexes, proposes and reads. Each operation is a future, which is polled when the
-//! replica has a result for it.
+//! engine has a result for it.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -28,7 +28,7 @@ const RESPONSE_MEMORY_BYTES: u64 = 1 << 30;
 pub struct Service {
     /// The server.
     pub server: Server,
-    /// What an operation requests of the replica while it is polled.
+    /// What an operation requests of the engine while it is polled.
     requests: mpsc::Receiver<Event<ReplyChannels>>,
     calls: BTreeMap<CallId, Call>,
     /// The reply channels for the requests of tasks outside the simulator.
@@ -37,7 +37,7 @@ pub struct Service {
 
 struct Call {
     work: Pin<Box<dyn Future<Output = Result<Answer, Error>>>>,
-    /// The channel for the replica's reply.
+    /// The channel for the engine's reply.
     reply: Option<Reply>,
     /// Its command was applied.
     applied: Option<Met>,
@@ -83,14 +83,14 @@ impl Service {
             self.calls.remove(&call_id);
             return Polled::Done(outcome, revision);
         }
-        let request = self.requests.try_recv().expect("it waits for the replica alone");
+        let request = self.requests.try_recv().expect("it waits for the engine alone");
         let (event, reply) = for_replica(request, call_id);
         call.reply = Some(reply);
         Polled::Waits(event)
     }
 }
 
-/// Converts `request` for the replica, and returns its reply channel too.
+/// Converts `request` for the engine, and returns its reply channel too.
 fn for_replica(request: Event<ReplyChannels>, call_id: CallId) -> (Event<CallId>, Reply) {
     match request {
         Event::Propose { data, reply } => {
@@ -160,7 +160,7 @@ async fn serve(server: Server, caller: Caller, request: Request) -> Result<Answe
 }
 
 impl Simulator {
-    /// A client's request has arrived at its member. Returns the event for the replica, unless the
+    /// A client's request has arrived at its member. Returns the event for the engine, unless the
     /// client is answered at once.
     pub fn begin_call(
         &mut self,
@@ -201,7 +201,7 @@ impl Simulator {
         self.go_on_with_call(at, call_id);
     }
 
-    /// The replica failed the request that an operation waits for.
+    /// The engine failed the request that an operation waits for.
     pub fn call_failed(&mut self, at: usize, call_id: CallId, why: RequestError) {
         match self.reply_of(at, call_id) {
             Reply::Proposal(reply) => drop(reply.send(Err(why))),
@@ -210,7 +210,7 @@ impl Simulator {
         self.go_on_with_call(at, call_id);
     }
 
-    /// Forwards to the replica the requests of its server's tasks, which the caller polls.
+    /// Forwards to the engine the requests of its server's tasks, which the caller polls.
     pub fn relay_requests(&mut self, at: usize) {
         while let Ok(request) = self.process(at).service.requests.try_recv() {
             let call_id = self.open(at, What::Relayed);
@@ -238,10 +238,10 @@ impl Simulator {
 
     fn reply_of(&mut self, at: usize, call_id: CallId) -> Reply {
         let call = self.process(at).service.calls.get_mut(&call_id).expect("it is under way");
-        call.reply.take().expect("it waits for the replica")
+        call.reply.take().expect("it waits for the engine")
     }
 
-    /// The replica is in the middle of its turn, so the operation's next request comes after it.
+    /// The engine is in the middle of its turn, so the operation's next request comes after it.
     fn go_on_with_call(&mut self, at: usize, call_id: CallId) {
         if let Some(event) = self.poll_call(at, call_id) {
             let life = self.members[at].life;

@@ -119,7 +119,7 @@ impl World {
 
     pub(super) fn members_at(&self, at: usize) -> Addresses {
         let process = self.process(at);
-        let mut members = process.replica.view(LATEST).members;
+        let mut members = process.engine.view(LATEST).members;
         members.insert(process.settings.id, process.settings.address.clone());
         members
     }
@@ -161,11 +161,11 @@ impl World {
     ) -> Result<usize, Why> {
         let via =
             self.reach(at, sponsor.as_str()).filter(|via| self.serves(*via)).ok_or(Why::NotNow)?;
-        let (replica, members) = (&self.process(via).replica, self.members_at(via));
-        let config = replica.raft().membership_at(replica.applied()).clone();
+        let (engine, members) = (&self.process(via).engine, self.members_at(via));
+        let config = engine.raft().membership_at(engine.applied()).clone();
         let rejoined = Rejoined {
             cluster_id: self.process(via).settings.cluster_id,
-            term: replica.seen().term,
+            term: engine.seen().term,
         };
         let (id, address) = (self.hosts[at].id, self.hosts[at].env.advertise.clone());
         let (is_listed, disk) = (members.get(&id) == Some(&address), self.hosts[at].disk.clone());
@@ -212,7 +212,7 @@ impl World {
             }
             (Some(directory), _) => vec![Change::Rejoin { id, directory }],
         };
-        self.process_mut(via).replica.handle(Event::Change { changes, reply: CallId(0) });
+        self.process_mut(via).engine.handle(Event::Change { changes, reply: CallId(0) });
         Err(Why::NotNow)
     }
 }

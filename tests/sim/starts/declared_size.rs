@@ -85,7 +85,7 @@ impl Set {
         }
         for at in 0..self.world.hosts.len() {
             let Some(process) = &self.world.hosts[at].process else { continue };
-            let leads = process.replica.seen().role == Role::Leader;
+            let leads = process.engine.seen().role == Role::Leader;
             let members = self.members_known_at(at);
             let asked_at = now.saturating_sub(self.world.rng.pick(&[0, CACHE_MS / 2, CACHE_MS]));
             let is_answered = !self.world.rng.one_in(4);
@@ -96,7 +96,7 @@ impl Set {
                 let changes: Vec<_> = ids.into_iter().map(Change::Remove).collect();
                 if !changes.is_empty() {
                     let change = Event::Change { changes, reply: CallId(0) };
-                    self.world.process_mut(at).replica.handle(change);
+                    self.world.process_mut(at).engine.handle(change);
                 }
             }
         }
@@ -105,7 +105,7 @@ impl Set {
     fn members_known_at(&mut self, at: usize) -> Vec<PodMember> {
         let (now, world) = (self.now_ms(), &self.world);
         let Declaration { held, first_seen, .. } = self.declaration.as_mut().expect("it has one");
-        let mut addresses = world.process(at).replica.view(LATEST).members;
+        let mut addresses = world.process(at).engine.view(LATEST).members;
         addresses.insert(world.hosts[at].id, world.hosts[at].listens.clone());
         let pods = (self.first..).zip(0..world.hosts.len());
         let member = |(ordinal, pod): (u64, usize)| {
@@ -166,7 +166,7 @@ pub fn removed_pod_that_stays_joins_again() -> Result<(), Failed> {
         set.declare(2);
         set.world.cut(&[0, 1], &[2]);
         set.until("the removal", |set| {
-            set.world.process(0).replica.view(LATEST).committed_config.was_removed(cut_off)
+            set.world.process(0).engine.view(LATEST).committed_config.was_removed(cut_off)
         })?;
         set.world.heal();
         set.resize(3)

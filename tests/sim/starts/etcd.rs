@@ -197,7 +197,7 @@ impl World {
         let (host, process) = (&self.hosts[at], self.process(at));
         if host.env.deployment != Deployment::Flags
             || matches!(host.files.etcd, EtcdFiles::Note { .. })
-            || process.replica.lacks_data()
+            || process.engine.lacks_data()
         {
             return;
         }
@@ -208,7 +208,7 @@ impl World {
             imported,
             began_empty,
             process.machine.store(),
-            process.replica.raft().membership(),
+            process.engine.raft().membership(),
         ) {
             let files = &mut self.hosts[at].files;
             let retired = std::mem::replace(&mut files.etcd, EtcdFiles::Note { began_empty });

@@ -1,7 +1,7 @@
 //! Starts on empty, rolled-back and cloned data directories.
 //!
 //! The main simulator checks the invariants of one history after every step, so it cannot let two
-//! of them arise. This smaller one runs the production replica, log, directory ids and start-up
+//! of them arise. This smaller one runs the production engine, log, directory ids and start-up
 //! decision, lets histories split, and checks what remains when they meet.
 //!
 //! [`world`] is the simulation. [`scenarios`], [`outsiders`] and [`snapshots`] have one story for

@@ -67,7 +67,7 @@ impl World {
             let claim = Claim { id: peer, directory, is_member: true, is_proven: true };
             if caller.directories.verify(&claim).expect("a sound disk") == ClaimCheck::Current {
                 caller.survey.on_rejection(peer, None);
-                caller.replica.handle(Event::PeerReached { peer, address });
+                caller.engine.handle(Event::PeerReached { peer, address });
                 self.connections.push((at, to));
             }
         }
@@ -90,7 +90,7 @@ impl World {
     pub(super) fn send_snapshot(&mut self, from: usize, peer: NodeId) {
         let (sender, to) = (self.process(from), self.connected(from, peer));
         let (meta, content) = (sender.applied.clone(), store::save(&sender.machine));
-        let (id, term, upto) = (sender.settings.id, sender.replica.seen().term, meta.last.index);
+        let (id, term, upto) = (sender.settings.id, sender.engine.seen().term, meta.last.index);
         if let Some(to) = to {
             let mut file = self.process(to).snapshots.create(&meta).expect(SOUND);
             file.write(&content).expect(SOUND);
@@ -99,7 +99,7 @@ impl World {
             self.in_flight.push((from, to, Message { from: id, to: peer, term, body }));
         }
         let sent = Event::SnapshotSent { to: peer, upto, ok: to.is_some() };
-        self.process_mut(from).replica.handle(sent);
+        self.process_mut(from).engine.handle(sent);
     }
 
     /// Closes the connections for whose two ends `breaks` holds.
@@ -110,7 +110,7 @@ impl World {
         for (at, other) in broken.into_iter().flat_map(|(a, b)| [(a, b), (b, a)]) {
             let peer = self.hosts[other].id;
             if let Some(process) = &mut self.hosts[at].process {
-                process.replica.handle(Event::PeerLost(peer));
+                process.engine.handle(Event::PeerLost(peer));
             }
         }
     }
@@ -118,7 +118,7 @@ impl World {
     /// Surveys the addresses whose turn it is. With `is_farewell`: all of them.
     pub(super) fn survey(&mut self, at: usize, is_farewell: bool) {
         let (now, process) = (self.now, self.process(at));
-        let (log, first) = (process.replica.view(LATEST), process.began + self.first_survey_ticks);
+        let (log, first) = (process.engine.view(LATEST), process.began + self.first_survey_ticks);
         for address in process.survey.addresses(&log) {
             let surveys = &mut self.process_mut(at).surveys;
             let (due, probe) = *surveys.entry(address.clone()).or_insert((first, LATEST));

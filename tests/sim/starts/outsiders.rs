@@ -27,7 +27,7 @@ fn assert_unharmed(world: &mut World, clusters: [&[usize]; 2]) -> Result<(), Fai
 }
 
 pub(super) fn serves_data(world: &World, at: usize) -> bool {
-    world.hosts[at].process.as_ref().is_some_and(|process| !process.replica.lacks_data())
+    world.hosts[at].process.as_ref().is_some_and(|process| !process.engine.lacks_data())
 }
 
 pub fn joiner_at_a_freed_address_stops_nobody() -> Result<(), Failed> {
@@ -57,14 +57,14 @@ pub(super) fn empty_a_replacement(
     world.hosts[new].env.replaces = Some(id);
     own.push(new);
     world.settle(own)?;
-    ensure(world.process(new).replica.raft().membership().was_removed(id), "nobody was replaced")?;
+    ensure(world.process(new).engine.raft().membership().was_removed(id), "nobody was replaced")?;
     world.kill(old);
     // With another id, so that the other cluster could accept the replacement.
     let heir = world.join(other, Some(freed));
     world.hosts[heir].id = NodeId::new(100 + heir as u64).expect("positive");
     other.push(heir);
     world.settle(other)?;
-    let members = |world: &World| world.process(heir).replica.raft().membership().members();
+    let members = |world: &World| world.process(heir).engine.raft().membership().members();
     let before = members(world);
     if world.hosts[new].env.token != world.hosts[heir].env.token {
         world.cut(&[new], &own[..own.len() - 1]);

@@ -106,7 +106,7 @@ impl Set {
             let member = self.world.hosts[at].id;
             self.until("a removal", |set| {
                 set.world.change(0, Change::Remove(member));
-                set.world.process(0).replica.view(LATEST).committed_config.was_removed(member)
+                set.world.process(0).engine.view(LATEST).committed_config.was_removed(member)
             })?;
         }
         self.run_ms(2000)?;
@@ -121,7 +121,7 @@ impl Set {
         let is_settled = |set: &Self, at: usize| {
             let ids = set.world.hosts[..set.replicas].iter().map(|host| host.id);
             set.world.is_ready(at) && {
-                let config = set.world.process(at).replica.view(LATEST).committed_config;
+                let config = set.world.process(at).engine.view(LATEST).committed_config;
                 let is_plain = !config.is_joint() && config.learners.is_empty();
                 is_plain
                     && config.voters == ids.collect()

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use raft_node::kv::Machine;
 use raft_node::node::replay::{self, Replayed};
 use raft_node::node::survey::{Local, Participation, Settings, Survey};
-use raft_node::node::{Effect, Event, PeerTable, Replica, ReplicaConfig};
+use raft_node::node::{Effect, Engine, EngineConfig, Event, PeerTable};
 use raft_node::raft::{
     Body, Entry, Index, Message, NodeId, Payload, Persist, PersistSeq, SnapshotMeta,
 };
@@ -38,7 +38,7 @@ pub struct Output {
 }
 
 pub struct Process {
-    pub replica: Replica<CallId>,
+    pub engine: Engine<CallId>,
     pub directories: PeerDirectories<SimDisk>,
     pub survey: Survey,
     pub participation: Participation,
@@ -75,7 +75,7 @@ impl Process {
     pub fn new(
         replayed: Replayed<SimDisk>,
         directories: PeerDirectories<SimDisk>,
-        config: ReplicaConfig,
+        config: EngineConfig,
         settings: Settings,
         role: Role,
         now: u64,
@@ -83,9 +83,9 @@ impl Process {
         let Replayed { restored, wal, applied, machine, snapshots, latest_snapshot, .. } = replayed;
         let history = restored.entries.iter().take_while(|entry| entry.id.index <= applied.index);
         let history = history.map(|entry| (entry.id.index, entry.clone())).collect();
-        let replica = Replica::new(config, restored, latest_snapshot, 0).waiting();
+        let engine = Engine::new(config, restored, latest_snapshot, 0).waiting();
         Self {
-            survey: Survey::new(settings.clone(), &replica.view(LATEST)),
+            survey: Survey::new(settings.clone(), &engine.view(LATEST)),
             participation: Participation::Waiting,
             table: PeerTable::default(),
             surveys: BTreeMap::new(),
@@ -96,7 +96,7 @@ impl Process {
             witness: None,
             settings,
             role,
-            replica,
+            engine,
             directories,
             machine,
             history,
@@ -108,7 +108,7 @@ impl Process {
     pub fn local(&self, probe: Index, now: u64) -> Local {
         Local {
             now_ms: (now - self.began) * TICK_MS,
-            log: self.replica.view(probe),
+            log: self.engine.view(probe),
             met: self.directories.met().clone(),
             is_store_unused: self.machine.store().is_unused(),
         }
@@ -116,37 +116,37 @@ impl Process {
 
     /// Whether the readiness probe would pass.
     pub fn serves(&self) -> bool {
-        let replica = &self.replica;
-        replica.seen().leader.is_some() && replica.caught_up() && !replica.lacks_data()
+        let engine = &self.engine;
+        engine.seen().leader.is_some() && engine.caught_up() && !engine.lacks_data()
     }
 
     /// Whether it serves, as a voter.
     pub fn is_ready(&self) -> bool {
-        self.serves() && self.replica.raft().membership().is_voter(self.settings.id)
+        self.serves() && self.engine.raft().membership().is_voter(self.settings.id)
     }
 
     pub fn has(&self, write: Write) -> bool {
         self.commands.contains(&write)
     }
 
-    /// Passes on to the replica what has been decided so far.
+    /// Passes on to the engine what has been decided so far.
     pub fn follow(&mut self, now: u64) {
         let local = self.local(LATEST, now);
         self.survey.check(&local);
         self.participation = self.survey.participation(&local);
         let (floor, newcomers) = (self.survey.floor(&local), self.survey.newcomers(&local));
-        self.replica.handle(Event::Participate { extent: self.participation, floor, newcomers });
+        self.engine.handle(Event::Participate { extent: self.participation, floor, newcomers });
     }
 
     /// A tick, and everything that follows from it and from the events before it.
     pub fn step(&mut self, now: u64, sync_ticks: u64) -> Output {
         let mut output = Output::default();
-        self.replica.handle(Event::Tick);
+        self.engine.handle(Event::Tick);
         loop {
             while let Some((_, seq)) = self.syncs.pop_front_if(|(due, _)| *due <= now) {
-                self.replica.handle(Event::Persisted { seq });
+                self.engine.handle(Event::Persisted { seq });
             }
-            let effects = self.replica.flush();
+            let effects = self.engine.flush();
             if effects.is_empty() {
                 return output;
             }
@@ -211,6 +211,6 @@ impl Process {
 
     fn report_applied(&mut self) {
         let index = self.applied.last.index;
-        self.replica.handle(Event::Applied { index, data_bytes: 0, leases: Vec::new() });
+        self.engine.handle(Event::Applied { index, data_bytes: 0, leases: Vec::new() });
     }
 }

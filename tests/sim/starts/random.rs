@@ -62,7 +62,7 @@ pub(super) fn assert_nothing_lost(world: &World, count: usize) -> Result<(), Fai
 pub(super) fn assert_one_history(world: &World) -> Result<(), Failed> {
     for at in world.ready() {
         let process = world.process(at);
-        let addresses = process.survey.addresses(&process.replica.view(LATEST));
+        let addresses = process.survey.addresses(&process.engine.view(LATEST));
         let others = addresses.iter().filter_map(|address| world.reach(at, address));
         for other in others.filter(|other| {
             world.is_ready(*other) && world.hosts[*other].color == world.hosts[at].color

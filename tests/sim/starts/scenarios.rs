@@ -45,7 +45,7 @@ pub fn an_emptied_founder_is_rebuilt() -> Result<(), Failed> {
         for _ in 0..300 {
             world.run_ms(10);
             let mut founder = world.hosts[0].process.iter();
-            let serves_empty = founder.any(|one| !one.replica.lacks_data() && !one.has(first));
+            let serves_empty = founder.any(|one| !one.engine.lacks_data() && !one.has(first));
             ensure(!serves_empty, "it serves a store without the cluster's data")?;
         }
         assert_recovers(&mut world, &members)
@@ -263,7 +263,7 @@ pub fn an_outdated_clone_does_not_replace_the_original() -> Result<(), Failed> {
 fn terms_with_syncs(seed: u64, [one, other]: [u64; 2]) -> Result<u64, Failed> {
     let mut world = World::formed(seed, 3)?;
     let [leader, a, b] = roles(&world)?;
-    let term = |world: &World| world.process(a).replica.seen().term.0;
+    let term = |world: &World| world.process(a).engine.seen().term.0;
     let before = term(&world);
     (world.hosts[a].sync_ticks, world.hosts[b].sync_ticks) = (one, other);
     world.kill(leader);

@@ -28,8 +28,8 @@ fn add(
     world.kill(learner);
     world.until("the learner", |world| {
         let change = Event::Change { changes: changes(id, address.clone()), reply: CallId(0) };
-        world.process_mut(members[0]).replica.handle(change);
-        world.process(members[0]).replica.view(LATEST).committed_config.learners.contains(&id)
+        world.process_mut(members[0]).engine.handle(change);
+        world.process(members[0]).engine.view(LATEST).committed_config.learners.contains(&id)
     })?;
     world.start(learner);
     world.run_ms(2000);
@@ -86,7 +86,7 @@ pub fn learner_that_is_not_ahead_never_campaigns() -> Result<(), Failed> {
         world.run_ms(200);
         for _ in 0..300 {
             world.run_ms(10);
-            ensure(world.process(learner).replica.seen().role == Role::Follower, "it campaigns")?;
+            ensure(world.process(learner).engine.seen().role == Role::Follower, "it campaigns")?;
         }
         assert_whole(&mut world, &voters)
     })
@@ -160,9 +160,9 @@ pub fn emptied_or_rolled_back_replica_stops_nobody() -> Result<(), Failed> {
         }
         world.until("the rebuild", |world| {
             let runs = world.hosts[replica].process.is_some();
-            runs && world.rebuilds(replica) == 1 && !world.process(replica).replica.lacks_data()
+            runs && world.rebuilds(replica) == 1 && !world.process(replica).engine.lacks_data()
         })?;
-        let config = world.process(replica).replica.view(LATEST).config;
+        let config = world.process(replica).engine.view(LATEST).config;
         ensure(config.is_replica(world.hosts[replica].id), "it is no replica any more")?;
         ensure(voters.iter().all(|at| world.rebuilds(*at) == 0), "a voter was rebuilt")?;
         assert_recovers(&mut world, &voters)

@@ -214,7 +214,7 @@ impl World {
         let (id, via) = (self.hosts[gone].id, members[0]);
         self.until("a removal", |world| {
             world.change(via, Change::Remove(id));
-            world.process(via).replica.view(LATEST).committed_config.was_removed(id)
+            world.process(via).engine.view(LATEST).committed_config.was_removed(id)
         })?;
         self.kill(gone);
         self.settle(members)
@@ -337,7 +337,7 @@ impl World {
     }
 
     pub fn leader(&self) -> Option<usize> {
-        self.ready().into_iter().find(|at| self.process(*at).replica.seen().role == Role::Leader)
+        self.ready().into_iter().find(|at| self.process(*at).engine.seen().role == Role::Leader)
     }
 
     pub fn fence(&self, at: usize) -> Option<FenceReason> {
@@ -376,7 +376,7 @@ impl World {
     pub fn settle(&mut self, members: &[usize]) -> Result<(), Failed> {
         let is_settled = |world: &Self, at: usize| {
             world.is_ready(at) && {
-                let config = world.process(at).replica.view(LATEST).committed_config;
+                let config = world.process(at).engine.view(LATEST).committed_config;
                 !config.is_joint() && config.attributes.contains_key(&world.hosts[at].id)
             }
         };
@@ -390,7 +390,7 @@ impl World {
     fn step(&mut self) {
         self.now += 1;
         for (_, to, message) in std::mem::take(&mut self.in_flight) {
-            self.process_mut(to).replica.handle(Event::Message(message));
+            self.process_mut(to).engine.handle(Event::Message(message));
         }
         for at in 0..self.hosts.len() {
             let is_turn = (self.now + at as u64).is_multiple_of(RETRY_TICKS);
@@ -456,7 +456,7 @@ impl World {
         let (id, process) = (self.hosts[at].id, self.process(at));
         let (lineage, disk) = (process.survey.lineage(), &self.hosts[at].disk);
         let family = lineage.family.unwrap_or_default();
-        let pod = process.role.pod.filter(|_| process.replica.seen().leader.is_some());
+        let pod = process.role.pod.filter(|_| process.engine.seen().leader.is_some());
         let files = [(storage::ORIGIN, lineage.origin_ms), (storage::FAMILY, family)];
         for (file, number) in files.into_iter().chain(pod.map(|uid| (storage::SERVED_IN, uid))) {
             if file.read(disk).expect("a sound disk") != number {
@@ -466,7 +466,7 @@ impl World {
         if !process.serves() {
             return;
         }
-        if !process.replica.raft().membership().attributes.contains_key(&id) {
+        if !process.engine.raft().membership().attributes.contains_key(&id) {
             let attributes =
                 Attributes { name: id.to_string(), client_addr: String::from("client:2379") };
             self.change(at, Change::Publish { id, attributes });
@@ -477,13 +477,13 @@ impl World {
         if self.is_writing && has_clients && self.is_ready(at) && self.rng.one_in(self.write_odds) {
             self.count += 1;
             let data = store::put(self.count).encode();
-            self.process_mut(at).replica.handle(Event::Propose { data, reply: CallId(0) });
+            self.process_mut(at).engine.handle(Event::Propose { data, reply: CallId(0) });
         }
     }
 
     pub fn change(&mut self, at: usize, change: Change) {
         if let Some(process) = &mut self.hosts[at].process {
-            process.replica.handle(Event::Change { changes: vec![change], reply: CallId(0) });
+            process.engine.handle(Event::Change { changes: vec![change], reply: CallId(0) });
         }
     }
 }

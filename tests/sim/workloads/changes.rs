@@ -246,7 +246,7 @@ impl Simulator {
         let asked = match self.requests[call_id.0].what {
             What::Change { asked } => asked,
             What::Rejoin { at: lost, directory } => {
-                let term = self.process(at).replica.seen().term;
+                let term = self.process(at).engine.seen().term;
                 self.settle(at, call_id);
                 return self.rejoin(lost, directory, term);
             }
@@ -406,7 +406,7 @@ impl Simulator {
         let Some(leader) = self.leader().map(Self::id) else { return };
         for at in self.sound() {
             let lost = self.members[at].process.as_ref().is_some_and(|process| {
-                let raft = process.replica.raft();
+                let raft = process.engine.raft();
                 raft.leader().is_none() && raft.id() != leader && !raft.has_standing(leader)
             });
             if !lost {
@@ -458,7 +458,7 @@ impl Simulator {
     /// leader dials it. A rejoined member does not know removed initial members.
     pub fn speaks_with_all_needed(&self, at: usize) {
         let process = self.members[at].process.as_ref().expect("it acts");
-        let (raft, table) = (process.replica.raft(), &process.contacts.table);
+        let (raft, table) = (process.engine.raft(), &process.contacts.table);
         let (in_force, committed) = (raft.membership(), raft.membership_at(raft.committed()));
         let is_known = |id: &NodeId| {
             let logged = [&in_force.addresses, &committed.addresses];

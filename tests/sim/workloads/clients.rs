@@ -226,7 +226,7 @@ impl Simulator {
         self.go_on(client);
     }
 
-    /// A request to the replica failed, and so does the operation behind it.
+    /// A request to the engine failed, and so does the operation behind it.
     pub fn failed(&mut self, at: usize, call_id: CallId, why: RequestError) {
         match self.requests[call_id.0].what {
             What::Operation { .. } => self.call_failed(at, call_id, why),

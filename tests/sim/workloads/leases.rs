@@ -137,7 +137,7 @@ impl Simulator {
     /// Asks a member that believes it is the leader: there may be several.
     fn ask_to_keep(&mut self, keeper: usize, lease: Lease) {
         let leads =
-            |process: &crate::member::process::Process| process.replica.seen().role == Role::Leader;
+            |process: &crate::member::process::Process| process.engine.seen().role == Role::Leader;
         let leaders: Vec<usize> =
             self.up().filter(|(_, process)| leads(process)).map(|(at, _)| at).collect();
         if leaders.is_empty() {

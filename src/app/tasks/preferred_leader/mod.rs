@@ -10,7 +10,7 @@ use tracing::{info, warn};
 
 use crate::config::NodeConfig;
 use crate::net::backoff::Backoff;
-use crate::node::priority::{self, Observation, Preference, Standing, Voter};
+use crate::node::priority::{self, Observation, Preference, Rank, Voter};
 use crate::node::status::conditions::Conditions;
 use crate::node::{Handle, Status};
 use crate::proto::CONDITIONS_KEY;
@@ -40,7 +40,7 @@ pub(crate) fn start(
     calls: &Arc<OnceLock<PeerCalls>>,
 ) {
     let voters = Voters { handle: handle.clone(), calls: Arc::clone(calls) };
-    let priority = handle.leadership().standing().priority;
+    let priority = handle.leadership().rank().priority;
     if priority.hands_over() {
         runtime.spawn(hand_over(voters, Duration::from_millis(config.election_timeout_min_ms)));
     } else if priority.asks() {
@@ -71,8 +71,8 @@ impl Voters {
             let (metadata, report, _) = report.await.ok()?.ok()?.into_parts();
             let json = metadata.get_bin(CONDITIONS_KEY).and_then(|json| json.to_bytes().ok());
             let conditions = json.and_then(|json| serde_json::from_slice::<Conditions>(&json).ok());
-            let standing = conditions.unwrap_or_default().standing;
-            Some(Voter { id: peer.id, is_ready: report.ready && report.alive, standing })
+            let rank = conditions.unwrap_or_default().rank;
+            Some(Voter { id: peer.id, is_ready: report.ready && report.alive, rank })
         });
         join_all(polls).await.into_iter().flatten().collect()
     }
@@ -117,7 +117,7 @@ async fn hand_over(voters: Voters, election_timeout_min: Duration) {
 /// Asks for leadership when that is due. Ends when the member stops.
 async fn ask(voters: Voters, mut preference: Preference, mut faults: FaultCount) {
     let (handle, leadership) = (&voters.handle, voters.handle.leadership());
-    let priority = leadership.standing().priority;
+    let priority = leadership.rank().priority;
     let mut changes = handle.watch_status();
     let mut looked = Instant::now();
     loop {
@@ -144,7 +144,7 @@ async fn ask(voters: Voters, mut preference: Preference, mut faults: FaultCount)
         }
         leadership.set_awaited(preference.is_waiting() && !status.replica);
         let (is_backing_off, has_yielded) = (preference.is_backing_off(), preference.has_yielded());
-        leadership.set_standing(Standing { priority, is_backing_off, has_yielded });
+        leadership.set_rank(Rank { priority, is_backing_off, has_yielded });
         faults.set(preference.faults_after_crash()).await;
         if let Some(leader) = asked {
             voters.request_leadership(leader).await;

@@ -273,7 +273,7 @@ impl<D: Disk> Applier<D> {
         snapshotter::Job { meta, cursor: SnapshotCursor::new(self.lock().store()) }
     }
 
-    /// The progress report for the replica.
+    /// The progress report for the engine.
     pub fn report<T: Replies>(&mut self) -> Event<T> {
         let leases = std::mem::take(&mut self.leases);
         Event::Applied { index: self.applied.index, data_bytes: self.data_bytes(), leases }

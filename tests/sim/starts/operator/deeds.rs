@@ -165,7 +165,7 @@ impl Operator {
     /// `etcdctl member add`, which needs a leader.
     pub(super) fn add_member(&mut self, at: usize) {
         let Some(leader) = self.world.leader() else { return };
-        let id = next_id(self.world.process(leader).replica.raft().membership());
+        let id = next_id(self.world.process(leader).engine.raft().membership());
         let Env { advertise, is_replica, .. } = self.world.hosts[at].env.clone();
         let role =
             if is_replica { TargetRole::Learner } else { TargetRole::Voter { replaces: None } };
@@ -175,7 +175,7 @@ impl Operator {
     fn remove_member(&mut self, id: NodeId) -> Result<bool, Failed> {
         for _ in 0..10 {
             let Some(leader) = self.world.leader() else { break };
-            let replica = &self.world.process(leader).replica;
+            let replica = &self.world.process(leader).engine;
             if replica.raft().membership_at(replica.applied()).was_removed(id) {
                 return Ok(true);
             }

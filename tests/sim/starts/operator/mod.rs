@@ -166,7 +166,7 @@ impl Operator {
             let process = world.hosts[*at].process.as_ref().filter(|one| one.serves())?;
             Some((
                 process.settings.cluster_id,
-                process.replica.seen().leader,
+                process.engine.seen().leader,
                 process.commands.first(),
             ))
         };

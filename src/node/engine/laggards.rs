@@ -13,7 +13,7 @@ use crate::node::event::Effect;
 use crate::raft::{Index, NodeId, Notice, PeerState};
 use crate::testpoints::mutate;
 
-use super::Replica;
+use super::Engine;
 use super::pending::Tick;
 
 /// For how many request timeouts half of the log's limit must last, by the number of snapshots that
@@ -56,7 +56,7 @@ enum Transfer {
     Ended,
 }
 
-impl<T: Replies> Replica<T> {
+impl<T: Replies> Engine<T> {
     /// Whether a snapshot that the log still continues is on its way to `peer`.
     pub(super) fn is_snapshot_pending(&self, peer: NodeId) -> bool {
         let laggard = self.laggards.get(&peer);

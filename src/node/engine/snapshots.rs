@@ -5,7 +5,7 @@ use crate::raft::{Body, EntryId, Index, LogCacheLimits, Message, NodeId, Snapsho
 use crate::testpoints::{Mark, mark};
 
 use super::super::event::Effect;
-use super::Replica;
+use super::Engine;
 use super::pending::Tick;
 
 /// The state of this member's own snapshots.
@@ -61,7 +61,7 @@ impl SnapshotWork {
     }
 }
 
-impl<T: Replies> Replica<T> {
+impl<T: Replies> Engine<T> {
     /// The size of the log since the latest snapshot, in bytes.
     pub fn log_bytes(&self) -> u64 {
         self.snapshots.log_bytes

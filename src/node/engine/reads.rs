@@ -8,7 +8,7 @@ use super::super::error::RequestError;
 use super::super::event::{Effect, LeaseRequest};
 use super::pending::Tick;
 use super::pending_reads::Repeats;
-use super::{CatchUp, Replica};
+use super::{CatchUp, Engine};
 
 /// A caller that waits for a read index.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ impl<T: Replies> ReadWaiter<T> {
     }
 }
 
-impl<T: Replies> Replica<T> {
+impl<T: Replies> Engine<T> {
     pub(super) fn read(&mut self, reply: T::Done) {
         if self.halted_before().is_some() {
             return self.fail([Reply::Done(reply)], RequestError::ApplyHalted);

@@ -12,7 +12,7 @@ use crate::raft::{Body, Message};
 use crate::testpoints::mutate;
 
 use super::super::error::RequestError;
-use super::Replica;
+use super::Engine;
 use super::pacer::{self, Pace, Turn};
 use super::pending::Tick;
 use super::pending_proposals::SubmitLimits;
@@ -26,7 +26,7 @@ const PAUSE_PART: u32 = 8;
 /// While writes are paced, a turn of this member's clients is this fraction of a message.
 const TURN_PART: usize = 16;
 
-impl<T: Replies> Replica<T> {
+impl<T: Replies> Engine<T> {
     pub(super) fn propose(&mut self, data: Bytes, reply: T::Proposal) {
         if self.halted_before().is_some() {
             return self.fail([Reply::Proposal(reply)], RequestError::ApplyHalted);

@@ -13,7 +13,7 @@ use super::super::error::RequestError;
 use super::super::event::{Effect, PeerTable};
 use super::changes::Changes;
 use super::pending::Tick;
-use super::{Replica, ReplicaConfig};
+use super::{Engine, EngineConfig};
 
 /// The state of the membership in addition to the core's.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ impl<T> MembershipWork<T> {
     }
 }
 
-impl ReplicaConfig {
+impl EngineConfig {
     /// The address at which `id` is dialled. The committed configuration has precedence over the
     /// one in force, which may never be committed if its new address is wrong.
     fn address_of(
@@ -69,7 +69,7 @@ impl ReplicaConfig {
     }
 }
 
-impl<T: Replies> Replica<T> {
+impl<T: Replies> Engine<T> {
     pub(super) fn change(&mut self, changes: Vec<Change>, reply: T::Done) {
         if self.seen.leader.is_none() && self.leaderless_too_long() {
             return self.fail([Reply::Done(reply)], RequestError::NoLeader);

@@ -77,12 +77,12 @@ impl Phase {
 }
 
 /// The server for one phase. It ends when this is dropped.
-pub(super) struct StandIn {
+pub(super) struct EarlyServer {
     awaited: Awaited,
     thread: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
 }
 
-impl StandIn {
+impl EarlyServer {
     /// Serves nothing for an embedded member, whose program waits for the start.
     pub(super) fn start(
         config: &NodeConfig,
@@ -105,7 +105,7 @@ impl StandIn {
         };
         let runtime = runtime(Builder::new_current_thread())?;
         let (end, mut ended) = oneshot::channel();
-        let thread = start_thread("stand-in", move || {
+        let thread = start_thread("early-server", move || {
             let is_due =
                 runtime.block_on(async { timeout(phase.delay(), &mut ended).await.is_err() });
             if is_due && let Err(error) = parts.serve(&runtime, ended) {
@@ -121,7 +121,7 @@ impl StandIn {
     }
 }
 
-impl Drop for StandIn {
+impl Drop for EarlyServer {
     fn drop(&mut self) {
         if let Some((end, thread)) = self.thread.take() {
             drop(end);

@@ -3,9 +3,9 @@
 use crate::node::client::reply::Replies;
 use crate::testpoints::{Mark, mark};
 
-use super::{CatchUp, Replica};
+use super::{CatchUp, Engine};
 
-impl<T: Replies> Replica<T> {
+impl<T: Replies> Engine<T> {
     /// How many of the next ticks have no effect if no other event comes before them. Valid after
     /// [`flush`](Self::flush).
     pub fn idle_ticks(&self) -> u32 {

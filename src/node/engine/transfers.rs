@@ -6,9 +6,9 @@ use crate::raft::{NodeId, Role};
 
 use super::super::error::RequestError;
 use super::super::event::Effect;
-use super::Replica;
+use super::Engine;
 
-impl<T: Replies> Replica<T> {
+impl<T: Replies> Engine<T> {
     pub(super) fn transfer(&mut self, to: Option<NodeId>, reply: T::Done) {
         if self.seen.role != Role::Leader {
             return self.fail([Reply::Done(reply)], RequestError::NotLeader);

@@ -19,7 +19,7 @@ use crate::testpoints::mutate;
 
 use super::super::error::RequestError;
 use super::super::event::{Effect, LeaseRequest};
-use super::Replica;
+use super::Engine;
 use super::lessor::{Due, LeaseTime, Lessor, LessorConfig, Renewal};
 use super::pending::{Pending, Tick};
 use super::reads::{PendingLeaseRequest, ReadWaiter};
@@ -112,7 +112,7 @@ impl<T: Replies> LeaseWork<T> {
     }
 }
 
-impl<T: Replies> Replica<T> {
+impl<T: Replies> Engine<T> {
     /// Sets the leases that the state machine holds at the start.
     #[must_use]
     pub fn with_leases(mut self, leases: Vec<LeaseState>) -> Self {

@@ -22,7 +22,7 @@
 //!   first resets the checkpoint through the log, and gets its reply when that is applied.
 //!   Otherwise the next leader would end the lease too early.
 //!
-//! `replica::leases` holds the requests that wait, and checks that this member still leads.
+//! `engine::leases` holds the requests that wait, and checks that this member still leads.
 
 use std::collections::{BTreeMap, BTreeSet};
 

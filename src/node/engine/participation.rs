@@ -1,4 +1,4 @@
-//! The replica's side of [`survey`](crate::node::survey): it takes part in Raft only as far as
+//! The engine's side of [`survey`](crate::node::survey): it takes part in Raft only as far as
 //! that allows, and provides the view of its log that a survey needs.
 
 use std::collections::BTreeMap;
@@ -8,9 +8,9 @@ use crate::raft::{Body, DirectoryId, EntryId, Index, Message, NodeId, Payload, R
 use crate::testpoints::mutate;
 
 use super::super::survey::{LogView, Participation, Probe};
-use super::Replica;
+use super::Engine;
 
-/// The replica's state for the surveys.
+/// The engine's state for the surveys.
 #[derive(Debug)]
 pub(super) struct Gate {
     participation: Participation,
@@ -36,7 +36,7 @@ impl Gate {
     }
 }
 
-impl<T: Replies> Replica<T> {
+impl<T: Replies> Engine<T> {
     /// Makes the member wait for [`Event::Participate`](crate::node::Event::Participate).
     #[must_use]
     pub fn waiting(mut self) -> Self {

@@ -5,7 +5,7 @@
 //! transfer leadership. It does no I/O, reads no clock and draws no random number, so a simulator
 //! can run whole members.
 //!
-//! Pass any number of events to [`Replica::handle`], then call [`Replica::flush`] once: requests
+//! Pass any number of events to [`Engine::handle`], then call [`Engine::flush`] once: requests
 //! that arrived together are proposed, written and sent together.
 
 use std::collections::BTreeMap;
@@ -59,9 +59,9 @@ use pending_reads::{Reads, Repeats};
 /// 10 ms by default. On a local network the reply arrives much sooner.
 const READ_SPACING_PART: u32 = 5;
 
-/// The settings of a replica.
+/// The settings of an engine.
 #[derive(Clone, Debug)]
-pub struct ReplicaConfig {
+pub struct EngineConfig {
     /// The settings of the core.
     pub raft: raft::Config,
     /// Exceeds every request sequence of this member's earlier runs.
@@ -104,8 +104,8 @@ enum CatchUp {
 
 /// One member, without its sockets and its disk.
 #[derive(Debug)]
-pub struct Replica<T: Replies> {
-    config: ReplicaConfig,
+pub struct Engine<T: Replies> {
+    config: EngineConfig,
     raft: RaftNode,
     now: Tick,
     seen: SoftState,
@@ -138,11 +138,11 @@ pub struct Replica<T: Replies> {
     effects: Vec<Effect<T>>,
 }
 
-impl<T: Replies> Replica<T> {
+impl<T: Replies> Engine<T> {
     /// A member as restored from its disk. `log_bytes` is the log since the snapshot at
     /// `latest_snapshot`.
     pub fn new(
-        config: ReplicaConfig,
+        config: EngineConfig,
         restored: Restored,
         latest_snapshot: Index,
         log_bytes: u64,
@@ -567,3 +567,7 @@ impl<T: Replies> Replica<T> {
         }
     }
 }
+
+// The names of release 0.1.0.
+#[doc(hidden)]
+pub use self::{Engine as Replica, EngineConfig as ReplicaConfig};

@@ -10,9 +10,9 @@ use crate::testpoints::mutate;
 
 use super::super::error::RequestError;
 use super::super::event::Event;
-use super::Replica;
+use super::Engine;
 
-impl<T: Replies> Replica<T> {
+impl<T: Replies> Engine<T> {
     /// Whether this member lost its disk and has not caught up yet.
     pub fn is_rebuilding(&self) -> bool {
         self.rebuilding

@@ -6,10 +6,10 @@ use crate::raft::Index;
 use crate::testpoints::mutate;
 
 use super::super::error::RequestError;
-use super::Replica;
+use super::Engine;
 use super::reads::ReadWaiter;
 
-impl<T: Replies> Replica<T> {
+impl<T: Replies> Engine<T> {
     /// Nothing beyond `before` is applied for now, so all requests that wait for it fail.
     pub(super) fn apply_halted(&mut self, before: Index) {
         self.raft.apply_halted(before);

@@ -5,11 +5,11 @@ use crate::testpoints::mutate;
 
 use super::super::error::RequestError;
 use super::super::event::Effect;
-use super::Replica;
+use super::Engine;
 use super::pending::Tick;
 use super::reads::ReadWaiter;
 
-impl<T: Replies> Replica<T> {
+impl<T: Replies> Engine<T> {
     /// The deadline for a request that arrives now.
     pub(super) fn deadline(&self) -> Tick {
         self.now + Tick::from(self.config.request_ticks)

@@ -4,7 +4,7 @@
 //! Proposals have their own (`pending_proposals`): there are thousands of them, and they are found
 //! by number.
 
-/// A point in time, in ticks since the replica started.
+/// A point in time, in ticks since the engine started.
 pub type Tick = u64;
 
 /// Requests of one kind, oldest first. `R` is the state of each.
