@@ -289,7 +289,7 @@ impl Plan {
     }
 
     /// The settings of a member in one of its lives.
-    pub fn replica(
+    pub fn engine(
         &self,
         (id, directory): (NodeId, DirectoryId),
         restarts: u64,

@@ -336,7 +336,7 @@ impl World {
         self.hosts[at].files.known = KnownMembers::of(&identity, &cluster, &log.members);
         let (whose, addresses) =
             ((settings.id, directories.own()), cluster.peers.into_iter().collect());
-        let config = self.plan.replica(whose, replayed.restarts, self.rng.next(), addresses);
+        let config = self.plan.engine(whose, replayed.restarts, self.rng.next(), addresses);
         let role = Role {
             token: Token::of(&start.config, &identity),
             pod: raft_node::start::pod::uid(&start.config),

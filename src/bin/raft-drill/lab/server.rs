@@ -38,7 +38,7 @@ macro_rules! files {
         &[
             $((concat!("/", $own), include_str!(concat!("page/", $own))),)*
             $((
-                concat!("/admin/console/", $shared),
+                concat!("/api/admin/console/", $shared),
                 include_str!(concat!("../../../api/admin/console/", $shared)),
             ),)*
         ]

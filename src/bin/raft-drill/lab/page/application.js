@@ -1,8 +1,8 @@
 // The user's application on the lab's page: its processes, and the findings.
 
-import { h } from "../../../../admin/console/lib/dom.js";
-import { millis } from "../../../../admin/console/lib/format.js";
-import { problem } from "../../../../admin/console/lib/widgets.js";
+import { h } from "../../../../api/admin/console/lib/dom.js";
+import { millis } from "../../../../api/admin/console/lib/format.js";
+import { problem } from "../../../../api/admin/console/lib/widgets.js";
 
 /**
  * @typedef {object} Instance

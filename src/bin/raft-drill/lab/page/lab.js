@@ -1,12 +1,12 @@
 // The lab's page: a button for each fault, the user's application, and the console's lanes.
 
-import { lanes } from "../../../../admin/console/cluster/lanes.js";
-import { act, h, mount, patch, redraw } from "../../../../admin/console/lib/dom.js";
-import { clock, counted, millis, reason } from "../../../../admin/console/lib/format.js";
-import { choice, pending, problem } from "../../../../admin/console/lib/widgets.js";
+import { lanes } from "../../../../api/admin/console/cluster/lanes.js";
+import { act, h, mount, patch, redraw } from "../../../../api/admin/console/lib/dom.js";
+import { clock, counted, millis, reason } from "../../../../api/admin/console/lib/format.js";
+import { choice, pending, problem } from "../../../../api/admin/console/lib/widgets.js";
 import { application } from "./application.js";
 
-/** @import { Role } from "../../../../admin/console/cluster/history.js" */
+/** @import { Role } from "../../../../api/admin/console/cluster/history.js" */
 /** @import { Application } from "./application.js" */
 /** @typedef {{from_ms: number, to_ms: number}} Time since the start of the lab */
 /**
@@ -169,7 +169,7 @@ mount(() => {
   patch(root, [
     h("header.top", {},
       h("h1.brand", {},
-        h("img", { src: "admin/console/icon.svg", alt: "", width: 22, height: 22 }),
+        h("img", { src: "api/admin/console/icon.svg", alt: "", width: 22, height: 22 }),
         state?.system === "etcd" ? "raft-node lab, with etcd" : "raft-node lab"),
       h("code", {}, state?.members.map(({ endpoint }) => endpoint).join(",")),
       h("span.state", { id: "verdict", class: leader ? "good" : "bad", role: "status" }, verdict)),
