@@ -187,7 +187,7 @@ impl Testbed {
         let member =
             self.resolve(request.target.as_deref().unwrap_or(kind.default_target()), kind).await?;
         if member.is_none() && kind.needs_member() {
-            return Err(format!("{name} needs one member as its target"));
+            return Err(format!("{name} needs one member; `outage` and `lose-quorum` hit all"));
         }
         if member.is_some() && kind.is_global() {
             return Err(format!("{name} concerns all members, and takes no target"));

@@ -12,6 +12,8 @@ const SILENT_COMMAND: &str = "the command sent no request for keys, leases or wa
 const STARVED: &str = "the cluster served for less than half of the time: is this host too busy?";
 const IDLE: &str =
     "the application was idle during the faults: keep it busy, or try --change-watched";
+const UNRECOVERED: &str =
+    "the application's calls still failed, but the run ended too soon to judge that";
 const NO_FAULT: &str = "no fault was played";
 const NO_LOGIN: &str = "the application never logged in: give it ETCDCTL_USER and ETCDCTL_PASSWORD";
 const CRASH_LOOP: &str = "the command still failed again and again after the faults";
@@ -98,7 +100,8 @@ pub fn decide(record: &Record, standard: &Standard) -> Verdict {
     } else if let Some(why) = shortfall(record) {
         void(&why)
     } else if is_idle(record) {
-        void(IDLE)
+        let is_trying = record.calls.iter().any(|call| !call.is_served() && is_late(&&call.sent));
+        void(if is_trying { UNRECOVERED } else { IDLE })
     } else {
         (Outcome::Passed, None)
     };
@@ -244,6 +247,13 @@ mod tests {
                 assert!(verdict.reason.unwrap_or_default().contains(reason), "{name}");
             }
         }
+    }
+
+    #[test]
+    fn early_end_of_a_failing_client_is_not_called_idle() {
+        let mut record = Record { end: 14_000, ..busy() };
+        die(&mut record);
+        assert_eq!(decide(&record, &Standard::default()).reason.as_deref(), Some(UNRECOVERED));
     }
 
     #[test]

@@ -1,8 +1,9 @@
 //! Clients that are slow to succeed again, or never do.
 
-use super::{Case, Finding, Judgement, Rule, family, seconds};
+use super::{Case, Finding, Judgement, Rule, family, is_login, seconds};
 use crate::lab::fault::{Fault, Kind, Ms};
 use crate::lab::record::{Call, Ending, Method, directory};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -76,14 +77,20 @@ impl Case<'_> {
 
     /// Keep-alives and watches may wait longer without harm, and have rules of their own.
     pub(super) fn judge_calls(&self, judgement: &mut Judgement) {
+        let logins = self.record.calls.iter().filter(|call| is_login(call));
+        let logins: BTreeMap<_, _> = logins.map(|call| (&call.client, call.ended)).collect();
         for calls in self.calls.values() {
             let history = History::new(calls);
-            let unary: Vec<&Call> = calls.iter().copied().filter(|call| call.is_unary()).collect();
+            let mut unary: Vec<&Call> =
+                calls.iter().copied().filter(|call| call.is_unary()).collect();
             for call in unary.iter().filter(|call| call.ended >= self.first_fault()) {
                 judgement.tally.calls += 1;
                 judgement.tally.calls_failed +=
                     usize::from(!call.is_served() && call.ended < self.record.end);
             }
+            // Go's client logs in for each stream, and has recovered once a login succeeds.
+            let last_login = logins.get(&calls[0].client).copied().unwrap_or_default();
+            unary.retain(|call| call.method != Method::Authenticate || call.sent > last_login);
             let stalls =
                 self.windows().filter_map(|(fault, time)| self.stall(&history, fault, &time));
             judgement.findings.extend(stalls.chain(self.death(&unary, &history)));
@@ -176,9 +183,9 @@ impl Case<'_> {
             None if has_rhythm
                 && self.may_have_refused(last.member, last.ended, last.ended + 2 * pause) =>
             {
-                let has_exited = self.has_exited(&last.client);
+                let may_be_done = self.may_be_done(&last.client);
                 (lives.then_some("no call was seen to fail, and its leases or watches went on"))
-                    .or(has_exited.then_some("no call was seen to fail before its process ended"))
+                    .or(may_be_done.then_some("no call was seen to fail before its process ended"))
             }
             _ => return None,
         };

@@ -38,7 +38,7 @@ impl Case<'_> {
             let keys = losses.get(id).map_or(&[][..], Vec::as_slice);
             let found = [
                 self.stopped(lease, expiry, habits),
-                self.unregistered(lease, keys),
+                self.unregistered(lease, keys, habits),
                 self.lost(lease, expiry, habits),
             ];
             // Where the keys have a new holder, nobody needs this client's next lease.
@@ -148,7 +148,12 @@ impl Case<'_> {
 
     /// The rule `registration-lost`. A contender may well leave a lock's queue, so any other key of
     /// the lease is the better evidence.
-    fn unregistered(&self, lease: &Lease, keys: &[(&Holding, bool)]) -> Option<Finding> {
+    fn unregistered(
+        &self,
+        lease: &Lease,
+        keys: &[(&Holding, bool)],
+        habits: &Habits,
+    ) -> Option<Finding> {
         let gone = keys.iter().filter(|(_, has_returned)| !has_returned);
         let (holding, _) = gone.min_by_key(|(holding, _)| holding.is_queued)?;
         let at = holding.end?.at;
@@ -163,7 +168,9 @@ impl Case<'_> {
             holding.put.lease,
             seconds(time)
         );
-        let doubt = has_recovered.then_some("other keys of that lease have returned");
+        // Without a new lease of this client, a key has returned by another, as a lock does.
+        let is_own_return = has_recovered && habits.last_grant > lease.renewed.ended;
+        let doubt = is_own_return.then_some("other keys of that lease have returned");
         let doubt = doubt.or(holding.is_queued.then_some("it may need this lock no more"));
         let finding = of_lease(Rule::RegistrationLost, lease, at, what, doubt);
         Some(Finding { key: holding.put.key.clone(), ..finding })

@@ -23,7 +23,7 @@ mod work;
 mod writes;
 
 use super::fault::{Fault, Kind, Ms};
-use super::record::{Call, Ending, Method, Record};
+use super::record::{Call, Ending, Instance, Method, Record};
 use clock::Clock;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -224,8 +224,19 @@ impl<'r> Case<'r> {
     }
 
     fn has_exited(&self, client: &str) -> bool {
-        let ended = self.record.instance_of(client).and_then(|instance| instance.ended);
-        ended.is_some_and(|at| at < self.record.end)
+        self.record.instance_of(client).is_some_and(|instance| self.has_ended(instance))
+    }
+
+    fn has_ended(&self, instance: &Instance) -> bool {
+        instance.ended.is_some_and(|at| at < self.record.end)
+    }
+
+    /// Whether the process of `client` has ended, and no twin shows that its program runs on.
+    fn may_be_done(&self, client: &str) -> bool {
+        self.record.instance_of(client).is_some_and(|own| {
+            let mut twins = self.record.instances.iter().filter(|one| one.program == own.program);
+            twins.all(|twin| self.has_ended(twin))
+        })
     }
 
     /// The time in which the `client` that ran at `from` could have come back.

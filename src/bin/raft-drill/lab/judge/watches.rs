@@ -180,7 +180,17 @@ impl<'r> Series<'_, 'r> {
         };
         let mut what =
             format!("The watch {how}. In {} of service, no other took its place.", seconds(time));
+        // The client shows that it wants the watch, whoever reads the keys meanwhile.
+        let is_locked_out = retry.ending == Ending::Denied
+            && case.served.during(watch.ended..retry.requested) > case.limit / 2;
+        // Reads replace a watch only if they are new.
+        let is_habit = |change: &&Change| {
+            let since = |from| knowledge.reads_since(&watch.client, &change.key, from);
+            change.revision >= watch.position()
+                && since(watch.requested + 1) >= since(watch.ended) + 2
+        };
         let doubt = match self.worst(missed, Ms::MAX) {
+            _ if is_locked_out => None,
             Some((change, doubt)) => {
                 what = format!("{what} {}", miss(change));
                 // Only a watch that stayed open after an event is known to be meant to last, and
@@ -190,6 +200,9 @@ impl<'r> Series<'_, 'r> {
                     || is_early && case.record.course.changes_watched;
                 let doubt = doubt.or((!is_lasting).then_some("it may have waited for one event"));
                 doubt.or(has_timed_out.then_some("the client closed the watch itself"))
+            }
+            None if watch.delivered.len() > 1 && self.changes.iter().any(is_habit) => {
+                Some("the client reads the keys too, as it did while it watched")
             }
             None if self.has_changed_since(watch) || reads_of(key) > 0 => return None,
             None => Some(NO_CHANGE),

@@ -61,7 +61,7 @@ impl Launcher {
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         match Process::spawn(command.process_group(0)) {
             Ok(process) => Ok(Application { process, is_over: false, readers: Vec::new() }),
-            Err(why) => Err(format!("could not start {}: {why}", command.get_program().display())),
+            Err(why) => Err(format!("could not start: {}: {why}", command.get_program().display())),
         }
     }
 

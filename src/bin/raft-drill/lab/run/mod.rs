@@ -7,7 +7,7 @@ mod ready;
 pub mod reduce;
 mod schedule;
 
-use super::fault::Request;
+use super::fault::{Request, member_name};
 use super::judge::Rule;
 use super::record::{LAB, Record};
 use super::report::Report;
@@ -31,6 +31,7 @@ use tokio::time::{sleep, timeout};
 
 /// For the start of the application, and for `--verify`. Either may have to compile first.
 const COMMAND_WITHIN: Duration = Duration::from_mins(5);
+const SILENCE_NOTED_AFTER: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause before a command that has failed is started again.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
@@ -38,6 +39,7 @@ const RESTART_AFTER: Duration = Duration::from_secs(1);
 const INTERRUPTED: &str = "the run was interrupted";
 
 #[derive(Args)]
+#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub struct RunArgs {
     /// usual, all, members, network, clients, protocol, FAULT or FAULT:TARGET; or several, with
     /// commas
@@ -174,6 +176,13 @@ impl RunArgs {
         if faults.is_empty() {
             return Ending::Obstacle(format!("this scenario cannot be played: {}", omitted[0].1));
         }
+        let is_absent = |name: &&String| {
+            name.starts_with("node") && (0..stage.size).all(|at| member_name(at) != **name)
+        };
+        if let Some(name) = faults.iter().filter_map(|(_, target)| target.as_ref()).find(is_absent)
+        {
+            return Ending::Obstacle(format!("this lab has {} members, and no {name}", stage.size));
+        }
         {
             let course = &mut stage.record().course;
             (course.planned, course.omitted) = (faults.len(), omitted);
@@ -186,7 +195,7 @@ impl RunArgs {
         let mut ending = tokio::select! {
             biased;
             exit = self.keep_running(&mut application, launcher) => exit,
-            played = self.play(player, &schedule) => played,
+            ending = self.play(player, &schedule) => ending,
             () = until(|| stage.record().blind_spot.is_some()) => Ending::CutShort,
             () = &mut interrupted => Ending::Obstacle(INTERRUPTED.to_owned()),
         };
@@ -245,12 +254,16 @@ impl RunArgs {
             return Ending::Failure(format!("after 5 minutes, --ready still {}", answer.borrow()));
         };
         player.probe_time = time;
-        if timeout(COMMAND_WITHIN, until(|| has_traffic(&testbed.stage))).await.is_err() {
-            return Ending::CutShort;
+        let traffic = || until(|| has_traffic(&testbed.stage));
+        if timeout(SILENCE_NOTED_AFTER, traffic()).await.is_err() {
+            output::progress("The faults wait up to 5 minutes for a request to ETCD_ENDPOINTS");
+            if timeout(COMMAND_WITHIN, traffic()).await.is_err() {
+                return Ending::CutShort;
+            }
         }
         tokio::select! {
-            played = player.play(schedule) => {
-                played.map_or_else(Ending::Obstacle, |()| Ending::Played)
+            result = player.play(schedule) => {
+                result.map_or_else(Ending::Obstacle, |()| Ending::Played)
             }
             never = changer::run(testbed), if self.change_watched => match never {},
         }

@@ -73,7 +73,9 @@ fn check_target(kinds: &[&Kind], target: &str) -> Result<(), String> {
             Err(format!("a target is a member such as node1, or one of {}", TARGETS.join(", ")))
         }
         [kind] if kind.is_global() && target != "all" => Err("it concerns all members".to_owned()),
-        [kind] if kind.needs_member() && target == "all" => Err("it needs one member".to_owned()),
+        [kind] if kind.needs_member() && target == "all" => {
+            Err("it needs one member; `outage` and `lose-quorum` hit all".to_owned())
+        }
         [_] => Ok(()),
         _ => Err("only a single fault takes a target".to_owned()),
     }

@@ -43,6 +43,50 @@ fn stall_needs_effort_without_success() {
     assert_eq!(judge(&record, 11_000).slowest, [Some((Recovery::After(12_001), "".into()))]);
 }
 
+fn dead_client() -> Record {
+    let calls = (1..20).map(|n| read(n * 500)).chain([failure(10_000)]).collect();
+    Record { calls, ..record(Kind::Reset) }
+}
+
+#[test]
+fn exit_or_login_excuses_only_a_client_that_goes_on() {
+    check(
+        dead_client,
+        Rule::NeverRecovered,
+        Fails,
+        &[
+            (Fails, "it crashed, and its twin lives", |r| {
+                process(r, "", "app", 0..10_100);
+                process(r, "twin", "app", 100..60_000);
+                process(r, "tool", "etcdctl", 11_000..11_100);
+            }),
+            (Warns, "it ended as its member crashed", |r| {
+                (r.faults[0].kind, r.calls[19]) = (Kind::Kill, read(9900));
+                process(r, "", "app", 0..10_100);
+                process(r, "other", "tool", 100..60_000);
+            }),
+            (Fails, "it ended as its member crashed, and its twin lives", |r| {
+                (r.faults[0].kind, r.calls[19]) = (Kind::Kill, read(9900));
+                process(r, "", "app", 0..10_100);
+                process(r, "twin", "app", 100..60_000);
+            }),
+            (Clean, "it crashed, and a new process took its place", |r| {
+                process(r, "", "app", 0..10_100);
+                process(r, "heir", "app", 11_000..60_000);
+            }),
+            (Fails, "its token is refused, although it logs in", |r| {
+                r.calls[19].ending = Ending::Denied;
+                r.calls.push(call(Method::Authenticate, 50_000, 50_001, Ending::Answered));
+            }),
+            (Fails, "its login failed", |r| r.calls[19].method = Method::Authenticate),
+            (Clean, "its login failed, and the next one succeeded", |r| {
+                r.calls[19].method = Method::Authenticate;
+                r.calls.push(call(Method::Authenticate, 10_300, 10_301, Ending::Answered));
+            }),
+        ],
+    );
+}
+
 #[test]
 fn dead_client_was_busy_and_met_a_fault() {
     fn wait_for_a_key(record: &mut Record) {
@@ -50,9 +94,8 @@ fn dead_client_was_busy_and_met_a_fault() {
         record.watches.push(Watch { keys: Keys::new(b"lock/a", b""), ..waiting });
         record.calls.push(call(Method::KeepAlive, 50_000, 50_001, Ending::Answered));
     }
-    let calls = || (1..20).map(|n| read(n * 500)).chain([failure(10_000)]).collect();
     check(
-        || Record { calls: calls(), ..record(Kind::Reset) },
+        dead_client,
         Rule::NeverRecovered,
         Fails,
         &[
@@ -93,19 +136,6 @@ fn dead_client_was_busy_and_met_a_fault() {
             (Clean, "it was not busy", |r| drop(r.calls.drain(..18))),
             (Clean, "the run ended soon", |r| r.end = 20_000),
             (Clean, "the command ended", |r| r.course.restarts = vec![12_000]),
-            (Fails, "it crashed, and its twin lives", |r| {
-                process(r, "", "app", 0..10_100);
-                process(r, "twin", "app", 100..60_000);
-                process(r, "tool", "etcdctl", 11_000..11_100);
-            }),
-            (Clean, "it crashed, and a new process took its place", |r| {
-                process(r, "", "app", 0..10_100);
-                process(r, "heir", "app", 11_000..60_000);
-            }),
-            (Fails, "its token is refused, although it logs in", |r| {
-                r.calls[19].ending = Ending::Denied;
-                r.calls.push(call(Method::Authenticate, 50_000, 50_001, Ending::Answered));
-            }),
             (Clean, "it waits in Lock", |r| {
                 r.calls.push(call(Method::Lock, 13_000, 60_000, Ending::Failed));
             }),

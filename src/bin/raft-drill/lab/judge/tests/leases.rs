@@ -111,6 +111,10 @@ fn lost_registration_never_returns() {
                 r.changes.extend([change("t/b", 5, 1001), change("t/b", 0, 14_901)]);
                 register(r, "t/b");
             }),
+            (Fails, "another client took the lease's other key", |r| {
+                r.changes.extend([change("t", 5, 1001), change("t", 0, 14_901)]);
+                r.changes.push(change("t", 9, 24_000));
+            }),
             (Clean, "the key returned", |r| register(r, "s/a")),
             (Clean, "the key returned under a new name", |r| register(r, "s/6")),
             (Clean, "the key returned in a new directory", |r| register(r, "s/6/a")),
@@ -146,7 +150,7 @@ fn registration_returns_without_its_lease() {
             }),
             (Clean, "it named a new lease", |r| r.changes[2].lease = 6),
             (Clean, "it attached the lease afterwards", |r| {
-                r.changes.push(change("s/a", 6, 24_100))
+                r.changes.push(change("s/a", 6, 24_100));
             }),
             (Clean, "it deleted the key again", |r| r.changes.push(change("s/a", 0, 30_000))),
             (Clean, "another client put the key", |r| r.calls[3].client = "other".into()),

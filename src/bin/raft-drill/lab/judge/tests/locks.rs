@@ -141,7 +141,7 @@ fn contender_queues_behind_its_own_key() {
             (Clean, "nobody reads these keys", |r| r.queues.clear()),
             (Clean, "it has two contenders", |r| r.calls[0].ending = Ending::Answered),
             (Clean, "its retry found the key", |r| {
-                r.calls.push(Call { lease: 1, ..put("l/x", 0, 10_050) })
+                r.calls.push(Call { lease: 1, ..put("l/x", 0, 10_050) });
             }),
             (Clean, "it deleted the first key", |r| r.changes.push(change("l/x", 0, 24_000))),
             (Clean, "it lets the first lease expire", |r| r.calls[2].sent = 9000),

@@ -66,7 +66,19 @@ fn abandoned_watch_needs_a_break_and_a_missed_change() {
                 let wider = watch(10, 59, 30_000, 60_000, Ending::Failed);
                 r.watches.push(Watch { keys: Keys::new(b"a", b"b"), ..wider });
             }),
-            (Clean, "it polls instead", |r| r.calls.extend([read(20_000), read(40_000)])),
+            (Clean, "it polls instead", |r| r.calls.extend([0, 20_000, 40_000].map(read))),
+            (Warns, "it has always read the keys", |r| {
+                r.calls.extend([3000, 6000, 20_000, 40_000].map(read));
+            }),
+            (Fails, "it reads the keys, and retries with a refused token", |r| {
+                r.calls.extend([20_000, 59_000].map(read));
+                let retry = |s: u64| watch(10, 9, s * 1000, s * 1000 + 1, Ending::Denied);
+                r.watches.extend((11..60).map(retry));
+            }),
+            (Clean, "it polls after one refusal", |r| {
+                r.calls.extend([20_000, 59_000].map(read));
+                r.watches.push(watch(10, 9, 10_200, 10_201, Ending::Denied));
+            }),
             (Clean, "the run ended soon", |r| r.end = 20_000),
             (Clean, "the command ended", |r| r.course.restarts = vec![12_000]),
         ],
@@ -135,10 +147,10 @@ fn loop_of_watches_from_the_present_skips_events() {
         &[
             (Clean, "it waited for an event a few times", |r| r.watches.truncate(4)),
             (Clean, "it reads after each event", |r| {
-                r.calls = (1..31).map(|s| read(s * 1000 + 20)).collect()
+                r.calls = (1..31).map(|s| read(s * 1000 + 20)).collect();
             }),
             (Clean, "no change fell between two watches", |r| {
-                r.changes.retain(|one| one.revision % 2 == 1)
+                r.changes.retain(|one| one.revision % 2 == 1);
             }),
         ],
     );
