@@ -64,7 +64,7 @@ const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
             NODE_HANDLE,
             RAFT_TYPES,
             RAFT_CHANGES,
-            &["handlers", "kv", "backup"],
+            &["handlers", "kv", "backup", "etcd::data_dir"],
             &["proto", "net", "telemetry"],
         ],
     ),
