@@ -48,8 +48,7 @@ pub async fn started_by_the_manual(containers: &mut Containers) {
     let leader = |flags: &str| {
         typed(&format!("docker exec node2 raft-drill leader {flags}"), &directory, &[])
     };
-    for (flags, advice) in [("", "give --cacert"), ("--cacert /tls/peer/ca.pem", "check --cacert")]
-    {
+    for (flags, advice) in [("", "name its CA"), ("--cacert /tls/peer/ca.pem", "Check --cacert")] {
         let refused = leader(flags).expect_err("the member is not verified");
         assert!(refused.contains(advice), "{refused}");
     }
