@@ -1,5 +1,5 @@
 """The subcommands of `etcdctl` that go on until they are stopped, that need two clusters, or that
-take long: what has an answer is in the transcript of tests/etcdctl.
+take long: what has an answer is in the transcript of tests/etcd/etcdctl.
 
     walk_etcdctl.py BINARY ETCDCTL...
 """

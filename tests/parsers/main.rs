@@ -293,7 +293,7 @@ fn arbitrary_etcd_log_is_refused_or_replayed_in_order() {
 
 #[test]
 fn no_changed_certificate_is_accepted() {
-    let elaborate = include_bytes!("../pki/files/elaborate.der").to_vec();
+    let elaborate = include_bytes!("../fixtures/pki/files/elaborate.der").to_vec();
     let as_intermediate = [&targets::CHAINS[0][..], &elaborate].concat();
     let others = [elaborate, as_intermediate];
     throw(&[&targets::CHAINS[..], &others].concat(), targets::certificate);
@@ -308,18 +308,18 @@ fn arbitrary_token_causes_no_panic() {
 
 #[test]
 fn arbitrary_tls_files_and_first_record_cause_no_panic() {
-    let ca = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/pki/files/ca.pem");
+    let ca = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/pki/files/ca.pem");
     let config = raft_node::net::tls::client_config(ca.as_ref(), None).expect("a CA");
     let client = rustls::ClientConnection::new(config, "node".try_into().expect("a name"));
     let mut hello = Vec::new();
     client.expect("a client").write_tls(&mut hello).expect("memory");
     assert!(raft_node::net::tls::bare::transcript(&hello).is_some(), "it has a server name");
     let files: [&[u8]; 6] = [
-        include_bytes!("../pki/files/ca.pem"),
-        include_bytes!("../pki/files/chain.crl"),
-        include_bytes!("../pki/files/cfssl-base64.crl"),
-        include_bytes!("../pki/files/plain-old.key"),
-        include_bytes!("../pki/files/rsa.pub"),
+        include_bytes!("../fixtures/pki/files/ca.pem"),
+        include_bytes!("../fixtures/pki/files/chain.crl"),
+        include_bytes!("../fixtures/pki/files/cfssl-base64.crl"),
+        include_bytes!("../fixtures/pki/files/plain-old.key"),
+        include_bytes!("../fixtures/pki/files/rsa.pub"),
         &hello,
     ];
     throw(&files.map(<[u8]>::to_vec), targets::tls_input);

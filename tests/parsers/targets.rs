@@ -421,17 +421,17 @@ pub fn etcd_log(bytes: &[u8]) -> Option<usize> {
     Some(replayed.len())
 }
 
-/// A time at which the files of `tests/pki` are valid: the year 2064.
+/// A time at which the files of `tests/fixtures/pki` are valid: the year 2064.
 const PKI_NOW_S: u64 = 3_000_000_000;
-const CA: &[u8] = include_bytes!("../pki/files/ca.pem");
+const CA: &[u8] = include_bytes!("../fixtures/pki/files/ca.pem");
 
 /// Certificates of the CA in DER, of the forms that need a stand-in, and one with its intermediate.
 pub static CHAINS: LazyLock<[Vec<u8>; 4]> = LazyLock::new(|| {
     [
-        include_str!("../pki/files/version-1.pem"),
-        include_str!("../pki/files/leaf-ca.pem"),
-        include_str!("../pki/files/policy.pem"),
-        include_str!("../pki/files/of-middle.pem"),
+        include_str!("../fixtures/pki/files/version-1.pem"),
+        include_str!("../fixtures/pki/files/leaf-ca.pem"),
+        include_str!("../fixtures/pki/files/policy.pem"),
+        include_str!("../fixtures/pki/files/of-middle.pem"),
     ]
     .map(|pem| {
         let chain = CertificateDer::pem_slice_iter(pem.as_bytes());
@@ -470,7 +470,7 @@ pub fn tls_input(bytes: &[u8]) {
 /// one.
 pub fn token(bytes: &[u8]) {
     static TOKENS: LazyLock<[Tokens; 2]> = LazyLock::new(|| {
-        [("HS256", CA), ("ES256", include_bytes!("../pki/files/plain-old.key"))].map(
+        [("HS256", CA), ("ES256", include_bytes!("../fixtures/pki/files/plain-old.key"))].map(
             |(method, key)| {
                 let (method, private_key) = (method.to_owned(), Some(key.to_vec()));
                 Tokens::jwt(&JwtOptions { method, private_key, ..JwtOptions::default() })

@@ -64,8 +64,7 @@ mod starts;
 mod versions;
 mod workloads;
 
-#[allow(dead_code, reason = "shared with `tests/verification`")]
-#[path = "../components/mod.rs"]
+#[allow(dead_code, reason = "shared with the suite `verification`")]
 mod components;
 
 /// Faster than the system's allocator, in which a search would spend much of its time.

@@ -14,12 +14,12 @@ type Row = (&'static str, &'static str, Run);
 
 const OWN_HOSTS: Run = Untyped("names the reader's hosts or files; tests/cluster has the steps");
 const SYSTEMD: Run = Untyped("needs systemd as the host's init");
-const REGISTRY: Run = Untyped("needs an image registry; tests/chart has the steps");
-const PROCEDURES: Run = Typed("tests/compose/procedures.rs");
+const REGISTRY: Run = Untyped("needs an image registry; tests/deploy/chart has the steps");
+const PROCEDURES: Run = Typed("tests/deploy/compose/procedures.rs");
 const CONSOLE: &str = "```console";
 
 const ROWS: &[Row] = &[
-    ("README.md", CONSOLE, Typed("tests/image/walk.rs")),
+    ("README.md", CONSOLE, Typed("tests/deploy/image/walk.rs")),
     ("README.md", "FLAGS", Untyped("a sketch of from-etcd.md")),
     ("docs/tutorial.md", CONSOLE, PROCEDURES),
     ("docs/install.md", "cargo install --locked --path", Untyped(".ci/install has the command")),
@@ -27,18 +27,18 @@ const ROWS: &[Row] = &[
     ("docs/install.md", "cargo deb", SYSTEMD),
     ("docs/clients.md", "curl", Untyped("tests/cluster/api sends these requests without curl")),
     ("docs/metrics.md", "curl", Untyped("tests/cluster/api sends this request without curl")),
-    ("docs/drills.md", CONSOLE, Typed("tests/image/start.rs")),
+    ("docs/drills.md", CONSOLE, Typed("tests/deploy/image/start.rs")),
     ("docs/drills.md", "--rounds 20", Untyped("its limits hold only on a quiet machine")),
     ("docs/lab.md", "$ raft-drill lab\n", Untyped("takes fixed ports; tests/cluster takes others")),
     ("docs/lab.md", "careless.py", Untyped("tests/clients runs it with further options")),
     ("docs/lab.md", "docker compose", Untyped("needs the reader's application")),
     ("docs/libraries.md", "just lab-libraries", Untyped("takes a quarter of an hour")),
-    ("docs/membership.md", CONSOLE, Typed("tests/compose/manual.rs")),
+    ("docs/membership.md", CONSOLE, Typed("tests/deploy/compose/manual.rs")),
     ("docs/membership.md", "RAFT_NODE_ID=4", OWN_HOSTS),
     ("docs/sites.md", "RAFT_ROLE=replica", OWN_HOSTS),
     ("docs/from-etcd.md", CONSOLE, Typed("tests/cluster/manual/from_etcd.rs")),
     ("docs/production.md", "```sh", SYSTEMD),
-    ("docs/security.md", CONSOLE, Typed("tests/compose/tls.rs")),
+    ("docs/security.md", CONSOLE, Typed("tests/deploy/compose/tls.rs")),
     ("docs/security.md", "RAFT_TLS_CERT_FILE=", OWN_HOSTS),
     ("docs/security.md", "user add root", Untyped("asks for passwords on a terminal")),
     ("docs/security.md", "openssl pkcs12", Untyped("asks for a password on a terminal")),
@@ -54,7 +54,7 @@ const ROWS: &[Row] = &[
     ("docs/verification.md", "just sim", Untyped("needs a seed that fails")),
     ("deploy/README.md", "kubectl apply", REGISTRY),
     ("deploy/README.md", "docker build", Untyped(".ci/swap builds the image under another name")),
-    ("deploy/helm/README.md", "delete pod,pvc", Typed("tests/chart/run.py")),
+    ("deploy/helm/README.md", "delete pod,pvc", Typed("tests/deploy/chart/run.py")),
     ("deploy/helm/README.md", "```sh", REGISTRY),
 ];
 

@@ -1,4 +1,4 @@
-//! Permissions, and the administration of users and roles. `tests/components/users.rs`
+//! Permissions, and the administration of users and roles. `tests/sim/components/users.rs`
 //! compares random requests with a model.
 
 use super::*;

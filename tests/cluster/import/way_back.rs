@@ -1,4 +1,5 @@
-//! `--revert`: its refusals, and the writes in flight. `tests/histories` compares the whole state.
+//! `--revert`: its refusals, and the writes in flight. `tests/etcd/histories` compares the whole
+//! state.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@ use harness::{Cluster, Options};
 
 use super::Shell;
 
-/// `tests/compose` types these.
+/// `tests/deploy/compose` types these.
 const OF_COMPOSE: [&str; 3] = ["docker ", "export COMPOSE_FILE=", "RESTORE="];
 
 /// Writes other keys until the store has this revision.

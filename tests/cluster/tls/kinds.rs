@@ -1,5 +1,5 @@
 //! Certificates, keys and revocation lists as openssl, cfssl and keytool make them
-//! (`tests/pki/make.sh`), put before a member, and before etcd. The two agree,
+//! (`tests/fixtures/pki/make.sh`), put before a member, and before etcd. The two agree,
 //! except where a case says that they differ.
 
 use std::path::{Path, PathBuf};
@@ -16,9 +16,9 @@ use raft_node::net::tls::{
 use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
 
-/// A file of `tests/pki/files`. Those of leaves hold the key and the chain.
+/// A file of `tests/fixtures/pki/files`. Those of leaves hold the key and the chain.
 fn file(name: &str) -> PathBuf {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/pki/files").join(name);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/pki/files").join(name);
     if path.extension().is_some() { path } else { path.with_extension("pem") }
 }
 

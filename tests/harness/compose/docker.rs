@@ -23,7 +23,7 @@ pub fn docker(words: &[&str]) -> Result<String, String> {
 const FILE: &str = "docker-compose.yml";
 
 /// Other addresses for the first three.
-pub const MOVED: &str = "tests/compose/moved.yml";
+pub const MOVED: &str = "tests/deploy/compose/moved.yml";
 
 /// The compose tool with these words, for this project.
 pub fn compose(words: &[&str]) -> Result<String, String> {

@@ -1,4 +1,5 @@
-//! Writes directories for the way back, and imports them. `tests/histories` starts etcd on such.
+//! Writes directories for the way back, and imports them. `tests/etcd/histories` starts etcd on
+//! such directories.
 
 use crate::backup::cluster::{Cluster, Peer};
 use crate::kv::{

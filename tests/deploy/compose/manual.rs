@@ -8,8 +8,8 @@ use harness::compose::docker::{PROJECT, typed};
 use harness::{eventually, within};
 use raft_node::proto::etcdserverpb as pb;
 
-const MANUAL: &str = include_str!("../../docs/membership.md");
-const COMPOSE_FILE: &str = include_str!("../../docker-compose.yml");
+const MANUAL: &str = include_str!("../../../docs/membership.md");
+const COMPOSE_FILE: &str = include_str!("../../../docker-compose.yml");
 
 /// The section, by its heading.
 const SECTION: &str = "## Grow, shrink, replace";

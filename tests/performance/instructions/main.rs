@@ -8,7 +8,7 @@
 
 #![allow(clippy::print_stdout, reason = "the counts are its result")]
 
-#[path = "../../benches/common/consensus.rs"]
+#[path = "../../../benches/common/consensus.rs"]
 mod consensus;
 mod requests;
 mod workloads;

@@ -7,17 +7,17 @@ use harness::compose::containers::{Containers, name};
 use harness::compose::docker::{PROJECT, docker, typed};
 use harness::within;
 
-const MANUAL: &str = include_str!("../../docs/security.md");
+const MANUAL: &str = include_str!("../../../docs/security.md");
 
 /// The section, by its heading.
 const SECTION: &str = "### With compose";
 
 /// The files that the commands need, laid out as in the repository.
 const FILES: [(&str, &str); 4] = [
-    ("docker-compose.yml", include_str!("../../docker-compose.yml")),
-    ("deploy/tls/compose.yml", include_str!("../../deploy/tls/compose.yml")),
-    ("deploy/tls/authority.sh", include_str!("../../deploy/tls/authority.sh")),
-    ("deploy/tls/certificates.sh", include_str!("../../deploy/tls/certificates.sh")),
+    ("docker-compose.yml", include_str!("../../../docker-compose.yml")),
+    ("deploy/tls/compose.yml", include_str!("../../../deploy/tls/compose.yml")),
+    ("deploy/tls/authority.sh", include_str!("../../../deploy/tls/authority.sh")),
+    ("deploy/tls/certificates.sh", include_str!("../../../deploy/tls/certificates.sh")),
 ];
 
 const CERTIFICATE: &str = "--cacert=ca.pem --cert=client/cert.pem --key=client/key.pem";

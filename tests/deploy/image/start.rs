@@ -67,7 +67,7 @@ pub async fn confined(containers: &Containers) {
 
 /// Runs the image's tool with the command of the manual, and by its name alone.
 pub async fn tool_of_the_image(containers: &Containers) {
-    const MANUAL: &str = include_str!("../../docs/drills.md");
+    const MANUAL: &str = include_str!("../../../docs/drills.md");
     containers.settled().await;
     let commands = MANUAL.lines().filter_map(|line| line.strip_prefix("$ "));
     let command =

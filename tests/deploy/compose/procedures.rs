@@ -9,10 +9,10 @@ use harness::compose::docker::{PROJECT, has_wait, typed};
 use harness::eventually;
 use harness::launch::compose_tool;
 
-const TUTORIAL: &str = include_str!("../../docs/tutorial.md");
-const BACKUP: &str = include_str!("../../docs/backup.md");
+const TUTORIAL: &str = include_str!("../../../docs/tutorial.md");
+const BACKUP: &str = include_str!("../../../docs/backup.md");
 const PAGES: [&str; 3] =
-    [include_str!("../../docs/runbooks.md"), BACKUP, include_str!("../../docs/recovery.md")];
+    [include_str!("../../../docs/runbooks.md"), BACKUP, include_str!("../../../docs/recovery.md")];
 
 /// A part of a block, and what the block prints if it has done its job. Exit codes are not enough:
 /// a pipeline succeeds although its `grep` finds nothing.
@@ -46,9 +46,10 @@ pub async fn as_written(containers: &mut Containers) {
     let root = tempfile::tempdir().expect("a directory");
     let directory = root.path();
     let restore = blocks(BACKUP, "yaml").next().expect("the page has restore.yml");
-    for (name, text) in
-        [("docker-compose.yml", include_str!("../../docker-compose.yml")), ("restore.yml", restore)]
-    {
+    for (name, text) in [
+        ("docker-compose.yml", include_str!("../../../docker-compose.yml")),
+        ("restore.yml", restore),
+    ] {
         std::fs::write(directory.join(name), text).expect("a file");
     }
     link_scripts(directory);
@@ -77,8 +78,11 @@ pub async fn tutorial(containers: &mut Containers) {
     containers.clear().expect("nothing in the way");
     let root = tempfile::tempdir().expect("a directory");
     let directory = root.path();
-    std::fs::write(directory.join("docker-compose.yml"), include_str!("../../docker-compose.yml"))
-        .expect("a file");
+    std::fs::write(
+        directory.join("docker-compose.yml"),
+        include_str!("../../../docker-compose.yml"),
+    )
+    .expect("a file");
     for block in blocks(TUTORIAL, "console") {
         for step in block.trim_end().split("\n$ ").skip(1) {
             let Some((command, shown)) = step.split_once('\n') else {
@@ -102,10 +106,13 @@ pub fn archive_as_written(containers: &mut Containers) {
     containers.clear().expect("nothing in the way");
     let root = tempfile::tempdir().expect("a directory");
     let directory = root.path();
-    std::fs::write(directory.join("docker-compose.yml"), include_str!("../../docker-compose.yml"))
-        .expect("a file");
+    std::fs::write(
+        directory.join("docker-compose.yml"),
+        include_str!("../../../docker-compose.yml"),
+    )
+    .expect("a file");
     link_scripts(directory);
-    let page = include_str!("../../docs/archive.md");
+    let page = include_str!("../../../docs/archive.md");
     let both: Vec<_> = blocks(page, "console").filter(|block| block.contains("$ docker")).collect();
     let [start, restore] = both[..] else { panic!("{both:?}") };
     // The test deletes the volume, so it must not be somebody's own.

@@ -6,9 +6,9 @@ use std::process::Command;
 use harness::compose::containers::Containers;
 use harness::compose::docker::{PROJECT, built_before, has_wait, typed};
 
-const README: &str = include_str!("../../README.md");
-const TUTORIAL: &str = include_str!("../../docs/tutorial.md");
-const IGNORE_FILE: &str = include_str!("../../.dockerignore");
+const README: &str = include_str!("../../../README.md");
+const TUTORIAL: &str = include_str!("../../../docs/tutorial.md");
+const IGNORE_FILE: &str = include_str!("../../../.dockerignore");
 
 const SHELL: [(&str, &str); 1] = [("COMPOSE_PROJECT_NAME", PROJECT)];
 

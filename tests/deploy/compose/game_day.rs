@@ -9,7 +9,7 @@ use harness::stalls::{self, despite_stalls};
 use harness::trials::all_are_required;
 use serde_json::Value;
 
-const COMPOSE_FILE: &str = include_str!("../../docker-compose.yml");
+const COMPOSE_FILE: &str = include_str!("../../../docker-compose.yml");
 
 const STEPS: [&str; 11] = [
     "stop",

@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use harness::compose::containers::Containers;
 use harness::compose::docker::{PROJECT, docker, typed};
 
-const COMPOSE_FILE: &str = include_str!("../../docker-compose.yml");
+const COMPOSE_FILE: &str = include_str!("../../../docker-compose.yml");
 
 /// A stand-in for the real file, which builds in a moment.
 const DOCKERFILE: &str = "FROM scratch\nCOPY Dockerfile /\nENTRYPOINT [\"/none\"]\n";
