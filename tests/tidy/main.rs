@@ -150,11 +150,6 @@ fn every_suite_belongs_to_one_stage() {
 }
 
 #[test]
-fn every_stage_is_scheduled_once() {
-    report("the schedule of .ci/run", &tiers::stages_are_scheduled_once(&Tree::read()));
-}
-
-#[test]
 fn quick_tier_has_few_process_tests() {
     report("the quick tier (CONTRIBUTING.md)", &tiers::quick_tier_is_small(&Tree::read()));
 }

@@ -1,5 +1,4 @@
-//! The tiers of tests: each suite has one stage, each stage has one place in the schedule, and the
-//! quick tier stays small.
+//! The tiers of tests: each suite has one stage, and the quick tier stays small.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +7,7 @@ use crate::tree::{File, Finding, Tree};
 const PROCESS_TESTS_MAX: usize = 40;
 
 /// The suites that `cargo test` runs, and so the stage `quick`.
-const QUICK: [&str; 6] = ["embed", "parsers", "sim", "smoke", "tidy", "tiers"];
+const QUICK: [&str; 5] = ["embed", "parsers", "sim", "smoke", "tidy"];
 
 /// Quick suites of which `cargo test` runs a sample. Their stage runs the whole.
 const SAMPLED: [&str; 2] = ["parsers", "sim"];
@@ -17,7 +16,6 @@ const SAMPLED: [&str; 2] = ["parsers", "sim"];
 const SMOKE: &str = "tests/smoke/";
 
 const STAGES: &str = ".ci/stages/";
-const SCHEDULE: &str = ".ci/schedule";
 
 /// A test target of the package.
 struct Suite<'a> {
@@ -95,25 +93,6 @@ pub fn suites_have_one_stage(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-pub fn stages_are_scheduled_once(tree: &Tree) -> Vec<Finding> {
-    let schedule = tree.get(SCHEDULE).expect("the schedule is in the tree");
-    let rounds = schedule.text.lines().filter(|line| !line.starts_with('#'));
-    // The first word of a round is its tier.
-    let words = rounds.flat_map(|round| round.split_whitespace().skip(1));
-    let mut counts: BTreeMap<&str, usize> = stages(tree).map(|(name, _)| (name, 0)).collect();
-    let mut findings = Vec::new();
-    for name in words.filter(|word| !["|", "&"].contains(word)) {
-        match counts.get_mut(name) {
-            Some(count) => *count += 1,
-            None => findings.push(schedule.finding(0, format!("{STAGES}{name} is missing"))),
-        }
-    }
-    let wrong = counts.into_iter().filter(|(_, count)| *count != 1);
-    let finding = |(name, count)| schedule.finding(0, format!("{name} stands here {count} times"));
-    findings.extend(wrong.map(finding));
-    findings
-}
-
 fn files_of<'a>(tree: &'a Tree, folder: &'a str) -> impl Iterator<Item = &'a File> {
     tree.files().filter(move |file| file.is_rust() && file.path.starts_with(folder))
 }
@@ -183,18 +162,6 @@ mod tests {
         assert_eq!(count("tests/new.rs", "run_suites new"), 1);
         assert_eq!(count("tests/sim/main.rs", "run_suites sim"), 0);
         assert_eq!(count("tests/sim/main.rs", ""), 1);
-    }
-
-    #[test]
-    fn stage_needs_exactly_one_place_in_the_schedule() {
-        let count = |schedule| {
-            let files = [(SCHEDULE, schedule), (".ci/stages/a", ""), (".ci/stages/b", "")];
-            stages_are_scheduled_once(&Tree::of(&files)).len()
-        };
-        assert_eq!(count("# a\nlanding a | b"), 0);
-        assert_eq!(count("landing a"), 1);
-        assert_eq!(count("landing a & b\nrelease b"), 1);
-        assert_eq!(count("landing a b c"), 1);
     }
 
     #[test]

@@ -1,0 +1,45 @@
+# The order of the stages, for `.ci/run`: a stage starts when its prerequisites have ended.
+#
+# Compilers run beside each other, or at low priority beside tests that mostly wait. The suite
+# `serial`, the networks and the floods run alone.
+
+STAGES := $(notdir $(wildcard .ci/stages/*))
+.PHONY: landing release $(STAGES)
+landing: serial
+release: landing $(STAGES)
+
+# A failure of one of these ends the run. After any other failure the run goes on, to show them all.
+GATE := format quick tools
+LOW_PRIORITY := sweeps clippy deployments scripts mutants small-sweeps rustdoc fuzz public-api
+
+$(STAGES):
+	@$(if $(filter $@,$(LOW_PRIORITY)),nice -n 19) .ci/run --stage $@ \
+		$(if $(filter $@,$(GATE)),,|| true)
+
+# ---- landing
+
+quick: format
+build build-image: quick tools
+cluster sweeps clippy: build build-image
+upgrade: cluster
+differential: upgrade
+etcdctl: differential
+image: etcdctl
+deployments: clippy
+scripts: deployments
+serial: image sweeps scripts
+
+# ---- release
+
+chart mutants rustdoc: serial
+swap: chart
+histories: swap
+older-releases: histories
+small-sweeps: mutants
+fuzz: rustdoc
+public-api: fuzz
+instructions: older-releases small-sweeps public-api
+clients: instructions
+network: clients
+game-day: network
+floods: game-day
