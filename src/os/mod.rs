@@ -1,6 +1,7 @@
 //! The system calls that differ between Linux and other systems. Elsewhere each has a fallback that
 //! is correct, and at most slower.
 
+pub(crate) mod durable;
 pub(crate) mod sync;
 pub(crate) mod tcp;
 pub(crate) mod threads;

@@ -1,11 +1,13 @@
 //! Small JSON files that outlive a rebuild of the data directory.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+
+use crate::os::durable;
 
 /// None if there is no such file.
 pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
@@ -25,10 +27,6 @@ where
     if read::<T>(path).is_ok_and(|found| found.as_ref() == Some(content)) {
         return Ok(());
     }
-    let temporary = path.with_added_extension("tmp");
-    let mut file = File::create(&temporary)?;
-    writeln!(file, "{}", serde_json::to_string_pretty(content)?)?;
-    file.sync_data()?;
-    fs::rename(&temporary, path)?;
-    File::open(path.with_file_name("."))?.sync_all()
+    let text = serde_json::to_string_pretty(content)?;
+    durable::replace(path, "tmp", 0o666, |file| writeln!(file, "{text}"))
 }

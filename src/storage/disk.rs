@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 
+use crate::os::durable::sync_directory;
 use crate::os::{self, Space};
 
 use super::descriptors::DescriptorReserve;
@@ -211,10 +212,6 @@ impl Disk for RealDisk {
     fn path(&self, name: &str) -> PathBuf {
         if name.is_empty() { self.root.to_path_buf() } else { self.root.join(name) }
     }
-}
-
-fn sync_directory(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
 }
 
 /// A file of the file system.

@@ -82,7 +82,7 @@ const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
     ("net", &[METRICS, &["os"]]),
     ("telemetry", &[&["proto"]]),
     ("backup", &[&["kv", "proto"]]),
-    ("archive", &[METRICS, &["kv", "backup", "config", "os::threads"]]),
+    ("archive", &[METRICS, &["kv", "backup", "config", "os"]]),
     (
         "start",
         &[
@@ -103,14 +103,14 @@ const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
         "cli",
         &[
             RAFT_TYPES,
-            &["storage", "backup", "archive", "api", "net", "config", "output"],
+            &["storage", "backup", "archive", "api", "net", "config", "output", "os"],
             DRY_RUN,
             &["api::admin::advice", "proto"],
             // The way back to etcd reads a member's log.
             &["etcd::data_dir", "kv", "node::replay", "raft"],
         ],
     ),
-    ("etcd::data_dir", &[&["backup", "kv", "proto"]]),
+    ("etcd::data_dir", &[&["backup", "kv", "proto", "os::durable"]]),
     ("etcd::launcher", &[&["config", "net::address"]]),
     ("config", &[&["net::address", "net::tls::settings"]]),
     ("output", &[METRICS, &["config", "os", "storage::error"]]),

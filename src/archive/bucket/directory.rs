@@ -17,6 +17,7 @@ use tempfile::NamedTempFile;
 
 use crate::archive::error::Error;
 use crate::archive::format::name::History;
+use crate::os::durable::sync_directory;
 use crate::os::sync::MutexExt;
 use crate::os::threads::off_loop;
 
@@ -109,7 +110,7 @@ impl Place {
         file.as_file_mut().write_all(bytes)?;
         file.as_file().sync_all()?;
         file.persist(path)?;
-        folder.ancestors().take(missing + 1).try_for_each(|folder| File::open(folder)?.sync_all())
+        folder.ancestors().take(missing + 1).try_for_each(sync_directory)
     }
 
     /// Cleans up after other writers, if that is due. No failure here stops a write.

@@ -1,13 +1,12 @@
 //! Writes a restored store as a backup in etcd's format.
 
-use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
-use tempfile::Builder;
 
 use crate::backup::Export;
+use crate::os::durable;
 
 use super::replay::Restored;
 
@@ -29,7 +28,6 @@ pub(crate) fn export(restored: &Restored, mut out: impl Write) -> io::Result<()>
 /// The place for a backup. A file of that name is replaced only by a complete backup.
 pub(crate) struct BackupFile {
     path: PathBuf,
-    directory: PathBuf,
 }
 
 impl BackupFile {
@@ -40,21 +38,11 @@ impl BackupFile {
         }
         // The target of a symbolic link is replaced, and not the link.
         let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
-        let directory = path.parent().unwrap_or(&path).to_owned();
-        tempfile::tempfile_in(&directory)?;
-        Ok(Self { path, directory })
+        tempfile::tempfile_in(path.parent().unwrap_or(&path))?;
+        Ok(Self { path })
     }
 
     pub(crate) fn write(&self, restored: &Restored) -> io::Result<()> {
-        // In the same directory, because a rename is atomic only within one file system. The name
-        // is fixed, so that the next attempt removes what a crash has left.
-        let partial = self.path.with_added_extension("part");
-        drop(fs::remove_file(&partial));
-        let name = partial.file_name().unwrap_or_default();
-        let mut file = Builder::new().prefix(name).rand_bytes(0).tempfile_in(&self.directory)?;
-        export(restored, file.as_file_mut())?;
-        file.as_file().sync_all()?;
-        file.persist(&self.path)?;
-        File::open(&self.directory)?.sync_all()
+        durable::replace(&self.path, "part", 0o600, |file| export(restored, file))
     }
 }

@@ -4,7 +4,7 @@
 //! database arrives, which is the last of its files. From then on, a start of the member finds
 //! etcd's files replaced, and its refusal names the step that is left.
 
-use std::fs::{self, DirBuilder, File, Permissions};
+use std::fs::{self, DirBuilder, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
@@ -14,6 +14,7 @@ use rustix::fs::{Access, access};
 use crate::backup::Footprint;
 use crate::config::NodeConfig;
 use crate::etcd::data_dir::{DataDir, Paths};
+use crate::os::durable::sync_directory;
 use crate::start::capacity::Capacity;
 use crate::start::import::marker_path;
 use crate::start::import::stale::{
@@ -156,7 +157,7 @@ fn take_back(config: &NodeConfig, directory: &Path, earlier: Earlier<'_>) -> io:
     if let Some(moved) = moved.filter(|moved| moved.exists()) {
         fs::rename(moved, marker)?;
     }
-    sync(directory)?;
+    sync_directory(directory)?;
     let config = NodeConfig { etcd_wal_dir: Some(earlier.log.to_owned()), ..config.clone() };
     EtcdFiles::of(&config, directory).replace_by_note()
 }
@@ -205,12 +206,12 @@ fn place(directory: &Path, staging: &Path, staged_log: &Path, wal_dir: &Path) ->
     for name in segments {
         fs::rename(staged_log.join(&name), wal_dir.join(&name))?;
     }
-    sync(wal_dir)?;
-    sync(&wal_dir.join(".."))?;
+    sync_directory(wal_dir)?;
+    sync_directory(wal_dir.join(".."))?;
     // With this log, and without its snapshot, etcd does not start.
     fs::remove_file(member.join(NOTE))?;
     fs::rename(snap, member.join(NOTE))?;
-    sync(&member)
+    sync_directory(&member)
 }
 
 /// Afterwards, a second swap imports etcd's files like the first.
@@ -236,11 +237,7 @@ fn set_aside(config: &NodeConfig, directory: &Path, used: &Record) -> io::Result
     if let Some(name) = marker.file_name().filter(|_| marker.exists()) {
         fs::rename(&marker, kept.join(name))?;
     }
-    sync(&kept)?;
-    sync(directory)?;
+    sync_directory(&kept)?;
+    sync_directory(directory)?;
     Ok(has_own.then_some(kept))
-}
-
-fn sync(directory: &Path) -> io::Result<()> {
-    File::open(directory)?.sync_all()
 }

@@ -10,6 +10,7 @@ use prost::Message;
 use serde_json::{Map, Value, json};
 
 use crate::kv::Store;
+use crate::os::durable::sync_parent;
 
 use super::messages::{
     ConfState, EtcdRecord, HardState, Owner, SnapshotContent, SnapshotFile, SnapshotMark,
@@ -116,7 +117,7 @@ fn create(
     let mut file = BufWriter::new(file);
     content(&mut file)?;
     file.into_inner()?.sync_all()?;
-    File::open(path.with_file_name("."))?.sync_all()
+    sync_parent(path)
 }
 
 /// The tree in which etcd keeps its members up to 3.5.

@@ -13,6 +13,7 @@ use tracing::{info, warn};
 use crate::config::NodeConfig;
 use crate::etcd::data_dir::Outcome;
 use crate::kv::Store;
+use crate::os::durable::sync_directory;
 use crate::raft::Configuration;
 use crate::start::identity::Bootstrap;
 use crate::testpoints::mutate;
@@ -168,12 +169,12 @@ impl EtcdFiles {
             if self.began_empty {
                 File::create(prepared.join(BEGAN_EMPTY))?;
             }
-            File::open(&prepared)?.sync_all()?;
+            sync_directory(&prepared)?;
             if member.exists() {
                 fs::rename(&member, unused_name(directory, RETIRED))?;
             }
             fs::rename(prepared, member)?;
-            File::open(directory)?.sync_all()?;
+            sync_directory(directory)?;
         }
         self.retire_log()?;
         for (path, record) in self.records {
@@ -194,8 +195,8 @@ impl EtcdFiles {
         for name in segments {
             fs::rename(wal_dir.join(&name), retired.join(&name))?;
         }
-        File::open(retired)?.sync_all()?;
-        File::open(wal_dir)?.sync_all()
+        sync_directory(retired)?;
+        sync_directory(wal_dir)
     }
 
     fn segments(&self) -> io::Result<Vec<OsString>> {

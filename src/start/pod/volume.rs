@@ -2,16 +2,17 @@
 //! ones, so that an upgrade and a rollback keep the member's id and the peers' secret.
 
 use std::fmt::Write as _;
-use std::fs::{self, File, OpenOptions};
+use std::fs;
 use std::io::{self, ErrorKind, Write};
 use std::num::NonZeroU64;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
 use tracing::warn;
 
 use crate::config::{NodeConfig, Peer, Pod, RootPassword};
+use crate::os::durable;
 use crate::start::error::StartError;
 use crate::storage;
 
@@ -132,7 +133,7 @@ pub(super) fn set_aside(
         fs::remove_dir_all(&aside).map_err(failed("remove", &aside))?;
     }
     fs::rename(own, &aside).map_err(failed("move", own))?;
-    sync_parent(&aside).map_err(failed("sync", &pod.volume))?;
+    durable::sync_parent(&aside).map_err(failed("sync", &pod.volume))?;
     Ok(Some(aside))
 }
 
@@ -187,23 +188,9 @@ fn read(path: &Path) -> Result<Option<String>, StartError> {
     }
 }
 
-/// Replaces the file atomically and durably.
 fn replace(path: &Path, text: &str, mode: u32) -> Result<(), StartError> {
-    let temporary = path.with_added_extension("new");
-    let write = || {
-        let mut options = OpenOptions::new();
-        let mut file =
-            options.write(true).create(true).truncate(true).mode(mode).open(&temporary)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_data()?;
-        fs::rename(&temporary, path)?;
-        sync_parent(path)
-    };
-    write().map_err(failed("write", path))
-}
-
-fn sync_parent(path: &Path) -> io::Result<()> {
-    File::open(path.with_file_name("."))?.sync_all()
+    let written = durable::replace(path, "new", mode, |file| file.write_all(text.as_bytes()));
+    written.map_err(failed("write", path))
 }
 
 pub(super) fn failed(op: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StartError {

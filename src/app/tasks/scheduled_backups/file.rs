@@ -14,6 +14,7 @@ use time::{Date, Month, OffsetDateTime, Time};
 use tonic::Status;
 
 use crate::backup::{self, Content, OnDisk};
+use crate::os::durable::sync_directory;
 use crate::os::threads::off_loop;
 use crate::os::{self, Space};
 
@@ -171,7 +172,7 @@ impl Names {
         for marker in ahead.iter().map(|ahead| marker(&ahead.path)) {
             if !marker.exists() {
                 File::create(&marker).at(&marker)?;
-                sync_dir(dir)?;
+                sync_directory(dir).at(dir)?;
             }
         }
         Ok(ahead.into_iter().max_by_key(|ahead| ahead.revision))
@@ -219,10 +220,6 @@ fn revision_of(path: &Path) -> Result<i64, backup::Error> {
 fn ahead(path: PathBuf, store_revision: i64) -> Option<Ahead> {
     let revision = revision_of(&path).ok()?;
     (revision > store_revision).then_some(Ahead { revision, path })
-}
-
-fn sync_dir(dir: &Path) -> Result<(), Error> {
-    File::open(dir).and_then(|dir| dir.sync_all()).at(dir)
 }
 
 /// A backup that was read back.
@@ -324,7 +321,8 @@ impl Writing {
             content.map_err(|source| Error::Damaged { path: self.temporary.clone(), source })?;
         fs::rename(&self.temporary, &self.path).at(&self.path)?;
         self.is_finished = true;
-        let cleanup = sync_dir(&self.dir)
+        let cleanup = sync_directory(&self.dir)
+            .at(&self.dir)
             .and_then(|()| names.keep_ahead(&self.dir, content.revision))
             .and_then(|_| names.retain(&self.dir, keep, self.unix_s));
         Ok(Written { path: self.path.clone(), bytes, content, cleanup })
