@@ -14,6 +14,7 @@ use axum::body::Body;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use axum::response::Response;
 use bytes::Bytes;
+use futures_util::{Stream, StreamExt, stream};
 use http_body::{Body as HttpBody, Frame};
 use tonic::{Code, Status};
 
@@ -59,7 +60,7 @@ pub(super) async fn answer(
     let body = if messages.ended {
         Body::from(json)
     } else {
-        Body::new(Streamed { first: Some(json.into()), messages, is_stream })
+        Body::from_stream(stream::iter([Ok(json.into())]).chain(rest(messages, is_stream)))
     };
     let mut response = Response::new(body);
     *response.headers_mut() = headers(&head.headers);
@@ -133,31 +134,12 @@ impl Messages {
     }
 }
 
-/// A body that is written while the call goes on.
-struct Streamed {
-    /// The JSON that was buffered before the headers were sent.
-    first: Option<Bytes>,
-    messages: Messages,
-    is_stream: bool,
-}
-
-impl HttpBody for Streamed {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        if let Some(first) = self.first.take() {
-            return Poll::Ready(Some(Ok(Frame::data(first))));
-        }
-        let piece = ready!(self.messages.poll(cx));
-        Poll::Ready(piece.map(|piece| match piece {
-            Err(status) if self.is_stream => Ok(Frame::data(last_line(&status))),
-            piece => piece.map(|json| Frame::data(json.into())),
-        }))
-    }
+/// The JSON that is written after the head, while the call goes on.
+fn rest(mut messages: Messages, is_stream: bool) -> impl Stream<Item = Result<Bytes, Status>> {
+    stream::poll_fn(move |cx| messages.poll(cx)).map(move |piece| match piece {
+        Err(status) if is_stream => Ok(last_line(&status)),
+        piece => piece.map(Bytes::from),
+    })
 }
 
 /// The last line of a stream that failed.

@@ -8,7 +8,9 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use bytes::{Bytes, BytesMut};
+use futures_util::stream;
 use http_body::{Body as HttpBody, Frame};
+use http_body_util::StreamBody;
 use prost_reflect::{DeserializeOptions, DynamicMessage, Kind, MessageDescriptor};
 use serde_json::Value;
 use tokio::sync::oneshot;
@@ -200,7 +202,7 @@ pub(super) fn stream(
     let (fault, found) = oneshot::channel();
     let objects = Objects::default();
     let fault = Some(fault);
-    let requests = Requests { json, objects, descriptor, bytes_max, fault };
+    let mut requests = Requests { json, objects, descriptor, bytes_max, fault };
     let fault = Box::pin(async {
         match found.await {
             Ok(status) => status,
@@ -208,7 +210,8 @@ pub(super) fn stream(
             Err(_) => pending().await,
         }
     });
-    (tonic::body::Body::new(requests), fault)
+    let frames = stream::poll_fn(move |cx| requests.poll_next(cx));
+    (tonic::body::Body::new(StreamBody::new(frames)), fault)
 }
 
 /// The requests of a stream. They are read when the call takes them.
@@ -236,16 +239,8 @@ impl Requests {
             }
         }
     }
-}
 
-impl HttpBody for Requests {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         if self.fault.is_none() {
             return Poll::Ready(None);
         }

@@ -9,7 +9,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use futures_util::stream;
 use http_body::{Body as HttpBody, Frame};
+use http_body_util::StreamBody;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -24,8 +26,7 @@ const NO_MEMORY: &str = concat!(
     "\n"
 );
 
-/// A body with one line in each frame.
-pub(crate) struct WholeLines {
+struct Lines {
     /// None after its end.
     pieces: Option<Body>,
     /// The unconsumed rest of the latest piece.
@@ -47,12 +48,13 @@ impl AsRef<[u8]> for Line {
     }
 }
 
-impl WholeLines {
-    /// The lines in `pieces`. `memory` must be empty.
-    pub(crate) fn new(pieces: Body, memory: Held) -> Self {
-        Self { pieces: Some(pieces), piece: Bytes::new(), begun: Vec::new(), memory }
-    }
+/// The body `pieces`, with one line in each frame. `memory` must be empty.
+pub(crate) fn whole_lines(pieces: Body, memory: Held) -> Body {
+    let mut lines = Lines { pieces: Some(pieces), piece: Bytes::new(), begun: Vec::new(), memory };
+    Body::new(StreamBody::new(stream::poll_fn(move |cx| lines.poll_line(cx))))
+}
 
+impl Lines {
     /// The next line, if it ends in the latest piece.
     fn next_line(&mut self) -> Option<Bytes> {
         if self.piece.starts_with(ERROR_START) {
@@ -75,16 +77,8 @@ impl WholeLines {
             Bytes::from_owner(Line { bytes, _memory: self.memory.split_off() })
         })
     }
-}
 
-impl HttpBody for WholeLines {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+    fn poll_line(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         loop {
             if let Some(line) = self.next_line() {
                 return Poll::Ready(Some(Ok(Frame::data(line))));
@@ -112,7 +106,7 @@ mod tests {
         let budget = Arc::new(FairBudget::new(10, 0));
         let memory = Held::empty(&budget, &Arc::default());
         let pieces = tokio_stream::iter(pieces.iter().copied().map(Ok::<_, Infallible>));
-        let mut lines = WholeLines::new(Body::new(axum::body::Body::from_stream(pieces)), memory);
+        let mut lines = whole_lines(Body::new(axum::body::Body::from_stream(pieces)), memory);
         let mut frames = Vec::new();
         while let Some(frame) = poll_fn(|cx| Pin::new(&mut lines).poll_frame(cx)).await {
             frames.push(frame.expect("no error").into_data().expect("data"));

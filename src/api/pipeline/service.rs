@@ -13,7 +13,8 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response, StatusCode, Version, header};
-use http_body::{Body as HttpBody, Frame, SizeHint};
+use http_body::{Body as HttpBody, Frame};
+use http_body_util::BodyExt;
 use tonic::Status;
 use tonic::body::Body;
 use tower::{BoxError, Service};
@@ -25,7 +26,7 @@ use crate::net::listener::{ClientConnection, RequestGuard};
 use crate::telemetry::metrics::{ClientTraffic, Metrics, RequestMetrics, RpcKind};
 
 use super::compression::Encoding;
-use super::json_lines::WholeLines;
+use super::json_lines::whole_lines;
 use super::methods::{LONG, METHODS, SMALL};
 use super::origin::{self, Names};
 use super::request_body::{Arriving, BodyDelivery, Memory, NO_MEMORY, RequestKind, UntilAnswered};
@@ -293,44 +294,28 @@ fn until_sent(response: Response<Body>, admitted: Option<Admitted>) -> Response<
     match admitted {
         Some(mut admitted) if !response.body().is_end_stream() => {
             let response = match admitted.lines.take().filter(|_| response.status().is_success()) {
-                Some(memory) => response.map(|body| Body::new(WholeLines::new(body, memory))),
+                Some(memory) => response.map(|body| whole_lines(body, memory)),
                 None => response,
             };
-            response.map(|body| Body::new(Sending { body, admitted }))
+            response.map(|body| sending(body, admitted))
         }
         Some(_) | None => response,
     }
 }
 
-/// A response body, with the reservations that it holds until it is sent.
-struct Sending {
-    body: Body,
-    admitted: Admitted,
-}
-
-impl HttpBody for Sending {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        if let (Some(traffic), Some(Ok(frame))) = (&self.admitted.traffic, &frame) {
-            traffic.sent_bytes.inc_by(frame.data_ref().map_or(0, Bytes::len) as u64);
+/// Counts the bytes of `body`, and holds the reservations of `admitted` as long as `body` exists.
+fn sending(body: Body, admitted: Admitted) -> Body {
+    let is_grpc = admitted.is_grpc;
+    let count = move |frame: &Frame<Bytes>| {
+        // A closure that named only a field would leave the other fields behind.
+        let admitted = &admitted;
+        if let (Some(traffic), Some(data)) = (&admitted.traffic, frame.data_ref()) {
+            traffic.sent_bytes.inc_by(data.len() as u64);
         }
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    /// Hides the size of a gRPC response, so that hyper sends no `content-length`.
-    fn size_hint(&self) -> SizeHint {
-        if self.admitted.is_grpc { SizeHint::default() } else { self.body.size_hint() }
-    }
+    };
+    let body = body.inspect_frame(count);
+    // `map_frame` hides the size of a gRPC response, so that hyper sends no `content-length`.
+    if is_grpc { Body::new(body.map_frame(|frame| frame)) } else { Body::new(body) }
 }
 
 #[cfg(test)]
