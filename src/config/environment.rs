@@ -9,9 +9,6 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
 
-use figment::value::{Dict, Map};
-use figment::{Metadata, Profile, Provider};
-
 use super::fault::has_comment;
 use super::variables::{Kind, VARIABLES, Variable};
 use super::{Fault, PREFIX, names, value};
@@ -133,17 +130,6 @@ impl Environment {
                 self.warnings.push(format!("{RUST_LOG}={raw:?} is ignored: expected {expected}"));
             }
         }
-    }
-}
-
-impl Provider for Environment {
-    fn metadata(&self) -> Metadata {
-        Metadata::named("environment")
-    }
-
-    fn data(&self) -> Result<Map<Profile, Dict>, figment::Error> {
-        let values = self.set.iter().map(|(name, raw)| ((*name).to_owned(), raw.clone().into()));
-        Ok(Profile::Default.collect(values.collect::<Dict>()))
     }
 }
 

@@ -39,8 +39,8 @@ use std::ffi::OsString;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::num::NonZeroU64;
 
-use figment::value::{Dict, Map};
-use figment::{Figment, Metadata, Profile, Provider};
+use figment::Figment;
+use figment::providers::Serialized;
 
 use crate::net::address::HostPort;
 
@@ -152,22 +152,6 @@ impl Fnv1a {
     }
 }
 
-/// The fixed defaults of [`VARIABLES`]: written as a user would write them, read by the same code.
-struct Defaults;
-
-impl Provider for Defaults {
-    fn metadata(&self) -> Metadata {
-        Metadata::named("default")
-    }
-
-    fn data(&self) -> Result<Map<Profile, Dict>, figment::Error> {
-        let values = VARIABLES
-            .iter()
-            .filter_map(|variable| Some((variable.name.to_owned(), variable.fixed?.into())));
-        Ok(Profile::Default.collect(values.collect::<Dict>()))
-    }
-}
-
 /// Reads one variable at a time and collects the faults.
 struct Reader {
     /// The variables that are set, over the defaults.
@@ -180,8 +164,11 @@ struct Reader {
 
 impl Reader {
     fn new(environment: Environment) -> Self {
-        let values = Figment::from(Defaults).merge(&environment).extract().expect("strings");
         let Environment { set, faults, warnings, has_notify_socket } = environment;
+        // The defaults are written as a user would write them, and are read by the same code.
+        let defaults = VARIABLES.iter().filter_map(|one| Some((one.name, one.fixed?)));
+        let layers = defaults.fold(Figment::new(), Figment::merge).merge(Serialized::globals(&set));
+        let values = layers.extract().expect("strings");
         Self { values, set, faults, warnings, has_notify_socket }
     }
 
