@@ -28,7 +28,7 @@ use super::host::Host;
 use super::remedies::Remedies;
 use super::serve::{ClientLinks, Clients, Consensus, Network};
 use super::settings::{
-    REQUESTS_MAX, first_status, limits, members, new_metrics, replica_config, tick,
+    REQUESTS_MAX, engine_config, first_status, limits, members, new_metrics, tick,
     write_memory_bytes,
 };
 use super::unused;
@@ -194,7 +194,7 @@ impl Assembly<'_> {
         })?;
 
         // `consensus` runs the driver and the peer port. The engine waits for the survey.
-        let settings = replica_config(config, identity, bootstrap, own, replayed.restarts);
+        let settings = engine_config(config, identity, bootstrap, own, replayed.restarts);
         let confirm_ticks = settings.raft.election_ticks_max;
         let engine =
             Engine::new(settings, replayed.restored, replayed.latest_snapshot, replayed.log_bytes);

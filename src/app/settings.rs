@@ -107,7 +107,7 @@ pub(super) fn tick(config: &NodeConfig) -> Duration {
     driver::tick_length(Duration::from_millis(config.heartbeat_interval_ms))
 }
 
-pub(super) fn replica_config(
+pub(super) fn engine_config(
     config: &NodeConfig,
     identity: &Identity,
     bootstrap: &Bootstrap,
@@ -216,7 +216,7 @@ mod tests {
             ];
             let config = NodeConfig::from_pairs(times_ms.map(|(name, ms)| (name, ms.to_string())));
             let config = config.expect("a valid configuration");
-            let raft = replica_config(
+            let raft = engine_config(
                 &config,
                 &Identity::configured(&config),
                 &bootstrap,

@@ -80,7 +80,7 @@ pub use alarm::ALARMS_MAX;
 pub use auth::read::AuthRead;
 pub use auth::{
     Access, Auth, AuthAnswer, AuthRequest, AuthResponse, AuthSwitch, Credential, Envelope,
-    Identity, Origin, Permission, PermissionKind, ROOT, UserRecord,
+    Identity, Permission, PermissionKind, Principal, ROOT, UserRecord,
 };
 pub use command::Command;
 pub use command::codec::DecodeError;
@@ -117,4 +117,4 @@ pub use watch::{ChangeReader, Compacted, History, KeySet, KeySetIndex, RevisionR
 
 // The names of release 0.1.0.
 #[doc(hidden)]
-pub use snapshot::SnapshotLoader as SnapshotImport;
+pub use self::{auth::Principal as Origin, snapshot::SnapshotLoader as SnapshotImport};

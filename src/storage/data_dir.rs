@@ -216,7 +216,7 @@ fn is_data(name: &str) -> bool {
         || TEXTS.contains(&name)
         || name == super::meta::replica_progress::FILE
         || [fence::FILE, fence::WITNESS_FILE].contains(&name)
-        || [numbers::ORIGIN, numbers::FAMILY, numbers::FORCE_REFUSALS]
+        || [numbers::FOUNDED, numbers::FAMILY, numbers::FORCE_REFUSALS]
             .iter()
             .any(|file| file.name == name)
 }

@@ -42,7 +42,7 @@ pub use meta::fence::{Fence, FenceReason, Newer, Witness};
 pub use meta::identity_file::read as identity;
 pub use meta::new_cluster::{NewCluster, read as new_cluster, write as record_new_cluster};
 pub(crate) use meta::numbers::LEADER_FAULTS;
-pub use meta::numbers::{FAMILY, FORCE_REFUSALS, NumberFile, ORIGIN, REMOVED, SERVED_IN};
+pub use meta::numbers::{FAMILY, FORCE_REFUSALS, FOUNDED, NumberFile, REMOVED, SERVED_IN};
 pub use meta::peer_directories::{
     DirectoriesFile, PeerDirectories, Rejoined, recorded_directories, rejoined,
 };

@@ -14,7 +14,7 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use prost::Message as _;
 use raft_node::kv::{
-    AuthRequest, Command, DeleteRangeRequest, Envelope, Identity, Origin, PutRequest, RequestOp,
+    AuthRequest, Command, DeleteRangeRequest, Envelope, Identity, Principal, PutRequest, RequestOp,
     TxnRequest,
 };
 use raft_node::proto::etcdserverpb as pb;
@@ -190,7 +190,7 @@ fn arbitrary_committed_entry_causes_no_panic() {
     let delete = DeleteRangeRequest { key: "a".into(), range_end, prev_kv: true };
     let commands = [Command::Put(put), Command::DeleteRange(delete), Command::Txn(some_txn())];
     let identity = Identity { user: "ann".into(), revision: 3 };
-    let origins = [Origin::default(), Origin::Client(identity), Origin::Member];
+    let origins = [Principal::default(), Principal::Client(identity), Principal::Member];
     let envelopes = commands.into_iter().flat_map(|command| {
         origins.clone().map(|origin| Envelope { origin, command: command.clone() })
     });

@@ -144,7 +144,7 @@ impl MembershipService {
     ///
     /// A DNS lookup occupies a thread even after its caller has left. So only the names of members
     /// are resolved, which this member dials anyway, with one lookup per name at a time.
-    async fn check_origin(
+    async fn check_caller(
         &self,
         extensions: &Extensions,
         id: NodeId,
@@ -200,7 +200,7 @@ impl Membership for MembershipService {
                 return Err(refusal_to_rejoin(NotRegistered::OtherCluster));
             }
             self.membership.note_rejoin_request(id, &address);
-            self.check_origin(&extensions, id, &address).await?;
+            self.check_caller(&extensions, id, &address).await?;
             self.membership.check_address(id, &address).await.map_err(refusal_to_rejoin)?;
             check_capacity(&self.membership, &metadata, id, true).await?;
             let met = met.into_iter();
@@ -349,7 +349,7 @@ mod tests {
         let mut extensions = Extensions::new();
         extensions.insert(connection);
         let address = parse_address(address).expect("an address");
-        let checked = service.check_origin(&extensions, id(member), &address).await;
+        let checked = service.check_caller(&extensions, id(member), &address).await;
         checked.map_err(|status| status.code())
     }
 

@@ -1,7 +1,7 @@
 //! Calls with a JSON Web Token from before a change of users or roles.
 
 use crate::handlers::{Caller, Consistency, Credentials, JwtOptions, Tokens};
-use crate::kv::{AuthRequest, Command, Envelope, Error, LeaseId, Origin, RangeRequest};
+use crate::kv::{AuthRequest, Command, Envelope, Error, LeaseId, Principal, RangeRequest};
 
 use super::auth::{TOKEN_TTL, enable, passwords, with_users};
 use super::member;
@@ -22,7 +22,7 @@ async fn old_token_suffices_for_calls_without_key_permissions() {
     let login = server.authenticate("bob", "bob".to_owned(), None).await.expect("known");
     let bob = Caller::new(None, Credentials::Token(login.response.1.into()));
     let command = Command::Auth(AuthRequest::RoleAdd { name: "another".to_owned() });
-    let change = node.handle.propose(Envelope { origin: Origin::Member, command }).await;
+    let change = node.handle.propose(Envelope { origin: Principal::Member, command }).await;
     change.expect("applied").answer.expect("added");
 
     let range = RangeRequest { key: "k".into(), ..RangeRequest::default() };

@@ -61,7 +61,7 @@ pub(crate) struct SurveyParts {
 
 impl SurveyParts {
     /// The parts for the member in `disk`, and where its verdict will arrive. A directory without a
-    /// history gets its origin now.
+    /// history gets its founding time now.
     pub(crate) fn new(
         config: &NodeConfig,
         identity: &Identity,
@@ -73,7 +73,7 @@ impl SurveyParts {
         let (disk, (verdict, decided)) = (disk.clone(), watch::channel(None));
         if !storage::has_data(&disk) {
             let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-            storage::ORIGIN.write(&disk, now.as_millis() as u64)?;
+            storage::FOUNDED.write(&disk, now.as_millis() as u64)?;
         }
         let learned = Some(storage::FAMILY.read(&disk)?).filter(|family| *family != 0);
         let family = (!identity.peers.is_empty()).then_some(identity.plain_cluster_id).or(learned);
@@ -90,7 +90,7 @@ impl SurveyParts {
                 .map(|one| EntryId { term: Term(one.last.term), index: Index(one.last.index) }),
             directory,
             process: rand::random(),
-            lineage: Lineage { origin_ms: storage::ORIGIN.read(&disk)?, family },
+            lineage: Lineage { founded_ms: storage::FOUNDED.read(&disk)?, family },
             initial: bootstrap.first.voters.clone(),
             configured: identity.others.iter().map(HostPort::to_string).collect(),
             formation: bootstrap.formation,
@@ -365,7 +365,7 @@ impl Task {
         if std::mem::replace(&mut self.stored, lineage) != lineage {
             let disk = self.disk.clone();
             let store = move || {
-                storage::ORIGIN.write(&disk, lineage.origin_ms)?;
+                storage::FOUNDED.write(&disk, lineage.founded_ms)?;
                 storage::FAMILY.write(&disk, lineage.family.unwrap_or_default())
             };
             // If this fails, the next start learns the lineage again.

@@ -14,7 +14,7 @@ use crate::node::{EntryTime, Handle, Interval};
 use crate::proto::raft as wire;
 use crate::raft::NodeId;
 use crate::telemetry::metrics::Metrics;
-use crate::telemetry::trace::{AskMembers, Exporter, MemberTimes, Origin, Tracer};
+use crate::telemetry::trace::{AskMembers, Exporter, MemberTimes, Reporter, Tracer};
 use crate::transport::PeerCalls;
 
 /// How long the connection to the collector may take.
@@ -45,9 +45,9 @@ pub(crate) fn start(
         Box::pin(members_times(handle.clone(), Arc::clone(&peer_calls), entries))
     });
     let (service, member) = (settings.service_name.clone(), config.node_name.clone());
-    let origin = Origin { service, member };
+    let reporter = Reporter { service, member };
     let (exporter, tracer) =
-        Exporter::with_tracer(settings.samples_per_million, origin, ask, metrics.traces.clone());
+        Exporter::with_tracer(settings.samples_per_million, reporter, ask, metrics.traces.clone());
     // The connection is made in a task, since it has tasks of its own.
     runtime.spawn(async move { exporter.run(dialer.connect_lazily(&endpoint)).await });
     Some(tracer)

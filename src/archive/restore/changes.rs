@@ -13,7 +13,7 @@ use crate::archive::error::Failure;
 use crate::archive::format::name::Label;
 use crate::archive::objects::Archive;
 use crate::archive::time::Moment;
-use crate::kv::{EventKind, KeyValue, Origin, Store};
+use crate::kv::{EventKind, KeyValue, Principal, Store};
 
 use super::replay::{Applied, Limits, Replay, Restored};
 use super::target::Target;
@@ -142,14 +142,14 @@ pub async fn changes<B: Bucket>(
     Ok((gaps, state))
 }
 
-fn describe(Applied { record, origin, revocation, is_undo, store }: Applied<'_>) -> Change<'_> {
+fn describe(Applied { record, principal, revocation, is_undo, store }: Applied<'_>) -> Change<'_> {
     let cause = revocation.map_or(Cause::Write, |request| match request.expired_in {
         Some(_) => Cause::Expiry(request.id.0),
         None => Cause::Revocation(request.id.0),
     });
-    let user = match origin {
-        Origin::Client(identity) => Some(identity.user).filter(|user| !user.is_empty()),
-        Origin::Member => None,
+    let user = match principal {
+        Principal::Client(identity) => Some(identity.user).filter(|user| !user.is_empty()),
+        Principal::Member => None,
     };
     let at = Moment { revision: record.revision, time_ms: record.applied_ms };
     Change { at, uncertainty_ms: record.uncertainty_ms, user, cause, is_undo, store }

@@ -15,7 +15,7 @@ use crate::archive::format::segment::{ArchivedEntry, Link, Point, Segment};
 use crate::archive::objects::Archive;
 use crate::archive::time::Moment;
 use crate::kv::{
-    Command, Envelope, KeyValue, LeaseRevokeRequest, LogPosition, Machine, Origin, RangeRequest,
+    Command, Envelope, KeyValue, LeaseRevokeRequest, LogPosition, Machine, Principal, RangeRequest,
     RequestOp, SnapshotError, SnapshotLoader, Store,
 };
 
@@ -72,7 +72,7 @@ impl Restored {
 /// A command that has just changed keys.
 pub(super) struct Applied<'a> {
     pub(super) record: &'a ArchivedEntry,
-    pub(super) origin: Origin,
+    pub(super) principal: Principal,
     pub(super) revocation: Option<LeaseRevokeRequest>,
     pub(super) is_undo: bool,
     pub(super) store: &'a Store,
@@ -273,7 +273,7 @@ impl<B: Bucket> Replay<'_, B> {
                 let command = Envelope::decode(&record.command);
                 let command = command.map_err(|_| Error::LaterRelease(path()))?;
                 let at = LogPosition { term: end.term, index: end.index };
-                let origin = command.origin.clone();
+                let principal = command.origin.clone();
                 let revocation = match command.command {
                     Command::LeaseRevoke(request) => Some(request),
                     _ => None,
@@ -283,7 +283,7 @@ impl<B: Bucket> Replay<'_, B> {
                 let _ = state.machine.apply(at, command);
                 let store = state.machine.store();
                 if store.revision() == end.revision && end.revision > state.end.revision {
-                    (self.observe)(Applied { record, origin, revocation, is_undo, store });
+                    (self.observe)(Applied { record, principal, revocation, is_undo, store });
                 }
                 (state.time_ms, state.uncertainty_ms) = (record.applied_ms, record.uncertainty_ms);
             }

@@ -10,8 +10,8 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 
 use crate::kv::{
-    self, Access, AuthRequest, Command, Envelope, Identity, LeaseId, LogPosition, Machine, Origin,
-    RequestOp,
+    self, Access, AuthRequest, Command, Envelope, Identity, LeaseId, LogPosition, Machine,
+    Principal, RequestOp,
 };
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
@@ -67,7 +67,7 @@ impl Replay {
         // An entry may take two commands, and the store keeps no position.
         let at = LogPosition { term: 1, index: self.machine.applied() + 1 };
         let is_txn = matches!(command, Command::Txn(_));
-        match self.machine.apply(at, Envelope { origin: Origin::Member, command }) {
+        match self.machine.apply(at, Envelope { origin: Principal::Member, command }) {
             // etcd validates a request before it writes it to the log.
             Err(kv::Error::TooManyOps | kv::Error::DuplicateKey) => {
                 Err("it is a transaction that only etcd accepts")

@@ -15,7 +15,7 @@ const ALLOW_NONE: &str = "ALLOW_NONE_AUTHENTICATION";
 const DATA_DIR: &str = "ETCD_DATA_DIR";
 /// The image writes the variables with this prefix to its configuration file.
 const FOR_FILE: &str = "ETCD_CFG_";
-const ORIGIN: &str = "Bitnami's default";
+const LABEL: &str = "Bitnami's default";
 
 /// Bitnami's variables that have the same prefix as etcd's own.
 pub(super) const VARIABLES: [&str; 3] = [PASSWORD, PASSWORD_FILE, FROM_SNAPSHOT];
@@ -35,7 +35,7 @@ fn config_file(environment: &Environment, root: &Path) -> Option<String> {
 pub(super) fn add_config_file(settings: &mut Settings, environment: &Environment, root: &Path) {
     if let Some(value) = config_file(environment, root) {
         let flag = flags::find("config-file").expect("it is in the table");
-        settings.entry(flag.name).or_insert(Setting { flag, value, origin: ORIGIN.to_owned() });
+        settings.entry(flag.name).or_insert(Setting { flag, value, label: LABEL.to_owned() });
     }
 }
 
@@ -59,7 +59,7 @@ pub(super) fn translate(translation: &mut Translation, environment: &Environment
     }
     if is_image(environment) {
         if config_file(environment, root).is_none() {
-            translation.default_to("listen-client-urls", "http://0.0.0.0:2379", ORIGIN);
+            translation.default_to("listen-client-urls", "http://0.0.0.0:2379", LABEL);
         }
         data_dir(translation, &root.join("bitnami/etcd"));
         refuse_variables_for_file(translation, environment);
@@ -80,16 +80,16 @@ fn data_dir(translation: &mut Translation, volume: &Path) {
     }
     let data = volume.join("data");
     let shown = data.display().to_string();
-    translation.default_to("data-dir", &shown, ORIGIN);
+    translation.default_to("data-dir", &shown, LABEL);
     let named = members::data_dir(translation);
     if members::has_data(Path::new(&named)) || !members::has_data(&data) {
         return;
     }
-    if translation.origins("RAFT_DATA_DIR") == [DATA_DIR] {
+    if translation.labels("RAFT_DATA_DIR") == [DATA_DIR] {
         translation
             .warn("data-dir", &format!(" is ignored, as by Bitnami: the data are in {shown}"));
         translation.unset("data-dir");
-        translation.default_to("data-dir", &shown, ORIGIN);
+        translation.default_to("data-dir", &shown, LABEL);
     } else {
         let reason = format!("it has no data, and {shown} has. Name that, or move it away");
         translation.refuse("data-dir", &reason);

@@ -28,20 +28,20 @@ pub(super) fn read(file: &Setting, warnings: &mut Vec<String>) -> Result<Setting
     let bytes = std::fs::read(&file.value).map_err(|why| format!("cannot be read: {why}"));
     bytes
         .and_then(|bytes| parse(&bytes, warnings))
-        .map_err(|why| format!("{}={:?}: {why}", file.origin, file.value))
+        .map_err(|why| format!("{}={:?}: {why}", file.label, file.value))
 }
 
 fn parse(bytes: &[u8], warnings: &mut Vec<String>) -> Result<Settings, String> {
     let document = yaml::load(bytes).map_err(|why| format!("is not YAML: {why}"))?;
     let mut settings = Settings::new();
     let mut add = |path: String, flag: Option<Flag>, value: &Node| {
-        let origin = format!("{} in the configuration file", path.escape_debug());
+        let label = format!("{} in the configuration file", path.escape_debug());
         let Some(flag) = flag else {
-            warnings.push(format!("{origin} is ignored: it is not a setting of this member"));
+            warnings.push(format!("{label} is ignored: it is not a setting of this member"));
             return Ok(());
         };
         let text = as_text(flag, value).ok_or_else(|| format!("{path} must be a plain value"))?;
-        let setting = Setting { flag, value: text, origin };
+        let setting = Setting { flag, value: text, label };
         if !matches!(value, Node::Null) && !setting.is_unset() {
             settings.insert(flag.name, setting);
         }

@@ -62,7 +62,7 @@ pub(super) fn parse_arguments(arguments: &[OsString]) -> Result<(Command, Settin
                     None if !flag.takes_value => "true".to_owned(),
                     None => words.next().ok_or_else(|| format!("--{name} needs a value"))?,
                 };
-                settings.insert(flag.name, Setting { flag, value, origin: format!("--{name}") });
+                settings.insert(flag.name, Setting { flag, value, label: format!("--{name}") });
             }
         }
     }
@@ -100,18 +100,18 @@ pub(super) fn collect(
             }
             continue;
         };
-        if let Some(Setting { origin, .. }) = settings.get(flag.name) {
-            warnings.push(format!("{variable} is ignored: {origin} takes precedence"));
+        if let Some(Setting { label, .. }) = settings.get(flag.name) {
+            warnings.push(format!("{variable} is ignored: {label} takes precedence"));
             continue;
         }
         let value = value.to_str().ok_or_else(|| format!("{variable} is not UTF-8"))?.to_owned();
-        settings.insert(flag.name, Setting { flag, value, origin: variable.clone() });
+        settings.insert(flag.name, Setting { flag, value, label: variable.clone() });
     }
     settings.retain(|_, setting| !setting.is_unset());
     if let Some(file) = settings.remove("config-file") {
         let replaced = std::mem::replace(&mut settings, config_file::read(&file, &mut warnings)?);
-        warnings.extend(replaced.values().map(|Setting { origin, .. }| {
-            format!("{origin} is ignored: as in etcd, only the configuration file counts")
+        warnings.extend(replaced.values().map(|Setting { label, .. }| {
+            format!("{label} is ignored: as in etcd, only the configuration file counts")
         }));
     }
     Ok(Translation::new(settings, warnings))

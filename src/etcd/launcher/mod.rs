@@ -166,9 +166,9 @@ fn configure(
     }
     let pairs = environment.into_iter().map(|(name, value)| (name.into(), value));
     let mut config = NodeConfig::for_this_process(pairs).map_err(|faults| {
-        let lines = faults.iter().map(|fault| match &translation.origins(&fault.variable)[..] {
+        let lines = faults.iter().map(|fault| match &translation.labels(&fault.variable)[..] {
             [] => fault.to_string(),
-            origins => format!("{fault} (from {})", origins.join(", ")),
+            labels => format!("{fault} (from {})", labels.join(", ")),
         });
         lines.collect::<Vec<_>>().join("\n")
     })?;

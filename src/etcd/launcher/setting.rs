@@ -9,7 +9,7 @@ pub(super) struct Setting {
     pub(super) flag: Flag,
     pub(super) value: String,
     /// As the operator wrote it: `--name`, `ETCD_NAME`, or a key of the file.
-    pub(super) origin: String,
+    pub(super) label: String,
 }
 
 impl Setting {

@@ -37,9 +37,9 @@ impl Translation {
         parse: impl FnOnce(&str) -> Result<T, String>,
     ) -> Option<T> {
         debug_assert!(flags::find(flag).is_some(), "--{flag} is not in the table");
-        let Setting { value, origin, .. } = self.settings.get(flag)?;
+        let Setting { value, label, .. } = self.settings.get(flag)?;
         self.read.insert(flag);
-        let fault = |expected| format!("{origin}={value:?}: expected {expected}");
+        let fault = |expected| format!("{label}={value:?}: expected {expected}");
         parse(value).map_err(|expected| self.errors.push(fault(expected))).ok()
     }
 
@@ -88,9 +88,9 @@ impl Translation {
     }
 
     /// Replaces etcd's default of `flag`.
-    pub(super) fn default_to(&mut self, flag: &'static str, value: &str, origin: &str) {
+    pub(super) fn default_to(&mut self, flag: &'static str, value: &str, label: &str) {
         let flag = flags::find(flag).expect("it is in the table");
-        let setting = Setting { flag, value: value.to_owned(), origin: origin.to_owned() };
+        let setting = Setting { flag, value: value.to_owned(), label: label.to_owned() };
         self.settings.entry(flag.name).or_insert(setting);
     }
 
@@ -100,15 +100,15 @@ impl Translation {
 
     /// Logs `remark` about `flag`, if that is set.
     pub(super) fn warn(&mut self, flag: &str, remark: &str) {
-        if let Some(Setting { origin, .. }) = self.settings.get(flag) {
-            self.warnings.push(format!("{origin}{remark}"));
+        if let Some(Setting { label, .. }) = self.settings.get(flag) {
+            self.warnings.push(format!("{label}{remark}"));
         }
     }
 
     /// Refuses to start if `flag` is set.
     pub(super) fn refuse(&mut self, flag: &str, reason: &str) {
-        if let Some(Setting { origin, .. }) = self.settings.get(flag) {
-            self.errors.push(format!("{origin} is refused: {reason}"));
+        if let Some(Setting { label, .. }) = self.settings.get(flag) {
+            self.errors.push(format!("{label} is refused: {reason}"));
         }
     }
 
@@ -117,24 +117,24 @@ impl Translation {
     }
 
     /// The settings that `variable` comes from.
-    pub(super) fn origins(&self, variable: &str) -> Vec<&str> {
+    pub(super) fn labels(&self, variable: &str) -> Vec<&str> {
         let sources = self.settings.values().filter(|one| one.flag.treatment.sets(variable));
-        sources.map(|setting| setting.origin.as_str()).collect()
+        sources.map(|setting| setting.label.as_str()).collect()
     }
 
     /// A line for each setting that has become variables, or that has no effect and no warning.
     pub(super) fn fates(&self) -> Vec<String> {
-        let fate = |Setting { flag, origin, .. }: &Setting| {
+        let fate = |Setting { flag, label, .. }: &Setting| {
             let set = self.variables.iter().filter(|(name, _)| flag.treatment.sets(name));
             let set: Vec<_> = set.map(|(name, value)| format!("{name}={value}")).collect();
             let is_about = |line: &String| {
-                line.strip_prefix(origin).is_some_and(|rest| rest.starts_with([' ', ':', '=']))
+                line.strip_prefix(label).is_some_and(|rest| rest.starts_with([' ', ':', '=']))
             };
             if self.read.contains(flag.name) && !set.is_empty() {
-                return Some(format!("{origin} becomes {}", set.join(" ")));
+                return Some(format!("{label} becomes {}", set.join(" ")));
             }
             let is_explained = self.warnings.iter().chain(&self.errors).any(is_about);
-            (!is_explained).then(|| format!("{origin} changes nothing"))
+            (!is_explained).then(|| format!("{label} changes nothing"))
         };
         self.settings.values().filter_map(fate).collect()
     }

@@ -24,7 +24,7 @@ mod turns;
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
-use crate::kv::{self, Access, Command, Envelope, Identity, KeySet, Origin, Store};
+use crate::kv::{self, Access, Command, Envelope, Identity, KeySet, Principal, Store};
 use crate::testpoints::mutate;
 
 use super::{ConnectionId, Error, Server};
@@ -83,10 +83,10 @@ impl Caller {
         Self::new(None, Credentials::Member)
     }
 
-    /// Whether it has credentials that `origin` ignores, because authentication was off.
-    pub(super) fn is_missing_from(&self, origin: &Origin) -> bool {
+    /// Whether it has credentials that `principal` ignores, because authentication was off.
+    pub(super) fn is_missing_from(&self, principal: &Principal) -> bool {
         matches!(self.credentials, Credentials::Token(_) | Credentials::Certificate(_))
-            && *origin == Origin::default()
+            && *principal == Principal::default()
     }
 }
 
@@ -129,9 +129,9 @@ impl Server {
     /// The user that `caller` is, as far as this member can verify it. While authentication is off,
     /// it can verify certificates, but not the cluster's own tokens.
     pub fn verified_user(&self, caller: &Caller) -> Option<Arc<str>> {
-        match self.origin_now(caller, &|_: &Store, _: &mut Origin| Ok(())) {
-            Ok(Origin::Client(identity)) if !identity.user.is_empty() => Some(identity.user),
-            Ok(Origin::Client(_) | Origin::Member) | Err(_) => None,
+        match self.principal_now(caller, &|_: &Store, _: &mut Principal| Ok(())) {
+            Ok(Principal::Client(identity)) if !identity.user.is_empty() => Some(identity.user),
+            Ok(Principal::Client(_) | Principal::Member) | Err(_) => None,
         }
     }
 
@@ -159,17 +159,17 @@ impl Server {
         caller: &Caller,
         access: Access<'_>,
     ) -> Result<ReadPermit, Error> {
-        let check = |store: &Store, origin: &mut Origin| match origin {
-            Origin::Client(identity) => store.permits(identity, access),
-            Origin::Member => Ok(()),
+        let check = |store: &Store, principal: &mut Principal| match principal {
+            Principal::Client(identity) => store.permits(identity, access),
+            Principal::Member => Ok(()),
         };
         let before = self.handle.auth().revision();
-        let revision = match self.origin(caller, check).await? {
+        let revision = match self.principal(caller, check).await? {
             // Some accesses permit a user who was identified at an older revision.
-            Origin::Client(identity) if identity.revision > 0 => {
+            Principal::Client(identity) if identity.revision > 0 => {
                 Some(identity.revision).max(before)
             }
-            Origin::Client(_) | Origin::Member => before,
+            Principal::Client(_) | Principal::Member => before,
         };
         Ok(ReadPermit { revision })
     }
@@ -189,7 +189,7 @@ impl Server {
         Err(kv::Error::OldAuthRevision.into())
     }
 
-    /// `command` with its origin, for the log. Checks that `caller` may propose it.
+    /// `command` with its principal, for the log. Checks that `caller` may propose it.
     pub(super) async fn attributed(
         &self,
         caller: &Caller,
@@ -203,14 +203,14 @@ impl Server {
         if matches!(caller.credentials, Credentials::Member) {
             // Marked even while authentication is off, since it may be on when the command is
             // applied.
-            envelope.origin = Origin::Member;
+            envelope.origin = Principal::Member;
         } else if self.handle.auth().revision().is_some() {
             let command = &envelope.command;
-            let check = |store: &Store, origin: &mut Origin| {
-                store.renew_identity(origin, command);
-                store.permits_command(origin, command)
+            let check = |store: &Store, principal: &mut Principal| {
+                store.renew_identity(principal, command);
+                store.permits_command(principal, command)
             };
-            envelope.origin = self.origin(caller, check).await?;
+            envelope.origin = self.principal(caller, check).await?;
         }
         Ok(envelope)
     }
@@ -221,9 +221,9 @@ impl Server {
         caller: &Caller,
         keys: &KeySet,
     ) -> Result<WatchOwner, Error> {
-        let check = |store: &Store, origin: &mut Origin| match origin {
-            Origin::Client(identity) => store.permits(identity, Access::Watch(keys)),
-            Origin::Member => Ok(()),
+        let check = |store: &Store, principal: &mut Principal| match principal {
+            Principal::Client(identity) => store.permits(identity, Access::Watch(keys)),
+            Principal::Member => Ok(()),
         };
         let has_token = matches!(caller.credentials, Credentials::Token(_));
         if has_token && self.handle.auth().revision().is_none() {
@@ -231,8 +231,8 @@ impl Server {
             // leader, so an error leaves it without a user.
             let _ = self.handle.read_index().await;
         }
-        let user = match (self.origin(caller, check).await?, &caller.credentials) {
-            (Origin::Client(identity), _) if identity.revision > 0 => Some(identity.user),
+        let user = match (self.principal(caller, check).await?, &caller.credentials) {
+            (Principal::Client(identity), _) if identity.revision > 0 => Some(identity.user),
             (_, Credentials::Certificate(name)) => Some(Arc::clone(name)),
             (_, Credentials::None | Credentials::Token(_) | Credentials::Member) => None,
         };
@@ -240,31 +240,31 @@ impl Server {
     }
 
     /// Identifies `caller` and runs `check` for it. A rejection is repeated after a read index.
-    async fn origin(
+    async fn principal(
         &self,
         caller: &Caller,
-        check: impl Fn(&Store, &mut Origin) -> Result<(), kv::Error>,
-    ) -> Result<Origin, Error> {
+        check: impl Fn(&Store, &mut Principal) -> Result<(), kv::Error>,
+    ) -> Result<Principal, Error> {
         if !matches!(caller.credentials, Credentials::Member) {
             self.wait_for_root().await?;
         }
         if self.handle.auth().revision().is_none() {
-            return Ok(Origin::default());
+            return Ok(Principal::default());
         }
-        if let Ok(origin) = self.origin_now(caller, &check) {
-            return Ok(origin);
+        if let Ok(principal) = self.principal_now(caller, &check) {
+            return Ok(principal);
         }
         // This member may lag and not know the permission yet.
         self.handle.read_index().await?;
-        self.origin_now(caller, &check)
+        self.principal_now(caller, &check)
     }
 
     /// Identifies `caller` and runs `check`, against the state that this member has applied.
-    fn origin_now(
+    fn principal_now(
         &self,
         caller: &Caller,
-        check: &impl Fn(&Store, &mut Origin) -> Result<(), kv::Error>,
-    ) -> Result<Origin, Error> {
+        check: &impl Fn(&Store, &mut Principal) -> Result<(), kv::Error>,
+    ) -> Result<Principal, Error> {
         let claims = match (&caller.credentials, caller.verified.get()) {
             (_, Some(verified)) => Some(verified.clone()),
             (Credentials::Token(token), None) => {
@@ -273,21 +273,21 @@ impl Server {
             (Credentials::Certificate(name), None) => Some(Claims::certified(name)),
             (Credentials::None | Credentials::Member, None) => None,
         };
-        let (origin, checked, keys) = self.handle.with_store(|store| {
+        let (principal, checked, keys) = self.handle.with_store(|store| {
             let auth = store.auth();
-            let mut origin = match (&claims, &caller.credentials) {
-                (Some(claims), _) => Origin::Client(Identity {
+            let mut principal = match (&claims, &caller.credentials) {
+                (Some(claims), _) => Principal::Client(Identity {
                     user: Arc::clone(&claims.user),
                     revision: claims.revision.unwrap_or(auth.revision()),
                 }),
-                (None, Credentials::Member) => Origin::Member,
-                (None, _) => Origin::default(),
+                (None, Credentials::Member) => Principal::Member,
+                (None, _) => Principal::default(),
             };
-            let checked = check(store, &mut origin);
+            let checked = check(store, &mut principal);
             let unverified = claims.as_ref().filter(|claims| claims.unverified.is_some());
             let keys =
                 unverified.map(|claims| (auth.secret().clone(), auth.credential(&claims.user)));
-            (origin, checked, keys)
+            (principal, checked, keys)
         });
         // The result of the check is not revealed before the token is verified.
         let mut verified = None;
@@ -305,7 +305,7 @@ impl Server {
             // This fails only if another task of the same call has set it already.
             let _ = caller.verified.set(claims);
         }
-        Ok(origin)
+        Ok(principal)
     }
 }
 
@@ -326,7 +326,7 @@ mod tests {
         let server = server();
         let command = || Command::Compact(CompactionRequest { revision: 1 });
         let envelope = server.attributed(&Caller::member(), command()).await.expect("it may");
-        assert_eq!(envelope.origin, Origin::Member);
+        assert_eq!(envelope.origin, Principal::Member);
     }
 
     #[tokio::test]

@@ -15,7 +15,7 @@
 
 mod administration;
 mod encoding;
-mod origin;
+mod envelope;
 mod permits;
 mod ranges;
 pub(crate) mod read;
@@ -32,7 +32,7 @@ use self::ranges::Ranges;
 
 pub(super) use self::administration::administer;
 pub(super) use self::encoding::{put_request, read_request};
-pub use self::origin::{Envelope, Identity, Origin};
+pub use self::envelope::{Envelope, Identity, Principal};
 pub use self::permits::Access;
 pub use self::requests::{AuthAnswer, AuthRequest, AuthResponse, Permission, PermissionKind};
 pub(super) use self::snapshot::AuthTable;

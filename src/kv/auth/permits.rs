@@ -7,7 +7,7 @@ use super::super::types::{
     DeleteRangeRequest, LeaseId, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use super::super::watch::KeySet;
-use super::origin::{Identity, Origin};
+use super::envelope::{Identity, Principal};
 use super::ranges::{Ranges, Union};
 use super::requests::AuthRequest;
 use super::{Allowed, Auth, ROOT, User};
@@ -78,8 +78,8 @@ impl Store {
     /// for keys: as in etcd, a token from before the last change is enough then. The member that
     /// proposes the command calls this. When it is applied, every member still compares the
     /// revisions. That comparison must stay, because members of earlier releases make it.
-    pub fn renew_identity(&self, origin: &mut Origin, command: &Command) {
-        let Origin::Client(identity) = origin else { return };
+    pub fn renew_identity(&self, principal: &mut Principal, command: &Command) {
+        let Principal::Client(identity) = principal else { return };
         let needs_no_keys = match command {
             Command::LeaseGrant(_) => true,
             Command::LeaseRevoke(request) => {
@@ -94,11 +94,11 @@ impl Store {
 
     /// Checks that a command may be applied. This check is decisive: permissions may have changed
     /// since the command was proposed.
-    pub fn permits_command(&self, origin: &Origin, command: &Command) -> Result<(), Error> {
+    pub fn permits_command(&self, principal: &Principal, command: &Command) -> Result<(), Error> {
         if !self.auth.enabled {
             return Ok(());
         }
-        let Origin::Client(identity) = origin else { return Ok(()) };
+        let Principal::Client(identity) = principal else { return Ok(()) };
         match command {
             Command::Put(request) => self.permits_put(identity, request),
             Command::DeleteRange(request) => self.permits_deletion(identity, request),

@@ -4,7 +4,7 @@
 use super::*;
 use crate::kv::{
     Access, AuthAnswer, AuthRequest, Envelope, Identity, KeySet, LeaseGrantRequest, LeaseId,
-    LeaseRevokeRequest, Origin, Permission, PermissionKind, SnapshotCursor, SnapshotLoader,
+    LeaseRevokeRequest, Permission, PermissionKind, Principal, SnapshotCursor, SnapshotLoader,
 };
 
 impl Node {
@@ -25,9 +25,13 @@ impl Node {
         node
     }
 
-    fn apply_as(&mut self, origin: Origin, command: impl Into<Command>) -> Result<Response, Error> {
+    fn apply_as(
+        &mut self,
+        principal: Principal,
+        command: impl Into<Command>,
+    ) -> Result<Response, Error> {
         self.index += 1;
-        let envelope = Envelope { origin, command: command.into() };
+        let envelope = Envelope { origin: principal, command: command.into() };
         let decoded = Envelope::decode(&envelope.encode()).expect("just encoded");
         assert_eq!(decoded, envelope);
         let answer = self.machine.apply_and_answer(at(self.index), envelope)?;
@@ -35,7 +39,7 @@ impl Node {
     }
 
     fn administer(&mut self, request: AuthRequest) -> Result<AuthAnswer, Error> {
-        self.apply_as(Origin::Member, request).map(|response| match response {
+        self.apply_as(Principal::Member, request).map(|response| match response {
             Response::Auth(response) => response.answer,
             other => panic!("{other:?}"),
         })
@@ -51,8 +55,8 @@ impl Node {
 
     /// The error with which a command of `user` is rejected, if it is.
     fn refusal(&mut self, user: &str, command: impl Into<Command>) -> Option<Error> {
-        let origin = Origin::Client(self.identity(user));
-        self.apply_as(origin, command).err()
+        let principal = Principal::Client(self.identity(user));
+        self.apply_as(principal, command).err()
     }
 }
 
@@ -142,7 +146,7 @@ fn txn_needs_permission_for_both_branches_at_any_depth() {
     let compared = vec![compare("x", CompareResult::Equal, target)];
     let request = TxnRequest { compare: compared, ..txn(vec![RequestOp::Put(put("a", ""))]) };
     assert_eq!(node.refusal("ann", request), DENIED, "the branch taken tells of x");
-    let nothing = node.apply_as(Origin::default(), TxnRequest::default());
+    let nothing = node.apply_as(Principal::default(), TxnRequest::default());
     assert!(nothing.is_ok(), "as in etcd, nothing needs no identity");
 }
 
@@ -150,7 +154,7 @@ fn txn_needs_permission_for_both_branches_at_any_depth() {
 fn revoke_needs_write_permission_for_attached_keys() {
     let mut node = Node::with_users(&[("ann", PermissionKind::ReadWrite, "a", "c")]);
     let lease = LeaseGrantRequest { id: LeaseId(7), ttl_s: 9 };
-    assert_eq!(node.apply_as(Origin::default(), lease).err(), Some(Error::UserEmpty));
+    assert_eq!(node.apply_as(Principal::default(), lease).err(), Some(Error::UserEmpty));
     assert_eq!(node.refusal("ann", lease), None);
     let attached = |key| PutRequest { lease: 7, ..put(key, "") };
     assert_eq!(node.refusal("ann", attached("a")), None);
@@ -166,7 +170,7 @@ fn revoke_needs_write_permission_for_attached_keys() {
     assert_eq!(look(Access::LeasesKeys(&[LeaseId(3), LeaseId(7)])), DENIED);
     assert_eq!(look(Access::LeaseKeys(LeaseId(3))), None, "there is no such lease");
     let expired = LeaseRevokeRequest { id: LeaseId(7), expired_in: Some(1) };
-    assert!(node.apply_as(Origin::default(), expired).is_ok(), "the leader found it over");
+    assert!(node.apply_as(Principal::default(), expired).is_ok(), "the leader found it over");
 }
 
 #[test]
@@ -174,13 +178,13 @@ fn request_with_an_old_auth_revision_is_refused() {
     let mut node = Node::with_users(&[("ann", PermissionKind::ReadWrite, "a", "")]);
     let before = node.identity("ann");
     node.administer(add_user("carl")).unwrap();
-    let late = node.apply_as(Origin::Client(before.clone()), put("a", ""));
+    let late = node.apply_as(Principal::Client(before.clone()), put("a", ""));
     assert_eq!(late, Err(Error::OldAuthRevision));
     let compact = CompactionRequest { revision: 1 };
-    let old_root = Origin::Client(Identity { user: "root".into(), ..before });
+    let old_root = Principal::Client(Identity { user: "root".into(), ..before });
     assert!(node.apply_as(old_root, compact).is_ok(), "administration minds no revision");
     assert_eq!(node.refusal("ann", compact), DENIED);
-    assert_eq!(node.apply_as(Origin::default(), compact), Err(Error::UserEmpty));
+    assert_eq!(node.apply_as(Principal::default(), compact), Err(Error::UserEmpty));
     assert_eq!(node.refusal("gone", compact), Some(Error::UserNotFound));
 }
 
@@ -189,9 +193,9 @@ fn old_auth_revision_suffices_where_no_key_is_accessed() {
     let mut node = Node::with_users(&[("ann", PermissionKind::ReadWrite, "a", "")]);
     let (empty, attached) = (LeaseId(7), LeaseId(8));
     for id in [empty, attached] {
-        node.apply_as(Origin::Member, LeaseGrantRequest { id, ttl_s: 9 }).unwrap();
+        node.apply_as(Principal::Member, LeaseGrantRequest { id, ttl_s: 9 }).unwrap();
     }
-    node.apply_as(Origin::Member, PutRequest { lease: attached.0, ..put("a", "") }).unwrap();
+    node.apply_as(Principal::Member, PutRequest { lease: attached.0, ..put("a", "") }).unwrap();
     let [ann, root] = ["ann", "root"].map(|user| node.identity(user));
     node.administer(add_user("carl")).unwrap();
     let (old, range) = (Some(Error::OldAuthRevision), get("a"));
@@ -215,10 +219,10 @@ fn old_auth_revision_suffices_where_no_key_is_accessed() {
         (&ann, Command::Put(put("a", "")), false),
         (&root, revoke(attached), true),
     ] {
-        let mut origin = Origin::Client(identity.clone());
-        assert_eq!(node.apply_as(origin.clone(), command.clone()).err(), old, "{command:?}");
-        node.machine.store().renew_identity(&mut origin, &command);
-        let refusal = node.apply_as(origin, command.clone()).err();
+        let mut principal = Principal::Client(identity.clone());
+        assert_eq!(node.apply_as(principal.clone(), command.clone()).err(), old, "{command:?}");
+        node.machine.store().renew_identity(&mut principal, &command);
+        let refusal = node.apply_as(principal, command.clone()).err();
         assert_eq!(refusal, old.filter(|_| !renewed), "{command:?}");
     }
 }
@@ -306,7 +310,7 @@ fn users_may_read_their_own_user_and_roles() {
     assert_eq!(node.refusal("ann", AuthRequest::UserList), DENIED);
     let change = AuthRequest::UserChangePassword { name: name("ann"), password_hash: bytes("") };
     assert_eq!(node.refusal("ann", change), DENIED, "as in etcd, not even their own password");
-    assert!(node.apply_as(Origin::default(), AuthRequest::Status).is_ok());
+    assert!(node.apply_as(Principal::default(), AuthRequest::Status).is_ok());
 }
 
 #[test]
@@ -351,11 +355,11 @@ fn anonymous_command_keeps_its_pre_auth_encoding() {
     let command = Command::Put(put("k", "vw"));
     assert_eq!(&Envelope::from(command.clone()).encode()[..], b"\x01\x01\x00\x01k\x02vw\x00");
     let identity = Identity { user: "ann".into(), revision: 9 };
-    let origin = Origin::Client(identity);
-    let of_ann = Envelope { origin, command: command.clone() }.encode();
+    let principal = Principal::Client(identity);
+    let of_ann = Envelope { origin: principal, command: command.clone() }.encode();
     assert_eq!(&of_ann[..], b"\x02\x03ann\x09\x01\x00\x01k\x02vw\x00");
     assert!(Command::decode(&of_ann).is_err(), "it is not passed off as nobody's");
-    let of_a_member = Envelope { origin: Origin::Member, command }.encode();
+    let of_a_member = Envelope { origin: Principal::Member, command }.encode();
     assert_eq!(&of_a_member[..], b"\x03\x01\x00\x01k\x02vw\x00");
     let nobody = Bytes::from_static(b"\x02\x00\x00\x01\x00\x01k\x02vw\x00");
     assert!(Envelope::decode(&nobody).is_err(), "nobody has one form");

@@ -7,8 +7,8 @@ use proptest::prelude::*;
 use super::*;
 use crate::kv::{
     Alarm, AlarmAction, AlarmKind, AlarmRequest, DecodeError, Envelope, Identity, LeaseCheckpoint,
-    LeaseCheckpointRequest, LeaseGrantRequest, LeaseId, LeaseRevokeRequest, Origin, SnapshotLoader,
-    TXN_DEPTH_MAX,
+    LeaseCheckpointRequest, LeaseGrantRequest, LeaseId, LeaseRevokeRequest, Principal,
+    SnapshotLoader, TXN_DEPTH_MAX,
 };
 
 fn decode(bytes: &[u8]) -> Result<Command, DecodeError> {
@@ -63,7 +63,7 @@ fn a_large_value_is_encoded_into_a_buffer_of_its_size() {
     };
     let identity = Identity { user: "a user with a rather long name".into(), revision: 7 };
     for command in [Command::Put(large()), Command::Txn(txn)] {
-        let envelope = Envelope { origin: Origin::Client(identity.clone()), command };
+        let envelope = Envelope { origin: Principal::Client(identity.clone()), command };
         let buffer = envelope.encode().try_into_mut().expect("nothing else refers to it");
         assert!(buffer.capacity() < buffer.len() * 5 / 4);
     }

@@ -159,7 +159,7 @@ impl<T: Replies> Engine<T> {
         let reads = Reads::new(config.reads_max, patience_min, spacing);
         let raft = RaftNode::new(config.raft.clone(), restored);
         let status = raft.status();
-        let mut replica = Self {
+        let mut engine = Self {
             seen: SoftState { term: status.term, role: status.role, leader: status.leader },
             now: 0,
             leaderless_since: 0,
@@ -189,9 +189,9 @@ impl<T: Replies> Engine<T> {
             effects: Vec::new(),
             config,
         };
-        replica.update_rebuilding(applied);
-        replica.update_peers();
-        replica
+        engine.update_rebuilding(applied);
+        engine.update_peers();
+        engine
     }
 
     /// Read-only access to the consensus core.

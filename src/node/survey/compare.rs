@@ -12,10 +12,10 @@ use super::report::Report;
 
 /// Why `member` has to stop, given the report of `witness`.
 pub(super) fn reason_to_stop(member: &Report, witness: &Report) -> Option<FenceReason> {
-    if let Some(origin_ms) = witness.superseded_by {
+    if let Some(founded_ms) = witness.superseded_by {
         // Members that joined the newer history may know no address of the older one.
         let have_met = member.knows(witness) && witness.knows(member);
-        let follows = have_met && member.origin_ms > origin_ms && witness.has_history();
+        let follows = have_met && member.founded_ms > founded_ms && witness.has_history();
         mutate!(SideNotTold => let follows = false);
         return follows.then_some(FenceReason::Superseded);
     }
@@ -52,7 +52,7 @@ fn is_superseded(member: &Report, witness: &Report) -> bool {
     if is_contested != contests && (!differ || contested.may_list(other.id)) {
         return is_contested;
     }
-    let order = member.origin_ms.cmp(&witness.origin_ms);
+    let order = member.founded_ms.cmp(&witness.founded_ms);
     mutate!(OlderYields => let order = order.reverse());
     (is_contested || contests || differ) && order.is_gt()
 }
@@ -72,7 +72,7 @@ fn across_a_restore(member: &Report, witness: &Report) -> Option<FenceReason> {
         let is_possible = witness.family.is_none() && member.is_founder && !member.has_history();
         return (is_possible && contests(witness, member)).then_some(FenceReason::Emptied);
     }
-    let is_later = member.origin_ms > witness.origin_ms;
+    let is_later = member.founded_ms > witness.founded_ms;
     mutate!(RestoreYields if is_later && witness.has_history() => {
         return Some(FenceReason::Superseded);
     });
@@ -83,7 +83,8 @@ fn across_a_restore(member: &Report, witness: &Report) -> Option<FenceReason> {
     if !has_quorum(witness) {
         None
     } else if member.has_history() {
-        (!witness_is_plain && member.origin_ms < witness.origin_ms).then_some(FenceReason::Replaced)
+        (!witness_is_plain && member.founded_ms < witness.founded_ms)
+            .then_some(FenceReason::Replaced)
     } else {
         // One member that begins with a backup beside its running cluster has lost its disk.
         (!witness.is_unused && witness.may_list(member.id)).then_some(FenceReason::Emptied)
@@ -143,13 +144,13 @@ pub(super) fn newer(reason: FenceReason, member: &Report, witness: &Report) -> N
 }
 
 /// Whether `member` has an earlier directory of the history of `witness`. After all disks were
-/// replaced the two share no directory, but a history keeps its origin.
+/// replaced the two share no directory, but a history keeps its founding time.
 fn is_outdated(member: &Report, witness: &Report) -> bool {
-    let has_same_origin = member.origin_ms != 0 && member.origin_ms == witness.origin_ms;
+    let were_founded_together = member.founded_ms != 0 && member.founded_ms == witness.founded_ms;
     let known = witness.directories.get(&member.id);
     let was_rebuilt = known.is_some_and(|known| known.lost() > member.directory.lost());
     member.cluster_id == witness.cluster_id
-        && (has_same_origin || member.shares_a_directory(witness))
+        && (were_founded_together || member.shares_a_directory(witness))
         && was_rebuilt
         && member.last <= witness.last
 }

@@ -137,7 +137,7 @@ impl Survey {
             return Some(Finding::Forced);
         }
         if reason == FenceReason::Superseded {
-            self.superseded_by = Some(theirs.superseded_by.unwrap_or(theirs.origin_ms));
+            self.superseded_by = Some(theirs.superseded_by.unwrap_or(theirs.founded_ms));
         }
         self.fence(stop, own, theirs);
         None
@@ -174,7 +174,7 @@ impl Survey {
         }
         if own.knows(theirs) && theirs.knows(own) {
             let lineage = &mut self.settings.lineage;
-            lineage.origin_ms = own.origin_ms.min(theirs.origin_ms);
+            lineage.founded_ms = own.founded_ms.min(theirs.founded_ms);
             mutate!(FamilyNotLearned if !own.is_founder => return None);
             lineage.family = own.family.or(theirs.family);
         }

@@ -83,7 +83,7 @@ pub struct Survey {
     rollback: Option<Rollback>,
     /// A member that has forced a new cluster calls from elsewhere than its address.
     forced: Option<Suspicion>,
-    /// The origin of the history to which this member has yielded.
+    /// The founding time of the history to which this member has yielded.
     superseded_by: Option<u64>,
     verdict: Option<Verdict>,
 }
@@ -265,7 +265,7 @@ impl Survey {
             forced_at: settings.forced.as_ref().map(|forced| forced.first),
             directory: settings.directory.digest(),
             process: settings.process,
-            origin_ms: settings.lineage.origin_ms,
+            founded_ms: settings.lineage.founded_ms,
             superseded_by: self.superseded_by,
             is_rolled_back: self.rollback.as_ref().is_some_and(|one| one.confirmed_ms.is_some()),
             is_unused: local.is_unused(),

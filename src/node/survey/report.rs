@@ -96,8 +96,8 @@ pub struct Report {
     /// The random number of this process.
     pub process: u64,
     /// When the oldest directory of its history was created, in milliseconds since 1970.
-    pub origin_ms: u64,
-    /// It has yielded to a history of this origin.
+    pub founded_ms: u64,
+    /// It has yielded to a history with this founding time.
     pub superseded_by: Option<u64>,
     /// It has found that it lacks entries which it acknowledged.
     pub is_rolled_back: bool,
@@ -145,7 +145,7 @@ impl Report {
             forced_at: None,
             directory: DirectoryId::default(),
             process: 0,
-            origin_ms: 0,
+            founded_ms: 0,
             superseded_by: None,
             is_rolled_back: false,
             is_unused: true,

@@ -9,14 +9,14 @@ fn id(raw: u64) -> NodeId {
     NodeId::new(raw).expect("positive")
 }
 
-/// The report of a member of three with data, whose history began at `origin_ms`. `directories` are
+/// The report of a member of three with data, whose history has `founded_ms`. `directories` are
 /// those that it knows for members 1 to 3, its own included; 0 stands for none.
-fn report(member: u64, origin_ms: u64, directories: [u64; 3]) -> Report {
-    let (survey, local) = survey(member, origin_ms, directories);
+fn report(member: u64, founded_ms: u64, directories: [u64; 3]) -> Report {
+    let (survey, local) = survey(member, founded_ms, directories);
     survey.report(&local)
 }
 
-fn survey(member: u64, origin_ms: u64, directories: [u64; 3]) -> (Survey, Local) {
+fn survey(member: u64, founded_ms: u64, directories: [u64; 3]) -> (Survey, Local) {
     let address = |member| format!("node{member}:5001");
     let known = (1..).zip(directories).filter(|(_, directory)| *directory != 0);
     let met: BTreeMap<_, _> =
@@ -35,7 +35,7 @@ fn survey(member: u64, origin_ms: u64, directories: [u64; 3]) -> (Survey, Local)
         imported: None,
         directory: met[&id(member)],
         process: member,
-        lineage: Lineage { origin_ms, family: Some(7) },
+        lineage: Lineage { founded_ms, family: Some(7) },
         initial: BTreeSet::new(),
         configured: (1..=3).map(address).collect(),
         formation: Formation::Majority,

@@ -85,8 +85,8 @@ pub struct Settings {
 /// Where a history comes from. Members that have met copy it from each other, and store it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lineage {
-    /// See [`Report::origin_ms`](super::Report::origin_ms).
-    pub origin_ms: u64,
+    /// See [`Report::founded_ms`](super::Report::founded_ms).
+    pub founded_ms: u64,
     /// See [`Report::family`](super::Report::family).
     pub family: Option<u64>,
 }

@@ -1,4 +1,4 @@
-//! The outcomes of requests, in three replicas without sockets and disks. The simulator covers
+//! The outcomes of requests, in three engines without sockets and disks. The simulator covers
 //! faults.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -120,7 +120,7 @@ impl OpenCopy {
         record.outcome.store_checksum = Some(store_checksum(store));
         write_own(config, &record)?;
         let disk = RealDisk::open(&config.data_dir)?;
-        storage::ORIGIN.write(&disk, now.as_millis() as u64)?;
+        storage::FOUNDED.write(&disk, now.as_millis() as u64)?;
         install(&mut replay(config, &disk, &record)?, &machine, etcd.term(), &record)?;
         info!(
             revision = store.revision(),

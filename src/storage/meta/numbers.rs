@@ -17,7 +17,7 @@ pub struct NumberFile {
 
 /// When the history in this directory began, in milliseconds since 1970. Zero is earlier than any
 /// recorded time.
-pub const ORIGIN: NumberFile = NumberFile { name: "origin", if_damaged: 0 };
+pub const FOUNDED: NumberFile = NumberFile { name: "origin", if_damaged: 0 };
 
 /// The id that the cluster would have if it had begun empty. Zero is unknown.
 pub const FAMILY: NumberFile = NumberFile { name: "family", if_damaged: 0 };
@@ -61,7 +61,7 @@ mod tests {
     #[test]
     fn damaged_number_reads_as_the_conservative_value() {
         let disk = SimDisk::new(1);
-        for (file, cautious) in [(ORIGIN, 0), (FORCE_REFUSALS, 1)] {
+        for (file, cautious) in [(FOUNDED, 0), (FORCE_REFUSALS, 1)] {
             assert_eq!(file.read(&disk).expect("reads"), 0);
             file.write(&disk, 42).expect("writes");
             assert_eq!(file.read(&disk).expect("reads"), 42);

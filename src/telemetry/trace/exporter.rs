@@ -13,7 +13,7 @@ use crate::telemetry::causes::describe;
 use crate::telemetry::log_limit::LogLimit;
 use crate::telemetry::metrics::TraceMetrics;
 
-use super::spans::{self, MemberTimes, Origin};
+use super::spans::{self, MemberTimes, Reporter};
 use super::{Job, Traced, Tracer};
 
 /// The batching delay. It also lets the other members apply the entries.
@@ -34,7 +34,7 @@ pub type AskMembers = Box<dyn Fn(Vec<u64>) -> BoxFuture<'static, Vec<MemberTimes
 /// Sends traces to a collector.
 pub struct Exporter {
     jobs: mpsc::Receiver<Job>,
-    origin: Origin,
+    reporter: Reporter,
     ask: AskMembers,
     metrics: TraceMetrics,
     failures: LogLimit<()>,
@@ -45,13 +45,13 @@ impl Exporter {
     /// calls without a trace context.
     pub fn with_tracer(
         samples_per_million: u32,
-        origin: Origin,
+        reporter: Reporter,
         ask: AskMembers,
         metrics: TraceMetrics,
     ) -> (Self, Tracer) {
         let (tracer, jobs) = Tracer::new(samples_per_million, metrics.clone());
         let failures = LogLimit::new(1, LOG_PERIOD);
-        (Self { jobs, origin, ask, metrics, failures }, tracer)
+        (Self { jobs, reporter, ask, metrics, failures }, tracer)
     }
 
     /// Exports to `collector` until all tracers are dropped. To be spawned.
@@ -93,7 +93,7 @@ impl Exporter {
         entries.sort_unstable();
         entries.dedup();
         let members = if entries.is_empty() { Vec::new() } else { (self.ask)(entries).await };
-        let request = spans::export(&self.origin, batch, &members);
+        let request = spans::export(&self.reporter, batch, &members);
         let (lost, error) = match timeout(EXPORT_TIMEOUT, collector.export(request)).await {
             Ok(Ok(response)) => {
                 let partial = response.into_inner().partial_success.unwrap_or_default();
@@ -147,10 +147,10 @@ mod tests {
     async fn export_two(addr: &str) -> (u64, u64) {
         let dialer = Dialer::plain();
         let endpoint = dialer.endpoint(&addr.parse().expect("an address"), Duration::from_secs(1));
-        let origin = Origin { service: "raft-node".to_owned(), member: "node1".to_owned() };
+        let reporter = Reporter { service: "raft-node".to_owned(), member: "node1".to_owned() };
         let ask: AskMembers = Box::new(|_| Box::pin(async { Vec::new() }));
         let metrics = TraceMetrics::default();
-        let (exporter, tracer) = Exporter::with_tracer(1_000_000, origin, ask, metrics.clone());
+        let (exporter, tracer) = Exporter::with_tracer(1_000_000, reporter, ask, metrics.clone());
         tokio::spawn(exporter.run(dialer.connect_lazily(&endpoint)));
         let now = Instant::now();
         for _ in 0..2 {

@@ -26,7 +26,11 @@ use crate::telemetry::stages::{Path, StageSpan, Stages};
 use context::Caller;
 
 pub use exporter::{AskMembers, Exporter};
-pub use spans::{MemberTimes, Origin};
+pub use spans::{MemberTimes, Reporter};
+
+// The name of release 0.1.0.
+#[doc(hidden)]
+pub use spans::Reporter as Origin;
 
 /// Maximum number of finished calls queued for the exporter.
 const QUEUE_MAX: usize = 1024;

@@ -29,9 +29,9 @@ pub struct MemberTimes {
     pub entries: Vec<EntryTime>,
 }
 
-/// The resource attributes of spans.
+/// The member that reports spans, as their resource attributes name it.
 #[derive(Clone, Debug)]
-pub struct Origin {
+pub struct Reporter {
     /// The name of the cluster (`service.name`).
     pub service: String,
     /// The name of this member (`service.instance.id`).
@@ -40,19 +40,19 @@ pub struct Origin {
 
 /// The spans of all members for a batch of calls that this one has served.
 pub(super) fn export(
-    origin: &Origin,
+    reporter: &Reporter,
     batch: &[Traced],
     members: &[MemberTimes],
 ) -> ExportTraceServiceRequest {
     let clock = UnixClock::read();
     let mut spans = BTreeMap::new();
     for traced in batch {
-        add(&mut spans, traced, &origin.member, members, clock);
+        add(&mut spans, traced, &reporter.member, members, clock);
     }
     let of_member = |(member, spans)| ResourceSpans {
         resource: Some(Resource {
             attributes: vec![
-                text("service.name", &origin.service),
+                text("service.name", &reporter.service),
                 text("service.instance.id", member),
             ],
         }),
@@ -229,9 +229,9 @@ mod tests {
 
     #[test]
     fn write_has_spans_of_every_member() {
-        let origin = Origin { service: "raft-node".to_owned(), member: "node2".to_owned() };
+        let reporter = Reporter { service: "raft-node".to_owned(), member: "node2".to_owned() };
         let members = [member("node1", 7), member("node2", 7), member("node3", 8)];
-        let request = export(&origin, &[traced(Instant::now())], &members);
+        let request = export(&reporter, &[traced(Instant::now())], &members);
         let call = "etcdserverpb.KV/Put";
         let expected = [
             ("node1", "write entry", Some("commit")),
@@ -252,8 +252,8 @@ mod tests {
     #[test]
     fn stage_spans_cover_the_whole_call() {
         let began = Instant::now().checked_sub(20 * MS).expect("the machine runs for longer");
-        let origin = Origin { service: String::new(), member: String::new() };
-        let mut request = export(&origin, &[traced(began)], &[]);
+        let reporter = Reporter { service: String::new(), member: String::new() };
+        let mut request = export(&reporter, &[traced(began)], &[]);
         let spans = request.resource_spans.remove(0).scope_spans.remove(0).spans;
         let [call, stages @ ..] = &spans[..] else { panic!("no span") };
         assert_eq!(call.parent_span_id[..], 9_u64.to_be_bytes());

@@ -2,7 +2,7 @@
 //! the outcome of such a request instead of that of its own.
 
 use bytes::Bytes;
-use raft_node::kv::{Command, Envelope, Origin, PutRequest};
+use raft_node::kv::{Command, Envelope, Principal, PutRequest};
 use raft_node::node::Event;
 use raft_node::raft::{
     Configuration, DirectoryId, Entry, EntryId, HardState, Index, Payload, Proposal, RequestId,
@@ -44,7 +44,7 @@ pub fn check(seed: u64) -> Result<(), String> {
 fn write_of(directory: &str, count: u64) -> Bytes {
     let key = format!("{directory} {count}").into();
     let command = Command::Put(PutRequest { key, ..PutRequest::default() });
-    Envelope { origin: Origin::Member, command }.encode()
+    Envelope { origin: Principal::Member, command }.encode()
 }
 
 /// A log with requests of the second member's old directory, and the entry that names the new one.

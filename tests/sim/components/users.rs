@@ -10,7 +10,7 @@ use raft_node::handlers::{
 };
 use raft_node::kv::{
     Access, AuthRequest, Command, Compare, CompareResult, CompareTarget, DeleteRangeRequest,
-    Envelope, Error, Identity, KeySet, LogPosition, Machine, Origin, Permission, PermissionKind,
+    Envelope, Error, Identity, KeySet, LogPosition, Machine, Permission, PermissionKind, Principal,
     PutRequest, RangeRequest, RequestOp, SnapshotCursor, SnapshotLoader, TxnRequest,
 };
 use raft_node::node::Handle;
@@ -125,7 +125,7 @@ impl Accounts {
     }
 
     fn administer(&mut self, request: AuthRequest) -> Result<i64, Error> {
-        self.apply(Envelope { origin: Origin::Member, command: Command::Auth(request) })
+        self.apply(Envelope { origin: Principal::Member, command: Command::Auth(request) })
     }
 
     /// Changes users, roles or permissions.
@@ -244,7 +244,7 @@ impl Accounts {
                 1 => Command::DeleteRange(delete(rng, &mut needs)),
                 _ => Command::Txn(txn(rng, &mut needs, 2)),
             };
-            let origin = Origin::Client(identity.clone());
+            let origin = Principal::Client(identity.clone());
             let expected = self.expected(&identity, &needs);
             let outcome = self.apply(Envelope { origin, command: command.clone() });
             let outcome = match outcome {
@@ -316,7 +316,7 @@ async fn check_watch() -> Result<(), String> {
     let apply = |command: Command| {
         let mut machine = machine.write().expect("nothing panics with it");
         let index = machine.applied() + 1;
-        let envelope = Envelope { origin: Origin::Member, command };
+        let envelope = Envelope { origin: Principal::Member, command };
         machine.apply(LogPosition { term: 1, index }, envelope).expect("it is sound")
     };
     let administer = |request| {

@@ -246,7 +246,7 @@ impl World {
         let Bootstrap { cluster_id, first, .. } = Bootstrap::imported(&record.outcome);
         let own = storage::Identity { cluster_id, node_id: record.own.id.into() };
         let mut blank = replay::replay(&disk, self.options(), own, &first, 1 << 30).expect(SOUND);
-        storage::ORIGIN.write(&disk, self.now * TICK_MS).expect(SOUND);
+        storage::FOUNDED.write(&disk, self.now * TICK_MS).expect(SOUND);
         install(&mut blank, &machine, data.term, &record).expect(SOUND);
         drop(blank);
         self.tell(|| format!("{at} imports {:?}", record.outcome.last));
@@ -306,11 +306,11 @@ impl World {
         let directories = PeerDirectories::open(&disk, self.next_directory()).expect(SOUND);
         replayed.restored.rejoined_in = directories.rejoined().map(|rejoined| rejoined.term);
         if !storage::has_data(&disk) {
-            storage::ORIGIN.write(&disk, self.now * TICK_MS).expect(SOUND);
+            storage::FOUNDED.write(&disk, self.now * TICK_MS).expect(SOUND);
         }
         let learned = Some(storage::FAMILY.read(&disk).expect(SOUND)).filter(|one| *one != 0);
         let plain = (!identity.peers.is_empty()).then_some(identity.plain_cluster_id);
-        let origin_ms = storage::ORIGIN.read(&disk).expect(SOUND);
+        let founded_ms = storage::FOUNDED.read(&disk).expect(SOUND);
         let settings = Settings {
             id: identity.node_id(),
             address: identity.address.to_string(),
@@ -324,7 +324,7 @@ impl World {
                 .map(|one| EntryId { term: Term(one.last.term), index: Index(one.last.index) }),
             directory: directories.own(),
             process: self.rng.next(),
-            lineage: Lineage { origin_ms, family: plain.or(learned) },
+            lineage: Lineage { founded_ms, family: plain.or(learned) },
             initial: cluster.first.voters.clone(),
             configured: identity.others.iter().map(ToString::to_string).collect(),
             formation: cluster.formation,

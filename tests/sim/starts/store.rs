@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use raft_node::kv::{
-    Command, Envelope, LogPosition, Machine, Origin, PutRequest, RangeRequest, SnapshotCursor,
+    Command, Envelope, LogPosition, Machine, Principal, PutRequest, RangeRequest, SnapshotCursor,
 };
 use raft_node::node::replay::{self, Replayed};
 use raft_node::node::workers::snapshot_stream::{self, Loader};
@@ -20,7 +20,7 @@ pub type Writes = BTreeSet<Write>;
 
 pub fn put(write: Write) -> Envelope {
     let put = PutRequest { key: write.to_string().into(), ..PutRequest::default() };
-    Envelope { origin: Origin::Member, command: Command::Put(put) }
+    Envelope { origin: Principal::Member, command: Command::Put(put) }
 }
 
 /// Returns the write in `entry`, and its revision.

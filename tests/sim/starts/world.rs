@@ -457,7 +457,7 @@ impl World {
         let (lineage, disk) = (process.survey.lineage(), &self.hosts[at].disk);
         let family = lineage.family.unwrap_or_default();
         let pod = process.role.pod.filter(|_| process.engine.seen().leader.is_some());
-        let files = [(storage::ORIGIN, lineage.origin_ms), (storage::FAMILY, family)];
+        let files = [(storage::FOUNDED, lineage.founded_ms), (storage::FAMILY, family)];
         for (file, number) in files.into_iter().chain(pod.map(|uid| (storage::SERVED_IN, uid))) {
             if file.read(disk).expect("a sound disk") != number {
                 file.write(disk, number).expect("a sound disk");

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use harness::checkers::{Answer, ClientId, Freshness, OperationId, Request as Asked, Sender, Time};
 use raft_node::kv::{
     Command, CompactionRequest, Compare, CompareResult, CompareTarget, DeleteRangeRequest,
-    Envelope, Origin, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    Envelope, Principal, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use raft_node::node::{Applied, Event, RequestError};
 use raft_node::raft::DirectoryId;
@@ -150,7 +150,7 @@ impl Simulator {
                 let Asked::Write(command) = &self.history.operations[operation.0].request else {
                     unreachable!("it was written")
                 };
-                let envelope = Envelope { origin: Origin::Member, command: command.clone() };
+                let envelope = Envelope { origin: Principal::Member, command: command.clone() };
                 Event::ProposeAll(vec![(envelope.encode(), call_id)])
             }
             What::Operation { operation, .. } => {

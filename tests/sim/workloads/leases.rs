@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use raft_node::kv::{
-    Command, Envelope, LeaseGrantRequest, LeaseId, LeaseRevokeRequest, LeaseState, Origin,
+    Command, Envelope, LeaseGrantRequest, LeaseId, LeaseRevokeRequest, LeaseState, Principal,
 };
 use raft_node::node::{self, Applied, Event, LeaseTime};
 use raft_node::raft::{self, Payload, Role};
@@ -169,7 +169,7 @@ impl Simulator {
                 let ttl_s = ttl_s.cast_signed();
                 let command = Command::LeaseGrant(LeaseGrantRequest { id, ttl_s });
                 // Bypasses permission checks.
-                let envelope = Envelope { origin: Origin::Member, command };
+                let envelope = Envelope { origin: Principal::Member, command };
                 Event::Propose { data: envelope.encode(), reply: call_id }
             }
             LeaseAsked::KeepAlive => {

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use crate::kv::{
     AuthRequest, Command, CompactionRequest, DeleteRangeRequest, Envelope, EventKind, KeySet,
-    LogPosition, Machine, Origin, PutRequest, RequestOp, TxnRequest,
+    LogPosition, Machine, Principal, PutRequest, RequestOp, TxnRequest,
 };
 use crate::node::{self, Handle, RequestError};
 use crate::raft::Index;
@@ -363,7 +363,7 @@ async fn first_watch_gets_writes_made_during_its_catch_up() {
 #[tokio::test]
 async fn unsynced_watch_pins_no_history() {
     let member = member();
-    let by_member = |command| member.apply(Envelope { origin: Origin::Member, command });
+    let by_member = |command| member.apply(Envelope { origin: Principal::Member, command });
     let compact = |revision| {
         by_member(Command::Compact(CompactionRequest { revision }));
         while !member.machine.write().expect("no test panics with it").compact_step(100) {}

@@ -1,8 +1,8 @@
 //! The envelope of a command in the log: the command, and on whose behalf it was proposed.
 //!
-//! The first byte is the version of the format, and distinguishes three origins: no user, which is
-//! every client while authentication is off; a user, followed by its name and auth revision; and a
-//! member that acts for the cluster. No request of a client has the third origin.
+//! The first byte is the version of the format, and distinguishes three principals: no user, which
+//! is every client while authentication is off; a user, followed by its name and auth revision; and
+//! a member that acts for the cluster. No request of a client has the third principal.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::kv::command::codec::{DecodeError, Reader, put_bytes, put_u64};
 
 use super::super::command::Command;
 
-/// The versions of the format, one for each origin.
+/// The versions of the format, one for each principal.
 const OF_NOBODY: u8 = 1;
 const OF_USER: u8 = 2;
 const OF_MEMBER: u8 = 3;
@@ -28,14 +28,14 @@ pub struct Identity {
 
 /// On whose behalf a command was proposed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Origin {
+pub enum Principal {
     /// A client.
     Client(Identity),
     /// A member that acts for the cluster. It may do everything.
     Member,
 }
 
-impl Default for Origin {
+impl Default for Principal {
     fn default() -> Self {
         Self::Client(Identity::default())
     }
@@ -45,7 +45,7 @@ impl Default for Origin {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Envelope {
     /// On whose behalf it was proposed.
-    pub origin: Origin,
+    pub origin: Principal,
     /// The command.
     pub command: Command,
 }
@@ -53,7 +53,7 @@ pub struct Envelope {
 impl From<Command> for Envelope {
     /// A command without a user.
     fn from(command: Command) -> Self {
-        Self { origin: Origin::default(), command }
+        Self { origin: Principal::default(), command }
     }
 }
 
@@ -61,18 +61,18 @@ impl Envelope {
     /// Encodes the command for the log; see [`Command::encode`].
     pub fn encode(&self) -> Bytes {
         let user_bytes = match &self.origin {
-            Origin::Client(identity) => identity.user.len(),
-            Origin::Member => 0,
+            Principal::Client(identity) => identity.user.len(),
+            Principal::Member => 0,
         };
         let mut out = Vec::with_capacity(self.command.size_hint() + user_bytes);
         match &self.origin {
-            Origin::Client(identity) if *identity == Identity::default() => out.push(OF_NOBODY),
-            Origin::Client(Identity { user, revision }) => {
+            Principal::Client(identity) if *identity == Identity::default() => out.push(OF_NOBODY),
+            Principal::Client(Identity { user, revision }) => {
                 out.push(OF_USER);
                 put_bytes(&mut out, user.as_bytes());
                 put_u64(&mut out, *revision);
             }
-            Origin::Member => out.push(OF_MEMBER),
+            Principal::Member => out.push(OF_MEMBER),
         }
         self.command.write(&mut out);
         out.into()
@@ -85,22 +85,22 @@ impl Envelope {
     /// [`DecodeError`]. A member must not apply any further entries then.
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
-        let origin = match reader.u8("command")? {
-            OF_NOBODY => Origin::default(),
+        let principal = match reader.u8("command")? {
+            OF_NOBODY => Principal::default(),
             OF_USER => {
                 let user = reader.text("user")?;
                 let identity = Identity { user: user.into(), revision: reader.u64("revision")? };
                 if identity == Identity::default() {
                     return Err(DecodeError::Malformed("user"));
                 }
-                Origin::Client(identity)
+                Principal::Client(identity)
             }
-            OF_MEMBER => Origin::Member,
+            OF_MEMBER => Principal::Member,
             version => return Err(DecodeError::Version(version)),
         };
         let command = Command::read(&mut reader)?;
         reader.end()?;
-        Ok(Self { origin, command })
+        Ok(Self { origin: principal, command })
     }
 }
 
@@ -115,7 +115,9 @@ impl Command {
     /// `bytes`. Entries of the log may have a user, so they are decoded by [`Envelope`].
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
         match Envelope::decode(bytes)? {
-            Envelope { origin, command } if origin == Origin::default() => Ok(command),
+            Envelope { origin: principal, command } if principal == Principal::default() => {
+                Ok(command)
+            }
             _ => Err(DecodeError::Version(bytes[0])),
         }
     }
