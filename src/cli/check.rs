@@ -157,7 +157,7 @@ impl Report {
                 format!("etcd is stopped; entries that only its log has are counted: {unapplied}")
             },
             format!(
-                "size in memory: {}, with history {}; the quota is {}",
+                "size in memory: {}, with old versions {}; the quota is {}",
                 ByteSize(footprint.live.bytes),
                 ByteSize(footprint.history.bytes),
                 ByteSize(config.quota_bytes)
@@ -173,9 +173,9 @@ impl Report {
             limit.as_deref().unwrap_or("not set")
         ));
         match &content.history {
-            Ok(History::Kept) => lines.push("the history is imported".to_owned()),
+            Ok(History::Kept) => lines.push("old versions are imported".to_owned()),
             Ok(History::Compacted) => self.concerns.push(
-                "the history would leave too little room, and count as compacted: watches cannot \
+                "old versions would leave too little room, and count as compacted: watches cannot \
                  resume. Compact in etcd first, or raise the quota and the memory limit"
                     .to_owned(),
             ),

@@ -45,7 +45,7 @@ const GROUPS: [(&str, &[&str]); 10] = [
     ("Backups and recovery", &["BOOTSTRAP", "RESTORE", "ETCD_", "FORCE_", "BACKUP_", "ARCHIVE_"]),
     ("Elections", &["HEARTBEAT_", "ELECTION_", "PREFERRED_", "LEADER_"]),
     (
-        "Memory and history",
+        "Memory and compaction",
         &[
             "MEMORY_",
             "QUOTA_",

@@ -274,8 +274,8 @@ pub static VARIABLES: [Variable; 104] = [
     fixed(
         "RAFT_AUTO_COMPACTION_RETENTION",
         "0",
-        "how much history automatic compaction keeps: hours, `30m`, or a number of revisions; `0`: \
-         no compaction",
+        "how long automatic compaction keeps old versions: hours, `30m`, or a number of revisions; \
+         `0`: no compaction",
     ),
     fixed(
         "RAFT_CORRUPT_CHECK_INTERVAL_MS",

@@ -64,7 +64,7 @@ impl Server {
             has_refused |= timeout(pause, handle.space().refused().notified()).await.is_ok();
             handle.space().sweep();
             if handle.free_held_history(false) {
-                warn!("a backup or long read has kept too much compacted history, and ends");
+                warn!("a backup or long read has kept too many compacted versions, and ends");
             }
             if self.alarm_due(has_refused).is_none() {
                 has_refused = false;

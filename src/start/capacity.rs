@@ -25,14 +25,14 @@ const SURCHARGE_BYTES_PER_KEY: u64 = 160;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TooLarge {
     #[error(
-        "the data take {data} in memory without their history, and the quota is {quota}, so every \
+        "the data take {data} in memory without old versions, and the quota is {quota}, so every \
          write would be refused. Nothing was written. Give the member {planned} of memory, and a \
          larger quota (RAFT_QUOTA_BYTES or --quota-backend-bytes); by default that follows the \
          memory limit, up to 2 GiB"
     )]
     Quota { data: ByteSize, quota: ByteSize, planned: ByteSize },
     #[error(
-        "the data take {data} in memory without their history, loading them needs {loading}, and \
+        "the data take {data} in memory without old versions, loading them needs {loading}, and \
          the memory limit is {limit}. Nothing was written. Give the member {planned} of memory, \
          or delete keys and compact in etcd first"
     )]

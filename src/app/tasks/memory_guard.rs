@@ -162,7 +162,7 @@ impl Guard {
         // Before anything that waits for the store: loading a snapshot holds its lock.
         self.log_shortage(usable_bytes + missing_bytes);
         if self.server.handle().free_held_history(true) {
-            warn!("memory is short: a backup or long read ends, since it keeps compacted history");
+            warn!("memory is short: a backup or long read that keeps compacted versions ends");
         }
         let granted_bytes = (self.limit_bytes / GRANTED_PART).max(GRANTED_BYTES_MIN);
         let of_watches =

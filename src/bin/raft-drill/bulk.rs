@@ -236,8 +236,8 @@ async fn compare(links: &[Arc<Link>], revision: i64) -> Result<&'static str, Str
     let rows: Vec<_> = links.iter().zip(&answers).map(row).collect();
     output::table(&["member", "revision", "compacted", "hash"], &rows);
     if !cover_the_same(&answers) {
-        return Err("the hashes do not compare: the members have compacted their history up to \
-                    different revisions"
+        return Err("the hashes do not compare: the members have compacted up to different \
+                    revisions"
             .to_owned());
     }
     if answers.windows(2).any(|pair| pair[0].hash != pair[1].hash) {

@@ -24,7 +24,7 @@ pub enum SnapshotError {
     },
     /// The member needed the memory of the history that this snapshot kept.
     #[error(
-        "the snapshot kept more compacted history than this member has memory for: try again with \
+        "the snapshot kept more compacted versions than this member has memory for: try again with \
          a faster reader, or when fewer keys are overwritten"
     )]
     HistoryFreed,

@@ -97,7 +97,7 @@ impl OpenCopy {
             warn!(
                 bytes_with_history = footprint.history.bytes,
                 quota_bytes = config.quota_bytes,
-                "etcd's history is not imported: it would leave too little room for writes"
+                "old versions are not imported: they would leave too little room for writes"
             );
         }
         if etcd.v2_keys() > 0 {

@@ -47,7 +47,7 @@ async fn import_and_restore_refuse_before_they_write() {
     host.variables = vec![(LIMIT, "32MiB".to_owned())];
     assert_eq!(host.check().0, 78);
     refuses_until_it_fits(host, &[OVER_QUOTA, OVER_LIMIT]).await;
-    host.logged("history is not imported").await;
+    host.logged("old versions are not imported").await;
 
     let mut restored = Host::new(deployment.root.path(), "restored");
     restored.variables = vec![("RAFT_RESTORE", backup.clone())];

@@ -73,7 +73,7 @@ pub(super) const NOSPACE: Card = Card {
              affect reads, deletions and compactions.",
     remedy: "Find what fills the store, delete what is not needed, and compact; or raise \
              RAFT_QUOTA_BYTES. The alarm clears itself once an eighth of the quota is free. A \
-             compaction drops the history that an undo needs.",
+             compaction drops the old versions that an undo needs.",
     command: "etcdctl compact $REVISION",
     manual: "docs/runbooks.md#raftdatanearquota",
 };
@@ -82,7 +82,7 @@ pub(super) const NOSPACE: Card = Card {
 pub(super) const NOSPACE_COMPACTED: Card =
     Card { remedy: ALREADY_COMPACTED, command: LIST_KEYS, ..NOSPACE };
 
-const ALREADY_COMPACTED: &str = "The history is compacted already. Delete keys, leases, users or \
+const ALREADY_COMPACTED: &str = "No old versions are left. Delete keys, leases, users or \
                                  roles, and then compact again; or raise RAFT_QUOTA_BYTES.";
 const LIST_KEYS: &str = "etcdctl get '' --prefix --keys-only --limit 100";
 

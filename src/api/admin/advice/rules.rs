@@ -250,7 +250,7 @@ impl Advisor<'_> {
         self.find(
             card,
             id.get(),
-            &format!("holds {data} of keys and history, and its quota is {quota}"),
+            &format!("holds {data} of keys and old versions, and its quota is {quota}"),
         );
         if let Some((roomiest, other)) = reports.max_by_key(|(_, report)| report.quota_bytes)
             && report.quota_bytes < other.quota_bytes / 100 * EQUAL_QUOTA_PERCENT

@@ -50,7 +50,7 @@ pub enum Kind {
     Silent,
     /// Each write is committed, and its first reply is lost
     LoseReply,
-    /// Watches are disconnected, and history is compacted meanwhile
+    /// Watches are disconnected, and the store is compacted meanwhile
     Compact,
     /// Keep-alives are withheld until their leases end
     WithholdKeepAlives,

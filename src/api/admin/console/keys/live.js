@@ -45,7 +45,7 @@ async function follow(own, prefix) {
   try {
     const request = { create_request: { ...keysOf(prefixed(prefix)), fragment: true } };
     for await (const response of stream("watch", request, own.watch.signal)) {
-      if (response.canceled) throw new Error(response.cancel_reason ?? "its history is compacted");
+      if (response.canceled) throw new Error(response.cancel_reason ?? "its revision is compacted");
       own.since ??= BigInt(response.header.revision);
       /** @type {{type?: string, kv: Record<string, string>}[]} */
       const events = response.events ?? [];

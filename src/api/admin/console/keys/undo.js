@@ -45,7 +45,7 @@ const archiveUndo = (prefix, to) => "raft-node archive undo --prefix "
 
 /** @param {Bytes} prefix */
 export const compactionNotice = (prefix, to = "TIME|REVISION") => h("p.faint.small", {},
-  `History before revision ${grouped(compacted())} is compacted. If the cluster has an archive `
+  `Revisions before ${grouped(compacted())} are compacted. If the cluster has an archive `
     + "(docs/archive.md), ", h("code", {}, archiveUndo(prefix, to)),
   " goes further back. It previews all keys with this prefix, and asks before it writes.");
 

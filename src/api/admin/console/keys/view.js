@@ -31,7 +31,7 @@ const TYPING_MS = 150;
 
 const NO_PANEL = { key: "", panel: "", to: "", keep: "", leased: "" };
 const SIZES_HINT = "Keys, values and their overhead, as the quota counts them. A compaction frees "
-  + "the history.";
+  + "the old versions.";
 
 /** @type {Query<Sizes>} A scan visits every version, so it rests 20 times as long as it took. */
 const usage = new Query(20);
@@ -205,7 +205,7 @@ function browser(may, params) {
       entries && h("span.faint.small", { id: "total" }, counted(total, "key"),
         !covers(may.reads, prefixed(prefix)) && " that you may read"),
       Boolean(entries?.length) && h("span.sums", { title: SIZES_HINT },
-        column("Live", sizes?.total.live), column("History", sizes?.total.history))),
+        column("Live", sizes?.total.live), column("Old versions", sizes?.total.history))),
     entries ? problem(error) : pending(error),
     entries && (entries.length === 0 ? h("p.empty", {}, whyEmpty(may, params))
       : h("ul.entries", { key: `${prefix} ${from}` },
