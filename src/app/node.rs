@@ -33,7 +33,7 @@ use super::settings::{
 };
 use super::unused;
 use super::workers::{Workers, WorkersParts, open_disk};
-use crate::app::tasks::freshness::Reach;
+use crate::app::tasks::replica_lag::Reach;
 use crate::app::tasks::survey::SurveyParts;
 use crate::app::tasks::{archive, memory_guard};
 use crate::start::{Bootstrap, Identity, Opened, Start};

@@ -52,8 +52,8 @@ use super::settings::{REQUESTS_MAX, VERSIONS};
 use super::snapshots::Transfers;
 use crate::app::tasks::survey::{self, SurveyParts};
 use crate::app::tasks::{
-    conditions, freshness, load, memory, memory_guard, metrics_port, preferred_leader, publish,
-    quotas, readiness, scheduled_backups, scrub, size, stale_files, traces,
+    conditions, load, memory, memory_guard, metrics_port, preferred_leader, publish, quotas,
+    readiness, replica_lag, scheduled_backups, scrub, size, stale_files, traces,
 };
 use crate::start::{Identity, import};
 
@@ -77,7 +77,7 @@ pub(super) struct Network {
 pub(super) struct ClientLinks {
     pub(super) peer_calls: Arc<OnceLock<PeerCalls>>,
     pub(super) replies: mpsc::UnboundedReceiver<ReplyBatch>,
-    pub(super) reach: freshness::Reach,
+    pub(super) reach: replica_lag::Reach,
     pub(super) attributes: Attributes,
     pub(super) host: Host,
 }
@@ -225,7 +225,7 @@ impl Clients {
         let names = allowed_names(config);
         runtime.spawn(publish::publish(handle.clone(), attributes, config.role.joins_as_replica));
         preferred_leader::start(&runtime, config, handle, &peer_calls);
-        freshness::start(&runtime, config, handle, reach);
+        replica_lag::start(&runtime, config, handle, reach);
         let handle = start_batchers(&runtime, handle, replies, metrics);
         let memory = response_memory(config)?;
         runtime.spawn(memory.clone().cancel_stalled());

@@ -19,8 +19,8 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
+use crate::node::replica_lag::ReplicaLag;
 use crate::node::space::Raiser;
-use crate::node::status::freshness::ReplicaLag;
 use crate::node::{Handle, LoadHistory, Member, MemberReport, clock};
 use crate::os::sync::MutexExt;
 use crate::raft::{Index, NodeId};

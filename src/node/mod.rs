@@ -9,6 +9,7 @@
 //! | `space` | whether there is room: the quota, commands in flight, the alarm, held history |
 //! | [`survey`] | whether a member may take part with the data directory that it has |
 //! | [`replay`] | rebuilding a member from its data directory |
+//! | `replica_lag` | how far a replica is behind, and when it stops serving |
 //! | [`status`] | the state that probes, metrics, the log and the status page show |
 //!
 //! The threads report by events, and the driver does not wait for them, with two exceptions that it
@@ -24,6 +25,7 @@ pub mod event;
 mod for_tests;
 pub mod priority;
 pub mod replay;
+pub(crate) mod replica_lag;
 pub(crate) mod space;
 pub mod status;
 pub mod survey;

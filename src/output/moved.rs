@@ -31,6 +31,7 @@ const MOVED: &[(&str, &str)] = &[
     ("app::stand_in", "app::early_server"),
     ("app::survey", "app::tasks::survey"),
     ("app::tasks::backups", "app::tasks::scheduled_backups"),
+    ("app::tasks::freshness", "app::tasks::replica_lag"),
     ("app::tasks::systemd", "app::tasks::readiness"),
     ("backup::data_dir", "etcd::data_dir"),
     ("compat", "etcd::launcher"),
@@ -52,6 +53,7 @@ const MOVED: &[(&str, &str)] = &[
     ("start::open", "start::driver"),
     ("tasks", "app::tasks"),
     ("tasks::backups", "app::tasks::scheduled_backups"),
+    ("tasks::freshness", "app::tasks::replica_lag"),
     ("trace", "telemetry::trace"),
 ];
 

@@ -22,6 +22,7 @@ const NODE_HANDLE: &[&str] = &[
     "node::client::handle",
     "node::clock",
     "node::error",
+    "node::replica_lag",
     "node::space",
     "node::survey",
     "node::status",

@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use crate::handlers::PeerContact;
 use crate::kv::Alarm;
-use crate::node::status::freshness::ReplicaLag;
+use crate::node::replica_lag::ReplicaLag;
 use crate::node::{Member, Status};
 use crate::telemetry::metrics::ArchiveReport;
 

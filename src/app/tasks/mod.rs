@@ -2,7 +2,6 @@
 
 pub(crate) mod archive;
 pub(crate) mod conditions;
-pub(crate) mod freshness;
 pub(crate) mod load;
 pub(crate) mod memory;
 pub(crate) mod memory_guard;
@@ -11,6 +10,7 @@ pub(crate) mod preferred_leader;
 pub(crate) mod publish;
 pub(crate) mod quotas;
 pub(crate) mod readiness;
+pub(crate) mod replica_lag;
 pub(crate) mod scheduled_backups;
 pub(crate) mod scrub;
 pub(crate) mod size;

@@ -15,9 +15,9 @@ mod jwt;
 mod jwt_keys;
 mod jwt_options;
 mod passwords;
-mod renewals;
 mod root;
 mod signed_tokens;
+mod token_lifetime;
 mod tokens;
 mod turns;
 

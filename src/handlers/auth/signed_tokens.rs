@@ -20,7 +20,7 @@ use sha2::Sha256;
 use crate::os::sync::MutexExt;
 
 use super::claims::{Claims, TokenSubject, UnverifiedSignature};
-use super::renewals::Renewals;
+use super::token_lifetime::Renewals;
 
 /// The first signed byte.
 const VERSION: u8 = 1;

@@ -8,7 +8,7 @@ use crate::node::priority::Rank;
 use crate::node::space::Quota;
 use crate::telemetry::metrics::ArchiveReport;
 
-use super::freshness::ReplicaLag;
+use crate::node::replica_lag::ReplicaLag;
 
 /// Members exchange these as JSON in the metadata of a report (ADR 44). So a field keeps its name,
 /// and its default means that nothing is wrong.

@@ -2,7 +2,6 @@
 
 pub(crate) mod conditions;
 pub mod entry_times;
-pub(crate) mod freshness;
 pub mod load;
 pub mod members;
 pub(crate) mod report;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::handlers::{ClusterView, MemberView};
 use crate::kv::{Alarm, AlarmKind};
-use crate::node::status::freshness::ReplicaLag;
+use crate::node::replica_lag::ReplicaLag;
 use crate::node::{CallSample, Handle, LoadHistory, LoadSample, Member, MemberReport};
 use crate::raft::{Index, NodeId};
 use crate::telemetry::metrics::ArchiveReport;

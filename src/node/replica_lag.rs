@@ -1,4 +1,5 @@
-//! How far a replica is behind its cluster.
+//! How far a replica is behind its cluster, and when that is too far to serve
+//! (`RAFT_REPLICA_MAX_LAG`). `app::tasks::replica_lag` measures it.
 //!
 //! A replica is *current as of* a moment if it has every write that was acknowledged before then.
 //! A completed linearizable read proves that for the moment at which the read began. Heartbeats
