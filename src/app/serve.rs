@@ -235,7 +235,8 @@ impl Clients {
             .with_txn_ops_max(config.max_txn_ops)
             .with_progress_interval(progress_interval);
         let calls = Arc::new(CallsByTransport::new(Arc::clone(&peer_calls)));
-        let operations = operations.with_leases(lease_ttl_min_s(config), Arc::clone(&calls) as _);
+        let ttl_min_s = handlers::lease_ttl_min_s(config.election_timeout_max_ms);
+        let operations = operations.with_leases(ttl_min_s, Arc::clone(&calls) as _);
         let operations = operations.with_transfers(Arc::clone(&calls) as _);
         runtime.spawn(quotas::learn(handle.clone(), Arc::clone(&calls) as _));
         if let Some(pod) = config.pod.clone() {
@@ -503,13 +504,6 @@ fn retention(config: &NodeConfig) -> Option<handlers::Retention> {
         AutoCompaction::Period(period) => Some(handlers::Retention::Period(period)),
         AutoCompaction::Revisions(kept) => Some(handlers::Retention::Revisions(kept)),
     }
-}
-
-/// The shortest time to live of a lease, in seconds. As in etcd, a lease must last longer than an
-/// election.
-fn lease_ttl_min_s(config: &NodeConfig) -> i64 {
-    let outlives_ms = config.election_timeout_max_ms.saturating_mul(3).div_ceil(2);
-    i64::try_from(outlives_ms.div_ceil(1000)).unwrap_or(i64::MAX).max(handlers::LEASE_TTL_MIN_S)
 }
 
 pub(super) fn schemes(config: &NodeConfig) -> api::Schemes {

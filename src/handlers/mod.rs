@@ -45,7 +45,8 @@ pub use compactor::Retention;
 pub use election::{LeaderKey, Observer, Won};
 pub use error::Error;
 pub use health::HealthMonitor;
-pub use lease::{LeaderCalls, LeaseAnswer, LeaseBatcher, LeaseDetails};
+pub(crate) use lease::lease_ttl_min_s;
+pub use lease::{LEASE_TTL_MIN_S, LeaderCalls, LeaseAnswer, LeaseBatcher, LeaseDetails};
 pub use maintenance::MemberStatus;
 pub(crate) use maintenance::TransferCalls;
 pub use members::{KnownDirectory, LostDirectory, Membership, NotRegistered, Registered};
@@ -67,9 +68,6 @@ const WATCH_PROGRESS_INTERVAL: Duration = Duration::from_mins(10);
 
 /// The time after its last use at which a token expires. It is etcd's default.
 const TOKEN_TTL: Duration = Duration::from_mins(5);
-
-/// The shortest time to live of a lease in seconds. It is etcd's at its default election timeout.
-pub const LEASE_TTL_MIN_S: i64 = 2;
 
 /// The text of [`Error::ReplicaStale`].
 pub(crate) const REPLICA_STALE: &str =

@@ -1,5 +1,6 @@
 //! The leader's work besides segments: bases, hashes, verification and retention. Each round starts
-//! from a listing, so it also repairs what a crash or a deletion has left.
+//! from a listing, so it also repairs what a crash or a deletion has left. `archive::catalog`
+//! decides which objects have expired.
 
 use std::convert::Infallible;
 

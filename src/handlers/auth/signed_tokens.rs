@@ -5,8 +5,6 @@
 //! verify it with a secret in the replicated state. So a token is valid on all members and after a
 //! restart. It becomes invalid when the user is deleted, when the password changes, and when
 //! authentication is turned off.
-//!
-//! As in etcd, each use renews a token, but only on the member that served the request.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};

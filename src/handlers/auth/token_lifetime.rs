@@ -1,4 +1,5 @@
-//! The extended expiry times of tokens that were used on this member.
+//! When a token expires: `RAFT_AUTH_TOKEN_TTL_MS` after its login, or after its last use on this
+//! member. Each use is recorded here as a renewal.
 //!
 //! The number of tokens is bounded. Expired ones are evicted through an index by time, so no call
 //! searches all tokens.

@@ -31,6 +31,16 @@ const LISTED_LEASE_BYTES: u64 = 64;
 /// A step stops reading a lease's keys after this many bytes: a key may be as long as a request.
 const STEP_BYTES: usize = 64 << 10;
 
+/// The shortest time to live of a lease in seconds. It is etcd's at its default election timeout.
+pub const LEASE_TTL_MIN_S: i64 = 2;
+
+/// The shortest time to live that a member grants, in seconds. As in etcd, a lease must last longer
+/// than an election.
+pub(crate) fn lease_ttl_min_s(election_timeout_max_ms: u64) -> i64 {
+    let outlives_ms = election_timeout_max_ms.saturating_mul(3).div_ceil(2);
+    i64::try_from(outlives_ms.div_ceil(1000)).unwrap_or(i64::MAX).max(LEASE_TTL_MIN_S)
+}
+
 /// The remaining time of a lease, and its keys.
 #[derive(Debug)]
 pub struct LeaseDetails {

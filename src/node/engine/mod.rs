@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 
 use crate::raft::{
     self, Entry, Index, LogCacheLimits, NodeId, Notice, Payload, Persist, PersistSeq, RaftNode,
-    Ready, Refusal, RequestId, Restored, Role, SoftState, Term,
+    Ready, Refusal, RequestId, Restored, SoftState, Term,
 };
-use crate::testpoints::{Mark, mark, mutate};
+use crate::testpoints::mutate;
 
 use super::client::reply::{Replies, Reply};
 use super::error::RequestError;
@@ -23,6 +23,7 @@ use super::event::{Effect, Event};
 mod changes;
 mod deadlines;
 mod halt;
+mod hand_over;
 mod idle;
 mod in_flight;
 pub mod intake;
@@ -39,7 +40,6 @@ mod proposals;
 mod reads;
 mod rebuild;
 mod snapshots;
-mod transfers;
 
 use in_flight::{AfterSync, InFlightBatches};
 use laggards::Laggard;
@@ -234,16 +234,6 @@ impl<T: Replies> Engine<T> {
         self.pending_proposals.count()
     }
 
-    /// Whether [`Event::Stop`] was received.
-    pub fn stopping(&self) -> bool {
-        self.stopping
-    }
-
-    /// Whether [`Event::Stop`] is complete, so that another member may lead.
-    pub fn stopped(&self) -> bool {
-        self.stopping && self.seen.role != Role::Leader
-    }
-
     /// Handles an event. Its effects come with the next [`flush`](Self::flush).
     pub fn handle(&mut self, event: Event<T>) {
         let Some(event) = self.refuse_while_rebuilding(event) else { return };
@@ -334,15 +324,7 @@ impl<T: Replies> Engine<T> {
         self.repeat_read_index();
         self.tick_leases();
         self.tick_membership();
-        // A leader whose disk hangs, or whose state machine has halted, cannot serve clients. The
-        // core refuses the transfer when no other member can lead, and it is repeated.
-        let unfit = self.disk_stalled() || self.stopping || self.leads_halted();
-        if self.seen.role == Role::Leader && unfit {
-            if self.disk_stalled() {
-                mark(Mark::DiskHungLeading);
-            }
-            let _ = self.raft.transfer_leadership(None);
-        }
+        self.hand_over_if_unfit();
     }
 
     fn leaderless_too_long(&self) -> bool {
@@ -557,13 +539,6 @@ impl<T: Replies> Engine<T> {
                 let reads = self.reads.dismiss(id).into_iter().map(ReadWaiter::into_reply);
                 self.fail(reads, RequestError::TooManyRequests);
             }
-        }
-    }
-
-    fn stop(&mut self) {
-        self.stopping = true;
-        if self.seen.role == Role::Leader {
-            let _ = self.raft.transfer_leadership(None);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The size of the data at which writes are refused.
+//! The size of the data at which this member refuses writes. `peers` lowers that to the smallest
+//! quota in the cluster.
 //!
 //! The size counts 128 bytes for each version besides its key and value. Some data cost far more:
 //! tiny keys, long keys, leases. A quota that follows the memory limit shrinks by that surcharge.

@@ -13,10 +13,12 @@
 //! | `witness` | strangers stop nobody |
 //! | `compare` | decisions stand, accidents yield |
 //! | `clones` | the process at the member's address is the member |
-//! | `participation` | when the member takes part, forms a cluster, and votes |
+//! | `bootstrap` | when empty members form a cluster |
+//! | `participation` | when the member takes part, and votes |
 //! | `peers` | whole data means service |
 //! | `rejections` | peers that answer no survey count by their refusals |
 
+mod bootstrap;
 mod clones;
 mod compare;
 mod evidence;
@@ -39,11 +41,10 @@ use crate::testpoints::mutate;
 use clones::Clones;
 use peers::Peers;
 
+pub use bootstrap::Formation;
 pub(crate) use report::FIRST_INDEX;
 pub use report::{Answers, LogView, Probe, Report};
-pub use types::{
-    Finding, Formation, Lineage, Local, Participation, Settings, Source, Stall, Verdict,
-};
+pub use types::{Finding, Lineage, Local, Participation, Settings, Source, Stall, Verdict};
 
 /// The time between two surveys of an address that answers.
 pub const SURVEY_INTERVAL_MS: u64 = 500;

@@ -3,9 +3,10 @@
 use crate::raft::{EntryId, NodeId, is_quorum};
 use crate::testpoints::mutate;
 
+use super::bootstrap::Formation;
 use super::report::LogView;
-use super::types::{Formation, Local, Participation, Settings, Stall};
-use super::{LISTEN_MS, Rollback, SETTLE_MS, Survey};
+use super::types::{Local, Participation, Settings, Stall};
+use super::{Rollback, SETTLE_MS, Survey};
 
 /// How long a member that forms no cluster waits for addresses that are silent.
 const FIRST_ROUND_MS_MAX: u64 = 500;
@@ -71,16 +72,6 @@ impl Survey {
         } else {
             Participation::Full
         }
-    }
-
-    fn may_form(&self, now_ms: u64) -> bool {
-        // The election counts the majority.
-        let is_allowed =
-            self.settings.formation.allows(true, self.settings.initial.is_subset(&self.empty));
-        mutate!(FormationIgnored => let is_allowed = true);
-        let has_listened = now_ms >= LISTEN_MS || self.settings.forms_at_once;
-        mutate!(CallersUnheard => let has_listened = true);
-        is_allowed && has_listened
     }
 
     /// Whether its cluster is without a leader, while another one has taken its place. Clients of

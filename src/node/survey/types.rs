@@ -5,30 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::raft::{DirectoryId, EntryId, NodeId};
 use crate::storage::{Fence, NewCluster};
 
+use super::bootstrap::Formation;
 use super::report::LogView;
-
-/// When empty initial members form a new cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Formation {
-    /// When a majority of them has found no member with data.
-    Majority,
-    /// When all of them have answered that they are empty.
-    All,
-    /// Never.
-    Never,
-}
-
-impl Formation {
-    /// Whether they may, if most or all of them have answered that they are empty, and none has
-    /// heard of data.
-    pub fn allows(self, are_most_empty: bool, are_all_empty: bool) -> bool {
-        match self {
-            Self::Majority => are_most_empty,
-            Self::All => are_all_empty,
-            Self::Never => false,
-        }
-    }
-}
 
 /// Why a running member does not serve. The addresses are those of the voters that do not answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
