@@ -200,6 +200,13 @@ fn lab_that_cannot_start_is_void() {
 }
 
 #[test]
+fn scenario_may_name_only_members_that_exist() {
+    judged(&["--scenario=client-delay:node4"], "put", 75, "has 3 members, and no node4");
+    let script = "while :; do put; sleep 0.2; done";
+    judged(&["--scenario=client-delay:node3", LENIENT], script, 0, "Passed (faults: 1,");
+}
+
+#[test]
 fn failed_command_is_restarted_on_request() {
     let script =
         "put; test -e crashed || { touch crashed; exit 3; }; while :; do put; sleep 0.2; done";
