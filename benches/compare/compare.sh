@@ -12,7 +12,7 @@
 #   CONNECTIONS       HTTP/2 connections that the clients share (default 3: one to each member,
 #                     the best for etcd)
 #   PARTS             what to measure (default: all of the functions `measure_…`, here and in
-#                     large.sh)
+#                     large.sh, but for `throttled`, which needs root)
 #   KEYS              of the part `keys` (default 10000000)
 #   LARGE_KEYS        of the parts `large` and `churn`, with 2 KiB each (default 1000000)
 #   MEMBERS           of the part `churn` (default 3)
@@ -82,6 +82,29 @@ measure_clientv3() {
   clientv3 -clients 64 get
   clientv3 -clients 256 get
   clientv3 event
+}
+
+# As in pods: each member may use a part of one core. New cgroups, of version 1 or 2, limit them.
+measure_throttled() {
+  local millicores i group before
+  for millicores in 100 250; do
+    start_cluster "$system"
+    for i in "${!PIDS[@]}"; do
+      if [[ -d /sys/fs/cgroup/cpu ]]; then
+        group=/sys/fs/cgroup/cpu/raft-bench-$i
+        mkdir -p "$group" && echo $((millicores * 100)) >"$group/cpu.cfs_quota_us"
+      else
+        group=/sys/fs/cgroup/raft-bench-$i
+        mkdir -p "$group" && echo $((millicores * 100)) >"$group/cpu.max"
+      fi
+      echo "${PIDS[i]}" >"$group/cgroup.procs"
+    done
+    before=$(term)
+    load put 64 "$connections" all --note "${millicores}m of CPU"
+    figure "elections with ${millicores}m of CPU" terms $(($(term) - before))
+    stop_cluster
+    rmdir "${group%-*}"-[0-9]
+  done
 }
 
 measure_kubernetes() {

@@ -153,6 +153,8 @@ post() { curl --silent --fail --data "$2" "http://${ENDPOINTS%%,*}/v3/kv/$1"; }
 
 revision() { post range '{"key":"AA=="}' | sed 's/.*"revision":"\([0-9]*\)".*/\1/'; }
 
+term() { post range '{"key":"AA=="}' | sed 's/.*"raft_term":"\([0-9]*\)".*/\1/'; }
+
 # compact: all revisions but the latest.
 compact() { post compaction "{\"revision\":\"$(revision)\",\"physical\":true}" >/dev/null; }
 
