@@ -29,25 +29,23 @@ ENV SOURCE_DATE_EPOCH=0
 # several times as long. LTO and CODEGEN_UNITS change the profile `release`.
 ARG PROFILE=release
 ARG LTO=off
-ARG CODEGEN_UNITS=4
+ARG CODEGEN_UNITS=8
 ENV CARGO_PROFILE_RELEASE_LTO=${LTO} CARGO_PROFILE_RELEASE_CODEGEN_UNITS=${CODEGEN_UNITS}
 RUN rustc -vV | sed -n 's/^host: //p' > /target
-
-# Both binaries come from one build: what they share is compiled once.
-ENV BINARIES="--bin raft-node --bin raft-drill"
 
 # Dependencies, in a layer of their own: rebuilt only when the manifest or the lock file changes.
 # The sources are stand-ins, and so is the build script, whose own dependencies build here too.
 # cargo reads the manifest of the tests' harness too, and compiles nothing of it.
 COPY Cargo.toml Cargo.lock ./
 COPY tests/harness/Cargo.toml tests/harness/
-RUN mkdir -p src/bin/raft-drill \
+RUN mkdir src \
  && touch src/lib.rs \
- && echo 'fn main() {}' | tee src/main.rs src/bin/raft-drill/main.rs > build.rs \
- && cargo build --locked --profile "$PROFILE" $BINARIES --target "$(cat /target)"
+ && echo 'fn main() {}' | tee src/main.rs > build.rs \
+ && cargo build --locked --profile "$PROFILE" --bin raft-node --target "$(cat /target)"
 
 # COPY keeps the files' own times, which may be older than the stand-ins': cargo would call the
-# stand-ins up to date.
+# stand-ins up to date. Only `dist` optimises the drill's own code, which matters only for
+# benchmarks, and takes a tenth of the build.
 COPY build.rs ./
 COPY docs docs
 COPY proto proto
@@ -55,7 +53,9 @@ COPY src src
 ARG REVISION=unknown
 ENV SOURCE_COMMIT=${REVISION}
 RUN find build.rs proto src -exec touch {} + \
- && cargo build --locked --profile "$PROFILE" $BINARIES --target "$(cat /target)" \
+ && cargo build --locked --profile "$PROFILE" --bin raft-node --target "$(cat /target)" \
+ && cargo rustc --locked --profile "$PROFILE" --bin raft-drill --target "$(cat /target)" -- \
+        $([ "$PROFILE" = dist ] || echo -C opt-level=0 -C debug-assertions=off) \
  && mkdir /out /out/data \
  && cd "target/$(cat /target)/$PROFILE" \
  && cp raft-node raft-drill /out/
