@@ -67,7 +67,8 @@ impl Cause {
             }
             Self::Stalled(Stall::NoLeader { silent, .. }) => {
                 format!(
-                    "has no leader, and these voters are down, or wait at their start: {}",
+                    "has no leader, and these voters do not answer: {}. If they run, their logs \
+                     say why: they may wait at their start, or have other settings for TLS",
                     silent.join(", ")
                 )
             }
