@@ -54,6 +54,9 @@ x-environment: &environment
   # After the loss of a majority (docs/recovery.md). Its value names the member that continues;
   # the others wait for that one if their disks are empty.
   RAFT_FORCE_NEW_CLUSTER: ${FORCE_NEW_CLUSTER:-}
+  # For a restore into empty volumes (docs/backup.md).
+  RAFT_RESTORE: ${RESTORE:-}
+  RAFT_RESTORE_BUMP_REVISION: ${RESTORE_BUMP:-}
 
 # An id is never used twice. A machine whose member was removed or replaced returns under a new id
 # and with an empty volume: its NODE<n>_ID, and NODE<n>_REPLACES if it takes the place of a dead

@@ -1,15 +1,8 @@
 # The compose cluster with an archive in a directory that all members mount (docs/archive.md).
-#
-#   docker volume create raft_archive
-#   docker compose -f docker-compose.yml -f deploy/archive/compose.yml up -d
-#   docker exec node1 raft-node archive list
-#
-# On empty data volumes, RESTORE='/archive?revision=42' starts a new cluster with that revision.
 
 x-archive: &archive
   environment:
     RAFT_ARCHIVE_URL: /archive
-    RAFT_RESTORE: ${RESTORE:-}
     RAFT_RESTORE_BUMP_REVISION: ${RESTORE_BUMP:-1000000000}
   volumes: ["archive:/archive"]
 

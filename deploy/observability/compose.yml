@@ -1,12 +1,11 @@
 # Prometheus and Grafana beside the compose cluster:
 #
-#   docker compose -f docker-compose.yml -f deploy/observability/compose.yml up -d
+#   ln -s deploy/observability/compose.yml docker-compose.override.yml && docker compose up -d
 #
 # http://localhost:3000 shows the dashboard, http://localhost:9090/alerts the alerts. Both are
 # reached from this host alone, and ask nobody to log in. To remove them, and keep the members:
 #
-#   docker compose -f docker-compose.yml -f deploy/observability/compose.yml \
-#     rm --stop --force prometheus grafana
+#   docker compose rm --stop --force prometheus grafana && rm docker-compose.override.yml
 
 x-service: &service
   restart: unless-stopped

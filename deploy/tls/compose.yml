@@ -1,13 +1,5 @@
-# The compose cluster with TLS on both ports; members and clients show certificates.
-#
-#   deploy/tls/certificates.sh
-#   docker compose -f docker-compose.yml -f deploy/tls/compose.yml up -d
-#   cd deploy/tls/certificates
-#   etcdctl --endpoints=127.0.0.1:2379 --cacert=ca.pem --cert=client/cert.pem --key=client/key.pem \
-#     endpoint health
-#
-# A cluster that has been running without TLS is stopped as a whole first: members with and without
-# do not understand each other.
+# The compose cluster with TLS on both ports; members and clients show certificates
+# (docs/security.md). It covers node1 to node5.
 
 x-tls: &tls
   RAFT_TLS_CERT_FILE: /tls/cert.pem
@@ -16,6 +8,10 @@ x-tls: &tls
   RAFT_PEER_TLS_CERT_FILE: /tls/peer/cert.pem
   RAFT_PEER_TLS_KEY_FILE: /tls/peer/key.pem
   RAFT_PEER_TLS_CA_FILE: /tls/peer/ca.pem
+  # For `docker exec node1 etcdctl`. A member admits its own certificate.
+  ETCDCTL_CACERT: /tls/ca.pem
+  ETCDCTL_CERT: /tls/cert.pem
+  ETCDCTL_KEY: /tls/key.pem
 
 # Paths begin at the folder of docker-compose.yml.
 services:

@@ -7,7 +7,7 @@ use harness::{Cluster, Options};
 use super::Shell;
 
 /// `tests/deploy/compose` types these.
-const OF_COMPOSE: [&str; 3] = ["docker ", "export COMPOSE_FILE=", "RESTORE="];
+const OF_COMPOSE: [&str; 3] = ["docker ", "ln -s deploy/", "RESTORE="];
 
 /// Writes other keys until the store has this revision.
 async fn advance(shell: &Shell, revision: i64) {

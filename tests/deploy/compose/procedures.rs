@@ -10,9 +10,9 @@ use harness::eventually;
 use harness::launch::compose_tool;
 
 const TUTORIAL: &str = include_str!("../../../docs/tutorial.md");
-const BACKUP: &str = include_str!("../../../docs/backup.md");
-const PAGES: [&str; 3] =
-    [include_str!("../../../docs/runbooks.md"), BACKUP, include_str!("../../../docs/recovery.md")];
+pub const BACKUP: &str = include_str!("../../../docs/backup.md");
+pub const RECOVERY: &str = include_str!("../../../docs/recovery.md");
+const PAGES: [&str; 3] = [include_str!("../../../docs/runbooks.md"), BACKUP, RECOVERY];
 
 /// A part of a block, and what the block prints if it has done its job. Exit codes are not enough:
 /// a pipeline succeeds although its `grep` finds nothing.
@@ -23,7 +23,7 @@ const PRINTED: [(&str, &str); 8] = [
     ("move-leader", "Leadership transferred"),
     ("etcdctl compact", "compacted revision"),
     ("snapshot save", "TOTAL KEYS"),
-    ("restore.yml", "\"Revision\" : 1000000"),
+    ("RESTORE=/data", "\"Revision\" : 1000000"),
     ("RAFT_FORCE_NEW_CLUSTER=true", "FORCE_NEW_CLUSTER=1@"),
 ];
 
@@ -45,13 +45,7 @@ pub async fn as_written(containers: &mut Containers) {
     // The folder's name is not the project's, so no volume's name can be derived from it.
     let root = tempfile::tempdir().expect("a directory");
     let directory = root.path();
-    let restore = blocks(BACKUP, "yaml").next().expect("the page has restore.yml");
-    for (name, text) in [
-        ("docker-compose.yml", include_str!("../../../docker-compose.yml")),
-        ("restore.yml", restore),
-    ] {
-        std::fs::write(directory.join(name), text).expect("a file");
-    }
+    write_compose_file(directory);
     link_scripts(directory);
     run(
         "$ docker compose up --wait\n$ etcdctl put greeting hello\n$ docker restart node1",
@@ -78,11 +72,7 @@ pub async fn tutorial(containers: &mut Containers) {
     containers.clear().expect("nothing in the way");
     let root = tempfile::tempdir().expect("a directory");
     let directory = root.path();
-    std::fs::write(
-        directory.join("docker-compose.yml"),
-        include_str!("../../../docker-compose.yml"),
-    )
-    .expect("a file");
+    write_compose_file(directory);
     for block in blocks(TUTORIAL, "console") {
         for step in block.trim_end().split("\n$ ").skip(1) {
             let Some((command, shown)) = step.split_once('\n') else {
@@ -101,16 +91,12 @@ pub async fn tutorial(containers: &mut Containers) {
     }
 }
 
-/// The two blocks of the archive's page, which share one shell.
+/// The two blocks of the archive's page.
 pub fn archive_as_written(containers: &mut Containers) {
     containers.clear().expect("nothing in the way");
     let root = tempfile::tempdir().expect("a directory");
     let directory = root.path();
-    std::fs::write(
-        directory.join("docker-compose.yml"),
-        include_str!("../../../docker-compose.yml"),
-    )
-    .expect("a file");
+    write_compose_file(directory);
     link_scripts(directory);
     let page = include_str!("../../../docs/archive.md");
     let both: Vec<_> = blocks(page, "console").filter(|block| block.contains("$ docker")).collect();
@@ -126,18 +112,23 @@ pub fn archive_as_written(containers: &mut Containers) {
     assert!(printed.contains("restored=42"), "{printed}");
 }
 
+pub fn write_compose_file(directory: &Path) {
+    let text = include_str!("../../../docker-compose.yml");
+    std::fs::write(directory.join("docker-compose.yml"), text).expect("a file");
+}
+
 /// Makes the repository's `deploy` available to commands in `directory`.
 pub fn link_scripts(directory: &Path) {
     let scripts = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy");
     std::os::unix::fs::symlink(scripts, directory.join("deploy")).expect("a link");
 }
 
-fn blocks<'a>(page: &'a str, language: &'a str) -> impl Iterator<Item = &'a str> {
+pub fn blocks<'a>(page: &'a str, language: &'a str) -> impl Iterator<Item = &'a str> {
     page.split("```").skip(1).step_by(2).filter_map(move |block| block.strip_prefix(language))
 }
 
 /// Runs the commands of a block in one shell, which ends at the first failure.
-fn run(block: &str, directory: &Path) -> String {
+pub fn run(block: &str, directory: &Path) -> String {
     let tool = compose_tool().expect("the cluster runs").join(" ");
     let exports = TUTORIAL.lines().filter(|line| line.starts_with("$ export "));
     let block = block.replace("|\n", "| ").replace("\\\n", " ");
