@@ -691,7 +691,7 @@ def passes(test: Callable[[Namespace], None]) -> bool:
     space = Namespace(f"test-{TESTS.index(test)}-{os.getpid()}")
     try:
         test(space)
-    except AssertionError:
+    except (AssertionError, ValueError):
         print(
             space.describe(),
             traceback.format_exc(),
