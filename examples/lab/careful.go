@@ -45,7 +45,9 @@ func forever(name string, work func(*clientv3.Client) error) {
 		// Only pings show that the connection of a stream is dead.
 		DialKeepAliveTime:    10 * time.Second,
 		DialKeepAliveTimeout: 2 * time.Second,
-		DialOptions:          []grpc.DialOption{grpc.WithUserAgent(name)},
+		DialOptions: []grpc.DialOption{
+			grpc.WithUserAgent(name), grpc.WithChainUnaryInterceptor(limitOwnCalls),
+		},
 	}
 	client, err := clientv3.New(config)
 	// The first login can fail like any call.
@@ -57,6 +59,17 @@ func forever(name string, work func(*clientv3.Client) error) {
 		log.Printf("%s starts over: %v", name, work(client))
 		time.Sleep(100 * time.Millisecond)
 	}
+}
+
+// limitOwnCalls gives a deadline to the calls that the library makes by itself. Without one, a new
+// login waits for a long time at a member that is cut off.
+func limitOwnCalls(
+	ctx context.Context, method string, request, reply any,
+	connection *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption,
+) error {
+	ctx, cancel := context.WithTimeout(ctx, 3*deadline)
+	defer cancel()
+	return invoke(ctx, method, request, reply, connection, options...)
 }
 
 // timely gives one call a deadline. The client sends the next call to another member.
