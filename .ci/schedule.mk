@@ -31,15 +31,15 @@ serial: image sweeps scripts
 
 # ---- release
 
-chart mutants rustdoc: serial
+instructions: serial
+network: instructions
+floods: network
+game-day: floods
+clients: game-day
+chart mutants rustdoc: clients
 swap: chart
 histories: swap
 older-releases: histories
 small-sweeps: mutants
 fuzz: rustdoc
 public-api: fuzz
-instructions: older-releases small-sweeps public-api
-clients: instructions
-network: clients
-game-day: network
-floods: game-day
