@@ -69,7 +69,9 @@ pub async fn instance(stage: &Stage, peer: SocketAddr, local: SocketAddr) -> Opt
 }
 
 /// The process that has the socket open. It is most likely a `known` one, or else a young one.
-fn owner(inode: u32, known: Vec<i32>) -> Option<Process> {
+fn owner(inode: u32, mut known: Vec<i32>) -> Option<Process> {
+    // Between its fork and its exec, a child of the lab has the lab's sockets open too.
+    known.push(std::process::id().cast_signed());
     let socket = format!("socket:[{inode}]");
     let has_socket = |pid: &i32| {
         let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
@@ -136,7 +138,9 @@ fn inode(_: SocketAddr, _: SocketAddr) -> Option<u32> {
 mod tests {
     use super::*;
     use crate::launch;
-    use tokio::net::{TcpListener, TcpStream};
+    use std::net::TcpStream;
+    use std::os::fd::OwnedFd;
+    use tokio::net::TcpListener;
 
     #[tokio::test]
     async fn each_process_is_an_instance_but_the_lab_is_none() {
@@ -155,7 +159,10 @@ mod tests {
                 streams.push(stream);
             }
         }
-        let own = TcpStream::connect(local).await.unwrap();
+        let own = TcpStream::connect(local).unwrap();
+        let mut heir = std::process::Command::new("sleep");
+        heir.arg("60").stdout(OwnedFd::from(own.try_clone().unwrap()));
+        children.push(launch::Process::spawn(&mut heir).unwrap());
         assert_eq!(instance(&stage, own.local_addr().unwrap(), local).await, None);
         assert_eq!(instance(&stage, "192.0.2.7:1".parse().unwrap(), local).await, Some(2));
         let pid = children[1].pid().as_raw_pid();
