@@ -24,15 +24,20 @@ impl Case<'_> {
             return None;
         }
         let (mut level, mut rises) = (usual, Vec::new());
+        let (mut follows_failure, mut rises_min) = (false, RISES_SUSPECT);
         for (_, window) in self.windows() {
             let next = open(window.end.min(exit)).count();
+            let has_failed = self.has_failed(&watches[0].client, &(window.start..window.end - 1));
             if next > level {
-                if !self.has_failed(&watches[0].client, &(window.start..window.end - 1)) {
-                    return None;
+                match (has_failed, follows_failure) {
+                    (true, _) => rises.push(window.start),
+                    // Perhaps a late effect of the previous fault. It refutes no proof.
+                    (false, true) => rises_min = RISES_PROVED,
+                    (false, false) => return None,
                 }
-                rises.push(window.start);
                 level = next;
             }
+            follows_failure = has_failed;
         }
         let what = format!(
             "The client had {usual} of these watches before the faults, and {count} after them. \
@@ -41,7 +46,7 @@ impl Case<'_> {
         );
         let doubt =
             (rises.len() < RISES_PROVED).then_some("the further watches may have a purpose");
-        (rises.len() >= RISES_SUSPECT)
+        (rises.len() >= rises_min)
             .then(|| finding(Rule::WatchesPiledUp, watches[0], rises[0], what, doubt))
     }
 }

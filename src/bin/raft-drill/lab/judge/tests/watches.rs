@@ -181,6 +181,15 @@ fn watches_pile_up_with_the_faults() {
                 }
             }),
             (Clean, "it rose although nothing failed", |r| drop(r.calls.remove(1))),
+            (Fails, "one more came late, during the next fault", |r| {
+                r.faults.push(Fault::sample(Kind::Reset, None, 35_000, 35_100));
+                r.watches.push(watch(1, 0, 35_500, 60_000, Ending::Failed));
+            }),
+            (Clean, "one more came two faults after the last failure", |r| {
+                let times = [35_000, 40_000];
+                r.faults.extend(times.map(|at| Fault::sample(Kind::Reset, None, at, at + 100)));
+                r.watches.push(watch(1, 0, 40_500, 60_000, Ending::Failed));
+            }),
             (Clean, "it gains subscribers all the time", |r| {
                 r.watches.push(watch(1, 0, 58_000, 60_000, Ending::Failed));
             }),
