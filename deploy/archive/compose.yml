@@ -12,6 +12,8 @@ services:
   node3: *archive
   node4: *archive
   node5: *archive
+  # A replica may be promoted, and then lead.
+  replica: *archive
 
 volumes:
   # External, so that `down --volumes` deletes the members' data and keeps the archive.

@@ -1,5 +1,5 @@
 # The compose cluster with TLS on both ports; members and clients show certificates
-# (docs/security.md). It covers node1 to node5.
+# (docs/security.md).
 
 x-tls: &tls
   RAFT_TLS_CERT_FILE: /tls/cert.pem
@@ -30,3 +30,6 @@ services:
   node5:
     environment: *tls
     volumes: ["./deploy/tls/certificates/node5:/tls:ro"]
+  replica:
+    environment: *tls
+    volumes: ["./deploy/tls/certificates/replica:/tls:ro"]

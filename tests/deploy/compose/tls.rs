@@ -42,22 +42,24 @@ pub async fn started_by_the_manual(containers: &mut Containers) {
 
     for id in containers.ids() {
         docker(&["kill", &name(id)]).unwrap_or_else(|error| panic!("{error}"));
-        reads_over_tls(id % 3 + 1).await;
+        reads_over_tls(&name(id % 3 + 1)).await;
         run(&format!("$ docker compose up --wait {}", name(id)), directory);
     }
     let exports: Vec<&str> = start.lines().filter(|line| line.starts_with("$ export ")).collect();
     for block in [BACKUP, RECOVERY].iter().flat_map(|page| blocks(page, "console")) {
         run(&format!("{}\n{block}", exports.join("\n")), directory);
         for id in containers.ids() {
-            reads_over_tls(id).await;
+            reads_over_tls(&name(id)).await;
         }
     }
+    run("$ docker compose --profile replica up -d replica", directory);
+    reads_over_tls("replica").await;
 }
 
 /// The container's `etcdctl` has a CA file, and so speaks only TLS.
-async fn reads_over_tls(id: u64) {
-    within(Duration::from_mins(1), &format!("member {id} to answer"), async || {
-        let value = docker(&["exec", &name(id), "etcdctl", "get", "greeting"])?;
+async fn reads_over_tls(container: &str) {
+    within(Duration::from_mins(1), &format!("{container} to answer"), async || {
+        let value = docker(&["exec", container, "etcdctl", "get", "greeting"])?;
         if value == "greeting\nhello" { Ok(()) } else { Err(value) }
     })
     .await;

@@ -21,10 +21,10 @@ pub const PREFERRED: u64 = 1;
 /// The network that Raft runs over.
 const PEERS: &str = "raft_peers";
 
-/// Removes everything, including the machines of the profile. No graceful stop: no data is kept,
+/// Removes everything, including the members of the profiles. No graceful stop: no data is kept,
 /// and the last leader would wait for a successor.
-const DOWN: [&str; 7] =
-    ["--profile", "grow", "down", "--volumes", "--remove-orphans", "--timeout", "0"];
+const DOWN: [&str; 6] =
+    ["--profile=grow", "--profile=replica", "down", "--volumes", "--remove-orphans", "--timeout=0"];
 
 /// A member that is silent for this long counts as unreachable.
 const DEADLINE: Duration = Duration::from_secs(2);
