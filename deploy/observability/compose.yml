@@ -3,7 +3,8 @@
 #   ln -s deploy/observability/compose.yml docker-compose.override.yml && docker compose up -d
 #
 # http://localhost:3000 shows the dashboard, http://localhost:9090/alerts the alerts. Both are
-# reached from this host alone, and ask nobody to log in. To remove them, and keep the members:
+# reached from this host alone, and ask nobody to log in. Prometheus scrapes without TLS, so this
+# overlay does not combine with deploy/tls. To remove both services, and keep the members:
 #
 #   docker compose rm --stop --force prometheus grafana && rm docker-compose.override.yml
 
