@@ -67,8 +67,9 @@ impl Cause {
             }
             Self::Stalled(Stall::NoLeader { silent, .. }) => {
                 format!(
-                    "has no leader, and these voters do not answer: {}. If they run, their logs \
-                     say why: they may wait at their start, or have other settings for TLS",
+                    "has no leader, and these voters do not answer: {}. If they run, they may \
+                     wait at their start, or have other settings for TLS: see their logs and this \
+                     member's",
                     silent.join(", ")
                 )
             }

@@ -86,6 +86,27 @@ async fn peer_certificate_is_valid_for_its_own_id_only() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tls_mismatch_is_named_in_the_logs() {
+    let files = Files::new();
+    let mut cluster = started(files.cluster(Options::default()).await).await;
+    cluster.client(1).surely_put("k", "v").await;
+    cluster.caught_up(2, 1).await;
+    for id in cluster.ids() {
+        cluster.kill(id);
+        cluster.member(id).clear_log();
+    }
+    for (variable, _) in files.variables(2).iter().filter(|(name, _)| name.contains("PEER")) {
+        cluster.member(2).unset(variable);
+    }
+    cluster.restart(1);
+    cluster.restart(2);
+    for id in [1, 2] {
+        cluster.member(id).logged("other settings for TLS: see their logs and this member's").await;
+    }
+    logs(&mut cluster, 1, "it speaks plain text").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tls_port_serves_health_command_and_refuses_plain_text() {
     let files = Files::new();
     let mut cluster = started(files.cluster(Options::single()).await).await;
