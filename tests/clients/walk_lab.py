@@ -79,10 +79,13 @@ def passes(example: str, system: str, options: str, seed: int, may_repeat: bool 
     return is_right
 
 
-runs = [("careless.py", system, "", 1) for system in SYSTEMS]
+careless = [("careless.py", system, "", 1) for system in SYSTEMS]
+careful = []
 for seed in range(1, seeds + 1):
     for example in ("careful.go", "careful.py"):
-        runs += [(example, one, options, seed) for one in SYSTEMS for options in ("", SECURED)]
+        careful += [(example, one, options, seed) for one in SYSTEMS for options in ("", SECURED)]
 with ThreadPoolExecutor(at_once) as pool:
-    results = list(pool.map(lambda run: passes(*run), runs))
+    # Apart from the others, because a busy host makes the lab miss mistakes.
+    results = list(pool.map(lambda run: passes(*run), careless))
+    results += pool.map(lambda run: passes(*run), careful)
 sys.exit(0 if all(results) else 1)
