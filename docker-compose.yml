@@ -49,7 +49,7 @@ x-node: &node
 x-environment: &environment
   RAFT_PEERS: 1=node1.raft_peers:5001,2=node2.raft_peers:5001,3=node3.raft_peers:5001
   RAFT_JOIN: "node1.raft_peers:5001,node2.raft_peers:5001,node3.raft_peers:5001,\
-    node4.raft_peers:5001,node5.raft_peers:5001"
+    node4.raft_peers:5001,node5.raft_peers:5001,replica.raft_peers:5001"
   RAFT_CLUSTER_TOKEN: compose
   # After the loss of a majority (docs/recovery.md). Its value names the member that continues;
   # the others wait for that one if their disks are empty.
