@@ -1,6 +1,7 @@
 //! TLS on both ports, by the commands of `docs/security.md`. It stays on through the procedures of
 //! the other pages.
 
+use std::path::Path;
 use std::time::Duration;
 
 use harness::compose::containers::{Containers, name};
@@ -10,6 +11,7 @@ use harness::within;
 use crate::procedures::{BACKUP, RECOVERY, blocks, run, write_compose_file};
 
 const MANUAL: &str = include_str!("../../../docs/security.md");
+const START_REPLICA: &str = "$ docker compose up --wait replica";
 
 /// A copy, because the certificates are made beside the scripts.
 const SCRIPTS: &str = concat!(
@@ -25,7 +27,8 @@ pub async fn started_by_the_manual(containers: &mut Containers) {
     write_compose_file(directory);
     typed(SCRIPTS, directory, &[]).expect("a copy");
     let start = blocks(MANUAL, "console").next().expect("the page has the commands");
-    run(&format!("$ docker compose up --wait\n{start}"), directory);
+    run(&format!("$ docker compose up --wait\n{START_REPLICA}\n{start}"), directory);
+    restart_replica(directory).await;
 
     let certificates = directory.join("deploy/tls/certificates");
     let verify = |certificate: &str| {
@@ -51,8 +54,25 @@ pub async fn started_by_the_manual(containers: &mut Containers) {
         for id in containers.ids() {
             reads_over_tls(&name(id)).await;
         }
+        if block.contains("FORCE_NEW_CLUSTER") {
+            assert!(!replica_runs(), "a survivor was left running");
+            run("$ deploy/wipe replica", directory);
+        }
+        if block.contains("FORCE_NEW_CLUSTER") || block.contains("RESTORE=") {
+            restart_replica(directory).await;
+        }
     }
-    run("$ docker compose --profile replica up -d replica", directory);
+}
+
+fn replica_runs() -> bool {
+    let running = docker(&["ps", "--format", "{{.Names}}"]).expect("the containers");
+    running.lines().any(|container| container == "replica")
+}
+
+/// A procedure for the whole cluster must have stopped the replica, although it is in a profile.
+async fn restart_replica(directory: &Path) {
+    assert!(!replica_runs(), "the replica runs on with its old settings and data");
+    run(START_REPLICA, directory);
     reads_over_tls("replica").await;
 }
 
