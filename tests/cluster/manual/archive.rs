@@ -106,7 +106,7 @@ async fn examples_work_as_typed() {
     shell.type_example("undo --match");
     assert_eq!(values(&shell, "/registry/"), "Active\npod\nsecret\n");
 
-    let printed = shell.type_example("archive restore --to");
+    let printed = shell.type_example("archive restore --to 88120");
     let settings = printed.lines().filter_map(|line| line.strip_prefix("  ")?.split_once('='));
     let settings: Vec<_> = settings.map(|(name, value)| (name, value.trim_matches('\''))).collect();
     start_empty(&mut cluster, &settings);
