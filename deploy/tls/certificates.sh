@@ -29,7 +29,7 @@ for machine in "$@"; do
     issue peer-ca "$name/peer" "node$id" \
         "subjectAltName=DNS:$name.raft_peers,DNS:$id.raft-node.internal" \
         "extendedKeyUsage=serverAuth,clientAuth"
-    # The user inside the containers is nobody's on this host.
+    # The containers run as another user. The top folder keeps this host's other users out.
     chmod -R a+rX "$name"
 done
 [[ -e client/cert.pem ]] || issue ca client root "extendedKeyUsage=clientAuth"
