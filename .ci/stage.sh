@@ -93,7 +93,7 @@ build_release() (
     find "$scratch/built-$1" -name raft-node -exec mv {} "$2" \;
 )
 
-need_previous_release() { need_release PREVIOUS_NODE 77bbb127; }
+need_previous_release() { need_release PREVIOUS_NODE a9044437; }
 
 # ---- tools
 

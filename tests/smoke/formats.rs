@@ -80,6 +80,11 @@ async fn directory_of_77bbb127_opens_with_all_data() {
     has_lease_and_user(opened("77bbb127").await).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directory_of_a9044437_opens_with_all_data() {
+    has_lease_and_user(opened("a9044437").await).await;
+}
+
 async fn has_lease_and_user(mut cluster: Cluster) {
     let lease = cluster.client(1).get("leased").await.expect("a read").kvs[0].lease;
     assert_eq!(keep_alive(cluster.client(1), lease).await, Some(100_000));

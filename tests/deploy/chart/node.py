@@ -240,7 +240,7 @@ def up(binary: str) -> None:
     script = f'{joining}exec {shlex.join(enter)} --wdns="$PWD" {shlex.join(env)} "$@"\n'
     (STATE / "in").write_text(f"#!/bin/sh -e\n{script}")
     (STATE / "in").chmod(0o755)
-    earlier = filter(None, map(os.environ.get, ("PREVIOUS_NODE", "SECOND_NODE")))
+    earlier = filter(None, map(os.environ.get, ("PREVIOUS_NODE", "THIRD_NODE", "SECOND_NODE")))
     on_node("start", *map(os.path.abspath, (binary, *earlier)))
 
 

@@ -38,7 +38,7 @@ from parent import make_parent
 PLAIN_IMAGE = "--set=image.tag=latest"
 TAKE_OVER = f"--values={CHART}/ci/bitnami-values.yaml"
 SAME_NAME = "--set=fullnameOverride=store-etcd"
-RELEASES = {"0.2.0": "9b9d9b0", "0.3.0": "77bbb127"}
+RELEASES = {"0.2.0": "9b9d9b0", "0.3.0": "77bbb127", "0.4.0": "a9044437"}
 OUR_IMAGE = "--set=etcd.raftNodeImage=raft-node:etcd"
 SCRATCH = Path(tempfile.mkdtemp(dir=os.environ["KUBELET_DIR"]))
 
@@ -336,6 +336,19 @@ def chart_0_3_is_upgraded_and_rolled_back(space: Namespace) -> None:
         space.has(3)
         space.helm("upgrade", "--reuse-values", "--set=replicas=4")
         space.has(4)
+        space.release("rollback store 1")
+        space.has(3)
+    assert space.members() == members
+
+
+def chart_0_4_is_upgraded_and_rolled_back(space: Namespace) -> None:
+    space.login = "--user=root:kept"
+    space.helm("install", "--set=auth.rootPassword=kept", chart=previous_chart(space, "0.4.0"))
+    space.begin(3)
+    members = space.members()
+    with under_load(space):
+        space.helm("upgrade", "--reuse-values")
+        space.has(3)
         space.release("rollback store 1")
         space.has(3)
     assert space.members() == members
@@ -665,6 +678,7 @@ TESTS = [
     dependency_forms_a_cluster_with_a_password,
     bitnami_release_is_taken_over_by_the_printed_steps,
     chart_0_3_is_upgraded_and_rolled_back,
+    chart_0_4_is_upgraded_and_rolled_back,
     failed_upgrade_costs_no_voter,
     no_tool_rolls_between_etcd_and_raft_node,
     longest_names_resolve,

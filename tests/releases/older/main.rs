@@ -1,5 +1,6 @@
 //! Upgrades from the releases before the previous one. `EARLIER_NODE` names the binary of 0.1.0,
-//! `FB6FC0D_NODE` that of a later build with the same number, and `SECOND_NODE` that of 0.2.0.
+//! `FB6FC0D_NODE` that of a later build with the same number, `SECOND_NODE` that of 0.2.0, and
+//! `THIRD_NODE` that of 0.3.0.
 
 mod advice;
 #[path = "../upgrade/scenarios.rs"]
@@ -66,6 +67,24 @@ async fn emptied_members_are_rebuilt_from_and_by_second_release() {
 #[ignore = "needs release 0.2.0"]
 async fn members_join_and_are_joined_by_second_release() {
     scenarios::members_join_across_releases(release("SECOND_NODE")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs release 0.3.0"]
+async fn rolling_upgrade_from_and_back_to_third_release() {
+    scenarios::upgrade_and_downgrade_under_load(release("THIRD_NODE")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs release 0.3.0"]
+async fn emptied_members_are_rebuilt_from_and_by_third_release() {
+    scenarios::emptied_members_are_rebuilt(release("THIRD_NODE")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs release 0.3.0"]
+async fn members_join_and_are_joined_by_third_release() {
+    scenarios::members_join_across_releases(release("THIRD_NODE")).await;
 }
 
 /// Release 0.2.0 cannot accept a replica, but can lead one and keeps its mark.

@@ -1,4 +1,4 @@
-//! The upgrade from the previous release, 0.3.0, and the way back. `PREVIOUS_NODE` is its binary.
+//! The upgrade from the previous release, 0.4.0, and the rollback. `PREVIOUS_NODE` is its binary.
 
 mod scenarios;
 
