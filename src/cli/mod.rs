@@ -11,6 +11,7 @@ mod inspect;
 mod kubernetes;
 mod neighbour;
 mod outcome;
+mod path_argument;
 mod preview;
 pub mod revert;
 
@@ -22,6 +23,7 @@ pub use command_line::{run, version};
 pub use completions::completions;
 pub use health::health;
 pub use outcome::answer;
+pub use path_argument::local_path;
 
 /// Runs `raft-node inspect` with these arguments.
 pub fn inspect(arguments: &[&str]) -> ExitCode {

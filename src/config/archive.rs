@@ -4,7 +4,8 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::{Fault, Reader, value};
+use super::paths::url_fault;
+use super::{Reader, value};
 
 const URL: &str = "RAFT_ARCHIVE_URL";
 const INTERVAL: &str = "RAFT_ARCHIVE_INTERVAL_MS";
@@ -164,7 +165,7 @@ pub(super) fn access(reader: &mut Reader) -> ArchiveAccess {
         let state = ArchivedState::parse(raw.as_ref());
         let state = state.or_else(|| is_archive.then(|| ArchivedState::parse_url(&raw, "")));
         if let Some(Err(expected)) = state {
-            url_fault(reader, RESTORE, &raw, expected);
+            reader.faults.push(url_fault(RESTORE, &raw, expected));
         }
     }
     let uses_metadata = reader.get("RAFT_ARCHIVE_METADATA_CREDENTIALS", value::switch);
@@ -194,7 +195,8 @@ pub(super) fn read(reader: &mut Reader) -> Option<Archiving> {
         }
         return None;
     };
-    let url = ArchiveUrl::parse(&raw).map_err(|expected| url_fault(reader, URL, &raw, expected));
+    let url = ArchiveUrl::parse(&raw)
+        .map_err(|expected| reader.faults.push(url_fault(URL, &raw, expected)));
     Some(Archiving {
         url: url.ok()?,
         interval: Duration::from_millis(interval?),
@@ -202,13 +204,6 @@ pub(super) fn read(reader: &mut Reader) -> Option<Archiving> {
         // Expired objects are deleted after a verification.
         verify_interval: Duration::from_millis(verify_interval?).min(retention? / 2),
     })
-}
-
-/// Records a fault without the keys that a URL may contain.
-fn url_fault(reader: &mut Reader, name: &str, raw: &str, expected: String) {
-    let (url, query) = raw.split_once('?').map_or((raw, ""), |(url, _)| (url, "?…"));
-    let shown = url.rsplit_once('@').map_or(url.to_owned(), |(_, rest)| format!("…@{rest}"));
-    reader.faults.push(Fault::new(name, &(shown + query), expected));
 }
 
 #[cfg(test)]

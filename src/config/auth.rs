@@ -127,10 +127,11 @@ fn token_kind(raw: &str) -> Result<TokenKind, String> {
     for part in parts {
         let fault = || format!("{expected}; {part:?} is not of that form");
         let (name, value) = part.split_once('=').ok_or_else(fault)?;
+        let file = || super::refuse_url(value.as_ref()).map(|()| Some(value.into()));
         match name {
             "sign-method" => sign_method = Some(value.to_owned()),
-            "pub-key" => public_key = Some(value.into()),
-            "priv-key" => private_key = Some(value.into()),
+            "pub-key" => public_key = file()?,
+            "priv-key" => private_key = file()?,
             "ttl" => {
                 let period = value::period(value).or_else(|| go_duration(value));
                 let period = period.filter(|period| !period.is_zero());

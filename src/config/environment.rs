@@ -11,7 +11,7 @@ use std::path::Path;
 
 use super::fault::has_comment;
 use super::variables::{Kind, VARIABLES, Variable};
-use super::{Fault, PREFIX, names, value};
+use super::{Fault, PREFIX, names, paths, value};
 
 const ETCD_PREFIX: &str = "ETCD_";
 const LOG: &str = "RAFT_LOG";
@@ -78,7 +78,13 @@ impl Environment {
                 Err(_) => bare(raw),
             },
             Kind::Literal => self.literal(name, raw),
-            Kind::Path => self.path(name, raw),
+            Kind::Path => match paths::refuse_url(bare(raw).as_ref()) {
+                Ok(()) => self.path(name, raw),
+                Err(expected) => {
+                    return self.faults.push(paths::url_fault(name, bare(raw), expected));
+                }
+            },
+            Kind::PathOrUrl => self.path(name, raw),
             Kind::Secret => raw,
         };
         if !value.is_empty() {

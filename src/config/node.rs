@@ -217,10 +217,10 @@ pub(super) fn log_outputs(reader: &mut Reader) -> Option<Vec<LogOutput>> {
     let output = |item: &str| match item {
         "stderr" => Ok(LogOutput::StandardError),
         "stdout" => Ok(LogOutput::StandardOutput),
-        path if path.is_empty() || path.starts_with('~') || path.contains("://") => {
+        path if path.is_empty() || path.starts_with('~') => {
             Err("stderr, stdout or paths of files, separated by commas".to_owned())
         }
-        path => Ok(LogOutput::File(path.into())),
+        path => super::refuse_url(path.as_ref()).map(|()| LogOutput::File(path.into())),
     };
     let mut outputs: Vec<_> =
         reader.get("RAFT_LOG_OUTPUTS", |raw| value::items(raw).map(output).collect())?;

@@ -23,8 +23,10 @@ pub(super) enum Kind {
     Switch,
     /// Strips blanks only: quotes are valid in the value.
     Literal,
-    /// Strips blanks and quotes, unless the path exists with them.
+    /// Strips blanks and quotes, unless the path exists with them. A URL is a fault.
     Path,
+    /// Like `Path`, but the value may be the URL of an archive.
+    PathOrUrl,
     /// Strips nothing. The value never appears in a message.
     Secret,
 }
@@ -45,6 +47,10 @@ const fn derived(name: &'static str, default: &'static str, meaning: &'static st
 
 const fn path(name: &'static str, default: &'static str, meaning: &'static str) -> Variable {
     derived(name, default, meaning).of_kind(Kind::Path)
+}
+
+const fn path_or_url(name: &'static str, default: &'static str, meaning: &'static str) -> Variable {
+    derived(name, default, meaning).of_kind(Kind::PathOrUrl)
 }
 
 /// Every variable, in the order in which they are documented.
@@ -161,7 +167,7 @@ pub static VARIABLES: [Variable; 104] = [
         "unset",
         "with RAFT_POD_VOLUME: how many pods form a new cluster; part of the cluster id",
     ),
-    path(
+    path_or_url(
         "RAFT_RESTORE",
         "unset",
         "a backup with which a new cluster starts, on all initial members: a file of `etcdctl \
@@ -194,7 +200,7 @@ pub static VARIABLES: [Variable; 104] = [
     path("RAFT_BACKUP_DIR", "unset", "the directory for scheduled backups"),
     fixed("RAFT_BACKUP_INTERVAL_MS", "3600000", "milliseconds between the backups of this member"),
     fixed("RAFT_BACKUP_KEEP", "24", "how many backups of this member are kept"),
-    path(
+    path_or_url(
         "RAFT_ARCHIVE_URL",
         "unset",
         "turns the archive on: a directory, or `s3://`, `gs://` or `az://` with `BUCKET/PREFIX`",

@@ -3,6 +3,7 @@
 
 use crate::output;
 use clap::Args;
+use raft_node::cli::local_path;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt as _;
@@ -18,7 +19,7 @@ pub struct Measuring {
     #[arg(long, value_delimiter = ',', value_name = "PID,…")]
     pids: Vec<u32>,
     /// A directory on the members' disk, to measure what is written to that device
-    #[arg(long, value_name = "DIRECTORY")]
+    #[arg(long, value_name = "DIRECTORY", value_parser = local_path())]
     disk: Option<PathBuf>,
     /// The circumstances of the run, for the report
     #[arg(long)]

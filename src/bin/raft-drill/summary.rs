@@ -8,6 +8,7 @@ use crate::load::{GENERATOR_CPU, GENERATOR_LATE};
 use crate::measured::Measured;
 use crate::output;
 use clap::Args;
+use raft_node::cli::local_path;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -15,6 +16,7 @@ use std::path::PathBuf;
 #[derive(Args)]
 pub struct SummaryArgs {
     /// A file with one JSON line per run
+    #[arg(value_parser = local_path())]
     file: PathBuf,
     /// The label of the system to compare with
     #[arg(long, default_value = "etcd")]

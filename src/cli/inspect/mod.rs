@@ -5,8 +5,7 @@
 mod text;
 mod view;
 
-use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::{fs, io};
 
@@ -62,7 +61,8 @@ impl Found {
 #[derive(Debug, clap::Args)]
 pub(super) struct Arguments {
     /// The directory or file [default: the data directory of the member that runs here]
-    path: Option<OsString>,
+    #[arg(value_parser = super::local_path())]
+    path: Option<PathBuf>,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -70,10 +70,10 @@ pub(super) struct Arguments {
 
 pub(super) fn run(Arguments { path, json }: &Arguments) -> ExitCode {
     match path {
-        Some(path) if path == "-" => {
+        Some(path) if path.as_os_str() == "-" => {
             complain(exit::CONFIGURATION, "name a file: a pipe will not do")
         }
-        Some(path) => show(path.as_ref(), *json),
+        Some(path) => show(path, *json),
         None => beside(Uses::DataDirectory, |config| show(&config.data_dir, *json)),
     }
 }

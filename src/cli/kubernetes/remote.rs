@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use crate::cli::client::{Access, Failure, TlsFlags};
+use crate::cli::local_path;
 use crate::net::address::HostPort;
 
 #[derive(Debug, clap::Args)]
@@ -11,10 +12,10 @@ pub(super) struct Remote {
     /// The cluster's Service, such as `http://store:2379`
     url: String,
     /// Log in as root, if FILE exists
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = local_path())]
     pub(super) password_file: Option<PathBuf>,
     /// The directory with ca.crt, tls.crt and tls.key, for a URL with https://
-    #[arg(long, value_name = "DIRECTORY")]
+    #[arg(long, value_name = "DIRECTORY", value_parser = local_path())]
     tls_dir: Option<PathBuf>,
 }
 

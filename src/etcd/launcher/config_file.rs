@@ -25,6 +25,8 @@ const TLS_KEYS: [(&str, &str, &str); 10] = [
 
 /// The settings in the file that `file` names.
 pub(super) fn read(file: &Setting, warnings: &mut Vec<String>) -> Result<Settings, String> {
+    crate::config::refuse_url(file.value.as_ref())
+        .map_err(|expected| format!("{}: expected {expected}", file.label))?;
     let bytes = std::fs::read(&file.value).map_err(|why| format!("cannot be read: {why}"));
     bytes
         .and_then(|bytes| parse(&bytes, warnings))

@@ -50,8 +50,10 @@ pub(super) fn parse_arguments(arguments: &[OsString]) -> Result<(Command, Settin
             "revert" if value == Some("") => return Err("--revert= names no backup".to_owned()),
             "revert" => {
                 let next = || words.next_if(|word| !word.starts_with('-'));
-                command =
-                    Command::Revert(value.map(str::to_owned).or_else(next).map(PathBuf::from));
+                let backup = value.map(str::to_owned).or_else(next).map(PathBuf::from);
+                let checked = backup.as_deref().map_or(Ok(()), config::refuse_url);
+                checked.map_err(|expected| format!("--revert: expected {expected}"))?;
+                command = Command::Revert(backup);
             }
             "check" => command = Command::Check,
             "print-env" => command = Command::PrintEnv,

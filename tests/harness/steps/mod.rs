@@ -1,6 +1,7 @@
 //! Steps that the tests of several suites share, one file for each subject.
 
 pub mod archive;
+pub mod arguments;
 pub mod browser;
 pub mod console;
 pub mod disks;

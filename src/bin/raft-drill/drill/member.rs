@@ -2,6 +2,7 @@
 
 use crate::launch;
 use clap::{Args, ValueEnum};
+use raft_node::cli::local_path;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -23,10 +24,10 @@ pub struct Member {
     #[arg(long, value_enum, default_value_t = System::RaftNode)]
     pub system: System,
     /// The member's binary
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = local_path())]
     pub binary: PathBuf,
     /// Its data directory
-    #[arg(long, value_name = "DIRECTORY")]
+    #[arg(long, value_name = "DIRECTORY", value_parser = local_path())]
     pub data_dir: PathBuf,
     /// Its client port
     #[arg(long, value_name = "PORT")]

@@ -24,6 +24,7 @@ use cluster::{Cluster, Fault};
 use docker::Docker;
 use member::System;
 use processes::Processes;
+use raft_node::cli::local_path;
 use report::{DrillReport, GapLimits};
 use round::{ELECTION_PATIENCE, Injection};
 use std::path::PathBuf;
@@ -57,7 +58,7 @@ pub struct DrillArgs {
     #[arg(long, requires = "binary", conflicts_with_all = ["containers", "endpoints", "network"])]
     processes: bool,
     /// The program to start
-    #[arg(long, requires = "processes")]
+    #[arg(long, requires = "processes", value_parser = local_path())]
     binary: Option<PathBuf>,
     /// The system whose command line the program takes
     #[arg(long, value_enum, default_value_t = System::RaftNode)]

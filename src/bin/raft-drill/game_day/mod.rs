@@ -24,6 +24,7 @@ use crate::verdict::Failure;
 use clap::{Args, ValueEnum as _};
 use compose::Compose;
 use health::Change;
+use raft_node::cli::local_path;
 use report::{GameDayReport, Outcome, StepReport, Transition};
 use runner::Runner;
 use std::path::{Path, PathBuf};
@@ -46,6 +47,7 @@ pub struct GameDayArgs {
     steps: Vec<Step>,
     /// Where report.md, report.html and the plots are written
     #[arg(long, default_value = "target/game-day", value_name = "DIRECTORY")]
+    #[arg(value_parser = local_path())]
     report: PathBuf,
     /// How long a fault lasts once another member leads
     #[arg(long, default_value_t = 3000)]

@@ -15,6 +15,7 @@ use crate::drill::processes::{Processes, temporary_directory};
 use crate::output;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{Args, ValueEnum};
+use raft_node::cli::local_path;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -68,10 +69,10 @@ pub struct Setup {
     #[arg(long, value_name = "HOST")]
     advertise: Option<String>,
     /// The members' binary [default: raft-node beside this program]
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = local_path())]
     binary: Option<PathBuf>,
     /// Run this binary of etcd as the members
-    #[arg(long, value_name = "FILE", conflicts_with = "binary")]
+    #[arg(long, value_name = "FILE", conflicts_with = "binary", value_parser = local_path())]
     etcd: Option<PathBuf>,
     /// A variable for all members
     #[arg(long = "set", value_parser = variable, value_name = "NAME=VALUE")]

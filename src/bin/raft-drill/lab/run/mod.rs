@@ -20,6 +20,7 @@ use crate::{bulk, output};
 use application::{Application, Launcher, failure};
 use clap::Args;
 use player::Player;
+use raft_node::cli::local_path;
 use ready::Readiness;
 use schedule::Scenario;
 use std::cell::RefCell;
@@ -76,6 +77,7 @@ pub struct RunArgs {
     tolerate: Vec<Rule>,
     /// Where report.html and junit.xml are written
     #[arg(long, default_value = "lab-report", value_name = "DIRECTORY")]
+    #[arg(value_parser = local_path())]
     report: PathBuf,
     /// The address of the manual, to which the findings then link
     #[arg(long, value_name = "URL")]

@@ -1,0 +1,82 @@
+//! Refuses a URL in place of a path. The file system takes `s3://bucket/backups` for a local folder
+//! named `s3:`, so the files would never reach the bucket.
+
+use std::path::Path;
+
+use super::Fault;
+
+const LOCAL_PATH: &str = "a path on this machine, not a URL. Only the archive uses a bucket: see \
+                          RAFT_ARCHIVE_URL in docs/archive.md";
+
+/// Fails if `path` begins like a URL. The error says what was expected.
+pub(crate) fn refuse_url(path: &Path) -> Result<(), String> {
+    if !is_url(&path.to_string_lossy()) {
+        return Ok(());
+    }
+    let local_files = path.canonicalize().map(|local| {
+        format!(
+            ". This machine has files under that name, in {}: move them to the path that you set",
+            local.to_string_lossy().escape_debug()
+        )
+    });
+    Err(format!("{LOCAL_PATH}{}", local_files.unwrap_or_default()))
+}
+
+/// One slash after the scheme is enough, because tools that join paths drop the second. A single
+/// letter is a drive of Windows, and no scheme.
+fn is_url(text: &str) -> bool {
+    let is_in_scheme = |letter: char| letter.is_ascii_alphanumeric() || "+-.".contains(letter);
+    text.split_once(":/").is_some_and(|(scheme, _)| {
+        scheme.len() > 1
+            && scheme.starts_with(|first: char| first.is_ascii_alphabetic())
+            && scheme.chars().all(is_in_scheme)
+    })
+}
+
+/// A fault that leaves out the user, the password and the query of `url`, which may be secrets.
+pub(super) fn url_fault(variable: &str, url: &str, expected: String) -> Fault {
+    let (url, query) = url.split_once('?').map_or((url, ""), |(url, _)| (url, "?…"));
+    let shown = url.rsplit_once('@').map_or(url.to_owned(), |(_, rest)| format!("…@{rest}"));
+    Fault::new(variable, &(shown + query), expected)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::variables::Kind;
+    use super::super::{NodeConfig, VARIABLES};
+    use super::*;
+
+    #[test]
+    fn url_is_refused_and_a_path_with_a_colon_is_not() {
+        for url in
+            ["s3://b/p", "S3://b", "s3:/b/p", "gs://b", "https://h/p", "file:///a", "s3a://b"]
+        {
+            assert!(refuse_url(url.as_ref()).is_err_and(|why| why.contains("archive")), "{url}");
+        }
+        for path in ["/a/s3://b", "./s3://b", "a/b:/c", "node1:2379", "14:02/a", "C:/data", "s3"] {
+            assert_eq!(refuse_url(path.as_ref()), Ok(()), "{path}");
+        }
+    }
+
+    #[test]
+    fn every_path_variable_refuses_a_url_without_showing_its_password() {
+        const URL: &str = "s3://id:hunter2@bucket/folder";
+        let is_named_as_path =
+            |name: &str| ["_DIR", "_FILE", "_VOLUME"].iter().any(|end| name.ends_with(end));
+        let paths = VARIABLES
+            .iter()
+            .filter(|one| matches!(one.kind, Kind::Path) || is_named_as_path(one.name));
+        let mut settings: Vec<_> = paths.map(|one| (one.name, format!("\"{URL}\"\r"))).collect();
+        assert!(settings.len() > 15, "{settings:?}");
+        settings.extend([
+            ("RAFT_LOG_OUTPUTS", "stderr,s3:/bucket/log".to_owned()),
+            ("RAFT_AUTH_TOKEN", "jwt,sign-method=HS256,priv-key=s3://bucket/key".to_owned()),
+        ]);
+        for (name, value) in settings {
+            let faults = NodeConfig::from_pairs([(name, value.as_str())]).expect_err(name);
+            let fault = faults.iter().find(|fault| fault.variable == name).expect(name);
+            assert!(fault.expected.contains("RAFT_ARCHIVE_URL"), "{fault}");
+            assert!(!faults.to_string().contains("hunter2"), "{faults}");
+        }
+    }
+}
