@@ -22,8 +22,7 @@ use crate::archive::format::envelope;
 use crate::config::Cloud;
 use crate::os::sync::MutexExt;
 
-use super::credentials::{self, Variables};
-use super::{Bucket, Usage};
+use super::{Bucket, Usage, Variables, credentials};
 
 /// Few retries within a request, so that an outage is reported soon. The uploader retries for ever.
 const UPLOAD_RETRIES_MAX: usize = 4;
@@ -84,7 +83,7 @@ pub(super) fn retry_config(usage: Usage<'_>) -> RetryConfig {
 
 impl Target {
     fn inputs(&self, sends_checksum: bool) -> Result<Inputs, String> {
-        let read = |path: &str| fs::read_to_string(path).ok();
+        let read = |path: &str| fs::read(path).map(|text| String::from_utf8_lossy(&text).into());
         let set =
             credentials::settings(self.provider, &self.environment, read, self.uses_metadata)?;
         let paths = credentials::FILES.iter().filter_map(|name| set.get(*name));

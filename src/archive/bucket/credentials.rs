@@ -3,12 +3,13 @@
 //! Without credentials, `object_store` asks the cloud's metadata address. So this decides first
 //! whether there are any. It also checks the values: that crate panics on an invalid header or URL.
 
-use std::collections::BTreeMap;
+use std::io;
 
 use crate::config::Cloud;
 
+use super::{Variables, aws};
+
 const GOOGLE_KEY: &str = "GOOGLE_SERVICE_ACCOUNT_KEY";
-const AWS_KEYS: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 
 /// The variables that name a file which a client reads when it is built.
 pub(super) const FILES: [&str; 4] = [
@@ -18,14 +19,11 @@ pub(super) const FILES: [&str; 4] = [
     "GOOGLE_SERVICE_ACCOUNT_PATH",
 ];
 
-/// Variables by name. `object_store` takes the same names in lower case.
-pub(super) type Variables = BTreeMap<String, String>;
-
 /// The provider's variables in `environment`, completed from its files, which `read` returns.
 pub(super) fn settings(
     provider: Cloud,
     environment: &Variables,
-    read: impl Fn(&str) -> Option<String>,
+    read: impl Fn(&str) -> io::Result<String>,
     uses_metadata: bool,
 ) -> Result<Variables, String> {
     let (prefix, needed) = match provider {
@@ -42,7 +40,7 @@ pub(super) fn settings(
         .collect();
     let home = environment.get("HOME").map_or("", String::as_str);
     let has_credentials = match provider {
-        Cloud::S3 => aws(&mut set, home, read)?,
+        Cloud::S3 => aws::complete(&mut set, home, &read)?,
         Cloud::Google => google(&mut set, home, read),
         Cloud::Azure => azure(&mut set, uses_metadata),
     };
@@ -56,57 +54,10 @@ pub(super) fn settings(
     Ok(set)
 }
 
-fn aws(
-    set: &mut Variables,
-    home: &str,
-    read: impl Fn(&str) -> Option<String>,
-) -> Result<bool, String> {
-    let has_keys = |set: &Variables| AWS_KEYS[..2].iter().any(|name| set.contains_key(*name));
-    let has_role =
-        set.contains_key("AWS_WEB_IDENTITY_TOKEN_FILE") && set.contains_key("AWS_ROLE_ARN");
-    let needs_keys = !has_keys(set) && !has_role;
-    if !needs_keys && !set.contains_key("AWS_PROFILE") {
-        return Ok(true);
-    }
-    let file = |variable: &str, default: &str| match set.get(variable) {
-        Some(path) => read(path).ok_or_else(|| format!("{variable}={path:?} cannot be read")),
-        None => Ok(read(&format!("{home}/.aws/{default}")).unwrap_or_default()),
-    };
-    let credentials = file("AWS_SHARED_CREDENTIALS_FILE", "credentials");
-    let credentials = if needs_keys { credentials? } else { credentials.unwrap_or_default() };
-    let config = file("AWS_CONFIG_FILE", "config").unwrap_or_default();
-    let profile = set.get("AWS_PROFILE").map_or("default", String::as_str);
-    let mut found = section(&config, profile);
-    found.extend(section(&config, &format!("profile {profile}")));
-    found.extend(section(&credentials, profile));
-    for (entry, variables) in [
-        ("REGION", &["AWS_REGION", "AWS_DEFAULT_REGION"][..]),
-        ("ENDPOINT_URL", &["AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AWS_ENDPOINT_URL_S3"]),
-    ] {
-        if !variables.iter().any(|name| set.contains_key(*name)) {
-            set.extend(found.remove(entry).map(|value| (variables[0].to_owned(), value)));
-        }
-    }
-    set.extend(found.into_iter().filter(|(name, _)| needs_keys && AWS_KEYS.contains(&&**name)));
-    Ok(has_keys(set) || has_role)
-}
-
-/// The entries of one profile in a file of AWS, by their names in upper case.
-fn section(text: &str, name: &str) -> Variables {
-    let heading = format!("[{name}]");
-    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
-    let lines = lines.skip_while(|line| *line != heading).skip(1);
-    let entries =
-        lines.take_while(|line| !line.starts_with('[')).filter_map(|line| line.split_once('='));
-    entries
-        .map(|(name, value)| (name.trim().to_ascii_uppercase(), value.trim().to_owned()))
-        .collect()
-}
-
-fn google(set: &mut Variables, home: &str, read: impl Fn(&str) -> Option<String>) -> bool {
+fn google(set: &mut Variables, home: &str, read: impl Fn(&str) -> io::Result<String>) -> bool {
     const FILE: &str = "GOOGLE_APPLICATION_CREDENTIALS";
     let default = format!("{home}/.config/gcloud/application_default_credentials.json");
-    if !set.contains_key(FILE) && read(&default).is_some() {
+    if !set.contains_key(FILE) && read(&default).is_ok() {
         set.insert(FILE.to_owned(), default);
     }
     let sources = [FILE, GOOGLE_KEY, "GOOGLE_SERVICE_ACCOUNT", "GOOGLE_SERVICE_ACCOUNT_PATH"];
@@ -171,19 +122,11 @@ mod tests {
     use super::*;
 
     const KEYS: &str = "AWS_ACCESS_KEY_ID=a,AWS_SECRET_ACCESS_KEY=b";
-    const FILE: &str = "[default]\r\naws_access_key_id = one\r\naws_secret_access_key=s=\r\n\
-                        [other]\naws_access_key_id = two\naws_secret_access_key = t\n";
-    const CONFIG: &str = "[default]\nregion = r1\n[profile other]\nregion=r2\n\
-                          endpoint_url = http://minio:9000\n";
 
     fn of(provider: Cloud, pairs: &str, uses_metadata: bool) -> Result<Variables, String> {
         let pairs = pairs.split(',').filter_map(|pair| pair.split_once('='));
         let environment = pairs.map(|(name, value)| (name.into(), value.into())).collect();
-        let read = |path: &str| match path {
-            "/h/.aws/credentials" => Some(FILE.to_owned()),
-            "/h/.aws/config" => Some(CONFIG.to_owned()),
-            _ => None,
-        };
+        let read = |_: &str| Err(io::ErrorKind::NotFound.into());
         settings(provider, &environment, read, uses_metadata)
     }
 
@@ -194,7 +137,7 @@ mod tests {
             (Cloud::S3, "AWS_ACCESS_KEY_ID=,AWS_SECRET_ACCESS_KEY= ", false),
             (Cloud::S3, "AWS_ROLE_ARN=r", false),
             (Cloud::S3, "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI=/a", false),
-            (Cloud::S3, "HOME=/h,AWS_PROFILE=absent", false),
+            (Cloud::S3, "AWS_PROFILE=default", false),
             (Cloud::S3, KEYS, true),
             (Cloud::S3, "AWS_ROLE_ARN=r,AWS_WEB_IDENTITY_TOKEN_FILE=/t", true),
             (Cloud::Google, KEYS, false),
@@ -207,36 +150,6 @@ mod tests {
         }
         let incomplete = of(Cloud::Azure, "AZURE_CLIENT_SECRET=s", false).expect("settings");
         assert_eq!(incomplete["AZURE_CREDENTIAL_TYPE"], "client_secret");
-    }
-
-    #[test]
-    fn variables_win_over_the_profile() {
-        for (pairs, expected) in [
-            ("HOME=/h", ["one", "s="]),
-            ("AWS_SHARED_CREDENTIALS_FILE=/h/.aws/credentials,AWS_PROFILE=other", ["two", "t"]),
-            (&format!("HOME=/h,{KEYS}\n"), ["a", "b"]),
-        ] {
-            let set = of(Cloud::S3, pairs, false).expect(pairs);
-            assert_eq!([&set[AWS_KEYS[0]], &set[AWS_KEYS[1]]], expected);
-        }
-    }
-
-    #[test]
-    fn profile_gives_its_region_and_endpoint() {
-        let minio = Some("http://minio:9000");
-        for (pairs, expected) in [
-            ("HOME=/h", [Some("r1"), None]),
-            ("HOME=/h,AWS_PROFILE=other", [Some("r2"), minio]),
-            ("HOME=/h,AWS_PROFILE=other,AWS_REGION=own", [Some("own"), minio]),
-            ("HOME=/h,AWS_PROFILE=other,AWS_DEFAULT_REGION=own,AWS_ENDPOINT=http://a", [None; 2]),
-            (&format!("HOME=/h,AWS_PROFILE=other,{KEYS}"), [Some("r2"), minio]),
-            (&format!("HOME=/h,{KEYS}"), [None; 2]),
-        ] {
-            let set = of(Cloud::S3, pairs, false).expect(pairs);
-            let found =
-                ["AWS_REGION", "AWS_ENDPOINT_URL"].map(|name| Some(set.get(name)?.as_str()));
-            assert_eq!(found, expected, "{pairs}");
-        }
     }
 
     #[test]

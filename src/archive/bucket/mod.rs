@@ -3,6 +3,10 @@
 #[cfg(not(feature = "archive"))]
 mod absent;
 #[cfg(feature = "archive")]
+mod aws;
+#[cfg(feature = "archive")]
+mod aws_file;
+#[cfg(feature = "archive")]
 mod cloud;
 #[cfg(feature = "archive")]
 mod credentials;
@@ -24,6 +28,10 @@ use super::error::Error;
 pub(crate) use absent::ObjectStorage;
 #[cfg(feature = "archive")]
 pub(crate) use object_storage::ObjectStorage;
+
+/// A cloud's variables by name. `object_store` takes the same names in lower case.
+#[cfg(feature = "archive")]
+type Variables = std::collections::BTreeMap<String, String>;
 
 /// What a process opens the storage for.
 #[derive(Clone, Copy, Debug)]
