@@ -79,10 +79,7 @@ impl FromStr for Endpoint {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let rest = text.strip_prefix("http://").or(text.strip_prefix("https://"));
-        let rest = rest.unwrap_or(text).trim_end_matches('/');
-        let wrong = |_| format!("`{text}` is not HOST:PORT, for example {ENDPOINT}");
-        rest.parse().map(Self).map_err(wrong)
+        raft_node::cli::client::parse_endpoint(text).map(|endpoint| Self(endpoint.address))
     }
 }
 
@@ -439,8 +436,9 @@ mod tests {
         let plain: Endpoint = "127.0.0.1:2379".parse().unwrap();
         let url: Endpoint = "http://127.0.0.1:2379/".parse().unwrap();
         assert_eq!(plain, url);
+        assert_eq!(":2379".parse().as_ref(), Ok(&plain));
         assert_eq!("https://127.0.0.1:2379".parse(), Ok(plain));
-        for wrong in ["", "node1", ":2379", "node1:port", "http://node1/x:1"] {
+        for wrong in ["", "node1", "node1:port", "http://node1/x:1"] {
             assert!(wrong.parse::<Endpoint>().is_err(), "{wrong}");
         }
     }

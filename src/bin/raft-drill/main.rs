@@ -122,7 +122,7 @@ fn secure(command: &Command, tls: TlsFlags, matches: &ArgMatches) -> Result<(), 
             let list: Vec<_> = endpoints.map(|one| one.to_string_lossy()).collect();
             // With the flag, `http://` is only a spelling of the address.
             let is_https = parse_endpoints(&list.join(","))?.1.filter(|_| tls.cacert.is_none());
-            tls.or_variables().dialling(is_https)?
+            tls.or_variables()?.dialling(is_https)?
         }
     };
     dialling.into_iter().for_each(grpc::secure);
@@ -191,6 +191,11 @@ mod tests {
         };
         assert!(parses(&["--pids", "1,2,3"]));
         assert!(!parses(&[]));
+    }
+
+    #[test]
+    fn path_arguments_refuse_urls() {
+        assert!(harness::steps::arguments::assert_paths_refuse_urls(&Cli::command()) > 10);
     }
 
     #[test]

@@ -1,100 +1,26 @@
-//! etcdctl's flags and variables: which members a command calls, and as whom.
+//! Which members a command calls, and as whom.
 
-use std::path::PathBuf;
+use std::io;
 use std::time::Duration;
 
-use crate::config::{NodeConfig, parse_duration};
+use tonic::metadata::{Ascii, MetadataValue};
+
+use crate::config::{NodeConfig, go_duration, parse_duration};
 use crate::net::address::HostPort;
 use crate::net::dial::Dialer;
-use crate::net::tls::{Dialling, client_config, unverified_config};
+use crate::output::log;
+
+use super::endpoints::parse_endpoints;
+use super::flags::{Connection, TlsFlags, boolean_setting, setting};
 
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longer than a member waits for the outcome of a request, so that the member's error is shown.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// etcdctl's flags for a connection.
-#[derive(Clone, Debug, Default, clap::Args)]
-#[command(next_help_heading = "Connection (etcdctl's ETCDCTL_* variables work too)")]
-#[command(about = None, long_about = None)]
-pub struct Connection {
-    /// The members to call
-    #[arg(long, value_name = "HOST:PORT,...")]
-    pub(crate) endpoints: Vec<String>,
-    /// Log in as this user
-    #[arg(long, value_name = "NAME[:PASSWORD]", allow_hyphen_values = true)]
-    user: Option<String>,
-    /// The user's password
-    #[arg(long, allow_hyphen_values = true)]
-    password: Option<String>,
-    /// Timeout of a connection attempt [default: 5s]
-    #[arg(long, value_name = "DURATION")]
-    dial_timeout: Option<String>,
-    /// Timeout of each call [default: 30s]
-    #[arg(long, value_name = "DURATION")]
-    command_timeout: Option<String>,
-    #[command(flatten)]
-    tls: TlsFlags,
-}
-
-/// etcdctl's flags for TLS.
-#[derive(Clone, Debug, Default, clap::Args)]
-#[command(about = None, long_about = None)]
-pub struct TlsFlags {
-    /// Use TLS, and verify members with the CAs in this file
-    #[arg(long, global = true, value_name = "FILE")]
-    pub cacert: Option<PathBuf>,
-    /// The client certificate
-    #[arg(long, global = true, value_name = "FILE")]
-    pub(crate) cert: Option<PathBuf>,
-    /// The certificate's key
-    #[arg(long, global = true, value_name = "FILE")]
-    pub(crate) key: Option<PathBuf>,
-    /// Use TLS, and accept any member's certificate
-    #[arg(long, global = true, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
-    #[arg(default_missing_value = "true")]
-    pub(crate) insecure_skip_tls_verify: Option<bool>,
-}
-
-/// The value of `ETCDCTL_{name}`.
-pub fn variable(name: &str) -> Option<String> {
-    std::env::var(format!("ETCDCTL_{name}")).ok().filter(|value| !value.is_empty())
-}
-
-impl TlsFlags {
-    /// Completes the flags from etcdctl's variables.
-    #[must_use]
-    pub fn or_variables(self) -> Self {
-        let file = |flag: Option<PathBuf>, name| {
-            flag.or_else(|| variable(name).map(PathBuf::from)).filter(|path| *path != *"")
-        };
-        let skips = || crate::config::switch(&variable("INSECURE_SKIP_TLS_VERIFY")?).ok();
-        Self {
-            cacert: file(self.cacert, "CACERT"),
-            cert: file(self.cert, "CERT"),
-            key: file(self.key, "KEY"),
-            insecure_skip_tls_verify: self.insecure_skip_tls_verify.or_else(skips),
-        }
-    }
-
-    /// None for plain text. `is_https` is what the endpoints' schemes say.
-    pub fn dialling(&self, is_https: Option<bool>) -> Result<Option<Dialling>, String> {
-        if self.cert.is_some() != self.key.is_some() {
-            return Err("--cert and --key belong together".to_owned());
-        }
-        let pair = self.cert.as_deref().zip(self.key.as_deref());
-        let is_unverified = self.insecure_skip_tls_verify == Some(true);
-        if !is_https.unwrap_or(is_unverified || self.cacert.is_some() || pair.is_some()) {
-            return Ok(None);
-        }
-        let config = match &self.cacert {
-            _ if is_unverified => unverified_config(pair)?,
-            Some(cacert) => client_config(cacert, pair)?,
-            None => return Err("the cluster uses TLS: name its CA with --cacert".to_owned()),
-        };
-        Ok(Some(Dialling::Fixed(config)))
-    }
-}
+/// Go's gRPC raises a shorter interval to this one, because a server closes a connection that pings
+/// too often.
+const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_secs(10);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Where to connect, and as whom.
 pub struct Access {
@@ -103,8 +29,11 @@ pub struct Access {
     pub(super) security: Security,
     /// The user, and the password unless it is missing.
     pub(crate) login: Option<(String, Option<String>)>,
+    /// The token to send without a login.
+    pub(super) token: Option<MetadataValue<Ascii>>,
     pub(super) dial_timeout: Duration,
     pub(crate) command_timeout: Duration,
+    pub(super) keepalive: Option<Keepalive>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,39 +43,74 @@ pub(super) enum Security {
     MutualTls,
 }
 
+/// The pings on a connection that waits for a response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Keepalive {
+    pub(super) interval: Duration,
+    pub(super) timeout: Duration,
+}
+
 impl Connection {
     /// A flag wins over etcdctl's variable, which wins over the settings of the `member` on this
     /// machine. The member's own certificate is never used as the client's.
     pub fn access(&self, member: Option<&NodeConfig>) -> Result<Access, String> {
-        let setting = |flag: &Option<String>, name| {
-            flag.clone().or_else(|| variable(name)).filter(|value| !value.is_empty())
-        };
+        if let Some(domain) = self.discovery.domain() {
+            return Err(format!(
+                "--discovery-srv and ETCDCTL_DISCOVERY_SRV are not supported: list the members of \
+                 {domain:?} in --endpoints instead"
+            ));
+        }
         let flagged = (!self.endpoints.is_empty()).then(|| self.endpoints.join(","));
         let own =
             member.map_or(DEFAULT_ENDPOINT.to_owned(), |one| one.client_loopback().to_string());
         let (addresses, is_https) =
-            parse_endpoints(&setting(&flagged, "ENDPOINTS").unwrap_or(own))?;
-        let mut tls = self.tls.clone().or_variables();
+            parse_endpoints(&setting(flagged.as_ref(), "ENDPOINTS").unwrap_or(own))?;
+        let mut tls = self.tls.clone().or_variables()?;
         let of_member = member.and_then(|member| member.client_tls.as_ref());
         tls.cacert = tls.cacert.or_else(|| of_member?.ca_file.clone());
         let mut access = Access::new(addresses, &tls, is_https.or(of_member.map(|_| true)))?;
-        let password = setting(&self.password, "PASSWORD");
-        access.login = setting(&self.user, "USER").map(|user| match user.split_once(':') {
-            Some((name, rest)) if password.is_none() => (name.to_owned(), Some(rest.to_owned())),
-            _ => (user, password),
-        });
-        for (flag, name, timeout) in [
-            (&self.dial_timeout, "DIAL_TIMEOUT", &mut access.dial_timeout),
-            (&self.command_timeout, "COMMAND_TIMEOUT", &mut access.command_timeout),
-        ] {
-            if let Some(raw) = setting(flag, name) {
-                let flag = name.to_ascii_lowercase().replace('_', "-");
-                *timeout =
-                    parse_duration(&raw).map_err(|why| format!("--{flag} {raw:?}: {why}"))?;
-            }
+        self.add_identity(&mut access)?;
+        self.add_timeouts(&mut access)?;
+        if boolean_setting(self.debug, "DEBUG")? == Some(true) {
+            log::print(&mut io::stderr(), &access.describe(&tls));
         }
         Ok(access)
     }
+
+    fn add_identity(&self, access: &mut Access) -> Result<(), String> {
+        let password = setting(self.password.as_ref(), "PASSWORD");
+        access.login = setting(self.user.as_ref(), "USER").map(|user| match user.split_once(':') {
+            Some((name, rest)) if password.is_none() => (name.to_owned(), Some(rest.to_owned())),
+            _ => (user, password),
+        });
+        let token = setting(self.auth_jwt_token.as_ref(), "AUTH_JWT_TOKEN");
+        let token = token.map(|token| token.trim().parse()).transpose();
+        access.token = token.map_err(|_| "--auth-jwt-token must be one line of ASCII text")?;
+        Ok(())
+    }
+
+    fn add_timeouts(&self, access: &mut Access) -> Result<(), String> {
+        access.dial_timeout =
+            duration(self.dial_timeout.as_ref(), "DIAL_TIMEOUT")?.unwrap_or(DIAL_TIMEOUT);
+        access.command_timeout =
+            duration(self.command_timeout.as_ref(), "COMMAND_TIMEOUT")?.unwrap_or(COMMAND_TIMEOUT);
+        let timeout = duration(self.keepalive_timeout.as_ref(), "KEEPALIVE_TIMEOUT")?;
+        access.keepalive = duration(self.keepalive_time.as_ref(), "KEEPALIVE_TIME")?.map(|time| {
+            let interval = time.max(KEEPALIVE_INTERVAL_MIN);
+            Keepalive { interval, timeout: timeout.unwrap_or(KEEPALIVE_TIMEOUT) }
+        });
+        Ok(())
+    }
+}
+
+/// The duration in a flag or in `ETCDCTL_{name}`. Zero counts as unset, as in etcd's client.
+fn duration(flag: Option<&String>, name: &str) -> Result<Option<Duration>, String> {
+    let Some(raw) = setting(flag, name) else { return Ok(None) };
+    let duration = parse_duration(&raw).or_else(|why| {
+        let flag = name.to_ascii_lowercase().replace('_', "-");
+        go_duration(&raw).ok_or_else(|| format!("--{flag} {raw:?}: {why}"))
+    })?;
+    Ok((!duration.is_zero()).then_some(duration))
 }
 
 impl Access {
@@ -161,65 +125,63 @@ impl Access {
             Some(dialling) if tls.cert.is_none() => (Dialer::secured(dialling), Security::Tls),
             Some(dialling) => (Dialer::secured(dialling), Security::MutualTls),
         };
-        let (dial_timeout, command_timeout) = (DIAL_TIMEOUT, COMMAND_TIMEOUT);
-        Ok(Self { addresses, dialer, security, login: None, dial_timeout, command_timeout })
+        Ok(Self {
+            addresses,
+            dialer,
+            security,
+            login: None,
+            token: None,
+            dial_timeout: DIAL_TIMEOUT,
+            command_timeout: COMMAND_TIMEOUT,
+            keepalive: None,
+        })
     }
-}
 
-/// The addresses, and whether their schemes ask for TLS.
-pub fn parse_endpoints(list: &str) -> Result<(Vec<HostPort>, Option<bool>), String> {
-    let wrong = || {
-        format!("{list:?}: --endpoints and ETCDCTL_ENDPOINTS take HOST:PORT or URLs, with commas")
-    };
-    let (mut addresses, mut is_https) = (Vec::new(), None);
-    for endpoint in list.split(',').map(str::trim).filter(|one| !one.is_empty()) {
-        let (scheme, address) = endpoint.split_once("://").unwrap_or(("", endpoint));
-        match scheme {
-            "" => {}
-            "http" | "https" => is_https = is_https.max(Some(scheme == "https")),
-            _ => return Err(wrong()),
-        }
-        addresses.push(address.trim_end_matches('/').parse().map_err(|_| wrong())?);
+    /// The line of `--debug`. It holds no secret.
+    fn describe(&self, tls: &TlsFlags) -> String {
+        let endpoints: Vec<&str> = self.addresses.iter().map(HostPort::as_str).collect();
+        let transport = match &tls.cacert {
+            _ if self.security == Security::Plain => "plain text".to_owned(),
+            _ if tls.insecure_skip_tls_verify == Some(true) => "unverified TLS".to_owned(),
+            Some(file) => format!("TLS with the CAs in {}", file.display()),
+            None => "TLS with the system's CAs".to_owned(),
+        };
+        let user = self.login.as_ref().map_or("none".to_owned(), |(name, _)| format!("{name:?}"));
+        format!("debug: endpoints {}; {transport}; user {user}", endpoints.join(","))
     }
-    if addresses.is_empty() { Err(wrong()) } else { Ok((addresses, is_https)) }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::flags::tests::parsed;
     use super::*;
 
     #[test]
-    fn one_https_endpoint_turns_tls_on() {
-        for (list, expected) in [
-            ("a:1", Some((1, None))),
-            ("http://a:1/, b:2,", Some((2, Some(false)))),
-            ("https://a:1,http://b:2", Some((2, Some(true)))),
-            ("unix://a:1", None),
-            ("a", None),
-            (",", None),
+    fn durations_follow_etcds_client() {
+        let pings = |interval_s, timeout_s| {
+            let [interval, timeout] = [interval_s, timeout_s].map(Duration::from_secs);
+            Some(Keepalive { interval, timeout })
+        };
+        for (line, dial_timeout_ms, keepalive) in [
+            ("--keepalive-time=5s --dial-timeout=.5s", 500, pings(10, 6)),
+            ("--keepalive-time=1m30s --keepalive-timeout=2s", 5000, pings(90, 2)),
+            ("--keepalive-time=0 --dial-timeout=0s", 5000, None),
         ] {
-            let parsed = parse_endpoints(list).ok();
-            assert_eq!(parsed.map(|(all, is_https)| (all.len(), is_https)), expected, "{list}");
+            let access = parsed(line).access(None).expect(line);
+            assert_eq!(access.dial_timeout.as_millis(), dial_timeout_ms, "{line}");
+            assert_eq!(access.keepalive, keepalive, "{line}");
         }
     }
 
     #[test]
-    fn missing_tls_option_is_named() {
-        let file = || Some(PathBuf::from("file"));
-        let unverified = TlsFlags { insecure_skip_tls_verify: Some(true), ..<_>::default() };
-        for (flags, is_https, expected) in [
-            (TlsFlags::default(), None, Ok(false)),
-            (TlsFlags { cacert: file(), ..<_>::default() }, Some(false), Ok(false)),
-            (unverified, None, Ok(true)),
-            (TlsFlags::default(), Some(true), Err("--cacert")),
-            (TlsFlags { cert: file(), key: file(), ..<_>::default() }, None, Err("--cacert")),
-            (TlsFlags { cacert: file(), key: file(), ..<_>::default() }, None, Err("--cert")),
+    fn unusable_flag_is_refused_by_name() {
+        for (line, named, nearest_valid) in [
+            ("-d example.com", "--discovery-srv", "--discovery-srv="),
+            ("--keepalive-time=5", "--keepalive-time", "--keepalive-time=5s"),
+            ("--auth-jwt-token=a\u{7}b", "--auth-jwt-token", "--auth-jwt-token=a.b"),
         ] {
-            match (flags.dialling(is_https), expected) {
-                (Ok(tls), Ok(expected)) => assert_eq!(tls.is_some(), expected, "{flags:?}"),
-                (Err(why), Err(option)) => assert!(why.contains(option), "{why}"),
-                (found, _) => panic!("{flags:?}: {found:?}"),
-            }
+            assert!(parsed(line).access(None).is_err_and(|why| why.contains(named)), "{line}");
+            assert!(parsed(nearest_valid).access(None).is_ok(), "{nearest_valid}");
         }
     }
 }

@@ -1,6 +1,8 @@
 //! The client of etcd's API that all commands share, with etcdctl's flags and variables.
 
 mod access;
+mod endpoints;
+mod flags;
 
 use std::error::Error as _;
 use std::time::{Duration, Instant};
@@ -19,9 +21,11 @@ use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::auth_client::AuthClient;
 use crate::proto::etcdserverpb::cluster_client::ClusterClient;
 
-use access::Security;
+use access::{Keepalive, Security};
 
-pub use access::{Access, Connection, TlsFlags, parse_endpoints, variable};
+pub use access::Access;
+pub use endpoints::{ParsedEndpoint, parse_endpoint, parse_endpoints};
+pub use flags::{Connection, TlsFlags, variable};
 
 /// How long an endpoint is tried alone, before the next one is tried beside it.
 const HEAD_START: Duration = Duration::from_millis(250);
@@ -80,7 +84,11 @@ impl Access {
 
     async fn connect_to<'a>(&'a self, address: &'a HostPort) -> Result<Client<'a>, Failure> {
         let endpoint = self.dialer.endpoint(address, self.dial_timeout);
-        let (endpoint, began) = (endpoint.timeout(self.command_timeout), Instant::now());
+        let mut endpoint = endpoint.timeout(self.command_timeout);
+        if let Some(Keepalive { interval, timeout }) = self.keepalive {
+            endpoint = endpoint.http2_keep_alive_interval(interval).keep_alive_timeout(timeout);
+        }
+        let began = Instant::now();
         let channel = loop {
             match self.dialer.connect(&endpoint, self.dial_timeout).await {
                 Ok(channel) => break channel,
@@ -90,7 +98,7 @@ impl Access {
                 Err(error) => return Err(self.unanswered(address, &error.to_string()).await),
             }
         };
-        let mut client = Client { access: self, address, channel, token: None };
+        let mut client = Client { access: self, address, channel, token: self.token.clone() };
         client.log_in().await?;
         // An open port proves nothing: its member may be frozen, or cut off from the quorum.
         if self.addresses.len() > 1
@@ -117,7 +125,9 @@ impl Access {
             _ if cause.contains("is not valid for") => {
                 "Or give --endpoints a name that the certificate has"
             }
-            _ if cause.contains("CA file") => "Check --cacert",
+            _ if cause.contains("CA file") => {
+                "Check --cacert. Without that flag, only the system's CAs are trusted"
+            }
             Security::Tls => "If the member demands a client certificate, add --cert and --key",
             Security::MutualTls => "Check --endpoints, and that the member trusts --cert",
         };

@@ -17,6 +17,7 @@ use super::port::Port;
 use super::refusal::explain;
 use super::server::PROBE;
 use super::settings::{MinVersion, PeerIdentity, Settings};
+use super::verify::trust::Trust;
 use super::verify::verifier::Servers;
 use super::{files, keys};
 
@@ -89,6 +90,18 @@ pub fn client_config(
     pair: Option<(&Path, &Path)>,
 ) -> Result<Arc<ClientConfig>, String> {
     tool_config(Servers::Trusted(Arc::new(load(ca_file, files::trust)?)), pair)
+}
+
+/// Like [`client_config`], with the CAs that this system trusts. As in Go, `SSL_CERT_FILE` and
+/// `SSL_CERT_DIR` name other CAs, and a certificate that cannot be parsed is left out.
+pub(crate) fn system_config(pair: Option<(&Path, &Path)>) -> Result<Arc<ClientConfig>, String> {
+    let mut certificates = rustls_native_certs::load_native_certs().certs;
+    certificates.retain(|one| Trust::new(vec![one.clone()]).is_ok());
+    if certificates.is_empty() {
+        return Err("this system trusts no CA: name the members' CA with --cacert".to_owned());
+    }
+    let trust = Trust::new(certificates).expect("each certificate was accepted alone");
+    tool_config(Servers::Trusted(Arc::new(trust)), pair)
 }
 
 /// Like [`client_config`], for any server's certificate.

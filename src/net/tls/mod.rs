@@ -36,8 +36,8 @@ mod verify;
 pub mod bare;
 
 pub use certificate::{Certificate, MEMBER_DOMAIN};
-pub(crate) use client::unverified_config;
 pub use client::{Dialling, client_config};
+pub(crate) use client::{system_config, unverified_config};
 pub use files::{Fault, Faults};
 pub use keys::KeyError;
 pub(crate) use keys::{PublicKey, private_key};
