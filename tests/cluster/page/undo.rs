@@ -29,6 +29,8 @@ async fn thousand_deleted_keys_return_despite_a_conflict_and_an_interruption() {
     browser.press("/app/").await;
     browser.shows(".entries .deleted", "000").await;
     browser.press("Undo changes").await;
+    browser.shows("#undo", "This will recreate 1,000 keys and skip 3 keys.").await;
+    browser.run("document.querySelector('[name=leased]').click()").await;
     browser.shows("#undo", "This will recreate 1,002 keys and skip 1 key.").await;
     let lose_a_response = "const real = fetch; window.fetch = async (path, options) => { \
         const response = await real(path, options); \
@@ -128,9 +130,11 @@ async fn undo_follows_an_edited_revision_and_returns_no_released_lock() {
     browser.fill("[name=to]", "4").await;
     browser.press("Write 1 key").await;
     browser.shows(".changes", "/job/lock/1a\nit is a released lock").await;
-    browser.press("Write 2 keys").await;
+    browser.shows(".changes", "/job/owner\nit belongs to a live lease").await;
+    browser.press("Write 1 key").await;
     browser.press("Confirm").await;
-    browser.shows("#undo", "Returned 2 keys to revision 4. Skipped 1 key.").await;
+    browser.shows("#undo", "Returned 1 key to revision 4. Skipped 2 keys.").await;
+    assert_eq!(client.sure_value("/job/owner").await, None);
     assert_eq!(client.sure_value("/job/setting").await.expect("a value"), b"first");
     assert_eq!(client.sure_value("/job/lock/1a").await, None);
 }

@@ -143,17 +143,22 @@ pub(super) async fn scan(
     }
 }
 
+/// Skips the keys whose earlier lease has ended. That reason replaces [`Skip::Leased`], because
+/// `--include-leased` would not help such a key.
 pub(super) async fn skip_ended_leases(
     client: &mut Client<'_>,
     changes: &mut [Change],
 ) -> Result<(), Status> {
     let mut is_alive = BTreeMap::from([(0, true)]);
-    for change in changes.iter_mut().filter(|change| change.skip.is_none()) {
+    let is_candidate = |change: &&mut Change| matches!(change.skip, None | Some(Skip::Leased));
+    for change in changes.iter_mut().filter(is_candidate) {
         let id = change.earlier_lease();
         if let Entry::Vacant(entry) = is_alive.entry(id) {
             entry.insert(lease(client, id).await?.ttl != -1);
         }
-        change.skip = (!is_alive[&id]).then_some(Skip::LeaseEnded);
+        if !is_alive[&id] {
+            change.skip = Some(Skip::LeaseEnded);
+        }
     }
     Ok(())
 }

@@ -21,6 +21,7 @@ pub(super) enum Verb {
 /// Why a key is not written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Skip {
+    /// The key has a lease, or would return to one. Either way, the lease's owner would not notice.
     Leased,
     /// Without its lease, the key would never expire.
     LeaseEnded,
@@ -38,7 +39,7 @@ pub(super) enum Skip {
 impl Skip {
     pub(super) fn reason(&self) -> &str {
         match self {
-            Self::Leased => "it belongs to a live lease, as a held lock does",
+            Self::Leased => "it belongs to a live lease, as a lock or a leader key does",
             Self::LeaseEnded => "its lease has ended",
             Self::ReleasedLock => "it is a released lock",
             Self::CreatedAgain => "it was created again",
@@ -82,6 +83,7 @@ pub(super) struct Change {
     pub(super) earlier: Option<(Bytes, i64)>,
     /// The present revision of the key, which guards the write; 0 if it is absent.
     pub(super) mod_revision: i64,
+    /// Whether the key has a lease, now or in its goal.
     pub(super) is_leased: bool,
     pub(super) skip: Option<Skip>,
 }
@@ -156,7 +158,7 @@ impl Planner {
             self.plan.has_returned |= has_changed || is_newer;
             return;
         }
-        let is_leased = current.is_some_and(|current| current.lease != 0);
+        let is_leased = [earlier, current].iter().flatten().any(|kv| kv.lease != 0);
         let skip = match (earlier, current) {
             (None, _) if scope.keeps_new => return,
             (Some(old), Some(new))
@@ -165,8 +167,8 @@ impl Planner {
                 Some(Skip::CreatedAgain)
             }
             _ if has_changed && !scope.overwrites => Some(Skip::ChangedSince),
-            _ if is_leased && !scope.includes_leased => Some(Skip::Leased),
             (Some(old), None) if is_lock(old) => Some(Skip::ReleasedLock),
+            _ if is_leased && !scope.includes_leased => Some(Skip::Leased),
             _ => None,
         };
         self.plan.changes.push(Change {

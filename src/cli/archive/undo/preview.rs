@@ -44,7 +44,7 @@ pub(super) fn preview(changes: &[Change], lists_all_keys: bool) -> Result<(), Re
         }
     }
     if let leased @ 1.. = due().filter(|change| change.is_leased).count() {
-        let risk = "A client may lose a lock without noticing.";
+        let risk = "A client may lose a lock, or hold one again, without noticing.";
         print(&format!("That includes {} with a live lease. {risk}", keys(leased)))?;
     }
     Ok(())

@@ -39,7 +39,7 @@ import { currentRevision, scan } from "./scan.js";
 /** What one plan holds in the browser's memory. */
 const [PLAN_KEYS_MAX, PLAN_BYTES_MAX] = [100000, 256 << 20];
 const [BATCH_KEYS_MAX, BATCH_BYTES_MAX] = [64, 512 << 10];
-const LEASED = "it belongs to a live lease, as a held lock does";
+const LEASED = "it belongs to a live lease, as a lock or a leader key does";
 const LEASE_ENDED = "its lease has ended";
 const LOCK_RELEASED = "it is a released lock";
 const CREATED_AGAIN = "it was created again";
@@ -80,12 +80,12 @@ export function objection({ key, earlier, current }, { deletes, includesLeased, 
   if (!deletes && current && earlier?.created !== current.created) {
     return earlier && CREATED_AGAIN;
   }
-  // The holder of a lock would not know that it has lost the lock.
-  if (current?.lease && !includesLeased) return LEASED;
   // The owner of a released lock or election would not know that it holds the lock again.
   if (!current && earlier?.lease && key.endsWith(`/${earlier.lease.toString(16)}`)) {
     return LOCK_RELEASED;
   }
+  // A key with a lease is left alone, now or earlier: the lease's owner would not notice the undo.
+  if ((current?.lease || earlier?.lease) && !includesLeased) return LEASED;
   return covers(writes, only(key)) ? "" : "you may not write it";
 }
 

@@ -131,7 +131,8 @@ function body(known, to) {
   const rest = (isPartial || unlisted > 0) && h("p.notice.warn", {},
     isPartial && "More keys differ than one undo holds. Preview again afterwards for the rest. ",
     unlisted > 0 && `Another ${counted(unlisted, "key")} are skipped, and not listed.`);
-  const leased = changes.filter((change) => !change.skipped && change.current?.lease).length;
+  const leased = changes
+    .filter((one) => !one.skipped && (one.current?.lease || one.earlier?.lease)).length;
   if (own.stage !== "preview") {
     const isWhole = skipped.length === 0 && own.error === "";
     return [problem(own.error), own.stage === "running"
@@ -146,7 +147,7 @@ function body(known, to) {
     title: `Return ${counted(due, "key")} to revision ${grouped(to)}?`,
     effects: [`This will ${tally(changes)}.`,
       leased > 0 && `That includes ${counted(leased, "key")} with a live lease. A client may lose `
-        + "a lock without noticing.",
+        + "a lock, or hold one again, without noticing.",
       "A key that has changed since the preview is skipped.",
       due > 1 && "The keys are written in batches, so clients can see a part of the undo."],
     verb: "Confirm",
@@ -223,7 +224,7 @@ export function undoPanel(may, params) {
         h("label", {}, "Back to revision",
           h("input", { name: "to", value: text, inputmode: "numeric", size: 12 })),
         h("label", {}, "or to local time",
-          h("input", { name: "time", type: "datetime-local", step: 1 })),
+          h("input", { name: "time", type: "datetime-local", step: 1, min: "1970-01-01T00:00" })),
         h("button", {}, "Preview"),
         !key && h("label.check", {},
           h("input", { type: "checkbox", name: "keep", checked: keep !== "", onchange }),
