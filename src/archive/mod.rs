@@ -39,5 +39,5 @@ pub use restore::select::select;
 pub(crate) use restore::select::{bump, overlapping};
 pub use restore::target::Target;
 pub use time::Moment;
-pub(crate) use time::Utc;
+pub(crate) use time::{Assumption, Utc};
 pub use uploader::{DiskRoom, Member, Settings, Uploader};

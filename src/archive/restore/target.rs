@@ -3,12 +3,12 @@
 use std::cmp::Ordering;
 use std::fmt;
 
-use chrono::{DateTime, FixedOffset, TimeZone};
+use chrono::{DateTime, TimeZone};
 
 use crate::archive::catalog::Range;
 use crate::archive::error::{Error, Failure};
 use crate::archive::format::name::Label;
-use crate::archive::time::{self, Moment, Utc};
+use crate::archive::time::{self, Assumption, Moment, Span, Utc};
 
 /// A state of the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,18 +29,31 @@ pub enum Target {
     Time(u64),
 }
 
+/// A target as the user has typed it. A time such as `14:02` names a span, and all other targets
+/// have equal ends.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TypedTarget {
+    pub(crate) first: Target,
+    pub(crate) last: Target,
+    pub(crate) assumption: Option<Assumption>,
+}
+
 impl Target {
-    /// Reads a revision or a time. For a time without a zone, also returns the offset used.
+    /// Reads a revision or a time.
     pub(crate) fn parse<Z: TimeZone>(
         raw: &str,
         now: &DateTime<Z>,
-    ) -> Result<(Self, Option<FixedOffset>), &'static str> {
+    ) -> Result<TypedTarget, &'static str> {
+        let exact = |target| TypedTarget { first: target, last: target, assumption: None };
         match raw.trim().parse() {
-            Ok(revision @ 1..) => Ok((Self::Revision(revision), None)),
+            Ok(revision @ 1..) => Ok(exact(Self::Revision(revision))),
             Ok(_) => Err("the first revision is 1"),
-            Err(_) if raw.trim().eq_ignore_ascii_case("latest") => Ok((Self::Latest, None)),
-            Err(_) => time::parse(raw, now)
-                .map(|(ms, offset)| (Self::Time(ms.try_into().unwrap_or(0)), offset)),
+            Err(_) if raw.trim().eq_ignore_ascii_case("latest") => Ok(exact(Self::Latest)),
+            Err(_) => {
+                let Span { first_ms, last_ms, assumption } = time::parse(raw, now)?;
+                let at = |time_ms: i64| Self::Time(time_ms.try_into().unwrap_or(0));
+                Ok(TypedTarget { first: at(first_ms), last: at(last_ms), assumption })
+            }
         }
     }
 

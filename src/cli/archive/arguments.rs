@@ -6,14 +6,17 @@ use std::time::Duration;
 use chrono::{DateTime, TimeZone};
 use clap::{Args, Subcommand, value_parser};
 
-use crate::archive::{Target, Window};
+use crate::archive::{Assumption, Target, Window};
 use crate::cli::client::Connection;
+use crate::cli::local_path;
 use crate::config::parse_duration;
 
 use super::command::{Aim, Command, Consent, Detail, LogOptions, Scope, UndoOptions};
+use super::criteria::Criteria;
 use super::filter::Filter;
 
 const TARGET: &str = "TIME|REVISION";
+const UNTIL: &str = "--until";
 const NOTES: &str = "\
 TIME is like 1h (ago), yesterday, 2026-12-27, \"2026-12-27 14:02\" (local) or 2026-12-27T14:02:00Z.
 RAFT_ARCHIVE_URL names the archive.";
@@ -55,6 +58,7 @@ enum Action {
         #[arg(long, value_name = TARGET, allow_hyphen_values = true)]
         to: Option<String>,
         /// The backup to write, or - for standard output
+        #[arg(value_parser = local_path())]
         file: PathBuf,
         #[command(flatten)]
         choice: Choice,
@@ -85,9 +89,15 @@ struct Selection {
     /// The first change
     #[arg(long, value_name = TARGET)]
     since: Option<String>,
-    /// The last change
+    /// The last change; a time includes its whole second, minute or day
     #[arg(long, value_name = TARGET)]
     until: Option<String>,
+    /// Only the deletions of keys
+    #[arg(long)]
+    deletions: bool,
+    /// Only the changes by this user, or by one of several; `-` stands for no user
+    #[arg(long = "by", value_name = "USER", allow_hyphen_values = true)]
+    users: Vec<String>,
 }
 
 #[derive(Debug, Args)]
@@ -113,7 +123,8 @@ struct Undo {
     #[command(flatten)]
     selection: Selection,
     /// Instead, return the keys to this state, and so take back all later changes
-    #[arg(long, value_name = TARGET, conflicts_with_all = ["revision", "since", "until"])]
+    #[arg(long, value_name = TARGET)]
+    #[arg(conflicts_with_all = ["revision", "since", "until", "deletions", "users"])]
     to: Option<String>,
     /// Also return the keys that have changed since
     #[arg(long, conflicts_with = "to")]
@@ -130,7 +141,7 @@ struct Undo {
     /// Keep the keys that were created since
     #[arg(long)]
     keep_new: bool,
-    /// Change keys that have a lease too, such as locks
+    /// Also change the keys that have or had a lease that still lives, such as leader keys
     #[arg(long)]
     include_leased: bool,
     /// Go on although the cluster never had that state
@@ -157,21 +168,25 @@ impl Arguments {
         }
     }
 
-    /// Reads the times. `remark` learns how a time without a zone was read.
+    /// Reads the times. `remark` learns how a time without a zone or a date was read.
     pub(super) fn resolve<Z: TimeZone>(
         &self,
         now: &DateTime<Z>,
         remark: &mut dyn FnMut(&str),
     ) -> Result<Command<'_>, String> {
         let mut target = |flag: &str, raw: &str| {
-            let parsed = Target::parse(raw, now);
-            let (target, offset) = parsed.map_err(|why| format!("{flag} {raw:?}: {why}"))?;
-            if let Some(offset) = offset {
-                remark(&format!(
+            let typed = Target::parse(raw, now).map_err(|why| format!("{flag} {raw:?}: {why}"))?;
+            // `--until 05:57:26` must include what `log` prints as 05:57:26.907.
+            let target = if flag == UNTIL { typed.last } else { typed.first };
+            match typed.assumption {
+                Some(Assumption::LocalZone(offset)) => remark(&format!(
                     "{raw:?} has no zone, so it is local time (UTC{offset}): {target}"
-                ));
+                )),
+                Some(Assumption::DateInZone) => remark(&format!("{raw:?} is read as {target}")),
+                None => {}
             }
-            if matches!(target, Target::Time(ms) if ms.cast_signed() > now.timestamp_millis()) {
+            if matches!(typed.first, Target::Time(ms) if ms.cast_signed() > now.timestamp_millis())
+            {
                 let why = format!("{flag} {raw:?} is in the future: add a date, or `yesterday`");
                 // A window may end in the future. Elsewhere, the archive refuses such a time.
                 remark(&format!("warning: {why}"));
@@ -216,7 +231,9 @@ fn is_dated(name: &str) -> bool {
 
 impl Selection {
     fn filter(&self) -> Result<Filter, String> {
-        Filter::parse(&self.prefix, &self.patterns)
+        let mut filter = Filter::parse(&self.prefix, &self.patterns)?;
+        filter.criteria = Criteria::new(self.deletions, &self.users);
+        Ok(filter)
     }
 
     fn window(
@@ -227,7 +244,7 @@ impl Selection {
             Some(raw) => target(flag, raw).map(Some),
             None => Ok(self.revision.map(Target::Revision)),
         };
-        Ok(Window { since: end("--since", &self.since)?, until: end("--until", &self.until)? })
+        Ok(Window { since: end("--since", &self.since)?, until: end(UNTIL, &self.until)? })
     }
 }
 
@@ -336,6 +353,9 @@ mod tests {
             "undo --prefix /a --until 5",
             "undo --prefix /a --to 5 --since 3",
             "undo --prefix /a --to 5 --overwrite",
+            "undo --prefix /a --to 5 --deletions",
+            "undo --prefix /a --to 5 --by ann",
+            "undo --deletions --by ann",
             "undo --revision 5 --until 6",
             "restore yesterday",
             "verify --max-age 10M",
@@ -343,6 +363,17 @@ mod tests {
         ] {
             assert!(parsed(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn only_until_takes_the_end_of_a_second() {
+        let Ok(Command::Log(log)) = parsed("log --since @7 --until @7") else { panic!() };
+        let ends = [log.window.since, log.window.until];
+        assert_eq!(ends, [7000, 7999].map(|time_ms| Some(Target::Time(time_ms))));
+        assert!(matches!(
+            parsed("restore --to @7 file"),
+            Ok(Command::Restore { to: Target::Time(7000), .. })
+        ));
     }
 
     #[test]

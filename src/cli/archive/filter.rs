@@ -1,12 +1,15 @@
 //! The keys that `--prefix` and `--match` select. No I/O.
 
-use super::text::{unescaped, word};
+use super::criteria::Criteria;
+use super::text::{argument, unescaped, word};
 
 /// A key must have one of the prefixes, and match one of the patterns. An empty list admits all.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Filter {
     prefixes: Vec<Term>,
     patterns: Vec<Term>,
+    /// Selects among the changes of the admitted keys.
+    pub(super) criteria: Criteria,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,6 +30,7 @@ impl Filter {
         Ok(Self {
             prefixes: prefixes.iter().map(|text| Term::Prefix(unescaped(text))).collect(),
             patterns: patterns.iter().map(pattern).collect(),
+            criteria: Criteria::default(),
         })
     }
 
@@ -55,14 +59,22 @@ impl Filter {
 
     /// The flags for a shell, each after a space.
     pub(super) fn flags(&self) -> String {
+        self.key_flags() + &self.criteria.flags()
+    }
+
+    fn key_flags(&self) -> String {
         self.terms().flat_map(|term| [" ".to_owned(), term.flag()]).collect()
     }
 
     pub(super) fn describe(&self) -> String {
-        match (&self.prefixes[..], &self.patterns[..]) {
+        let keys = match (&self.prefixes[..], &self.patterns[..]) {
             ([] | [_], []) if self.shared_bytes() == 0 => "all keys".to_owned(),
             ([only], []) => format!("the keys under {}", word(only.head())),
-            _ => format!("the keys of{}", self.flags()),
+            _ => format!("the keys of{}", self.key_flags()),
+        };
+        match self.criteria.flags().trim_start() {
+            "" => keys,
+            flags => format!("{keys} (only {flags})"),
         }
     }
 
@@ -98,11 +110,7 @@ impl Term {
                 ("--match", parts.collect::<Vec<_>>().join("*"))
             }
         };
-        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-:".contains(&byte);
-        if !text.is_empty() && text.bytes().all(is_plain) {
-            return format!("{flag} {text}");
-        }
-        format!("{flag} '{}'", text.replace('\'', r"\x27"))
+        format!("{flag} {}", argument(&text))
     }
 
     /// The terms of which this one may be a slip: blanks, a wildcard, or the leading slash.

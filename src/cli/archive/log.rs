@@ -9,25 +9,27 @@ use crate::archive::{Cause, Change, KeyChange, Utc};
 use crate::output::exit;
 
 use super::command::{Detail, LogOptions};
+use super::criteria::user_word;
+use super::largest::{LargeChange, Largest};
 use super::listed::Listed;
-use super::selection::revision_flags;
-use super::text::{Refusal, escaped, keys, remark, word};
+use super::selection::{ChangedKeys, revision_flags};
+use super::text::{Refusal, escaped, grouped, keys, remark, word};
 
 pub(super) async fn log(listed: &Listed<'_>, options: &LogOptions<'_>) -> Result<(), Refusal> {
     let LogOptions { filter, window, history, .. } = options;
     let (catalog, _) = listed.history_of(*window, *history)?;
-    let (mut out, mut written, mut revisions) = (BufWriter::new(io::stdout()), Ok(()), None);
+    let (mut out, mut written, mut tally) =
+        (BufWriter::new(io::stdout()), Ok(()), Tally::default());
     let (shared, unwritable) = (filter.shared_bytes(), Notify::new());
-    let visit = |change: &Change<'_>, changed: Vec<KeyChange>| {
-        let revision = change.at.revision;
-        revisions = Some((revisions.map_or(revision, |(first, _)| first), revision));
-        if written.is_ok() {
-            let write = if options.is_json { write_json } else { write_text };
-            let summary = Summary::of(&changed, shared);
-            written =
-                write(&mut out, change, &summary, changed, options).and_then(|()| out.flush());
-        } else {
+    let visit = |change: &Change<'_>, ChangedKeys { selected, .. }| {
+        if written.is_err() {
             unwritable.notify_one();
+        } else if !selected.is_empty() {
+            let write = if options.is_json { write_json } else { write_text };
+            let summary = Summary::of(&selected, shared);
+            tally.add(change, &summary);
+            written =
+                write(&mut out, change, &summary, selected, options).and_then(|()| out.flush());
         }
     };
     let (gaps, hints) = tokio::select! {
@@ -40,7 +42,7 @@ pub(super) async fn log(listed: &Listed<'_>, options: &LogOptions<'_>) -> Result
         // As after `| head`.
         Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(()),
         Err(error) => return Err(Refusal(exit::DISK, format!("cannot write the list: {error}"))),
-        Ok(()) if revisions.is_none() => remark("no archived change matches"),
+        Ok(()) if tally.count == 0 => remark("no archived change matches"),
         Ok(()) => {}
     }
     for hint in hints {
@@ -51,16 +53,54 @@ pub(super) async fn log(listed: &Listed<'_>, options: &LogOptions<'_>) -> Result
             |(from, to): &_| format!("GAP: the changes after {from} up to {to} are not known");
         return Err(Refusal(exit::DISK, gaps.iter().map(gap).collect::<Vec<_>>().join("\n")));
     }
-    if let Some((first, last)) = revisions.filter(|_| !options.is_json) {
+    let undo = |first, last| {
         let flags = [filter.flags(), revision_flags(first, last), listed.history_flag(catalog)];
-        let what = if first == last {
-            "this change"
-        } else {
-            "all these changes (for one of them, give its --revision instead)"
-        };
-        remark(&format!("To take back {what}:\n  raft-node archive undo{}", flags.concat()));
+        format!("raft-node archive undo{}", flags.concat())
+    };
+    if let Some(commands) = tally.undo_commands(undo).filter(|_| !options.is_json) {
+        remark(&commands);
     }
     Ok(())
+}
+
+/// What the end of a listing says about its changes.
+#[derive(Default)]
+struct Tally {
+    count: usize,
+    /// The first and the last revision.
+    revisions: Option<(i64, i64)>,
+    largest: Largest,
+}
+
+impl Tally {
+    fn add(&mut self, change: &Change<'_>, summary: &Summary) {
+        let (revision, key_count) = (change.at.revision, summary.puts + summary.deletions);
+        self.count += 1;
+        self.revisions = Some((self.revisions.map_or(revision, |(first, _)| first), revision));
+        self.largest.consider(key_count, || LargeChange {
+            revision,
+            key_count,
+            line: line(change, summary),
+            is_end_of_lease: change.cause != Cause::Write,
+        });
+    }
+
+    /// `undo` gives the command for a range of revisions. The largest changes come last, because
+    /// people paste the last command, and the command for all changes takes back good writes too.
+    fn undo_commands(&self, undo: impl Fn(i64, i64) -> String) -> Option<String> {
+        let (first, last) = self.revisions?;
+        if first == last {
+            return Some(format!("To take back this change:\n  {}", undo(first, last)));
+        }
+        let largest = self.largest.text(|revision| undo(revision, revision));
+        Some(format!(
+            "To take back all {} changes, including any good ones:\n  {}\n\
+             To select fewer changes, use --revision, --deletions or --by USER.{}",
+            grouped(self.count),
+            undo(first, last),
+            largest.map(|text| format!("\n{text}")).unwrap_or_default()
+        ))
+    }
 }
 
 struct Summary {
@@ -113,6 +153,21 @@ fn lease_name(id: i64) -> String {
     if id < 0 { format!("-{:015x}", id.unsigned_abs()) } else { format!("{id:016x}") }
 }
 
+fn line(change: &Change<'_>, summary: &Summary) -> String {
+    let user = user_word(change.user.as_deref());
+    let (time, revision, what) = (Utc(change.at.time_ms), change.at.revision, summary.text());
+    let cause = match change.cause {
+        Cause::Write => String::new(),
+        Cause::Revocation(id) => format!(" (lease {} was revoked)", lease_name(id)),
+        Cause::Expiry(id) => format!(" (lease {} expired)", lease_name(id)),
+    };
+    let earliest = match change.uncertainty_ms {
+        0 => String::new(),
+        _ => format!(" (or as early as {})", Utc(earliest_ms(change))),
+    };
+    format!("{time} revision {revision} {user} {what}{cause}{earliest}")
+}
+
 fn write_text(
     out: &mut dyn Write,
     change: &Change<'_>,
@@ -120,18 +175,7 @@ fn write_text(
     changed: Vec<KeyChange>,
     options: &LogOptions<'_>,
 ) -> io::Result<()> {
-    let user = change.user.as_ref().map_or("-".to_owned(), |user| word(user.as_bytes()));
-    let (time, revision, what) = (Utc(change.at.time_ms), change.at.revision, summary.text());
-    write!(out, "{time} revision {revision} {user} {what}")?;
-    match change.cause {
-        Cause::Write => {}
-        Cause::Revocation(id) => write!(out, " (lease {} was revoked)", lease_name(id))?,
-        Cause::Expiry(id) => write!(out, " (lease {} expired)", lease_name(id))?,
-    }
-    if change.uncertainty_ms > 0 {
-        write!(out, " (or as early as {})", Utc(earliest_ms(change)))?;
-    }
-    writeln!(out)?;
+    writeln!(out, "{}", line(change, summary))?;
     if options.detail == Detail::Summary {
         return Ok(());
     }

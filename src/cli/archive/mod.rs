@@ -3,7 +3,9 @@
 
 mod arguments;
 mod command;
+mod criteria;
 mod filter;
+mod largest;
 mod listed;
 mod log;
 mod restore;

@@ -2,16 +2,20 @@
 
 use std::cell::Cell;
 
+use chrono::{Datelike, NaiveDate};
+
 use crate::archive::{
     self, Catalog, Change, Error, Failure, KeyChange, Moment, Range, Restored, Target, Window,
 };
 
+use super::criteria::{AbsentUsers, user_word};
 use super::filter::{Filter, Slips};
 use super::listed::Listed;
 use super::text::{Refusal, remark};
 
 /// From 2020 to 2100, in seconds.
 const UNIX_TIMES: std::ops::Range<i64> = 1_577_836_800..4_102_444_800;
+const YEARS: std::ops::Range<i32> = 2020..2100;
 
 pub(super) struct Selection {
     pub(super) gaps: Vec<(Moment, Moment)>,
@@ -19,6 +23,13 @@ pub(super) struct Selection {
     pub(super) state: Option<Restored>,
     /// What the user may have meant by a part of the filter that selects nothing.
     pub(super) hints: Vec<String>,
+}
+
+/// The keys of one change that the filter admits.
+pub(super) struct ChangedKeys {
+    pub(super) selected: Vec<KeyChange>,
+    /// The keys whose change the criteria do not select. An undo must keep these changes.
+    pub(super) unselected: Vec<KeyChange>,
 }
 
 impl Listed<'_> {
@@ -48,14 +59,19 @@ impl Listed<'_> {
         &self,
         catalog: &Catalog,
         (window, filter): (Window, &Filter),
-        mut visit: impl FnMut(&Change<'_>, Vec<KeyChange>),
+        mut visit: impl FnMut(&Change<'_>, ChangedKeys),
     ) -> Result<Selection, Failure> {
         let (read, mut slips) = (Cell::new(0), Slips::of(filter));
+        let mut absent_users = AbsentUsers::of(&filter.criteria);
         let visit = &mut |change: &Change<'_>| {
             let keys = change.keys().inspect(|one| slips.observe(&one.key));
-            let keys: Vec<_> = keys.filter(|one| filter.admits(&one.key)).collect();
-            if !keys.is_empty() {
-                visit(change, keys);
+            let user = user_word(change.user.as_deref());
+            let (selected, unselected): (Vec<_>, Vec<_>) = keys
+                .filter(|one| filter.admits(&one.key))
+                .partition(|one| filter.criteria.selects(&user, one));
+            if !selected.is_empty() || !unselected.is_empty() {
+                absent_users.observe(&user);
+                visit(change, ChangedKeys { selected, unselected });
             }
         };
         let progress = &mut |bytes, _| read.set(bytes);
@@ -64,7 +80,8 @@ impl Listed<'_> {
             replayed = replay => replayed?,
             never = self.archive.report_waits(|| read.get(), remark) => match never {},
         };
-        Ok(Selection { gaps, state, hints: slips.hints() })
+        let hints = slips.hints().into_iter().chain(absent_users.hints()).collect();
+        Ok(Selection { gaps, state, hints })
     }
 
     /// The flag that names `catalog` after a space, if the archive has other histories.
@@ -81,7 +98,7 @@ impl Listed<'_> {
 fn check(Window { since, until }: Window, known: Range) -> Result<(), String> {
     for (flag, target) in [("--since", since), ("--until", until)] {
         let outside = target.filter(|target| !target.is_within(&known));
-        if let Some(hint) = outside.and_then(unix_time_hint) {
+        if let Some(hint) = outside.and_then(time_hint) {
             return Err(format!("{flag}: {hint}"));
         }
     }
@@ -104,13 +121,17 @@ fn check(Window { since, until }: Window, known: Range) -> Result<(), String> {
     }
 }
 
-/// For a revision that the archive lacks.
-pub(super) fn unix_time_hint(target: Target) -> Option<String> {
+/// For a revision that the archive lacks: how to write the date or the time that it resembles.
+pub(super) fn time_hint(target: Target) -> Option<String> {
     let Target::Revision(number) = target else { return None };
-    let seconds = [number, number / 1000].into_iter().find(|one| UNIX_TIMES.contains(one))?;
+    let digits = number.to_string();
+    let date = NaiveDate::parse_from_str(&digits, "%Y%m%d").ok();
+    let date = date.filter(|date| digits.len() == "20261227".len() && YEARS.contains(&date.year()));
+    let seconds = [number, number / 1000].into_iter().find(|one| UNIX_TIMES.contains(one));
+    let spelling = (date.map(|date| format!("a date, write {date}")))
+        .or(seconds.map(|seconds| format!("a Unix time, write @{seconds}")))?;
     Some(format!(
-        "a plain number is a revision, and the archive has no revision {number}. For a Unix time, \
-         write @{seconds}"
+        "a plain number is a revision, and the archive has no revision {number}. For {spelling}"
     ))
 }
 
@@ -146,6 +167,9 @@ mod tests {
             (plain, Some(Revision(15)), Some(Revision(14)), "swap"),
             (plain, Some(Revision(1_798_000_000)), None, "@1798000000"),
             (plain, None, Some(Revision(1_798_000_000_123)), "@1798000000"),
+            (plain, None, Some(Revision(20_261_227)), "2026-12-27"),
+            (plain, None, Some(Revision(99_999_999)), ""),
+            (known(10, 30_000_000), None, Some(Revision(20_261_227)), ""),
             (bumped, Some(Revision(1_798_000_000)), None, "@1798000000"),
             (bumped, Some(Revision(2_000_000_005)), None, ""),
         ] {

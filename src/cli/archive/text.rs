@@ -87,6 +87,16 @@ pub(super) fn word(bytes: &[u8]) -> String {
     escaped(bytes).replace(' ', r"\x20")
 }
 
+/// A [`word`] as an argument for a shell. The commands read the escape of a quote, so no quote ends
+/// the argument.
+pub(super) fn argument(word: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-:".contains(&byte);
+    if !word.is_empty() && word.bytes().all(is_plain) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"\x27"))
+}
+
 /// The inverse of [`escaped`] and [`word`]. Any other backslash stands for itself.
 pub(super) fn unescaped(text: &str) -> Vec<u8> {
     let digit = |byte: &u8| char::from(*byte).to_digit(16);
@@ -108,11 +118,16 @@ pub(super) fn unescaped(text: &str) -> Vec<u8> {
 
 /// `1 key`, or `5,210 keys`.
 pub(super) fn keys(count: usize) -> String {
+    format!("{} key{}", grouped(count), if count == 1 { "" } else { "s" })
+}
+
+/// `5,210`.
+pub(super) fn grouped(count: usize) -> String {
     let mut digits = count.to_string();
     for at in (1..digits.len()).rev().skip(2).step_by(3) {
         digits.insert(at, ',');
     }
-    format!("{digits} key{}", if count == 1 { "" } else { "s" })
+    digits
 }
 
 #[cfg(test)]

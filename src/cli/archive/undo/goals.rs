@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::archive::{Catalog, Change, Error, KeyChange, Moment, Restored, Target, Window};
 use crate::cli::archive::command::{Aim, UndoOptions};
 use crate::cli::archive::listed::Listed;
-use crate::cli::archive::selection::{revision_flags, unix_time_hint};
+use crate::cli::archive::selection::{ChangedKeys, revision_flags, time_hint};
 use crate::cli::archive::text::{Refusal, keys, remark};
 use crate::kv::{self, EventKind};
 use crate::output::exit;
@@ -85,7 +85,7 @@ async fn of_state<'a>(
 ) -> Result<Goals<'a>, Refusal> {
     let (catalog, state) = listed.replay(target, *history).await.map_err(|failure| {
         let is_outside = matches!(failure.error, Error::Outside(_));
-        let hint = unix_time_hint(target).or(has_others.then(|| OTHER_HISTORIES.to_owned()));
+        let hint = time_hint(target).or(has_others.then(|| OTHER_HISTORIES.to_owned()));
         let Refusal(code, why) = failure.into();
         Refusal(
             code,
@@ -112,7 +112,7 @@ async fn of_state<'a>(
     Ok(Goals { by_key, spans, state, catalog, revisions: None, ending })
 }
 
-/// The changes within a window, and the keys that later changes have touched.
+/// The selected changes, and the keys that other changes have touched since.
 #[derive(Default)]
 struct Mistakes {
     by_key: BTreeMap<Bytes, Goal>,
@@ -121,21 +121,37 @@ struct Mistakes {
 }
 
 impl Mistakes {
-    fn add(&mut self, window: Window, change: &Change<'_>, changed: Vec<KeyChange>) {
-        let revision = change.at.revision;
-        if window.is_before(change.at) {
-            for KeyChange { key, .. } in changed {
-                self.by_key.entry(key).and_modify(|goal| goal.left = Left::Rewritten);
+    fn add(&mut self, window: Window, change: &Change<'_>, changed: ChangedKeys) {
+        let (revision, ChangedKeys { selected, unselected }) = (change.at.revision, changed);
+        for kept in unselected {
+            self.keep(&kept.key);
+        }
+        for one in selected {
+            if window.is_before(change.at) {
+                self.keep(&one.key);
+            } else {
+                self.take_back(revision, one);
+                self.ends_with_undo = change.is_undo;
             }
-            return;
         }
+    }
+
+    /// Notes a change of `key` that the undo must not take back.
+    fn keep(&mut self, key: &Bytes) {
+        if let Some(goal) = self.by_key.get_mut(key) {
+            goal.left = Left::Rewritten;
+        }
+    }
+
+    /// A key returns no further than to the last change that is kept. For example, if `--by ann`
+    /// finds writes by ann, bob and ann, the key gets bob's value.
+    fn take_back(&mut self, revision: i64, KeyChange { key, value, previous }: KeyChange) {
         self.revisions = Some((self.revisions.map_or(revision, |(first, _)| first), revision));
-        self.ends_with_undo = change.is_undo;
-        for KeyChange { key, value, previous } in changed {
-            let first = || Goal { earlier: previous.map(for_client), left: Left::Anything };
-            let left = Left::Revision(if value.is_some() { revision } else { 0 });
-            self.by_key.entry(key).or_insert_with(first).left = left;
+        let goal = self.by_key.entry(key).or_default();
+        if !matches!(goal.left, Left::Revision(_)) {
+            goal.earlier = previous.map(for_client);
         }
+        goal.left = Left::Revision(if value.is_some() { revision } else { 0 });
     }
 }
 
@@ -196,4 +212,34 @@ async fn of_changes<'a>(
     let (spans, ending) =
         (spans.collect(), if ends_with_undo { Ending::Undo } else { Ending::Other });
     Ok(Goals { by_key, spans, state, catalog, revisions, ending })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_returns_no_further_than_to_the_last_kept_change() {
+        // One letter for each write of one key, from revision 1 on: selected, or kept.
+        for (writes, earlier_revision, left) in [
+            ("kss", 1, Left::Revision(3)),
+            ("ksks", 3, Left::Revision(4)),
+            ("kskss", 3, Left::Revision(5)),
+            ("kssk", 1, Left::Rewritten),
+        ] {
+            let (mut mistakes, key) = (Mistakes::default(), Bytes::from("key"));
+            for (revision, write) in (1..).zip(writes.chars()) {
+                let previous = Some(kv::KeyValue { mod_revision: revision - 1, ..<_>::default() });
+                let change = KeyChange { key: key.clone(), value: Some("new".into()), previous };
+                if write == 's' {
+                    mistakes.take_back(revision, change);
+                } else {
+                    mistakes.keep(&key);
+                }
+            }
+            let goal = &mistakes.by_key[&key];
+            let found = (goal.earlier.as_ref().map(|kv| kv.mod_revision), goal.left);
+            assert_eq!(found, (Some(earlier_revision), left), "{writes}");
+        }
+    }
 }

@@ -7,6 +7,7 @@
 
 mod cluster;
 mod goals;
+mod interruption;
 mod plan;
 mod preview;
 
@@ -24,11 +25,12 @@ use crate::proto::mvccpb::KeyValue;
 use super::command::{Aim, Consent, UndoOptions};
 use super::filter::Slips;
 use super::listed::Listed;
-use super::text::{Refusal, keys, print, remark, report, word};
+use super::text::{Refusal, grouped, keys, print, remark, report, word};
 
 use cluster::Span;
 use goals::{Ending, Goals, OTHER_HISTORIES};
-use plan::{Left, Plan, Planner, Skip, contradicts};
+use interruption::{Interruptions, continuation};
+use plan::{Change, Left, Plan, Planner, Skip, contradicts};
 use preview::{confirm, preview, skipped_lines};
 
 /// How long an upload may take, beyond the interval between two.
@@ -65,7 +67,12 @@ pub(super) async fn undo(
         let why = check_nothing_is_due(&listed, &access, goals, &plan, options).await?;
         return print(&format!("Nothing is to be written. {why}"));
     }
-    let (spans, flags) = (std::mem::take(&mut goals.spans), goals.flags());
+    let spans = std::mem::take(&mut goals.spans);
+    let history = match options.history {
+        Some(_) => format!(" --history {}", goals.catalog.history),
+        None => listed.history_flag(goals.catalog),
+    };
+    let continuation = continuation(options, &(goals.flags() + &history));
     let state = match goals.revisions {
         Some((first, _)) => format!("the state before revision {first}"),
         None => format!("revision {}", goals.moment().revision),
@@ -79,23 +86,39 @@ pub(super) async fn undo(
     let (mut changes, mut written) = (plan.changes, 0);
     let planned = changes.len();
     changes.retain(|change| change.skip.is_none());
-    let mut client = access.connect().await?;
-    let mut outcome = cluster::skip_rewritten(&mut client, &spans, read_at, &mut changes).await;
-    if outcome.is_ok() {
-        outcome = cluster::write(&mut client, &mut changes, &mut written).await;
-    }
+    let mut interruptions = Interruptions::catch()?;
+    let outcome = tokio::select! {
+        outcome = write(&access, &spans, read_at, &mut changes, &mut written) => outcome,
+        interruption = interruptions.next() => Err(interruption),
+    };
     skipped_lines(&changes).for_each(|line| report(&line));
-    if let Err(failure) = client.check("finish the undo", outcome).await {
-        return Err(Refusal::needs_attention(format!(
-            "{failure}. At least {} were written. Repeat the command with{flags} for the rest",
-            keys(written)
-        )));
+    if let Err(Refusal(code, why)) = outcome {
+        // The last batch may have been written without an acknowledgement.
+        let progress = format!("At least {} of {} were written", grouped(written), keys(due));
+        return Err(Refusal(code, format!("{why}. {progress}. {continuation}")));
     }
     report(&format!("Returned {} to {state}. Skipped {}.", keys(written), keys(planned - written)));
     match changes.iter().filter(|one| one.skip.as_ref().is_some_and(Skip::is_failure)).count() {
         0 => Ok(()),
         failed => Err(Refusal::needs_attention(format!("{} could not be written", keys(failed)))),
     }
+}
+
+/// Writes the `changes` of a plan that has read `spans` since the revision `read_at`, and counts
+/// the acknowledged keys in `written`.
+async fn write(
+    access: &Access,
+    spans: &[Span],
+    read_at: i64,
+    changes: &mut [Change],
+    written: &mut usize,
+) -> Result<(), Refusal> {
+    let mut client = access.connect().await?;
+    let mut outcome = cluster::skip_rewritten(&mut client, spans, read_at, changes).await;
+    if outcome.is_ok() {
+        outcome = cluster::write(&mut client, changes, written).await;
+    }
+    Ok(client.check("finish the undo", outcome).await?)
 }
 
 /// The cluster's id and revision.
@@ -229,7 +252,7 @@ async fn check_nothing_is_due(
     access: &Access,
     goals: Goals<'_>,
     plan: &Plan,
-    UndoOptions { filter, scope, .. }: &UndoOptions<'_>,
+    UndoOptions { filter, scope, connection, .. }: &UndoOptions<'_>,
 ) -> Result<String, Refusal> {
     const DONE: &str = "The undo has been done already.";
     let has_conflict = plan.changes.iter().any(|change| change.skip == Some(Skip::ChangedSince));
@@ -262,8 +285,8 @@ async fn check_nothing_is_due(
     let fresh = fresh.await;
     client.check("read the latest changes", fresh).await?;
     let take_back = |what: &str, revision: i64| {
-        let history = listed.history_flag(catalog);
-        format!("To take back {what}: raft-node archive undo{flags} --revision {revision}{history}")
+        let rest = listed.history_flag(catalog) + &connection.flags();
+        format!("To take back {what}: raft-node archive undo{flags} --revision {revision}{rest}")
     };
     let hint = match last {
         Some((revision, true)) if revision > target => return Ok(DONE.to_owned()),

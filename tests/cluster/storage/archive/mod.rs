@@ -1,5 +1,6 @@
 //! The archive with real members and the real commands, in a directory.
 
+mod mistakes;
 mod undo;
 mod undo_model;
 

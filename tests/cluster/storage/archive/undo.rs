@@ -19,13 +19,13 @@ pub(super) fn archiving() -> (TempDir, Options) {
 }
 
 /// Runs a command whose arguments have no spaces, and returns its output.
-fn run(cluster: &mut Cluster, line: &str, expected_code: i32) -> String {
+pub(super) fn run(cluster: &mut Cluster, line: &str, expected_code: i32) -> String {
     let (code, text) = command(cluster, &line.split(' ').collect::<Vec<_>>());
     assert_eq!(code, expected_code, "{line}: {text}");
     text
 }
 
-fn assert_has(text: &str, parts: &[&str]) {
+pub(super) fn assert_has(text: &str, parts: &[&str]) {
     for part in parts {
         assert!(text.contains(part), "{part:?} is not in:\n{text}");
     }
@@ -294,4 +294,24 @@ async fn undo_without_an_end_waits_for_the_latest_changes() {
         cluster.client(1).surely_put(key, "wrong").await;
     }
     assert_has(&run(&mut cluster, "undo --since 2 --yes", 0), &["Returned 2 keys"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn released_leader_key_returns_only_on_request() {
+    let (_folder, options) = archiving();
+    let mut cluster = Cluster::start(options).await;
+    archived(&mut cluster, 1).await;
+    let client = cluster.client(1).clone();
+    client.surely_put("/svc/config", "good").await;
+    put_under(&client, "/svc/leader", grant(&client, 600).await).await;
+    let mistake = client.put("/svc/config", "bad").await.expect("a write");
+    client.delete("/svc/leader").await.expect("a deletion");
+    archived(&mut cluster, mistake + 1).await;
+
+    let undo = format!("undo --prefix /svc/ --since {mistake} --until {} --yes", mistake + 1);
+    let skipped = ["/svc/leader: it belongs to a live lease", "--include-leased", "Returned 1 key"];
+    assert_has(&run(&mut cluster, &undo, 0), &skipped);
+    assert_eq!(client.sure_value("/svc/leader").await, None);
+    assert_has(&run(&mut cluster, &format!("{undo} --include-leased"), 0), &["hold one again"]);
+    assert!(client.sure_value("/svc/leader").await.is_some());
 }

@@ -133,10 +133,11 @@ async fn undo_of_a_range_agrees_with_the_model() {
         let began = made[29];
         archived(&mut cluster, began).await;
 
-        // The command is the one with which the list ends.
+        // The first command after the list takes back all listed changes.
         let log = format!("log {} --since {since} --until {until}", filter.replace('@', &root));
         let (_, listed) = command(&mut cluster, &log.split_whitespace().collect::<Vec<_>>());
-        let pasted = listed.rsplit_once("raft-node archive ").map_or("list", |(_, last)| last);
+        let pasted = listed.lines().find_map(|line| line.strip_prefix("  raft-node archive "));
+        let pasted = pasted.unwrap_or("list");
         let overwrites = rng.random_ratio(1, 4);
         let undo = format!(
             "{} --yes {}",
