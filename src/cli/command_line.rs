@@ -61,6 +61,9 @@ enum Command {
         /// no leadership; "": it makes progress; or a gRPC service
         #[arg(default_value = "ready", value_name = "service", allow_hyphen_values = true)]
         service: OsString,
+        /// Ask the member whether each member of its cluster is ready
+        #[arg(long, conflicts_with = "service")]
+        cluster: bool,
         #[command(flatten)]
         connection: Connection,
     },
@@ -113,7 +116,8 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
     };
     match command {
         Command::Etcd { .. } => complain(exit::CONFIGURATION, "`etcd` must be the first argument"),
-        Command::Health { service, connection } => {
+        Command::Health { cluster: true, connection, .. } => health::run_for_cluster(&connection),
+        Command::Health { service, connection, .. } => {
             health::run(&service.to_string_lossy(), &connection)
         }
         Command::Doctor { address, connection } => doctor::doctor(address, connection),
@@ -219,6 +223,7 @@ mod tests {
             ("archive restor f", "'restore'"),
             ("archive", "restore"),
             ("health ready leader", "'leader'"),
+            ("health leader --cluster", "'--cluster'"),
             ("--version --help", "stand alone"),
             ("--", "takes no arguments"),
             ("get key", "`etcdctl get"),
@@ -250,6 +255,11 @@ mod tests {
         for rare in ["smoke-test", "RAFT_POD_VOLUME", "RAFT_PREFERRED_LEADER", "Exit codes"] {
             assert!(!first.contains(rare) && all.contains(rare), "{rare}");
         }
+    }
+
+    #[test]
+    fn path_arguments_refuse_urls() {
+        assert!(harness::steps::arguments::assert_paths_refuse_urls(&CommandLine::command()) > 10);
     }
 
     #[test]

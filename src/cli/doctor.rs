@@ -15,7 +15,7 @@ use crate::start::directory::Directory;
 use crate::start::refusal;
 
 use super::client::{Access, Connection, Failure, variable};
-use super::neighbour::{Uses, beside, has_own_settings, own_dialer};
+use super::neighbour::{Uses, beside, has_own_settings, own_dialer, runs_here};
 use super::outcome::{block_on, complain};
 
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -33,38 +33,49 @@ impl Failing {
     }
 }
 
-/// Runs the command. Unless the user names a cluster, it asks the member [`beside`] it.
 pub(super) fn doctor(address: Option<String>, mut connection: Connection) -> ExitCode {
     connection.endpoints.extend(address);
-    let is_named = variable("ENDPOINTS").is_some() && !has_own_settings();
-    if connection.endpoints.is_empty() && !is_named {
-        return beside(Uses::ClientPort, |config| report(ask_own(config), Failing::Any));
-    }
-    match connection.access(None) {
-        Ok(access) => examine(&access, Failing::Any),
-        Err(why) => complain(exit::CONFIGURATION, &format!("{why}. {ADDRESS_HINT}")),
-    }
+    with_diagnosis(&connection, |diagnosis| report(diagnosis, Failing::Any))
 }
 
 /// Prints the advice of the first member that answers.
 pub(super) fn examine(access: &Access, failing: Failing) -> ExitCode {
+    ask_first(access).map_or_else(|code| code, |diagnosis| report(&diagnosis, failing))
+}
+
+/// Passes one member's diagnosis to `show`. Unless the user names a cluster, the member [`beside`]
+/// the command is asked.
+pub(super) fn with_diagnosis(
+    connection: &Connection,
+    show: impl FnOnce(&Diagnosis) -> ExitCode,
+) -> ExitCode {
+    let is_named = !has_own_settings()
+        && (variable("ENDPOINTS").is_some() || (connection.has_tls_or_discovery() && !runs_here()));
+    if connection.endpoints.is_empty() && !is_named {
+        return beside(Uses::ClientPort, |config| match ask_own(config) {
+            Ok(diagnosis) => show(&diagnosis),
+            Err(why) => complain(exit::UNHEALTHY, &why),
+        });
+    }
+    match connection.access(None) {
+        Ok(access) => ask_first(&access).map_or_else(|code| code, |diagnosis| show(&diagnosis)),
+        Err(why) => complain(exit::CONFIGURATION, &format!("{why}. {ADDRESS_HINT}")),
+    }
+}
+
+/// The error is the exit code, and its reason has been printed.
+fn ask_first(access: &Access) -> Result<Diagnosis, ExitCode> {
     let asked = access.first(async |address| match ask(&access.dialer, address).await {
         Ok(diagnosis) => diagnosis.map_err(|why| Failure { why, is_lasting: false }),
         Err(cause) => Err(access.unanswered(address, &cause).await),
     });
-    block_on(asked)
-        .map_or_else(|code| code, |answer| report(answer.map_err(|failure| failure.why), failing))
+    block_on(asked)?.map_err(|failure| complain(exit::UNHEALTHY, &failure.why))
 }
 
-fn report(answer: Result<Diagnosis, String>, failing: Failing) -> ExitCode {
-    match answer {
-        Ok(diagnosis) => {
-            log::print(&mut io::stdout(), &render(&diagnosis));
-            let fails = diagnosis.advice.iter().any(|advice| failing.covers(advice.severity));
-            ExitCode::from(if fails { exit::UNHEALTHY } else { exit::CLEAN })
-        }
-        Err(why) => complain(exit::UNHEALTHY, &why),
-    }
+fn report(diagnosis: &Diagnosis, failing: Failing) -> ExitCode {
+    log::print(&mut io::stdout(), &render(diagnosis));
+    let fails = diagnosis.advice.iter().any(|advice| failing.covers(advice.severity));
+    ExitCode::from(if fails { exit::UNHEALTHY } else { exit::CLEAN })
 }
 
 const ADDRESS_HINT: &str = "Run `raft-node doctor` on a member's machine with that member's RAFT_* \
@@ -124,7 +135,7 @@ async fn ask(dialer: &Dialer, address: &HostPort) -> Result<Result<Diagnosis, St
     }))
 }
 
-fn render(Diagnosis { by, advice }: &Diagnosis) -> String {
+fn render(Diagnosis { by, advice, .. }: &Diagnosis) -> String {
     let mut lines = vec![match advice.len() {
         0 => format!("{by} sees nothing that needs attention."),
         1 => format!("{by} sees 1 condition that needs attention."),
@@ -134,12 +145,9 @@ fn render(Diagnosis { by, advice }: &Diagnosis) -> String {
         let severity = if *severity == Severity::Critical { "CRITICAL" } else { "WARNING" };
         lines.extend([String::new(), format!("{severity}  {title}")]);
         lines.extend(findings.iter().map(|finding| format!("  {}", finding.text)));
-        lines.extend([
-            format!("  Clients notice: {effect}"),
-            format!("  What to do: {remedy}"),
-            format!("    $ {command}"),
-            format!("  See {manual}"),
-        ]);
+        lines.extend([format!("  Clients notice: {effect}"), format!("  What to do: {remedy}")]);
+        lines.extend((!command.is_empty()).then(|| format!("    $ {command}")));
+        lines.push(format!("  See {manual}"));
     }
     // Names and errors come from other machines, and must not control the terminal.
     lines.iter().map(|line| line.replace(char::is_control, " ")).collect::<Vec<_>>().join("\n")

@@ -1,9 +1,10 @@
-//! The command `raft-node health`: asks a member whether it is healthy.
+//! The command `raft-node health`: asks a member whether it is healthy, or how all members are.
 
 use std::process::ExitCode;
 
 use futures_util::future::join_all;
 
+use crate::api::admin::advice::{Diagnosis, Health, MemberHealth};
 use crate::api::health_client::{self, HealthCheckError};
 use crate::config::{Config, NodeConfig};
 use crate::net::address::HostPort;
@@ -11,6 +12,7 @@ use crate::net::dial::describe;
 use crate::output::exit;
 
 use super::client::{Access, Connection, variable};
+use super::doctor::with_diagnosis;
 use super::neighbour::{Uses, beside, has_own_settings, own_dialer, runs_here};
 use super::outcome::{block_on, complain, say};
 
@@ -21,7 +23,8 @@ pub fn health(config: &Config, service: &str) -> ExitCode {
 
 /// A probe must tell the truth about its own member, so that member wins over etcdctl's variable.
 pub(super) fn run(service: &str, connection: &Connection) -> ExitCode {
-    let is_named = variable("ENDPOINTS").is_some() && !has_own_settings() && !runs_here();
+    let is_remote = variable("ENDPOINTS").is_some() || connection.has_tls_or_discovery();
+    let is_named = is_remote && !has_own_settings() && !runs_here();
     if connection.endpoints.is_empty() && !is_named {
         return beside(Uses::ClientPort, |config| check_own(config, service));
     }
@@ -29,6 +32,29 @@ pub(super) fn run(service: &str, connection: &Connection) -> ExitCode {
         Ok(access) => check_all(&access, service),
         Err(why) => complain(exit::CONFIGURATION, &why),
     }
+}
+
+/// Asks one member about all members, and succeeds only if all of them are ready.
+pub(super) fn run_for_cluster(connection: &Connection) -> ExitCode {
+    with_diagnosis(connection, |Diagnosis { by, members, .. }| {
+        // Names come from other machines, and must not control the terminal.
+        let printable = |text: String| text.replace(char::is_control, " ");
+        if members.is_empty() {
+            let why = format!("{by} reports no members: --cluster needs release 0.5.0 there");
+            return complain(exit::UNHEALTHY, &printable(why));
+        }
+        for MemberHealth { name, health } in members {
+            say(&printable(match health {
+                Health::Serving => format!("{name} SERVING"),
+                Health::NotServing => format!("{name} NOT_SERVING"),
+                Health::Stopped => format!("{name} STOPPED"),
+                Health::Unreachable => format!("{name} UNREACHABLE from {by}"),
+                Health::Unknown => format!("{name} UNKNOWN: its report to {by} is late"),
+            }));
+        }
+        let are_all_serving = members.iter().all(|member| member.health == Health::Serving);
+        ExitCode::from(if are_all_serving { exit::CLEAN } else { exit::UNHEALTHY })
+    })
 }
 
 fn check_own(config: &NodeConfig, service: &str) -> ExitCode {

@@ -232,6 +232,11 @@ impl Overview {
         self.heard().get(&member).map(|known| known.outages.clone().into()).unwrap_or_default()
     }
 
+    /// The last report of `member`, if it has arrived since `time`.
+    pub(crate) fn report_since(&self, member: NodeId, time: Instant) -> Option<Arc<MemberReport>> {
+        self.heard().get(&member).filter(|known| known.reported_at >= Some(time))?.report.clone()
+    }
+
     /// How far `member` is behind, if it is a replica that has reported. One that has fallen silent
     /// counts as getting nothing since.
     pub(crate) fn replica_lag(&self, member: &Member) -> Option<ReplicaLag> {

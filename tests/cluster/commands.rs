@@ -6,7 +6,7 @@ use std::process::Command;
 use harness::programs::{drill, node};
 use harness::steps::archive::{INTERVAL, archived, command};
 use harness::tls::Files;
-use harness::{Cluster, Options};
+use harness::{Cluster, Options, eventually};
 
 /// The exit code and the output of a program that has only these `variables`.
 fn run(program: PathBuf, line: &str, variables: &[(&str, &str)]) -> (i32, String) {
@@ -82,4 +82,59 @@ async fn load_goes_to_the_cluster_that_etcdctl_would_use() {
     let (code, text) = run(drill(), "fill --keys 3", &[("ETCDCTL_ENDPOINTS", &url)]);
     assert_eq!(code, 0, "{text}");
     assert_eq!(harness::steps::archive::keys(cluster.client(1), 0).await.len(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn system_cas_and_etcdctls_other_flags_reach_a_member() {
+    let (files, strangers) = (Files::new(), Files::new());
+    let mut cluster =
+        files.cluster(Options::single().env("RAFT_TLS_CLIENT_AUTH", "optional")).await;
+    cluster.member(1).start();
+    cluster.settled().await;
+    let paths = [&files, &strangers].map(|files| files.path("ca.pem"));
+    let [ca, other_ca] = paths.each_ref().map(|path| path.to_str().expect("text"));
+    let address = cluster.member(1).client_addr.clone();
+    let (_, port) = address.rsplit_once(':').expect("a port");
+    for flags in [
+        format!("--endpoints=https://{address}"),
+        format!("--endpoints=0.0.0.0:{port} --insecure-transport=false"),
+        format!("--endpoints=https://:{port} --keepalive-time=5s --keepalive-timeout=2s --debug"),
+    ] {
+        for (program, command) in [(node(), "health"), (drill(), "put key value")] {
+            let line = format!("{command} {flags}");
+            let (code, text) = run(program.clone(), &line, &[("SSL_CERT_FILE", ca)]);
+            assert_eq!(code, 0, "{line}: {text}");
+            let (code, text) = run(program, &line, &[("SSL_CERT_FILE", other_ca)]);
+            assert!(code == 1 && text.contains("--cacert"), "{line}: {text}");
+        }
+    }
+    let variables = |value| {
+        [
+            ("SSL_CERT_FILE", ca),
+            ("ETCDCTL_ENDPOINTS", &address),
+            ("ETCDCTL_INSECURE_TRANSPORT", value),
+        ]
+    };
+    let codes = ["false", "true", "flase"].map(|value| run(node(), "health", &variables(value)).0);
+    assert_eq!(codes, [0, 1, 78]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_member_reports_the_health_of_all() {
+    let mut cluster = Cluster::start(Options::default()).await;
+    let line = format!("health --cluster --endpoints {}", cluster.member(3).client_addr);
+    let reports = async |code: i32, expected: &str| {
+        eventually(expected, async || {
+            let found = run(node(), &line, &[]);
+            if found == (code, expected.to_owned()) { Ok(()) } else { Err(found.1) }
+        })
+        .await;
+    };
+    reports(0, "node1 SERVING\nnode2 SERVING\nnode3 SERVING\n").await;
+    cluster.stop(1).await;
+    reports(1, "node1 STOPPED\nnode2 SERVING\nnode3 SERVING\n").await;
+    cluster.member(2).freeze();
+    let (_, at_once) = run(node(), &line, &[]);
+    assert!(at_once.contains("node2 UN"), "an old report is no evidence: {at_once}");
+    reports(1, "node1 STOPPED\nnode2 UNREACHABLE from node3\nnode3 NOT_SERVING\n").await;
 }

@@ -1,4 +1,9 @@
 //! The words of each piece of advice.
+//!
+//! A card's command must give a true answer at any member, both on a user's machine and under
+//! `docker exec`. So a command calls only the endpoints that the user has set, and needs no shell,
+//! no file and no program outside the image. etcdctl's `--cluster` breaks this rule, because it
+//! dials the advertised addresses. A step for one member's machine belongs in the remedy.
 
 use super::Severity;
 
@@ -9,13 +14,9 @@ pub(super) struct Card {
     pub(super) effect: &'static str,
     pub(super) remedy: &'static str,
     /// `$REVISION` stands for the store's revision, and `$MEMBER` for the first member's id.
-    pub(super) command: &'static str,
+    pub(super) command: Option<&'static str>,
     pub(super) manual: &'static str,
 }
-
-/// etcdctl saves from one member only, and refuses `--endpoints` beside the variable.
-const SAVE_BACKUP: &str =
-    "ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS%%,*} etcdctl snapshot save backup.db";
 
 pub(super) const NO_QUORUM: Card = Card {
     kind: "no-quorum",
@@ -26,7 +27,7 @@ pub(super) const NO_QUORUM: Card = Card {
     remedy: "Start the members that are down, with their own data directories. If they run, read \
              their logs, and check the network. Only if a majority has lost its data for good, \
              force a new cluster or restore a backup.",
-    command: "etcdctl endpoint status -w table",
+    command: Some("raft-node health --cluster"),
     manual: "docs/recovery.md#loss-of-a-majority",
 };
 
@@ -38,7 +39,7 @@ pub(super) const NO_LEADER: Card = Card {
     remedy: "An election takes less than a second at the default timeouts. If this lasts, read \
              the members' logs: usual causes are slow disks, a one-way network, and empty data \
              directories.",
-    command: "etcdctl endpoint status -w table",
+    command: Some("raft-node health --cluster"),
     manual: "docs/runbooks.md#raftmemberwithoutleader",
 };
 
@@ -50,7 +51,7 @@ pub(super) const WAITING: Card = Card {
     remedy: "Start the other members: with RAFT_BOOTSTRAP=all, a new or restored cluster waits \
              for every one. All need the same RAFT_PEERS and RAFT_CLUSTER_TOKEN, and in a restore \
              the same file and bump.",
-    command: "raft-node inspect",
+    command: Some("raft-node health --cluster"),
     manual: "docs/recovery.md",
 };
 
@@ -61,7 +62,7 @@ pub(super) const STARTING: Card = Card {
     effect: "This member refuses all requests for data.",
     remedy: "A member that reads its directory needs only time. For a member that waits, the \
              finding names the steps.",
-    command: "etcdctl endpoint status -w table",
+    command: None,
     manual: "docs/recovery.md#a-lost-or-damaged-disk",
 };
 
@@ -74,17 +75,19 @@ pub(super) const NOSPACE: Card = Card {
     remedy: "Find what fills the store, delete what is not needed, and compact; or raise \
              RAFT_QUOTA_BYTES. The alarm clears itself once an eighth of the quota is free. A \
              compaction drops the old versions that an undo needs.",
-    command: "etcdctl compact $REVISION",
+    command: Some("etcdctl compact $REVISION"),
     manual: "docs/runbooks.md#raftdatanearquota",
 };
 
 /// A second compaction at one revision fails.
-pub(super) const NOSPACE_COMPACTED: Card =
-    Card { remedy: ALREADY_COMPACTED, command: LIST_KEYS, ..NOSPACE };
+pub(super) const NOSPACE_COMPACTED: Card = Card {
+    remedy: ALREADY_COMPACTED,
+    command: Some("etcdctl get '' --prefix --keys-only --limit 100"),
+    ..NOSPACE
+};
 
 const ALREADY_COMPACTED: &str = "No old versions are left. Delete keys, leases, users or \
                                  roles, and then compact again; or raise RAFT_QUOTA_BYTES.";
-const LIST_KEYS: &str = "etcdctl get '' --prefix --keys-only --limit 100";
 
 pub(super) const NOSPACE_RAISED: Card = Card {
     kind: "nospace-raised",
@@ -93,7 +96,7 @@ pub(super) const NOSPACE_RAISED: Card = Card {
     effect: "Writes that add data fail with \"database space exceeded\".",
     remedy: "Disarm the alarm once its reason is gone. An alarm that a client raised never clears \
              itself.",
-    command: "etcdctl alarm disarm",
+    command: Some("etcdctl alarm disarm"),
     manual: "docs/runbooks.md#raftdatanearquota",
 };
 
@@ -102,9 +105,9 @@ pub(super) const CORRUPT: Card = Card {
     severity: Severity::Critical,
     title: "The members' data may differ (CORRUPT)",
     effect: "No key can be changed, and members may return different values.",
-    remedy: "Save a backup of each member, and compare their hashes. Replace the members that are \
-             wrong, and then disarm the alarm.",
-    command: "etcdctl endpoint hashkv --cluster --rev $REVISION",
+    remedy: "Run this command against each member, and compare the hashes. Save a backup of each \
+             member. Replace the members that are wrong, and then disarm the alarm.",
+    command: Some("etcdctl endpoint hashkv --rev $REVISION"),
     manual: "docs/runbooks.md#raftalarm",
 };
 
@@ -115,7 +118,7 @@ pub(super) const DIVERGED: Card = Card {
     effect: "That member serves nothing. The others serve correct data, but their /health fails.",
     remedy: "Keep its data directory for analysis. Remove the member, which clears the alarm, and \
              let a new member join.",
-    command: "etcdctl member remove $MEMBER",
+    command: Some("etcdctl member remove $MEMBER"),
     manual: "docs/runbooks.md#raftalarm",
 };
 
@@ -125,8 +128,8 @@ pub(super) const FENCED: Card = Card {
     title: "A member is fenced",
     effect: "That member does not serve this cluster, and does not count for its quorum.",
     remedy: "Do not empty its data directory, which may hold the only copy of some writes. Its \
-             last log line gives the steps, and so does this command on its machine.",
-    command: "raft-node doctor",
+             last log line gives the steps, and so does `raft-node doctor` on its machine.",
+    command: None,
     manual: "docs/recovery.md#two-histories",
 };
 
@@ -136,7 +139,7 @@ pub(super) const HALTED: Card = Card {
     title: "A member is too old for the log",
     effect: "That member refuses its clients. It still votes.",
     remedy: "Upgrade that member.",
-    command: "raft-node --version",
+    command: None,
     manual: "docs/operations.md#upgrades",
 };
 
@@ -147,7 +150,7 @@ pub(super) const DISK_FULL: Card = Card {
     effect: "At that member, writes that add data fail with \"database space exceeded\".",
     remedy: "Free space or enlarge the disk, and the member recovers. Never remove files from the \
              data directory.",
-    command: "raft-node inspect",
+    command: None,
     manual: "docs/runbooks.md#raftdiskfull",
 };
 
@@ -158,7 +161,7 @@ pub(super) const DISK_DAMAGED: Card = Card {
     effect: "Nothing yet: the member serves from memory, but cannot restart from these files.",
     remedy: "Save a backup, and check the disk. Restart the member only while the others are \
              healthy: they rebuild it.",
-    command: SAVE_BACKUP,
+    command: None,
     manual: "docs/runbooks.md#raftdiskdamaged",
 };
 
@@ -170,7 +173,7 @@ pub(super) const MEMBER_DOWN: Card = Card {
              quorum.",
     remedy: "Start that member, or repair the network to it. If its machine is lost, replace the \
              member.",
-    command: "etcdctl endpoint health --cluster",
+    command: Some("raft-node health --cluster"),
     manual: "docs/runbooks.md#raftmemberdown",
 };
 
@@ -181,7 +184,7 @@ pub(super) const REBUILDING: Card = Card {
     effect: "That member refuses clients until it has the cluster's data.",
     remedy: "Start any member that is down, because the rebuild needs a leader. Then wait, and \
              stop no member meanwhile.",
-    command: "etcdctl endpoint status --cluster -w table",
+    command: Some("raft-node health --cluster"),
     manual: "docs/recovery.md#a-lost-or-damaged-disk",
 };
 
@@ -192,7 +195,7 @@ pub(super) const LAGGING: Card = Card {
     effect: "At that member, linearizable reads and writes wait, and watches and serializable \
              reads are late.",
     remedy: "After a restart, wait. Otherwise check the disk, CPU and network of that member.",
-    command: "etcdctl endpoint status --cluster -w table",
+    command: None,
     manual: "docs/runbooks.md#raftmemberlags",
 };
 
@@ -204,7 +207,7 @@ pub(super) const REPLICA: Card = Card {
              depend on it.",
     remedy: "Start that replica, repair the network to it, or give it as much memory as the voters \
              have. It catches up by itself. If its machine is lost, remove it.",
-    command: "etcdctl member list -w table",
+    command: Some("etcdctl member list -w table"),
     manual: "docs/runbooks.md#raftreplicabehind",
 };
 
@@ -213,9 +216,9 @@ pub(super) const DISK_SLOW: Card = Card {
     severity: Severity::Warning,
     title: "A disk is slow",
     effect: "Writes wait whenever a quorum needs that disk.",
-    remedy: "Move other writers, such as backups, off the disk. If that member leads, make \
-             another one the leader.",
-    command: "iostat -x 1",
+    remedy: "Find other writers with `iostat -x 1` on that member's host, and move them off the \
+             disk. If that member leads, make another one the leader.",
+    command: None,
     manual: "docs/runbooks.md#raftslowdisk",
 };
 
@@ -226,7 +229,7 @@ pub(super) const DISK_FILLS: Card = Card {
     effect: "Nothing yet. Without room for the next snapshot, the log grows until the disk is \
              full.",
     remedy: "Free space or enlarge the disk. Never remove files from the data directory.",
-    command: "raft-node inspect",
+    command: None,
     manual: "docs/runbooks.md#raftdiskfills",
 };
 
@@ -237,12 +240,15 @@ pub(super) const NEAR_QUOTA: Card = Card {
     effect: "Nothing yet. At the quota, writes that add data fail.",
     remedy: "Delete what is not needed and then compact, or raise RAFT_QUOTA_BYTES. \
              RAFT_AUTO_COMPACTION_RETENTION compacts regularly.",
-    command: "etcdctl compact $REVISION",
+    command: Some("etcdctl compact $REVISION"),
     manual: "docs/runbooks.md#raftdatanearquota",
 };
 
-pub(super) const NEAR_QUOTA_COMPACTED: Card =
-    Card { remedy: ALREADY_COMPACTED, command: LIST_KEYS, ..NEAR_QUOTA };
+pub(super) const NEAR_QUOTA_COMPACTED: Card = Card {
+    remedy: ALREADY_COMPACTED,
+    command: Some("etcdctl get '' --prefix --keys-only --limit 100"),
+    ..NEAR_QUOTA
+};
 
 pub(super) const CERTIFICATE: Card = Card {
     kind: "certificate",
@@ -252,7 +258,7 @@ pub(super) const CERTIFICATE: Card = Card {
              does not start again.",
     remedy: "Replace the files of the certificate and its key. The member reloads them without a \
              restart.",
-    command: "openssl x509 -noout -enddate -in CERTIFICATE_FILE",
+    command: None,
     manual: "docs/runbooks.md#raftcertificateexpires",
 };
 
@@ -263,7 +269,7 @@ pub(super) const BACKUP: Card = Card {
     effect: "Nothing, but that member's newest backup gets older.",
     remedy: "Check that RAFT_BACKUP_DIR is mounted, writable and not full. The member tries again \
              within a minute. Save a backup by hand meanwhile.",
-    command: SAVE_BACKUP,
+    command: None,
     manual: "docs/runbooks.md#raftbackupsfail",
 };
 
@@ -274,7 +280,7 @@ pub(super) const VERSIONS: Card = Card {
     effect: "Nothing. A member of an older version reports less, so advice about it may be \
              missing.",
     remedy: "Finish the upgrade, one member at a time.",
-    command: "raft-node --version",
+    command: None,
     manual: "docs/operations.md#upgrades",
 };
 
@@ -285,7 +291,8 @@ pub(super) const ARCHIVE: Card = Card {
     effect: "Nothing, but some writes may not be restorable from the archive.",
     remedy: "Check the place that RAFT_ARCHIVE_URL names, its space and its credentials, and \
              that only this cluster writes there, with one key file on all members. The leader \
-             tries again by itself. Save a backup by hand meanwhile.",
-    command: "raft-node archive verify",
+             tries again by itself. Save a backup by hand meanwhile. After the repair, run \
+             `raft-node archive verify` where a member runs.",
+    command: None,
     manual: "docs/archive.md",
 };

@@ -4,6 +4,7 @@
 //! needs a login, so advice never names a key.
 
 mod cards;
+mod members;
 mod rules;
 #[cfg(test)]
 mod tests;
@@ -15,11 +16,14 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
-use crate::handlers::ClusterView;
+use crate::handlers::{ClusterView, MemberView};
 use crate::node::clock;
 
 use super::Admin;
+
+pub(crate) use members::{Health, MemberHealth};
 
 /// The response of `/advice`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -27,6 +31,9 @@ pub(crate) struct Diagnosis {
     /// The name of the member whose view this is.
     pub(crate) by: String,
     pub(crate) advice: Vec<Advice>,
+    /// Empty in the response of a release before 0.5.0.
+    #[serde(default)]
+    pub(crate) members: Vec<MemberHealth>,
 }
 
 /// One condition, with all members that have it.
@@ -40,7 +47,8 @@ pub(crate) struct Advice {
     /// What clients notice.
     pub(crate) effect: String,
     pub(crate) remedy: String,
-    /// It contains no name or other text of a user, so it is safe to paste.
+    /// Empty if the card has no command. A command contains no name or other text of a user, so it
+    /// is safe to paste.
     pub(crate) command: String,
     pub(crate) manual: String,
 }
@@ -63,11 +71,15 @@ pub(crate) struct Finding {
 
 /// The advice for `view`, the gravest first.
 pub(super) fn of(admin: &Admin, view: &ClusterView) -> Vec<Advice> {
+    rules::advise(&facts(admin, view))
+}
+
+fn facts<'a>(admin: &Admin, view: &'a ClusterView) -> rules::Facts<'a> {
     let handle = admin.server.handle();
     let reached = admin.overview.contacts().into_iter().filter(|peer| peer.reached);
     let (revision, compacted) =
         handle.with_store(|store| (store.revision(), store.compacted_revision()));
-    rules::advise(&rules::Facts {
+    rules::Facts {
         view,
         reached: reached.map(|peer| peer.id).collect(),
         has_leader: handle.status().leader.is_some(),
@@ -75,10 +87,11 @@ pub(super) fn of(admin: &Admin, view: &ClusterView) -> Vec<Advice> {
         revision,
         is_compacted: compacted >= revision,
         now_ms: clock::unix_ms(),
-    })
+    }
 }
 
 pub(super) async fn show(State(admin): State<Admin>) -> Response {
+    let asked_at = Instant::now();
     let mut views = admin.overview.subscribe();
     // Only the second view shows a member that does not answer.
     for _ in 0..2 {
@@ -87,7 +100,15 @@ pub(super) async fn show(State(admin): State<Admin>) -> Response {
         }
     }
     let view = Arc::clone(&views.borrow());
-    let by = admin.server.handle().status().name.to_string();
-    let diagnosis = Diagnosis { by, advice: of(&admin, &view) };
+    let (own, facts) = (admin.server.handle().status(), facts(&admin, &view));
+    let readiness = |other: &MemberView| match other.member.id {
+        id if id == view.by => Some(own.ready),
+        id => admin.overview.report_since(id, asked_at).map(|report| report.ready),
+    };
+    let diagnosis = Diagnosis {
+        by: own.name.to_string(),
+        advice: rules::advise(&facts),
+        members: members::health_of_all(&facts, readiness),
+    };
     ([(header::CACHE_CONTROL, "no-store")], Json(diagnosis)).into_response()
 }

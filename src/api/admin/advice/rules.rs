@@ -44,7 +44,7 @@ pub(super) struct Facts<'a> {
 }
 
 impl Facts<'_> {
-    fn is_away(&self, view: &MemberView) -> bool {
+    pub(super) fn is_away(&self, view: &MemberView) -> bool {
         view.silent.is_some() && !self.reached.contains(&view.member.id)
     }
 
@@ -54,7 +54,7 @@ impl Facts<'_> {
         present.filter_map(|view| Some((view, view.report.as_deref()?)))
     }
 
-    fn name(&self, id: u64) -> String {
+    pub(super) fn name(&self, id: u64) -> String {
         let mut members = self.view.members.iter().map(|view| &view.member);
         let named = members.find(|member| member.id.get() == id && !member.name.is_empty());
         named.map_or_else(|| format!("member {id:x}"), |member| member.name.clone())
@@ -105,7 +105,8 @@ impl Advisor<'_> {
             known.findings.push(finding);
             return known.findings.truncate(FINDINGS_MAX);
         }
-        let command = card.command.replace("$REVISION", &self.facts.revision.to_string());
+        let command =
+            card.command.unwrap_or_default().replace("$REVISION", &self.facts.revision.to_string());
         self.advice.push(Advice {
             kind: card.kind.to_owned(),
             severity: card.severity,

@@ -10,8 +10,9 @@ use crate::node::{CallSample, Handle, LoadHistory, LoadSample, Member, MemberRep
 use crate::raft::{Index, NodeId};
 use crate::telemetry::metrics::ArchiveReport;
 
-use super::Advice;
+use super::members::health_of_all;
 use super::rules::{Facts, advise};
+use super::{Advice, Health};
 
 fn id(number: u64) -> NodeId {
     NodeId::new(number).unwrap()
@@ -28,6 +29,17 @@ fn advice(
     change: impl FnOnce(&mut [MemberView]),
     change_facts: impl FnOnce(&mut Facts),
 ) -> Vec<Advice> {
+    with_facts(reached, change, |facts| {
+        change_facts(facts);
+        advise(facts)
+    })
+}
+
+fn with_facts<T>(
+    reached: &[u64],
+    change: impl FnOnce(&mut [MemberView]),
+    judge: impl FnOnce(&mut Facts) -> T,
+) -> T {
     let report = Handle::for_tests(Arc::default(), vec![]).0.report();
     let member = |number| MemberView {
         member: Member {
@@ -63,8 +75,7 @@ fn advice(
         is_compacted: false,
         now_ms: 0,
     };
-    change_facts(&mut facts);
-    advise(&facts)
+    judge(&mut facts)
 }
 
 fn with_report(change: impl FnOnce(&mut MemberReport)) -> String {
@@ -213,4 +224,32 @@ fn replica_has_advice_of_its_own_and_none_about_the_cluster() {
     assert_eq!(of_replica(&[2], Some(0), away), "replica");
     let full = |view: &mut MemberView| Arc::make_mut(view.report.as_mut().unwrap()).data_bytes = 99;
     assert_eq!(of_replica(&[2, 3], Some(0), full), "replica");
+}
+
+#[test]
+fn member_is_serving_only_by_a_new_report() {
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Link {
+        Answers,
+        IsSlow,
+        IsDown,
+        IsClosedByStop,
+    }
+    for (link, readiness, expected) in [
+        (Link::Answers, Some(true), Health::Serving),
+        (Link::Answers, Some(false), Health::NotServing),
+        (Link::Answers, None, Health::Unknown),
+        (Link::IsSlow, None, Health::Unknown),
+        (Link::IsDown, None, Health::Unreachable),
+        (Link::IsDown, Some(true), Health::Unreachable),
+        (Link::IsClosedByStop, None, Health::Stopped),
+    ] {
+        let change = |members: &mut [MemberView]| {
+            members[2].silent = (link != Link::Answers).then(<_>::default);
+            members[2].has_stopped = link == Link::IsClosedByStop;
+        };
+        let reached: &[u64] = if matches!(link, Link::Answers | Link::IsSlow) { &[3] } else { &[] };
+        let all = with_facts(reached, change, |facts| health_of_all(facts, |_| readiness));
+        assert_eq!(all[2].health, expected, "{link:?} {readiness:?}");
+    }
 }

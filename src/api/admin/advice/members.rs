@@ -1,0 +1,53 @@
+//! The health of every member, as this member learns it over the peer port.
+//!
+//! A client cannot always ask each member itself, because an advertised address may be valid
+//! elsewhere only. For example, the compose cluster advertises ports of its host.
+
+use serde::{Deserialize, Serialize};
+
+use crate::handlers::MemberView;
+
+use super::rules::Facts;
+
+/// One line of `raft-node health --cluster`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct MemberHealth {
+    pub(crate) name: String,
+    pub(crate) health: Health,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Health {
+    /// The member has just reported that it is ready.
+    Serving,
+    NotServing,
+    /// The member has announced its stop, and has not returned.
+    Stopped,
+    /// The member that was asked does not reach this member.
+    Unreachable,
+    /// The member is reached, but its report is late.
+    #[serde(other)]
+    Unknown,
+}
+
+/// `readiness` gives a member's answer only if it is newer than the request, because an older
+/// report proves nothing about a member that has been frozen since.
+pub(super) fn health_of_all(
+    facts: &Facts<'_>,
+    readiness: impl Fn(&MemberView) -> Option<bool>,
+) -> Vec<MemberHealth> {
+    let health = |view: &MemberView| match readiness(view).filter(|_| view.silent.is_none()) {
+        Some(true) => Health::Serving,
+        Some(false) => Health::NotServing,
+        None if facts.view.awaits_rebuild(view) => Health::NotServing,
+        None if facts.is_away(view) && view.has_stopped => Health::Stopped,
+        None if facts.is_away(view) => Health::Unreachable,
+        None => Health::Unknown,
+    };
+    let line = |view: &MemberView| MemberHealth {
+        name: facts.name(view.member.id.get()),
+        health: health(view),
+    };
+    facts.view.members.iter().map(line).collect()
+}
