@@ -120,10 +120,9 @@ async fn upkeep_of_another_member_is_advised() {
     fs::write(root.join("out"), "").expect("a file in place of the directory");
     cluster.member(3).thaw();
     advised(&browser, cluster.member(1), "backup", "node3 reports").await;
-    let follow = "return fetch(document.querySelector('#advice-backup a.manual').href) \
-        .then((response) => response.text())";
-    let section = browser.run(follow).await;
-    assert!(section.as_str().is_some_and(|text| text.contains("# RaftBackupsFail\n")), "{section}");
+    browser.run("location = document.querySelector('#advice-backup a.manual').href").await;
+    browser.shows("main.guide :target", "RaftBackupsFail").await;
+    advised(&browser, cluster.member(1), "backup", "node3 reports").await;
     fs::remove_file(root.join("out")).expect("remove");
     browser.counts("#advice-backup", 0).await;
 

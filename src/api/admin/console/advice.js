@@ -13,7 +13,7 @@ import { href } from "./lib/router.js";
  * @property {{text: string, percent: number | null}[]} findings
  * @property {string} effect
  * @property {string} remedy
- * @property {string} command
+ * @property {string} command empty if the card has none
  * @property {string} manual
  */
 
@@ -50,10 +50,9 @@ const card = ({ kind, severity, title, findings, effect, remedy, command, manual
     h("div", {}, h("dt", {}, "What to do"), h("dd", {}, remedy))),
   h("div.buttons", {},
     Object.entries(BUTTONS[kind] ?? {}).map(([text, to]) => h("a.button", { href: to }, text)),
-    h("code.command", {}, command),
-    copyButton(`Copy the command: ${title}`, () => command, "Copy"),
-    h("a.small.manual", { href: `console/${manual.replace("#", "/")}`, target: "_blank" },
-      manual)));
+    command !== "" && [h("code.command", {}, command),
+      copyButton(`Copy the command: ${title}`, () => command, "Copy")],
+    h("a.small.manual", { href: `console/${manual}`, target: "_blank" }, manual)));
 
 /**
  * @param {Advice[]} advice the gravest first

@@ -1,33 +1,106 @@
-//! The pages of the manual to which advice refers. The member serves them itself, because it may
-//! run where no other copy is reachable, and because this copy belongs to its release.
+//! The pages of the manual to which advice refers, as HTML. The member serves them itself, because
+//! it may run where no other copy is reachable, and because this copy belongs to its release.
+
+use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd, html};
 
 macro_rules! pages {
-    ($($name:literal),*) => { [$(($name, include_str!(concat!("../../../../", $name)))),*] };
+    ($($name:literal,)*) => { [$(($name, include_str!(concat!("../../../../docs/", $name))),)*] };
 }
 
-const PAGES: &[(&str, &str)] =
-    &pages!["docs/archive.md", "docs/operations.md", "docs/recovery.md", "docs/runbooks.md"];
+/// The pages that cards name, and the pages that those link to. `.dockerignore` lists them too.
+const PAGES: &[(&str, &str)] = &pages![
+    "archive.md",
+    "backup.md",
+    "configuration.md",
+    "install.md",
+    "limits.md",
+    "membership.md",
+    "operations.md",
+    "recovery.md",
+    "runbooks.md",
+    "security.md",
+    "sites.md",
+    "tutorial.md",
+];
 
-/// The Markdown at `docs/PAGE.md`, or at `docs/PAGE.md/ANCHOR`. A browser shows it as plain text,
-/// in which it finds no anchor, so only that section is returned.
-pub(super) fn text(path: &str) -> Option<&'static str> {
-    PAGES.iter().find_map(|(name, page)| match path.strip_prefix(name)? {
-        "" => Some(*page),
-        rest => section(page, rest.strip_prefix('/')?),
-    })
+const HEAD: &str = r#"<!doctype html>
+<html lang="en">
+<meta charset="utf-8">
+<meta name="viewport" content="width=device-width, initial-scale=1">
+<title>raft-node manual</title>
+<link rel="icon" href="../icon.svg">
+<link rel="stylesheet" href="../console.css">
+<link rel="stylesheet" href="../manual.css">
+<header class="top"><a class="brand" href="../../">raft-node</a></header>
+<main class="guide">
+"#;
+
+/// What a path below `console/docs/` leads to.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Found {
+    /// For `PAGE.md`. The pages keep their names, so their links to each other stay valid.
+    Page(String),
+    /// For `PAGE.md/ANCHOR`: the relative URL of that section.
+    Redirect(String),
 }
 
-fn section(page: &'static str, anchor: &str) -> Option<&'static str> {
-    // One `#` is the title, or a comment in a block of code.
-    let mut headings = page.match_indices("\n##").filter_map(|(at, _)| {
-        let (marks, title) = page[at + 1..].lines().next()?.split_once(' ')?;
-        Some((at + 1, marks.len(), title))
+pub(super) fn find(path: &str) -> Option<Found> {
+    let Some((name, anchor)) = path.split_once('/') else {
+        return Some(Found::Page(render(markdown(path)?)));
+    };
+    let is_anchor = markdown(name).is_some() && anchor.is_ascii() && anchor_of(anchor) == anchor;
+    is_anchor.then(|| Found::Redirect(format!("../{name}#{anchor}")))
+}
+
+fn markdown(name: &str) -> Option<&'static str> {
+    PAGES.iter().find(|(known, _)| *known == name).map(|(_, text)| *text)
+}
+
+/// Gives each heading its anchor, and leaves out pictures. A link to a file that the member lacks
+/// becomes text that names the file.
+fn render(markdown: &str) -> String {
+    let mut source = Parser::new_ext(markdown, Options::ENABLE_TABLES);
+    let mut events = Vec::new();
+    while let Some(event) = source.next() {
+        let mut content =
+            |end| source.by_ref().take_while(|next| *next != Event::End(end)).collect();
+        match event {
+            Event::Start(Tag::Heading { level, classes, attrs, .. }) => {
+                let title: Vec<Event<'_>> = content(TagEnd::Heading(level));
+                let id = Some(anchor_of(&text_of(&title)).into());
+                events.push(Event::Start(Tag::Heading { level, id, classes, attrs }));
+                events.extend(title);
+                events.push(Event::End(TagEnd::Heading(level)));
+            }
+            Event::Start(Tag::Link { dest_url, .. }) if !is_served(&dest_url) => {
+                events.extend(content(TagEnd::Link));
+                let file =
+                    dest_url.strip_prefix("../").map_or(format!("docs/{dest_url}"), <_>::into);
+                events.push(Event::Text(format!(" ({file} in the repository)").into()));
+            }
+            Event::Start(Tag::Image { .. }) => drop(content(TagEnd::Image)),
+            other => events.push(other),
+        }
+    }
+    let mut page = HEAD.to_owned();
+    html::push_html(&mut page, events.into_iter());
+    page + "</main>\n"
+}
+
+fn is_served(link: &str) -> bool {
+    let name = link.split('#').next().unwrap_or_default();
+    name.is_empty() || name.contains("://") || markdown(name).is_some()
+}
+
+fn text_of(events: &[Event<'_>]) -> String {
+    let texts = events.iter().filter_map(|event| match event {
+        Event::Text(text) | Event::Code(text) => Some(text.as_ref()),
+        _ => None,
     });
-    let (start, level, _) = headings.find(|(.., title)| anchor_of(title) == anchor)?;
-    let end = headings.find(|(_, next, _)| *next <= level).map_or(page.len(), |(at, ..)| at);
-    Some(&page[start..end])
+    texts.collect()
 }
 
+/// The anchor that GitHub gives a heading.
 fn anchor_of(title: &str) -> String {
     let kept = title.chars().filter(|letter| letter.is_alphanumeric() || " -_".contains(*letter));
     kept.collect::<String>().replace(' ', "-").to_lowercase()
@@ -37,21 +110,57 @@ fn anchor_of(title: &str) -> String {
 mod tests {
     use super::*;
 
-    #[test]
-    fn every_card_links_to_a_section() {
-        let rests = include_str!("../advice/cards.rs").split("manual: \"").skip(1);
-        let links: Vec<_> = rests.filter_map(|rest| rest.split('"').next()).collect();
-        assert!(links.len() > 20, "{links:?}");
-        for link in links {
-            assert!(text(&link.replace('#', "/")).is_some(), "{link}");
-        }
-        assert_eq!(text("docs/recovery.md/no-such-section"), None);
+    /// Each text between `before` and the next double quote.
+    fn quoted_after<'a>(text: &'a str, before: &'a str) -> Vec<&'a str> {
+        text.split(before).skip(1).filter_map(|rest| rest.split('"').next()).collect()
+    }
+
+    fn leads_to_a_section(link: &str, own_page: &str) -> bool {
+        let (name, anchor) = link.split_once('#').unwrap_or((link, ""));
+        let Some(Found::Page(page)) = find(if name.is_empty() { own_page } else { name }) else {
+            return false;
+        };
+        anchor.is_empty() || page.contains(&format!(" id=\"{anchor}\""))
     }
 
     #[test]
-    fn section_ends_at_the_next_heading_of_its_level() {
-        let page = "# Title\n## A `b`\ntext\n### Inner\n# comment\n## C\nend\n";
-        assert_eq!(section(page, "a-b"), Some("## A `b`\ntext\n### Inner\n# comment\n"));
-        assert_eq!(section(page, "c"), Some("## C\nend\n"));
+    fn every_card_links_to_a_section() {
+        let links = quoted_after(include_str!("../advice/cards.rs"), "manual: \"docs/");
+        assert!(links.len() > 20, "{links:?}");
+        for link in links {
+            assert!(leads_to_a_section(link, ""), "{link}");
+        }
+        assert!(!leads_to_a_section("recovery.md#no-such-section", ""));
+    }
+
+    #[test]
+    fn no_served_page_has_a_dead_link() {
+        let mut count = 0;
+        for (name, markdown) in PAGES {
+            let page = render(markdown);
+            for link in quoted_after(&page[HEAD.len()..], "href=\"") {
+                let is_alive = link.contains("://") || leads_to_a_section(link, name);
+                assert!(is_alive, "{name} links to {link}");
+                count += 1;
+            }
+        }
+        assert!(count > 50, "only {count} links were found");
+    }
+
+    #[test]
+    fn missing_file_is_named_instead_of_linked() {
+        let page = render("## A `b`\n[one](adr/1.md#x), [two](../deploy/README.md) ![c](c.png)");
+        let expected = "<h2 id=\"a-b\">A <code>b</code></h2>\n<p>one (docs/adr/1.md#x in the \
+                        repository), two (deploy/README.md in the repository) </p>\n</main>\n";
+        assert_eq!(&page[HEAD.len()..], expected);
+    }
+
+    #[test]
+    fn section_in_the_path_redirects_to_its_anchor() {
+        let redirect = Found::Redirect("../recovery.md#two-histories".to_owned());
+        assert_eq!(find("recovery.md/two-histories"), Some(redirect));
+        for wrong in ["nothing.md", "nothing.md/a", "recovery.md/a\r\nb", "recovery.md//host"] {
+            assert_eq!(find(wrong), None, "{wrong:?}");
+        }
     }
 }

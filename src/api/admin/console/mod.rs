@@ -10,7 +10,7 @@ use std::fmt::Write as _;
 
 use axum::extract::{Path, State};
 use axum::http::{HeaderValue, StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::response::{IntoResponse, Redirect, Response};
 
 use crate::node::Member;
 
@@ -21,6 +21,10 @@ macro_rules! files {
 }
 
 const PAGE: &str = include_str!("index.html");
+const HTML: &str = "text/html; charset=utf-8";
+/// The content security policy of the manual's pages, which have no script.
+const MANUAL_POLICY: &str =
+    "default-src 'none'; style-src 'self'; img-src 'self'; frame-ancestors 'none'";
 
 const FILES: &[(&str, &str)] = &files![
     "actions.js",
@@ -56,19 +60,24 @@ const FILES: &[(&str, &str)] = &files![
     "lib/router.js",
     "lib/session.js",
     "lib/widgets.js",
+    "manual.css",
     "users.js",
 ];
 
 pub(super) async fn page(State(admin): State<Admin>) -> Response {
     let policy = policy(&admin.server.handle().members());
     let policy = HeaderValue::from_str(&policy).expect("only addresses were added");
-    ([(header::CONTENT_SECURITY_POLICY, policy)], served("text/html; charset=utf-8", PAGE))
-        .into_response()
+    ([(header::CONTENT_SECURITY_POLICY, policy)], served(HTML, PAGE)).into_response()
 }
 
 pub(super) async fn file(Path(path): Path<String>) -> Response {
-    if let Some(text) = manual::text(&path) {
-        return served("text/plain; charset=utf-8", text);
+    match path.strip_prefix("docs/").and_then(manual::find) {
+        Some(manual::Found::Page(page)) => {
+            let policy = [(header::CONTENT_SECURITY_POLICY, MANUAL_POLICY)];
+            return (policy, served(HTML, page)).into_response();
+        }
+        Some(manual::Found::Redirect(url)) => return Redirect::to(&url).into_response(),
+        None => {}
     }
     let Some((name, content)) = FILES.iter().find(|(name, _)| *name == path) else {
         return StatusCode::NOT_FOUND.into_response();
@@ -78,11 +87,11 @@ pub(super) async fn file(Path(path): Path<String>) -> Response {
         Some("svg") => "image/svg+xml",
         _ => "text/javascript; charset=utf-8",
     };
-    served(content_type, content)
+    served(content_type, *content)
 }
 
 /// Nothing is cached, so that a page never mixes the modules of two releases.
-fn served(content_type: &'static str, content: &'static str) -> Response {
+fn served(content_type: &'static str, content: impl IntoResponse) -> Response {
     let headers = [
         (header::CONTENT_TYPE, content_type),
         (header::CACHE_CONTROL, "no-cache"),

@@ -1,6 +1,7 @@
 // Plots of the requests to all members, from the samples that each member takes.
 
 import { act, h } from "../lib/dom.js";
+import { copyButton } from "../lib/export.js";
 import { SAMPLE_MS, isReachable } from "../lib/feed.js";
 import { clock, grouped, millis } from "../lib/format.js";
 import { extent, overlaps, percent, place, timeAxis } from "./axis.js";
@@ -23,6 +24,9 @@ import { extent, overlaps, percent, place, timeAxis } from "./axis.js";
  */
 
 const HEIGHT = 104;
+/** With fewer requests than this, the plots look empty. The quick start makes a handful. */
+const IDLE_CALLS = 50;
+const LOAD_COMMAND = "raft-drill load mixed --clients 1 --keys 100 --duration-s 60";
 
 /** @param {number[]} numbers */
 const sum = (numbers) => numbers.reduce((total, number) => total + number, 0);
@@ -176,6 +180,21 @@ function figure({ title, scale, show, series }, points, gaps, span, width) {
 }
 
 /**
+ * Says how to fill the plots, while they are nearly empty.
+ * @param {Point[]} points
+ */
+function loadHint(points) {
+  const samples = points.flatMap((point) => point.samples);
+  const calls = sum(samples.map((one) => one.reads.calls + one.writes.calls + one.failed_calls));
+  return calls < IDLE_CALLS && h("div.buttons", { id: "load-hint" },
+    h("p.faint.small", {}, "The cluster is nearly idle. This command fills the plots for a minute, "
+      + "unless logins are on, and leaves 100 keys under load/. For the compose cluster, put ",
+    h("code", {}, "docker exec node2"), " before the command."),
+    h("code.command", {}, LOAD_COMMAND),
+    copyButton("Copy the command that starts a load", () => LOAD_COMMAND, "Copy"));
+}
+
+/**
  * @param {Cluster} cluster
  * @param {Mark[]} gaps the times without writes
  * @param {Interval} span
@@ -183,5 +202,6 @@ function figure({ title, scale, show, series }, points, gaps, span, width) {
 export function plots(cluster, gaps, span) {
   const points = pointsOf(cluster, span);
   const width = document.querySelector(".plot > svg")?.clientWidth || 280;
-  return h("div.cards", {}, PLOTS.map((plot) => figure(plot, points, gaps, span, width)));
+  return [loadHint(points),
+    h("div.cards", {}, PLOTS.map((plot) => figure(plot, points, gaps, span, width)))];
 }
