@@ -185,27 +185,28 @@ fn follow_password(config: &NodeConfig, secret: &PeerSecret) {
     }
 }
 
-/// Warns the operator if a port is not protected, and says what any host on the network can do
-/// there.
+/// Warns the operator if a port is not protected. The warning does not say who can connect, because
+/// a container's engine or a firewall decides that.
 pub(crate) fn warn_of_open_ports(config: &NodeConfig) {
     let mut open = Vec::new();
     let first = Endpoint { address: config.client_listen, tls: config.client_tls.is_some() };
     for Endpoint { address, tls } in [&first].into_iter().chain(&config.more_client_listen) {
         if !tls && !address.ip().is_loopback() {
-            open.push(format!("read and write all data at {address}"));
+            let risk = "can read and write all data while logins are off";
+            open.push(format!("whoever can connect to {address} {risk}"));
         }
     }
     let verifies_peers = config.peer_tls.is_some() && !config.peer_tls_options.is_self_signed;
     let is_guarded = verifies_peers || config.peer_secret_file.is_some();
     for address in [&config.peer_listen].into_iter().chain(&config.more_peer_listen) {
         if !is_guarded && !address.ip().is_loopback() {
-            open.push(format!("join the cluster, or disturb it, at {address}"));
+            open.push(format!("whoever can connect to {address} can join or disturb the cluster"));
         }
     }
     if !open.is_empty() {
-        let can = open.join(", and ");
+        let risks = open.join(", and ");
         let lack =
             if config.peer_tls_options.is_self_signed { "no verified TLS" } else { "no TLS" };
-        warn!("{lack}: any host on the network can {can} (docs/security.md)");
+        warn!("{lack}: {risks} (docs/security.md)");
     }
 }
