@@ -70,10 +70,15 @@ RUN case "$PGO" in \
       *) echo "PGO must be on or off" >&2 && exit 1 ;; \
     esac
 
-# As in the final image: with nothing beside them, the binaries start, and the member's own health
-# check gives a verdict (1: nobody listens here), not a crash.
-RUN chroot /out /raft-drill --version
-RUN chroot /out /raft-node health > /dev/null 2>&1; test $? -eq 1
+# Each program must start in an otherwise empty image. These steps run in a stage instead of a
+# `chroot`, because an emulator such as Rosetta needs /proc.
+FROM scratch AS checked
+COPY --from=tools /tools /
+COPY --from=builder /out/raft-node /out/raft-drill /
+RUN ["/raft-node", "--version"]
+RUN ["/raft-drill", "--version"]
+RUN ["/etcdctl", "version"]
+RUN ["/etcdutl", "version"]
 
 FROM scratch
 
@@ -96,7 +101,7 @@ COPY --from=builder --chown=65532:65532 /out/data /archive
 # The CA roots, for an archive in a bucket.
 COPY --from=builder /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=tools /tools /
-COPY --from=builder /out/raft-node /out/raft-drill /
+COPY --from=checked /raft-node /raft-drill /
 USER 65532:65532
 VOLUME /data
 
@@ -109,9 +114,10 @@ ENV RAFT_PEER_LISTEN=0.0.0.0:5001 \
     RAFT_DATA_DIR=/data
 EXPOSE 2379 5001
 
-# The binary probes itself: the image holds no shell. No start period: newer engines probe only
-# every 5 s within one, and a member is ready in less.
-HEALTHCHECK --interval=2s --timeout=2s --retries=2 CMD ["/raft-node", "health", "ready"]
+# The check asks for liveness, which needs no quorum: Swarm resolves a task's name only while the
+# task is healthy, and kills an unhealthy task. docker-compose.yml asks for readiness instead. The
+# start period covers the reading of a large data directory, and the first success ends it.
+HEALTHCHECK --interval=3s --timeout=5s --start-period=10m CMD ["/raft-node", "health", ""]
 
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["/raft-node"]

@@ -1,10 +1,14 @@
 # Three members on one machine. `docker compose up --build --wait` starts them with node1 as the
-# leader, so `docker stop node1` forces an election. To remove them with their data and their ids:
+# leader, so `docker stop node1` forces an election. To remove them with their data, their ids and
+# any overlay:
 #
-#   docker compose --profile '*' down --volumes --remove-orphans && rm -f .env
+#   docker compose --profile '*' down --volumes --remove-orphans
+#   rm -f .env docker-compose.override.yml
+#
+# If a port of the host is taken, export its variable from `ports` below, as in NODE1_PORT=12379.
 #
 # Works with Compose v2 and with docker-compose 1.29; the latter knows neither `--wait`, nor a
-# top-level `name`, nor a health check's `start_interval`.
+# top-level `name`, nor a health check's `start_interval`. deploy/README.md covers podman and Swarm.
 
 # No registry has an image of this project under the name `raft-node`: never pull a stranger's.
 x-image: &image
@@ -23,7 +27,6 @@ x-node: &node
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  networks: [peers, clients]
   # Compose restarts no unhealthy container, so "ready" can be probed without harm. `up --wait`
   # fails on the first that is unhealthy: hence the start period, which the first success ends.
   healthcheck: &healthcheck
@@ -38,11 +41,11 @@ x-node: &node
       max-size: 10m
       max-file: "3"
 
-# Peers are named `<container>.<network>`, which docker resolves on that network only. The bare
-# `node1` would resolve on `clients` as well, and Raft would simply go on over there when a member
-# is cut off from `peers`. An alias on `peers` would prevent that too, but it is gone after a plain
-# `docker network connect`; this name comes back. The listen addresses and the data directory are
-# the image's.
+# A peer's name must resolve on the network `peers` only. The bare `node1` resolves on `clients` as
+# well, so Raft would go on over there when a member is cut off from `peers`. The names have the
+# form `<container>.<network>`, because docker resolves that form even after a plain
+# `docker network connect`, which drops a container's aliases. Podman resolves only the aliases.
+# The listen addresses and the data directory are the image's.
 #
 # Every machine has the same: the initial members, and the addresses to join by. A machine whose id
 # is not among the initial members joins the cluster that runs.
@@ -62,6 +65,9 @@ x-environment: &environment
 # and with an empty volume: its NODE<n>_ID, and NODE<n>_REPLACES if it takes the place of a dead
 # member, belong into the file `.env` beside this one, where compose finds them each time
 # (docs/membership.md).
+#
+# A member advertises its port on the host, because programs there dial the addresses in the member
+# list. Inside a container, those addresses are wrong, and so is `etcdctl --cluster`.
 services:
   # Builds the image, and has no container. Without buildx, Compose compiles once for each service
   # that has `build`, all at the same time.
@@ -73,6 +79,8 @@ services:
         # The commit that `raft-node --version` names.
         REVISION: ${NODE_REVISION:-unknown}
     deploy:
+      # podman-compose reads `replicas` only beside the mode.
+      mode: replicated
       replicas: 0
     network_mode: none
 
@@ -85,13 +93,16 @@ services:
       RAFT_NODE_NAME: node1
       RAFT_REPLACES: ${NODE1_REPLACES:-}
       RAFT_PEER_ADVERTISE: node1.raft_peers:5001
-      RAFT_CLIENT_ADVERTISE: 127.0.0.1:2379
+      RAFT_CLIENT_ADVERTISE: 127.0.0.1:${NODE1_PORT:-2379}
       RAFT_PREFERRED_LEADER: "true"
     # Ready, and no longer waiting for leadership: `up --wait` returns when node1 leads.
     healthcheck:
       <<: *healthcheck
       test: ["CMD", "/raft-node", "health", "preferred-leader"]
-    ports: ["127.0.0.1:2379:2379", "127.0.0.1:5001:5001"]
+    networks: {peers: {aliases: [node1.raft_peers]}, clients: {}}
+    ports:
+      - "127.0.0.1:${NODE1_PORT:-2379}:2379"
+      - "127.0.0.1:${NODE1_PEER_PORT:-5001}:5001"
     volumes: ["node1:/data"]
 
   node2:
@@ -103,8 +114,11 @@ services:
       RAFT_NODE_NAME: node2
       RAFT_REPLACES: ${NODE2_REPLACES:-}
       RAFT_PEER_ADVERTISE: node2.raft_peers:5001
-      RAFT_CLIENT_ADVERTISE: 127.0.0.1:22379
-    ports: ["127.0.0.1:22379:2379", "127.0.0.1:5002:5001"]
+      RAFT_CLIENT_ADVERTISE: 127.0.0.1:${NODE2_PORT:-22379}
+    networks: {peers: {aliases: [node2.raft_peers]}, clients: {}}
+    ports:
+      - "127.0.0.1:${NODE2_PORT:-22379}:2379"
+      - "127.0.0.1:${NODE2_PEER_PORT:-5002}:5001"
     volumes: ["node2:/data"]
 
   node3:
@@ -116,8 +130,11 @@ services:
       RAFT_NODE_NAME: node3
       RAFT_REPLACES: ${NODE3_REPLACES:-}
       RAFT_PEER_ADVERTISE: node3.raft_peers:5001
-      RAFT_CLIENT_ADVERTISE: 127.0.0.1:32379
-    ports: ["127.0.0.1:32379:2379", "127.0.0.1:5003:5001"]
+      RAFT_CLIENT_ADVERTISE: 127.0.0.1:${NODE3_PORT:-32379}
+    networks: {peers: {aliases: [node3.raft_peers]}, clients: {}}
+    ports:
+      - "127.0.0.1:${NODE3_PORT:-32379}:2379"
+      - "127.0.0.1:${NODE3_PEER_PORT:-5003}:5001"
     volumes: ["node3:/data"]
 
   # `docker compose --profile grow up -d node4 node5` makes the running cluster one of five.
@@ -131,8 +148,11 @@ services:
       RAFT_NODE_NAME: node4
       RAFT_REPLACES: ${NODE4_REPLACES:-}
       RAFT_PEER_ADVERTISE: node4.raft_peers:5001
-      RAFT_CLIENT_ADVERTISE: 127.0.0.1:42379
-    ports: ["127.0.0.1:42379:2379", "127.0.0.1:5004:5001"]
+      RAFT_CLIENT_ADVERTISE: 127.0.0.1:${NODE4_PORT:-42379}
+    networks: {peers: {aliases: [node4.raft_peers]}, clients: {}}
+    ports:
+      - "127.0.0.1:${NODE4_PORT:-42379}:2379"
+      - "127.0.0.1:${NODE4_PEER_PORT:-5004}:5001"
     volumes: ["node4:/data"]
 
   node5:
@@ -145,8 +165,11 @@ services:
       RAFT_NODE_NAME: node5
       RAFT_REPLACES: ${NODE5_REPLACES:-}
       RAFT_PEER_ADVERTISE: node5.raft_peers:5001
-      RAFT_CLIENT_ADVERTISE: 127.0.0.1:52379
-    ports: ["127.0.0.1:52379:2379", "127.0.0.1:5005:5001"]
+      RAFT_CLIENT_ADVERTISE: 127.0.0.1:${NODE5_PORT:-52379}
+    networks: {peers: {aliases: [node5.raft_peers]}, clients: {}}
+    ports:
+      - "127.0.0.1:${NODE5_PORT:-52379}:2379"
+      - "127.0.0.1:${NODE5_PEER_PORT:-5005}:5001"
     volumes: ["node5:/data"]
 
   # `docker compose --profile replica up -d replica` adds a member that serves clients and never
@@ -161,8 +184,10 @@ services:
       RAFT_NODE_ID: ${REPLICA_ID:-100}
       RAFT_NODE_NAME: replica
       RAFT_PEER_ADVERTISE: replica.raft_peers:5001
-      RAFT_CLIENT_ADVERTISE: 127.0.0.1:62379
-    ports: ["127.0.0.1:62379:2379"]
+      RAFT_CLIENT_ADVERTISE: 127.0.0.1:${REPLICA_PORT:-62379}
+    networks: {peers: {aliases: [replica.raft_peers]}, clients: {}}
+    ports:
+      - "127.0.0.1:${REPLICA_PORT:-62379}:2379"
     volumes: ["replica:/data"]
 
   # `docker compose --profile lab up lab`: a whole cluster in one container, with faults on demand

@@ -39,7 +39,9 @@ test-chart *TESTS:
     cargo build --release --bin raft-node
     .ci/earlier-release target/earlier 9b9d9b0
     .ci/earlier-release target/earlier 77bbb127
-    PREVIOUS_NODE=target/earlier/77bbb127/raft-node SECOND_NODE=target/earlier/9b9d9b0/raft-node \
+    .ci/earlier-release target/earlier a9044437
+    PREVIOUS_NODE=target/earlier/a9044437/raft-node THIRD_NODE=target/earlier/77bbb127/raft-node \
+        SECOND_NODE=target/earlier/9b9d9b0/raft-node \
         .ci/chart target/release/raft-node {{TESTS}}
 
 # Members on slow, lossy and one-way networks (needs network namespaces)
@@ -147,10 +149,10 @@ status-page:
 compose-up:
     docker compose up --build --detach
 
-# Remove all members, their data and their ids
+# Remove all members, their data, their ids and any overlay
 compose-down:
     docker compose --profile '*' down --volumes --remove-orphans
-    rm -f .env
+    rm -f .env docker-compose.override.yml
 
 # Install from the repository and from the package, and run what was installed
 install-check *ARGS:

@@ -35,7 +35,8 @@ instructions: serial
 network: instructions
 floods: network
 game-day: floods
-clients: game-day
+engines: game-day
+clients: engines
 chart mutants rustdoc: clients
 swap: chart
 histories: swap

@@ -53,6 +53,7 @@ const ROWS: &[Row] = &[
     ("docs/recovery.md", "kubectl delete node", Untyped("needs several nodes")),
     ("docs/verification.md", "just sim", Untyped("needs a seed that fails")),
     ("deploy/README.md", "kubectl apply", REGISTRY),
+    ("deploy/README.md", CONSOLE, Typed(".ci/engines")),
     ("deploy/README.md", "docker build", Untyped(".ci/swap builds the image under another name")),
     ("deploy/helm/README.md", "delete pod,pvc", Typed("tests/deploy/chart/run.py")),
     ("deploy/helm/README.md", "```sh", REGISTRY),

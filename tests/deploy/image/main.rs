@@ -2,18 +2,24 @@
 
 #![allow(clippy::print_stdout, reason = "a test tells what it found")]
 
+mod advice;
 mod build;
+mod ports;
 mod start;
 mod walk;
 
 use harness::compose::{Test, health, run_suite};
 
-const TESTS: [(&str, Test); 7] = [
+const TESTS: [(&str, Test); 9] = [
     ("all_are_healthy_and_node1_leads_within_8_s", |c| Box::pin(start::in_time(c))),
     ("containers_have_minimal_privileges", |c| Box::pin(start::confined(c))),
     ("image_contains_raft_drill", |c| Box::pin(start::tool_of_the_image(c))),
     ("every_member_serves_node_registration", |c| Box::pin(start::node_registration(c))),
     ("every_probe_agrees_about_every_member", |c| Box::pin(health::all_probes_agree(c))),
+    ("advised_commands_are_right_in_a_container_and_on_the_host", |c| {
+        Box::pin(advice::commands_tell_the_truth(c))
+    }),
+    ("taken_ports_are_moved_by_variables", |c| Box::pin(ports::moved(c))),
     ("the_readme_walk_forces_an_election_twice", |c| Box::pin(walk::twice(c))),
     ("image_is_built_once_and_never_pulled", |c| {
         Box::pin(async { build::once_and_without_registry(c) })

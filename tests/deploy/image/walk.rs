@@ -13,7 +13,7 @@ const IGNORE_FILE: &str = include_str!("../../../.dockerignore");
 const SHELL: [(&str, &str); 1] = [("COMPOSE_PROJECT_NAME", PROJECT)];
 
 /// Twice in a row: the second time begins with node1 stopped, and with the data of the first. Then
-/// the teardown, after which the ids of an earlier cluster are gone.
+/// the teardown, after which the ids and the overlay of an earlier cluster are gone.
 pub async fn twice(containers: &mut Containers) {
     containers.clear().expect("nothing in the way");
     let root = tempfile::tempdir().expect("a directory");
@@ -25,8 +25,15 @@ pub async fn twice(containers: &mut Containers) {
     assert!([first, second].concat().is_sorted_by(|a, b| a < b), "terms {first:?}, {second:?}");
 
     std::fs::write(directory.join(".env"), "NODE1_ID=6\nNODE2_ID=7\n").expect("a file");
+    let overlay = directory.join("docker-compose.override.yml");
+    std::os::unix::fs::symlink(
+        concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/tls/compose.yml"),
+        &overlay,
+    )
+    .expect("a link");
     let teardown = README.split('`').find(|code| code.contains(" down --volumes"));
     run(teardown.expect("the README has a teardown"), &directory);
+    assert!(!overlay.is_symlink(), "the teardown leaves TLS on");
     walk(containers, &directory).await;
     containers.settled().await;
 }
@@ -41,6 +48,9 @@ async fn walk(containers: &Containers, directory: &Path) -> [u64; 2] {
         if command.contains(" up ") {
             up(containers, command, directory).await;
             terms.push(containers.led(&[1, 2, 3]).await.term);
+        } else if command.contains("health --cluster") {
+            let reported = run(&format!("{command}; echo exit code $?"), directory);
+            assert_eq!(reported, format!("{shown}\nexit code 1"), "{command}");
         } else {
             assert_eq!(run(command, directory), shown, "{command}");
         }
