@@ -10,8 +10,9 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use super::fault::has_comment;
+use super::paths::{refuse_url, url_fault};
 use super::variables::{Kind, VARIABLES, Variable};
-use super::{Fault, PREFIX, names, paths, value};
+use super::{Fault, PREFIX, names, value};
 
 const ETCD_PREFIX: &str = "ETCD_";
 const LOG: &str = "RAFT_LOG";
@@ -78,10 +79,10 @@ impl Environment {
                 Err(_) => bare(raw),
             },
             Kind::Literal => self.literal(name, raw),
-            Kind::Path => match paths::refuse_url(bare(raw).as_ref()) {
+            Kind::Path => match refuse_url(bare(raw).as_ref()) {
                 Ok(()) => self.path(name, raw),
                 Err(expected) => {
-                    return self.faults.push(paths::url_fault(name, bare(raw), expected));
+                    return self.add_faulty(name, url_fault(name, bare(raw), expected));
                 }
             },
             Kind::PathOrUrl => self.path(name, raw),
@@ -90,6 +91,13 @@ impl Environment {
         if !value.is_empty() {
             self.set.insert(name, value.to_owned());
         }
+    }
+
+    /// The variable stays set, so that no variable that depends on it gets a fault of its own. Its
+    /// value is the fault's, which has no secret.
+    fn add_faulty(&mut self, name: &'static str, fault: Fault) {
+        self.set.insert(name, fault.value.clone());
+        self.faults.push(fault);
     }
 
     fn literal<'a>(&mut self, name: &str, raw: &'a str) -> &'a str {

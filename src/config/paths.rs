@@ -59,6 +59,12 @@ mod tests {
     }
 
     #[test]
+    fn refused_url_is_the_only_fault() {
+        let pairs = [("RAFT_BACKUP_DIR", "s3://bucket"), ("RAFT_BACKUP_KEEP", "3")];
+        assert_eq!(NodeConfig::from_pairs(pairs).expect_err("a URL").iter().count(), 1);
+    }
+
+    #[test]
     fn every_path_variable_refuses_a_url_without_showing_its_password() {
         const URL: &str = "s3://id:hunter2@bucket/folder";
         let is_named_as_path =
