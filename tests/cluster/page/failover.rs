@@ -160,3 +160,16 @@ async fn hand_over_gap_excludes_idle_time() {
         r"return document.querySelector('.pause').innerText.replace(/\D/g, '') <= +arguments[0]";
     browser.until(is_within, &[&took_ms]).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn empty_plots_say_how_to_start_a_load() {
+    let (browser, cluster, addr) = start(Options::single()).await;
+    cluster.client(1).surely_put("greeting", "hello").await;
+    browser.open(&addr, "cluster").await;
+    browser.shows("#load-hint", "raft-drill load").await;
+    for _ in 0..100 {
+        cluster.client(1).surely_put("key", "value").await;
+    }
+    browser.counts("#load-hint", 0).await;
+}
