@@ -251,12 +251,14 @@ mod tests {
             ("1969-12-31", "four digits", "1970-01-01"),
             ("00261227T140200Z", "four digits", "20261227T140200Z"),
             ("@1798380120000", "seconds", "@1798380120"),
+            ("0130", "colons", "130"),
+            ("013000", "colons", "01:30:00"),
             ("@-1", "seconds", "@0"),
             ("14:02-14:05", "--until", "14:02-12:00"),
             ("09:02-09:05", "--until", "09:02+05:45"),
         ] {
-            assert!(parse(wrong, &now).is_err_and(|why| why.contains(cause)), "{wrong}");
-            assert!(parse(nearest_valid, &now).is_ok(), "{nearest_valid}");
+            assert!(Target::parse(wrong, &now).is_err_and(|why| why.contains(cause)), "{wrong}");
+            assert!(Target::parse(nearest_valid, &now).is_ok(), "{nearest_valid}");
         }
     }
 

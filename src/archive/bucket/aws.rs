@@ -116,11 +116,14 @@ impl Profile {
         }
         let named = set.get("AWS_PROFILE").or(set.get("AWS_DEFAULT_PROFILE"));
         let name = named.map_or(DEFAULT_PROFILE, String::as_str).to_owned();
+        // A container may inherit the profile's name without the files, and need neither.
+        let is_needless = credentials.sections.is_empty()
+            && config.sections.is_empty()
+            && has_own_credentials
+            && (has_any(set, &REGIONS) || has_any(set, &ENDPOINTS));
         let in_credentials = credentials.sections.remove(&name);
         let in_config = (config.sections.remove(&format!("profile {name}")))
             .or_else(|| config.sections.remove(&name));
-        let is_needless =
-            has_own_credentials && (has_any(set, &REGIONS) || has_any(set, &ENDPOINTS));
         if in_credentials.is_none()
             && in_config.is_none()
             && name != DEFAULT_PROFILE
@@ -258,6 +261,7 @@ mod tests {
     use super::*;
 
     const KEYS: &str = "ACCESS_KEY_ID=own SECRET_ACCESS_KEY=s";
+    const NO_FILES: &str = "PROFILE=typo CONFIG_FILE=/no SHARED_CREDENTIALS_FILE=/no";
     const CREDENTIALS: &str = "
 [default]
 aws_access_key_id = one
@@ -373,7 +377,12 @@ credential_process = fetch
             ("PROFILE=process", "credential_process", "PROFILE=both".to_owned()),
             ("PROFILE=half", "aws_secret_access_key", keys_and("PROFILE=half")),
             ("PROFILE=typo", "\"typo\"", "PROFILE=default".to_owned()),
-            (&keys_and("PROFILE=typo"), "\"typo\"", keys_and("PROFILE=typo REGION=r")),
+            (
+                &keys_and("PROFILE=typo REGION=r"),
+                "\"typo\"",
+                keys_and(&format!("{NO_FILES} REGION=r")),
+            ),
+            (&keys_and(NO_FILES), "\"typo\"", keys_and(&format!("{NO_FILES} ENDPOINT_URL=u"))),
             ("ACCESS_KEY_ID=own", SECRET_KEY, KEYS.to_owned()),
             ("WEB_IDENTITY_TOKEN_FILE=/t", ROLE, "ROLE_ARN=arn".to_owned()),
             ("SHARED_CREDENTIALS_FILE=/no", "/no", keys_and("SHARED_CREDENTIALS_FILE=/no")),

@@ -204,7 +204,7 @@ fn client_options(set: &Variables) -> Result<ClientOptions, String> {
     let roots = fs::read(path).ok().and_then(|pem| Certificate::from_pem_bundle(&pem).ok());
     let roots = roots
         .filter(|roots| !roots.is_empty())
-        .ok_or_else(|| format!("AWS_CA_BUNDLE={path:?} is no readable file of PEM certificates"))?;
+        .ok_or_else(|| format!("AWS_CA_BUNDLE or ca_bundle: {path:?} is no readable PEM file"))?;
     Ok(roots.into_iter().fold(options, ClientOptions::with_root_certificate))
 }
 

@@ -45,7 +45,11 @@ impl Target {
         now: &DateTime<Z>,
     ) -> Result<TypedTarget, &'static str> {
         let exact = |target| TypedTarget { first: target, last: target, assumption: None };
+        let looks_like_clock = raw.trim().starts_with('0') && [4, 6].contains(&raw.trim().len());
         match raw.trim().parse() {
+            Ok(_) if looks_like_clock => {
+                Err("write a time with colons, as in 01:30, and a revision without leading zeros")
+            }
             Ok(revision @ 1..) => Ok(exact(Self::Revision(revision))),
             Ok(_) => Err("the first revision is 1"),
             Err(_) if raw.trim().eq_ignore_ascii_case("latest") => Ok(exact(Self::Latest)),
