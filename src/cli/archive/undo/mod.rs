@@ -37,6 +37,10 @@ use preview::{confirm, preview, skipped_lines};
 const UPLOAD_PATIENCE: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+const DONE: &str = "The undo has been done already.";
+const DONE_IN_PART: &str =
+    "The skipped keys are NOT restored. The other keys have their earlier state already.";
+
 pub(super) async fn undo(
     mut listed: Listed<'_>,
     config: &NodeConfig,
@@ -254,10 +258,12 @@ async fn check_nothing_is_due(
     plan: &Plan,
     UndoOptions { filter, scope, connection, .. }: &UndoOptions<'_>,
 ) -> Result<String, Refusal> {
-    const DONE: &str = "The undo has been done already.";
     let has_conflict = plan.changes.iter().any(|change| change.skip == Some(Skip::ChangedSince));
+    let skipped = plan.changes.iter().any(|change| change.skip.is_some());
+    // A client may have returned a key too, so a skipped key may be all that the user misses.
+    let done = if skipped { DONE_IN_PART } else { DONE }.to_owned();
     if plan.has_returned || (goals.ending == Ending::Undo && !has_conflict) {
-        return Ok(DONE.to_owned());
+        return Ok(done);
     }
     let (target, flags) = (goals.moment().revision, filter.flags());
     let Goals { spans, catalog, revisions, ending, state, .. } = goals;
@@ -266,7 +272,6 @@ async fn check_nothing_is_due(
     let fail = |why: &str, hint: &str| {
         Err(Refusal::needs_attention(format!("Nothing was restored: {why}.\n{hint}")))
     };
-    let skipped = plan.changes.iter().any(|change| change.skip.is_some());
     if revisions.is_some() {
         let why = if skipped { "every key is skipped" } else { "these changes cancel each other" };
         return fail(why, &look);
@@ -289,8 +294,8 @@ async fn check_nothing_is_due(
         format!("To take back {what}: raft-node archive undo{flags} --revision {revision}{rest}")
     };
     let hint = match last {
-        Some((revision, true)) if revision > target => return Ok(DONE.to_owned()),
-        _ if is_fresh && !skipped && !scope.keeps_new => return Ok(DONE.to_owned()),
+        Some((revision, true)) if revision > target => return Ok(done),
+        _ if is_fresh && !skipped && !scope.keeps_new => return Ok(done),
         _ if ending == Ending::DeletionAtTarget => take_back("that deletion", target),
         Some((revision, _)) if !skipped => take_back("the last change of these keys", revision),
         _ if selection.hints.is_empty() => look,

@@ -126,7 +126,7 @@ async fn undo_asks_first_and_skips_locks_and_keys_that_changed_meanwhile() {
     assert_eq!((client.sure_value("/a/2").await, client.sure_value("/a/new").await), (None, None));
 
     assert_has(&run(&mut cluster, &format!("{undo} --yes"), 0), &["Returned 3 keys"]);
-    assert_has(&run(&mut cluster, &format!("{undo} --yes"), 0), &["Nothing is to be written"]);
+    assert_has(&run(&mut cluster, &format!("{undo} --yes"), 0), &["skipped keys are NOT restored"]);
     assert!(client.sure_value("/a/lock").await.is_some());
     assert_has(&run(&mut cluster, &format!("{undo} --yes --include-leased"), 0), &["lose a lock"]);
     assert_eq!(client.sure_value("/a/lock").await, None);
