@@ -58,9 +58,13 @@ pub(super) fn beside(uses: Uses, command: impl FnOnce(&NodeConfig) -> ExitCode) 
     }
 }
 
-/// Whether the command has any `RAFT_*` variable.
+/// Whether the command's own variables describe a member. `RAFT_ARCHIVE_URL` or `RAFT_LOG` alone do
+/// not, because people set them in a shell that is far from any member.
 pub(super) fn has_own_settings() -> bool {
-    std::env::vars_os().any(|(name, _)| is_ours(&name))
+    let beginnings = Uses::ClientPort.variables();
+    let describes_member =
+        |name: &OsStr| beginnings.iter().any(|one| name.as_bytes().starts_with(one.as_bytes()));
+    std::env::vars_os().any(|(name, _)| describes_member(&name))
 }
 
 pub(super) fn runs_here() -> bool {

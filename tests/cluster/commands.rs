@@ -117,6 +117,10 @@ async fn system_cas_and_etcdctls_other_flags_reach_a_member() {
     };
     let codes = ["false", "true", "flase"].map(|value| run(node(), "health", &variables(value)).0);
     assert_eq!(codes, [0, 1, 78]);
+    let beside = |own| run(node(), "health", &[&variables("false")[..], &[own]].concat()).0;
+    assert_eq!(beside(("RAFT_ARCHIVE_URL", "/archive")), 0, "etcdctl's endpoint counts");
+    let absent_member = format!("127.0.0.1:{}", harness::free_port());
+    assert_eq!(beside(("RAFT_CLIENT_LISTEN", &absent_member)), 1, "a probe asks its own member");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

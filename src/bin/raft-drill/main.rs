@@ -31,7 +31,7 @@ mod watch;
 mod watchers;
 
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
-use raft_node::cli::client::{Connection, TlsFlags, parse_endpoints};
+use raft_node::cli::client::{Connection, TlsFlags, parse_endpoints, variable};
 use std::process::ExitCode;
 use verdict::Failure;
 
@@ -119,6 +119,12 @@ fn secure(command: &Command, tls: TlsFlags, matches: &ArgMatches) -> Result<(), 
         )?,
         (Command::Drill(_) | Command::GameDay(_), _) | (_, None) => tls.dialling(None)?,
         (_, Some(endpoints)) => {
+            if variable("USER").is_some() {
+                output::progress(
+                    "raft-drill: ETCDCTL_USER is ignored, because this command cannot log in. If \
+                     logins are on, give a user's certificate with --cert and --key",
+                );
+            }
             let list: Vec<_> = endpoints.map(|one| one.to_string_lossy()).collect();
             // With the flag, `http://` is only a spelling of the address.
             let is_https = parse_endpoints(&list.join(","))?.1.filter(|_| tls.cacert.is_none());

@@ -98,7 +98,13 @@ impl Access {
                 Err(error) => return Err(self.unanswered(address, &error.to_string()).await),
             }
         };
-        let mut client = Client { access: self, address, channel, token: self.token.clone() };
+        let mut client = Client {
+            access: self,
+            address,
+            channel,
+            token: self.token.clone(),
+            has_answered: false,
+        };
         client.log_in().await?;
         // An open port proves nothing: its member may be frozen, or cut off from the quorum.
         if self.addresses.len() > 1
@@ -162,6 +168,8 @@ pub struct Client<'a> {
     pub(crate) address: &'a HostPort,
     channel: Channel,
     token: Option<MetadataValue<Ascii>>,
+    /// Whether a call has succeeded, which shows that the flags for TLS are right.
+    has_answered: bool,
 }
 
 impl Client<'_> {
@@ -205,6 +213,7 @@ impl Client<'_> {
             }
             outcome => outcome,
         };
+        self.has_answered |= outcome.is_ok();
         outcome.map(Response::into_inner)
     }
 
@@ -243,6 +252,10 @@ impl Client<'_> {
             if cause.contains("Timeout expired") {
                 let waited = humantime::format_duration(self.access.command_timeout);
                 let why = format!("cannot {verb} at {}: no answer in {waited}", self.address);
+                return Failure { why, is_lasting: false };
+            }
+            if self.has_answered {
+                let why = format!("cannot {verb}: the connection to {} broke", self.address);
                 return Failure { why, is_lasting: false };
             }
             return self.access.unanswered(self.address, &cause).await;
