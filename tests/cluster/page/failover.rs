@@ -173,3 +173,22 @@ async fn empty_plots_say_how_to_start_a_load() {
     }
     browser.counts("#load-hint", 0).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn restarted_members_are_never_drawn_as_leaders_at_once() {
+    let (browser, _cluster, addr) = start(Options::single()).await;
+    browser.open(&addr, "cluster").await;
+    // Only member 3 remembers that members 1, 2 and 1 led in turn.
+    let script = r#"
+        const event = (at_ms, term, text) => ({ at_ms, term, text });
+        const member = (id, events) =>
+            ({ id, name: id, report: { events }, outages: [], silent_ms: null });
+        const witnessed =
+            [1, 2, 1].map((id, at) => event(10 + 10 * at, at + 1, `follows member ${id}`));
+        const members = [member("1", []), member("2", []), member("3", witnessed)];
+        return import("/console/cluster/history.js").then(({ historyOf }) =>
+            historyOf({ members, now_ms: 40 }).lanes.map(({ periods }) => periods
+                .filter(({ role }) => role === "leader").map(({ from, to }) => [from, to])));"#;
+    assert_eq!(browser.run(script).await, json!([[[10, 20], [30, 40]], [[20, 30]], []]));
+}

@@ -145,8 +145,13 @@ function periodsOf(member, own, elections, now) {
     }
   }
   changes.sort((one, other) => one.at - other.at);
-  let periods = changes.map(({ at, role }, index) =>
-    ({ role, from: at, to: changes[index + 1]?.at ?? now }));
+  let periods = changes.map(({ at, role }, index) => {
+    // Leadership ends at the next election that another member wins, even if a restart has erased
+    // the record of that end. The role up to the member's next record is then unknown.
+    const deposal = elections.find((one) => one.at > at && one.leader !== member.id);
+    const latest = role === "leader" && deposal ? deposal.at : Infinity;
+    return { role, from: at, to: Math.min(changes[index + 1]?.at ?? now, latest) };
+  });
   for (const { from, to, role } of outagesOf(member, own, now)) {
     periods = [
       ...periods.map((period) => ({ ...period, to: Math.min(period.to, from) })),
@@ -156,7 +161,7 @@ function periodsOf(member, own, elections, now) {
   }
   return periods.reduce((joined, period) => {
     const last = joined.at(-1);
-    if (last?.role === period.role) last.to = period.to;
+    if (last?.role === period.role && last.to === period.from) last.to = period.to;
     else joined.push(period);
     return joined;
   }, /** @type {Period[]} */ ([]));
