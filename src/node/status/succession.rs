@@ -29,6 +29,8 @@ pub(crate) struct Succession {
     announced: Option<(NodeId, Term)>,
     /// Whether this member has been without a leader since that line.
     was_leaderless: bool,
+    /// The last term in which this member was elected.
+    own_term: Option<Term>,
     ending: Option<Ending>,
     limit: LogLimit<(NodeId, Term)>,
 }
@@ -36,7 +38,14 @@ pub(crate) struct Succession {
 impl Succession {
     pub(crate) fn new(members: Members) -> Self {
         let limit = LogLimit::new(BURST, PERIOD);
-        Self { members, announced: None, was_leaderless: false, ending: None, limit }
+        Self {
+            members,
+            announced: None,
+            was_leaderless: false,
+            own_term: None,
+            ending: None,
+            limit,
+        }
     }
 
     pub(crate) fn message(&mut self, message: &Message) {
@@ -63,7 +72,12 @@ impl Succession {
             Notice::CampaignStarted { term, transfer: true, .. } => {
                 self.ending = Some(Ending::Transfer(term));
             }
-            Notice::QuorumLost { .. } => self.ending = Some(Ending::QuorumLost),
+            Notice::Elected { term, .. } => self.own_term = Some(term),
+            // This member has lost the quorum. If it had committed nothing, the last line names
+            // another leader, which must not get the blame.
+            Notice::QuorumLost { .. } if self.own_term == self.announced.map(|(_, term)| term) => {
+                self.ending = Some(Ending::QuorumLost);
+            }
             // A member grants a pre-vote only if it misses the leader too.
             Notice::PreVoteStarted { cause: Cause::ElectionTimeout, .. }
             | Notice::VoteAnswered { pre_vote: true, granted: true, .. } => {
@@ -162,6 +176,16 @@ mod tests {
         });
         assert_eq!(freeze_after_reconnect, ": a stopped answering");
         assert_eq!(cause(&|seen| seen.notice(&transfer(2))), " in place of a", "it had failed");
+    }
+
+    #[test]
+    fn only_the_member_that_lost_its_quorum_is_blamed() {
+        for (own_term, cause) in [(1, ": a lost its quorum"), (2, " in place of a")] {
+            let (mut succession, term) = (under_first_leader(), Term(own_term));
+            succession.notice(&Notice::Elected { term, granted: vec![], refused: vec![] });
+            succession.notice(&Notice::QuorumLost { silent: vec![], ticks: 1 });
+            assert!(succession.line(id(2), Term(3), None).unwrap().ends_with(cause), "{own_term}");
+        }
     }
 
     #[test]
