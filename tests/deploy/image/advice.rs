@@ -13,12 +13,11 @@ const PLOTS: &str = include_str!("../../../src/api/admin/console/cluster/plots.j
 const TUTORIAL: &str = include_str!("../../../docs/tutorial.md");
 
 /// Each command, and a part of its true answer.
-const ANSWERS: [(&str, &str); 7] = [
+const ANSWERS: [(&str, &str); 6] = [
     ("raft-node health --cluster", "node1 STOPPED\nnode2 SERVING\nnode3 SERVING"),
     ("etcdctl get '' --prefix --keys-only --limit 100", "greeting"),
     ("etcdctl endpoint hashkv --rev $REVISION", "2379, "),
     ("etcdctl compact $REVISION", "compacted revision"),
-    ("etcdctl member list -w table", "http://node3.raft_peers:5001"),
     ("etcdctl alarm disarm", "alarm:NOSPACE"),
     ("etcdctl member remove $MEMBER", "removed from cluster"),
 ];

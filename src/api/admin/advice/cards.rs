@@ -28,7 +28,7 @@ pub(super) const NO_QUORUM: Card = Card {
              their logs, and check the network. Only if a majority has lost its data for good, \
              force a new cluster or restore a backup.",
     command: Some("raft-node health --cluster"),
-    manual: "docs/recovery.md#loss-of-a-majority",
+    manual: "docs/runbooks.md#raftquorumlost",
 };
 
 pub(super) const NO_LEADER: Card = Card {
@@ -207,7 +207,7 @@ pub(super) const REPLICA: Card = Card {
              depend on it.",
     remedy: "Start that replica, repair the network to it, or give it as much memory as the voters \
              have. It catches up by itself. If its machine is lost, remove it.",
-    command: Some("etcdctl member list -w table"),
+    command: Some("raft-node health --cluster"),
     manual: "docs/runbooks.md#raftreplicabehind",
 };
 

@@ -75,7 +75,9 @@ pub(super) fn advise(facts: &Facts<'_>) -> Vec<Advice> {
         advisor.find(&cards::WAITING, facts.view.by.get(), awaited);
     }
     advisor.alarms();
-    for view in facts.view.members.iter().filter(|view| view.member.replica) {
+    // A member without a leader may be the one that is cut off, so it judges no other replica.
+    let is_judged = |view: &&MemberView| facts.has_leader || view.member.id == facts.view.by;
+    for view in facts.view.members.iter().filter(|view| view.member.replica).filter(is_judged) {
         advisor.replica(view);
     }
     for (view, report) in facts.reports() {

@@ -227,6 +227,20 @@ fn replica_has_advice_of_its_own_and_none_about_the_cluster() {
 }
 
 #[test]
+fn member_without_a_leader_blames_no_other_replica() {
+    let is_blamed = |has_leader, viewer| {
+        let change = |members: &mut [MemberView]| {
+            let replica = &mut members[if viewer == "replica" { 0 } else { 2 }];
+            (replica.member.learner, replica.member.replica) = (true, true);
+            replica.replica_lag = Some(ReplicaLag { revisions: 0, ms: None });
+        };
+        let advice = advice(&[2, 3], change, |facts| facts.has_leader = has_leader);
+        advice.iter().any(|card| card.kind == "replica")
+    };
+    assert!(is_blamed(true, "voter") && is_blamed(false, "replica") && !is_blamed(false, "voter"));
+}
+
+#[test]
 fn member_is_serving_only_by_a_new_report() {
     #[derive(Clone, Copy, Debug, PartialEq)]
     enum Link {
