@@ -2,6 +2,7 @@
 //! certificates, and of the password from which a pod derives the secret.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
@@ -188,19 +189,27 @@ fn follow_password(config: &NodeConfig, secret: &PeerSecret) {
 /// Warns the operator if a port is not protected. The warning does not say who can connect, because
 /// a container's engine or a firewall decides that.
 pub(crate) fn warn_of_open_ports(config: &NodeConfig) {
+    let place = |address: &SocketAddr| {
+        if address.ip().is_unspecified() {
+            format!("port {}", address.port())
+        } else {
+            address.to_string()
+        }
+    };
     let mut open = Vec::new();
     let first = Endpoint { address: config.client_listen, tls: config.client_tls.is_some() };
     for Endpoint { address, tls } in [&first].into_iter().chain(&config.more_client_listen) {
         if !tls && !address.ip().is_loopback() {
             let risk = "can read and write all data while logins are off";
-            open.push(format!("whoever can connect to {address} {risk}"));
+            open.push(format!("whoever can connect to {} {risk}", place(address)));
         }
     }
     let verifies_peers = config.peer_tls.is_some() && !config.peer_tls_options.is_self_signed;
     let is_guarded = verifies_peers || config.peer_secret_file.is_some();
     for address in [&config.peer_listen].into_iter().chain(&config.more_peer_listen) {
         if !is_guarded && !address.ip().is_loopback() {
-            open.push(format!("whoever can connect to {address} can join or disturb the cluster"));
+            let risk = "can join or disturb the cluster";
+            open.push(format!("whoever can connect to {} {risk}", place(address)));
         }
     }
     if !open.is_empty() {
