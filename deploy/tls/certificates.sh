@@ -22,9 +22,10 @@ authority peer-ca "raft-node compose members"
 for machine in "$@"; do
     name=${machine%%=*} id=${machine##*=}
     [[ $name == replica ]] || name=node$name
-    # By these names clients reach it.
-    issue ca "$name" "node$id" \
-        "subjectAltName=DNS:$name,DNS:localhost,IP:127.0.0.1" "extendedKeyUsage=serverAuth"
+    # By these names clients reach it. Under `docker exec`, etcdctl shows this certificate, also to
+    # the other members.
+    issue ca "$name" "node$id" "subjectAltName=DNS:$name,DNS:localhost,IP:127.0.0.1" \
+        "extendedKeyUsage=serverAuth,clientAuth"
     # By the first name peers dial it; by the second they know it for node <id>.
     issue peer-ca "$name/peer" "node$id" \
         "subjectAltName=DNS:$name.raft_peers,DNS:$id.raft-node.internal" \

@@ -8,7 +8,7 @@ x-tls: &tls
   RAFT_PEER_TLS_CERT_FILE: /tls/peer/cert.pem
   RAFT_PEER_TLS_KEY_FILE: /tls/peer/key.pem
   RAFT_PEER_TLS_CA_FILE: /tls/peer/ca.pem
-  # For `docker exec node1 etcdctl`. A member admits its own certificate.
+  # For `docker exec node1 etcdctl`.
   ETCDCTL_CACERT: /tls/ca.pem
   ETCDCTL_CERT: /tls/cert.pem
   ETCDCTL_KEY: /tls/key.pem

@@ -9,7 +9,7 @@ use harness::compose::docker::{PROJECT, has_wait, typed};
 use harness::eventually;
 use harness::launch::compose_tool;
 
-const TUTORIAL: &str = include_str!("../../../docs/tutorial.md");
+pub const TUTORIAL: &str = include_str!("../../../docs/tutorial.md");
 pub const BACKUP: &str = include_str!("../../../docs/backup.md");
 pub const RECOVERY: &str = include_str!("../../../docs/recovery.md");
 const PAGES: [&str; 3] = [include_str!("../../../docs/runbooks.md"), BACKUP, RECOVERY];

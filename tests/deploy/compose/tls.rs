@@ -8,7 +8,7 @@ use harness::compose::containers::{Containers, name};
 use harness::compose::docker::{docker, typed};
 use harness::within;
 
-use crate::procedures::{BACKUP, RECOVERY, blocks, run, write_compose_file};
+use crate::procedures::{BACKUP, RECOVERY, TUTORIAL, blocks, run, write_compose_file};
 
 const MANUAL: &str = include_str!("../../../docs/security.md");
 const START_REPLICA: &str = "$ docker compose up --wait replica";
@@ -42,6 +42,9 @@ pub async fn started_by_the_manual(containers: &mut Containers) {
     assert!(!refused.contains("took longer"), "{refused}");
     let wrong_ca = docker(&["exec", "node2", "raft-drill", "leader", "--cacert=/tls/peer/ca.pem"]);
     assert!(wrong_ca.expect_err("the member is not verified").contains("Check --cacert"));
+
+    let of_all = TUTORIAL.lines().find(|line| line.ends_with(" endpoint health"));
+    run(of_all.expect("the tutorial asks all members"), directory);
 
     for id in containers.ids() {
         docker(&["kill", &name(id)]).unwrap_or_else(|error| panic!("{error}"));
