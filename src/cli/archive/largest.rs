@@ -8,8 +8,7 @@ const NAMED_MAX: usize = 5;
 pub(super) struct LargeChange {
     pub(super) revision: i64,
     pub(super) key_count: usize,
-    /// The change's line in the listing.
-    pub(super) line: String,
+    pub(super) description: String,
     /// Whether a lease took the keys with it. No undo returns such keys.
     pub(super) is_end_of_lease: bool,
 }
@@ -30,10 +29,10 @@ impl Largest {
 
     /// None if each change has only one key. `undo` gives the command for one revision.
     pub(super) fn text(&self, undo: impl Fn(i64) -> String) -> Option<String> {
-        let entry = |LargeChange { revision, line, is_end_of_lease, .. }: &LargeChange| {
+        let entry = |LargeChange { revision, description, is_end_of_lease, .. }: &LargeChange| {
             let no_undo = || "no undo returns these keys, because their lease has ended".to_owned();
             format!(
-                "\n  {line}\n    {}",
+                "\n  {description}\n    {}",
                 if *is_end_of_lease { no_undo() } else { undo(*revision) }
             )
         };
@@ -52,11 +51,11 @@ mod tests {
     fn named(key_counts: &[usize]) -> Option<String> {
         let mut largest = Largest::default();
         for (revision, &key_count) in (1..).zip(key_counts) {
-            let (line, is_end_of_lease) = (format!("{key_count} keys"), key_count == 7);
+            let (description, is_end_of_lease) = (format!("{key_count} keys"), key_count == 7);
             largest.consider(key_count, || LargeChange {
                 revision,
                 key_count,
-                line,
+                description,
                 is_end_of_lease,
             });
         }

@@ -80,7 +80,7 @@ impl Tally {
         self.largest.consider(key_count, || LargeChange {
             revision,
             key_count,
-            line: line(change, summary),
+            description: describe(change, summary),
             is_end_of_lease: change.cause != Cause::Write,
         });
     }
@@ -153,19 +153,20 @@ fn lease_name(id: i64) -> String {
     if id < 0 { format!("-{:015x}", id.unsigned_abs()) } else { format!("{id:016x}") }
 }
 
-fn line(change: &Change<'_>, summary: &Summary) -> String {
-    let user = user_word(change.user.as_deref());
-    let (time, revision, what) = (Utc(change.at.time_ms), change.at.revision, summary.text());
-    let cause = match change.cause {
+/// A change in other words than its line in the list, so that a search for such lines finds each
+/// change once.
+fn describe(change: &Change<'_>, summary: &Summary) -> String {
+    let by = change.user.as_ref().map(|user| format!(" by {}", word(user.as_bytes())));
+    let (what, cause, time) = (summary.text(), cause_note(change.cause), Utc(change.at.time_ms));
+    format!("{what}{cause},{} at {time}", by.unwrap_or_default())
+}
+
+fn cause_note(cause: Cause) -> String {
+    match cause {
         Cause::Write => String::new(),
         Cause::Revocation(id) => format!(" (lease {} was revoked)", lease_name(id)),
         Cause::Expiry(id) => format!(" (lease {} expired)", lease_name(id)),
-    };
-    let earliest = match change.uncertainty_ms {
-        0 => String::new(),
-        _ => format!(" (or as early as {})", Utc(earliest_ms(change))),
-    };
-    format!("{time} revision {revision} {user} {what}{cause}{earliest}")
+    }
 }
 
 fn write_text(
@@ -175,7 +176,13 @@ fn write_text(
     changed: Vec<KeyChange>,
     options: &LogOptions<'_>,
 ) -> io::Result<()> {
-    writeln!(out, "{}", line(change, summary))?;
+    let user = user_word(change.user.as_deref());
+    let (time, revision, what) = (Utc(change.at.time_ms), change.at.revision, summary.text());
+    write!(out, "{time} revision {revision} {user} {what}{}", cause_note(change.cause))?;
+    if change.uncertainty_ms > 0 {
+        write!(out, " (or as early as {})", Utc(earliest_ms(change)))?;
+    }
+    writeln!(out)?;
     if options.detail == Detail::Summary {
         return Ok(());
     }

@@ -48,7 +48,10 @@ async fn largest_change_and_deletions_are_taken_back_without_the_good_writes() {
     archived(&mut cluster, mistake + 3).await;
 
     let listed = run(&mut cluster, "log --prefix /app/", 0);
-    assert_has(&listed, &["all 7 changes, including any good ones"]);
+    assert_has(
+        &listed,
+        &["all 7 changes, including any", "\n  deleted 250 keys under /app/bulk/, at "],
+    );
     let largest = offered_commands(&listed)[1];
     assert_eq!(largest, format!("undo --prefix /app/ --revision {mistake}"), "{listed}");
     assert_has(&run(&mut cluster, &format!("{largest} --yes"), 0), &["Returned 250 keys"]);
