@@ -26,7 +26,7 @@ pub mod history;
 pub mod http;
 pub mod lab;
 pub mod latency;
-#[path = "../../src/bin/raft-drill/launch.rs"]
+#[path = "../../src/bin/raft-drill/shared/launch.rs"]
 pub mod launch;
 pub mod link;
 pub mod load;

@@ -13,6 +13,7 @@ mod code;
 mod commands;
 mod cycles;
 mod dependencies;
+mod drill;
 mod layout;
 mod links;
 mod packages;
@@ -49,6 +50,11 @@ fn modules_have_only_allowed_dependencies() {
 #[test]
 fn files_do_not_import_each_other_in_a_circle() {
     report("circles of imports", &cycles::check(&Tree::read()));
+}
+
+#[test]
+fn drill_keeps_its_parts_apart() {
+    report("the parts of raft-drill", &drill::check(&Tree::read()));
 }
 
 #[test]

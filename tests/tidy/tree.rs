@@ -89,8 +89,6 @@ impl Tree {
         Self { files }
     }
 
-    /// A tree of samples.
-    #[cfg(test)]
     pub fn of(files: &[(&str, &str)]) -> Self {
         Self { files: files.iter().map(|(path, text)| File::new(path, text)).collect() }
     }

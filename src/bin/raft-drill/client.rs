@@ -1,7 +1,7 @@
 //! `put`, `get` and `leader`: enough of a client to try a cluster without `etcdctl`. The image has
 //! no other.
 
-use crate::{bulk, output};
+use crate::shared::{output, runtime};
 use clap::Args;
 use raft_node::cli::client::{Client, Connection};
 use raft_node::proto::etcdserverpb::kv_client::KvClient;
@@ -73,6 +73,6 @@ fn print(
     ask: impl AsyncFnOnce(&mut Client<'_>) -> Result<String, Box<dyn Error>>,
 ) -> Result<(), String> {
     let access = connection.access(None)?;
-    let answer = bulk::runtime().block_on(async { ask(&mut access.connect().await?).await });
+    let answer = runtime::runtime().block_on(async { ask(&mut access.connect().await?).await });
     answer.map(|answer| output::line(&answer)).map_err(|why| why.to_string())
 }

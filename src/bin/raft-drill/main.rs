@@ -3,37 +3,32 @@
 //! It uses only the etcd v3 API, so it measures etcd in the same way. `drill` and `game-day`
 //! control containers by the `docker` command, so they run outside of containers; the image
 //! contains the tool for its other commands. The feature `drill` builds it, and is on by default.
-//! `lab` judges a client instead of the cluster.
+//!
+//! | part | subject |
+//! |---|---|
+//! | `benchmarks` | how fast a cluster is, and what it costs |
+//! | `drills` | what a cluster's failover costs its clients |
+//! | `lab` | whether the user's application survives a failover, and its own |
+//!
+//! No part uses another. `shared` has what several parts need.
 //!
 //! Exit codes: 0 passed, 1 failed, 2 wrong command line, 75 void (this host was too busy for a
 //! valid result).
 
-mod bulk;
+mod benchmarks;
 mod client;
-mod drill;
-mod echo;
-#[cfg(test)]
-mod fake;
-mod game_day;
-mod grpc;
-mod idle;
+mod drills;
 mod lab;
-mod lag;
-mod launch;
-mod leases;
-mod load;
-mod measured;
-mod output;
-mod probe;
-mod summary;
-mod verdict;
-mod watch;
-mod watchers;
+mod shared;
 
+use benchmarks::{bulk, echo, idle, leases, load, summary, watch, watchers};
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
+use drills::{failover, game_day, probe};
 use raft_node::cli::client::{Connection, TlsFlags, parse_endpoints, variable};
+use shared::cluster::member::Member;
+use shared::verdict::Failure;
+use shared::{grpc, output};
 use std::process::ExitCode;
-use verdict::Failure;
 
 /// The generator shares its processors with the servers, and allocates for each request.
 #[global_allocator]
@@ -70,14 +65,14 @@ enum Command {
     /// Write and read at every member all the time: gaps, lost writes, stale reads
     Probe(probe::ProbeArgs),
     /// Inject a fault into the leader again and again while the probe runs
-    Drill(drill::DrillArgs),
+    Drill(failover::DrillArgs),
     /// Every fault and every planned change on the running compose cluster, and a report
     GameDay(game_day::GameDayArgs),
     /// A cluster behind a proxy, with faults on demand, and a verdict on your application
     Lab(lab::LabArgs),
     /// Run one member of a new cluster on loopback, of this project or of etcd
     #[command(hide = true)]
-    Member(drill::member::Member),
+    Member(Member),
     /// Write many keys quickly
     #[command(hide = true)]
     Fill(bulk::FillArgs),
@@ -148,7 +143,7 @@ fn main() -> ExitCode {
         Command::Leader(args) => client::leader(&args).map_err(Failure::from),
         Command::Load(args) => load::run(&args).map_err(Failure::from),
         Command::Probe(args) => probe::run(&args),
-        Command::Drill(args) => drill::run(&args),
+        Command::Drill(args) => failover::run(&args),
         Command::GameDay(args) => game_day::run(&args),
         Command::Lab(args) => return lab::main(args),
         Command::Member(member) => member.exec().map_err(Failure::from),

@@ -4,7 +4,7 @@
 use libtest_mimic::Trial;
 
 #[allow(dead_code, unused_imports, reason = "only its checks are compared")]
-#[path = "../../../src/bin/raft-drill/probe/ledger.rs"]
+#[path = "../../../src/bin/raft-drill/drills/probe/ledger.rs"]
 mod ledger;
 
 mod drill;

@@ -1,7 +1,7 @@
 //! The faults, and what each does to the bytes that pass the proxy.
 
-use crate::drill::cluster;
-pub use crate::drill::processes::member_name;
+use crate::shared::cluster::control;
+pub use crate::shared::cluster::processes::member_name;
 use clap::{Args, ValueEnum};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -110,11 +110,11 @@ impl Kind {
     }
 
     /// What the fault does to the process of each member that it concerns.
-    pub fn of_process(self) -> Option<cluster::Fault> {
+    pub fn of_process(self) -> Option<control::Fault> {
         match self {
-            Self::Stop => Some(cluster::Fault::Stop),
-            Self::Kill | Self::LoseDisk | Self::Outage => Some(cluster::Fault::Kill),
-            Self::Freeze => Some(cluster::Fault::Freeze),
+            Self::Stop => Some(control::Fault::Stop),
+            Self::Kill | Self::LoseDisk | Self::Outage => Some(control::Fault::Kill),
+            Self::Freeze => Some(control::Fault::Freeze),
             _ => None,
         }
     }
@@ -282,12 +282,15 @@ mod tests {
 
     #[test]
     fn faults_of_the_drills_have_the_same_names() {
-        let shared = cluster::Fault::value_variants().iter();
-        for fault in shared.filter(|fault| **fault != cluster::Fault::SlowDisk) {
+        let shared = control::Fault::value_variants().iter();
+        for fault in shared.filter(|fault| **fault != control::Fault::SlowDisk) {
             for name in fault.to_possible_value().unwrap().get_name_and_aliases() {
                 assert_eq!(Kind::from_str(name, false).unwrap().name(), fault.name());
                 assert!(serde_json::from_value::<Kind>(name.into()).is_ok(), "{name}");
-                assert!(crate::game_day::step::Step::from_str(name, false).is_ok(), "{name}");
+                assert!(
+                    crate::drills::game_day::step::Step::from_str(name, false).is_ok(),
+                    "{name}"
+                );
             }
         }
     }

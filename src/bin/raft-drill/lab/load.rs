@@ -3,7 +3,7 @@
 use super::fault::Ms;
 use super::login::{self, Passwords};
 use super::stage::Stage;
-use crate::grpc::{self, Endpoint, Link};
+use crate::shared::grpc::{self, Endpoint, Link};
 use raft_node::net::tls::Dialling;
 use raft_node::proto::etcdserverpb::{PutRequest, PutResponse};
 use serde::Serialize;

@@ -1,6 +1,6 @@
 //! `--login`: the application's user, and the lab's own tokens.
 
-use crate::grpc::{CallError, Link};
+use crate::shared::grpc::{CallError, Link};
 use raft_node::proto::etcdserverpb as pb;
 use rand::distr::{Alphanumeric, SampleString as _};
 use std::sync::Arc;
@@ -47,7 +47,8 @@ pub async fn stay_logged_in(link: Arc<Link>, password: String) {
     let login = pb::AuthenticateRequest { name: "root".to_owned(), password };
     let read = pb::RangeRequest { key: vec![0].into(), serializable: true, ..Default::default() };
     loop {
-        let found = link.unary::<pb::RangeResponse>(crate::grpc::RANGE, &read, DEADLINE).await;
+        let found =
+            link.unary::<pb::RangeResponse>(crate::shared::grpc::RANGE, &read, DEADLINE).await;
         if matches!(found, Err(CallError::Status { .. }))
             && let Ok(pb::AuthenticateResponse { token, .. }) =
                 link.unary(AUTHENTICATE, &login, DEADLINE).await

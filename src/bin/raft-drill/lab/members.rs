@@ -3,11 +3,11 @@
 use super::fault::member_name;
 use super::proxy::{self, Caller, Route};
 use super::stage::Stage;
-use crate::drill::cluster::{Cluster as _, Fault};
-use crate::drill::member::System;
-use crate::drill::port::Port;
-use crate::drill::processes::Processes;
-use crate::grpc::Link;
+use crate::shared::cluster::control::{Cluster as _, Fault};
+use crate::shared::cluster::member::System;
+use crate::shared::cluster::port::Port;
+use crate::shared::cluster::processes::Processes;
+use crate::shared::grpc::Link;
 use futures_util::future::try_join_all;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;

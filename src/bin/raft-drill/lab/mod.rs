@@ -6,6 +6,7 @@
 //! weighs them, and the `report` shows it.
 
 mod fault;
+mod finding;
 mod judge;
 mod load;
 mod login;
@@ -21,10 +22,11 @@ mod setup;
 mod shell;
 mod stage;
 mod testbed;
+mod traffic;
 mod verdict;
 mod wire;
 
-use crate::{bulk, output};
+use crate::shared::{output, runtime};
 use clap::{Arg, Args, Subcommand};
 use raft_node::cli::client::TlsFlags;
 use report::Report;
@@ -97,7 +99,7 @@ pub fn main(LabArgs { command, setup, load }: LabArgs) -> ExitCode {
     match outcome {
         Ok(Outcome::Passed) => ExitCode::SUCCESS,
         Ok(Outcome::Failed) => ExitCode::FAILURE,
-        Ok(Outcome::Void) => ExitCode::from(crate::verdict::VOID),
+        Ok(Outcome::Void) => ExitCode::from(crate::shared::verdict::VOID),
         Err(why) => {
             output::progress(&format!("raft-drill: {why}"));
             ExitCode::FAILURE
@@ -108,7 +110,7 @@ pub fn main(LabArgs { command, setup, load }: LabArgs) -> ExitCode {
 /// Ends with the verdict, which does not change the exit code.
 fn serve(setup: &Setup, has_load: bool) -> Result<(), String> {
     let (stage, standard) = (setup.stage(false), Standard::default());
-    let record = bulk::runtime().block_on(async {
+    let record = runtime::runtime().block_on(async {
         let interrupted = interruption()?;
         let Lab { site, url, environment } = setup.start(stage.clone(), standard.clone()).await?;
         site.load.figures().running = has_load;

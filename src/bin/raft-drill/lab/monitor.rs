@@ -2,9 +2,10 @@
 
 use super::fault::{Ms, member_name};
 use super::proxy::owner;
-use super::record::{Change, Election, Record, Role};
+use super::record::{Election, Record, Role};
 use super::stage::Stage;
-use crate::grpc::{self, CallError, Link};
+use super::traffic::Change;
+use crate::shared::grpc::{self, CallError, Link};
 use prost::Message as _;
 use raft_node::proto::etcdserverpb::watch_request::RequestUnion;
 use raft_node::proto::etcdserverpb::{
@@ -44,8 +45,8 @@ pub fn start(stage: &Arc<Stage>, links: &[Arc<Link>]) {
 async fn follow_processes(stage: Arc<Stage>) {
     loop {
         sleep(LEASES_INTERVAL).await;
-        for instance in stage.record().instances.iter_mut().filter(|one| one.ended.is_none()) {
-            instance.ended = instance.pid.filter(|pid| !owner::runs(*pid)).map(|_| stage.now());
+        for process in stage.record().processes.iter_mut().filter(|one| one.ended.is_none()) {
+            process.ended = process.pid.filter(|pid| !owner::runs(*pid)).map(|_| stage.now());
         }
     }
 }

@@ -1,8 +1,9 @@
 //! What the lab has seen: of the cluster by its own connections, and of clients on the wire.
 
 use super::fault::{Fault, Kind, Ms};
-use super::judge::Finding;
+use super::finding::Finding;
 use super::secrets::Secrets;
+use super::traffic::{Call, Change, Connection, Keys, Watch};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -41,8 +42,8 @@ pub struct Record {
 
     /// For each member, the requests since the last fault.
     pub requests: Vec<u64>,
-    pub instances: Vec<Instance>,
-    /// The instance of each client. A client is the part of an instance with one user agent.
+    pub processes: Vec<Process>,
+    /// The process of each client. A client is the part of a process with one user agent.
     pub clients: BTreeMap<Arc<str>, usize>,
     /// The process group of `--ready`.
     pub probe: Option<i32>,
@@ -54,7 +55,7 @@ pub struct Record {
     /// In the order of their ends.
     pub calls: Vec<Call>,
     pub watches: Vec<Watch>,
-    /// The connections that the proxy accepted while no member could serve them, by instance.
+    /// The connections that the proxy accepted while no member could serve them, by process.
     pub turned_away: Vec<(usize, Range<Ms>)>,
     /// The latest lines of the application's output.
     pub output: VecDeque<(Ms, Arc<str>)>,
@@ -103,7 +104,7 @@ pub struct Course {
 
 /// A process of the application, or all that call from one other host.
 #[derive(Clone, Debug, Default)]
-pub struct Instance {
+pub struct Process {
     /// The program and its process id, or the address.
     pub name: String,
     pub program: String,
@@ -132,8 +133,8 @@ impl Record {
         self.serial
     }
 
-    pub fn instance_of(&self, client: &str) -> Option<&Instance> {
-        self.clients.get(client).map(|at| &self.instances[*at])
+    pub fn process_of(&self, client: &str) -> Option<&Process> {
+        self.clients.get(client).map(|at| &self.processes[*at])
     }
 
     /// Ends the run `now`, with all calls and watches that are still open.
@@ -205,202 +206,6 @@ pub struct Election {
     pub at_ms: Ms,
     pub leader: String,
     pub term: u64,
-}
-
-#[derive(Clone, Debug, Default)]
-pub struct Change {
-    /// When the lab learned of it.
-    pub at: Ms,
-    pub revision: i64,
-    pub key: Vec<u8>,
-    pub is_delete: bool,
-    /// The lease of a put, or 0.
-    pub lease: i64,
-}
-
-/// The number of an HTTP/2 connection. In HTTP/1, a connection says little about who calls.
-pub type Connection = u64;
-
-/// A key, or a range as etcd's requests give it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Keys {
-    pub key: Vec<u8>,
-    pub end: Vec<u8>,
-}
-
-impl Keys {
-    pub fn new(key: &[u8], end: &[u8]) -> Self {
-        Self { key: key.to_vec(), end: end.to_vec() }
-    }
-
-    pub fn contains(&self, key: &[u8]) -> bool {
-        match &self.end[..] {
-            [] => key == self.key,
-            [0] => key >= &self.key[..],
-            end => key >= &self.key[..] && key < end,
-        }
-    }
-
-    pub fn bytes(&self) -> usize {
-        size_of::<Self>() + self.key.len() + self.end.len()
-    }
-}
-
-/// The part of `key` up to its last slash.
-pub fn directory(key: &[u8]) -> &[u8] {
-    &key[..key.iter().rposition(|byte| *byte == b'/').map_or(0, |at| at + 1)]
-}
-
-/// The methods that the lab records.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Method {
-    #[default]
-    Range,
-    RangeStream,
-    Put,
-    Delete,
-    Txn,
-    Grant,
-    Revoke,
-    KeepAlive,
-    Watch,
-    Lock,
-    Campaign,
-    Authenticate,
-}
-
-impl Method {
-    /// As in etcd's API.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Range => "Range",
-            Self::RangeStream => "RangeStream",
-            Self::Put => "Put",
-            Self::Delete => "DeleteRange",
-            Self::Txn => "Txn",
-            Self::Grant => "LeaseGrant",
-            Self::Revoke => "LeaseRevoke",
-            Self::KeepAlive => "LeaseKeepAlive",
-            Self::Watch => "Watch",
-            Self::Lock => "Lock",
-            Self::Campaign => "Campaign",
-            Self::Authenticate => "Authenticate",
-        }
-    }
-
-    /// Whether the call waits in the queue of a lock, and so may rightly take any time.
-    pub fn queues(self) -> bool {
-        matches!(self, Self::Lock | Self::Campaign)
-    }
-}
-
-/// How a call or a watch ended.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Ending {
-    Answered,
-    /// By an error that a healthy cluster gives too.
-    Refused,
-    /// The token was missing, or no longer valid.
-    Denied,
-    /// By an error of an unhealthy member, or a broken connection.
-    #[default]
-    Failed,
-    /// By the client, or by its deadline.
-    Cancelled,
-    /// The write was applied, and the lab dropped the reply.
-    ReplyLost,
-    /// The history that the watch needs is gone.
-    Compacted,
-}
-
-/// A request and its response. A stream has one for each keep-alive, and each creation of a watch.
-#[derive(Clone, Debug, Default)]
-pub struct Call {
-    /// The user agent and the instance.
-    pub client: Arc<str>,
-    pub connection: Option<Connection>,
-    pub member: usize,
-    pub method: Method,
-    /// The key that the request writes, or else the first that it reads.
-    pub key: Vec<u8>,
-    pub sent: Ms,
-    pub ended: Ms,
-    pub ending: Ending,
-    /// That of the response, or the earlier one at which the keys were read.
-    pub revision: i64,
-    /// The keys whose state the response has told the client.
-    pub reads: Vec<Keys>,
-    /// The request lets the member answer from its own state.
-    pub is_serializable: bool,
-    /// The reads have returned only the number of keys.
-    pub is_count: bool,
-    pub write: Option<Write>,
-    pub lease: i64,
-    pub ttl_s: i64,
-    /// The stream of this keep-alive has carried an earlier one.
-    pub is_streamed: bool,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Write {
-    /// A hash of the request.
-    pub digest: u64,
-    /// A hash of the key and the value without their digits, which tells writers apart.
-    pub shape: u64,
-    /// The write depends on a comparison.
-    pub is_guarded: bool,
-    pub is_delete: bool,
-}
-
-impl Call {
-    pub fn is_served(&self) -> bool {
-        matches!(self.ending, Ending::Answered | Ending::Refused)
-    }
-
-    /// Whether the client may expect one prompt response.
-    pub fn is_unary(&self) -> bool {
-        !matches!(self.method, Method::KeepAlive | Method::Watch) && !self.method.queues()
-    }
-
-    /// The write, if it was applied.
-    pub fn applied_write(&self) -> Option<Write> {
-        self.write.filter(|_| matches!(self.ending, Ending::Answered | Ending::ReplyLost))
-    }
-
-    /// The write, if it was applied without a comparison, and to a key without a lease.
-    pub fn plain_write(&self) -> Option<Write> {
-        self.applied_write().filter(|write| !write.is_guarded && self.lease == 0)
-    }
-}
-
-#[derive(Clone, Debug, Default)]
-pub struct Watch {
-    pub client: Arc<str>,
-    pub connection: Option<Connection>,
-    pub member: usize,
-    pub keys: Keys,
-    pub omits_puts: bool,
-    pub omits_deletes: bool,
-    pub names_revision: bool,
-    /// The first revision that the watch covers, once that is known.
-    pub first: i64,
-    pub requested: Ms,
-    pub created: Option<Ms>,
-    pub ended: Ms,
-    pub ending: Ending,
-    /// The revisions whose events were passed to the client, in order, and when.
-    pub delivered: Vec<(i64, Ms)>,
-}
-
-impl Watch {
-    pub fn wants(&self, change: &Change) -> bool {
-        !if change.is_delete { self.omits_deletes } else { self.omits_puts }
-    }
-
-    /// The revision from which the watch has to be resumed.
-    pub fn position(&self) -> i64 {
-        self.delivered.last().map_or(self.first, |(revision, _)| revision + 1)
-    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The lab's page and its JSON API, and the client of `lab fault`.
 
 use super::fault::{Kind, Request, member_name};
-use super::judge::instances;
+use super::judge::processes;
 use super::load::Load;
 use super::record::Record;
 use super::report::Report;
@@ -184,7 +184,7 @@ fn view(record: &Record, standard: &Standard) -> String {
     let verdict = &verdict::decide(record, standard);
     let report =
         Report { record, verdict, title: String::new(), manual: None, repeats: Vec::new() };
-    let instances = instances::views(record, standard.limit);
+    let instances = processes::views(record, standard.limit);
     let view = json!({"instances": instances, "findings": report.findings(), "blind_spot": null});
     record.secrets.redact(&view.to_string())
 }
@@ -231,7 +231,8 @@ pub fn call(url: &str, method: Method, body: String) -> Result<Value, String> {
     let (dialer, request) = (Dialer::plain(), (method, "/api/faults", body.into()));
     let fetch =
         async { tokio::time::timeout(patience, dialer.fetch(&parsed, request, patience)).await? };
-    let response = crate::bulk::runtime().block_on(fetch).map_err(|why| absent(&describe(&why)))?;
+    let response =
+        crate::shared::runtime::runtime().block_on(fetch).map_err(|why| absent(&describe(&why)))?;
     let answer: Value =
         serde_json::from_slice(response.body()).map_err(|_| absent("the answer is no JSON"))?;
     match answer["error"].as_str() {

@@ -4,12 +4,13 @@ use super::fault::{FAILED, Fault, Group, Kind, Ms, Request, member_name};
 use super::login::{self, Passwords};
 use super::members::Members;
 use super::monitor::{self, BUSY_DEADLINE};
-use super::record::{Call, Record};
+use super::record::Record;
 use super::stage::Stage;
+use super::traffic::Call;
 use super::wire::LOGIN;
-use crate::drill::member::System;
-use crate::drill::survey;
-use crate::grpc::{self, CallError, Link};
+use crate::shared::cluster::member::System;
+use crate::shared::cluster::survey;
+use crate::shared::grpc::{self, CallError, Link};
 use futures_util::future::{join_all, try_join_all};
 use prost::Message;
 use raft_node::proto::etcdserverpb::{

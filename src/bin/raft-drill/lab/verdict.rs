@@ -1,8 +1,10 @@
 //! The verdict of a run, as a pure function of its record.
 
 use super::fault::{FAILED, Ms};
-use super::judge::{self, Finding, Judgement, Recovery, Rule, Tally};
-use super::record::{Call, Record};
+use super::finding::{Finding, Rule};
+use super::judge::{self, Judgement, Recovery, Tally};
+use super::record::Record;
+use super::traffic::Call;
 use clap::ValueEnum as _;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -107,7 +109,7 @@ pub fn decide(record: &Record, standard: &Standard) -> Verdict {
     };
     let is_silent = |rule: &&Rule| charges.iter().all(|charge| charge.finding.rule != **rule);
     let silent = Rule::value_variants().iter().filter(is_silent);
-    let untested = silent.filter_map(|rule| Some((*rule, rule.lack(&tally)?))).collect();
+    let untested = silent.filter_map(|rule| Some((*rule, tally.lack(*rule)?))).collect();
     Verdict { outcome, reason, charges, tally, untested, slowest }
 }
 
@@ -156,7 +158,7 @@ fn is_idle(record: &Record) -> bool {
 mod tests {
     use super::super::fault::Kind;
     use super::super::judge::tests::{call, read, record, watch};
-    use super::super::record::{Ending, Method};
+    use super::super::traffic::{Ending, Method};
     use super::Outcome::{Failed, Passed, Void};
     use super::*;
 

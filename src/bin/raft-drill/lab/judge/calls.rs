@@ -2,7 +2,7 @@
 
 use super::{Case, Finding, Judgement, Rule, family, is_login, seconds};
 use crate::lab::fault::{Fault, Kind, Ms};
-use crate::lab::record::{Call, Ending, Method, directory};
+use crate::lab::traffic::{Call, Ending, Method, directory};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;

@@ -5,7 +5,7 @@ use super::leases::of_lease;
 use super::locks::{Tenure, locks};
 use super::{Case, Finding, Judgement, Rule, quoted, seconds};
 use crate::lab::fault::Ms;
-use crate::lab::record::{Call, Ending, Method, directory};
+use crate::lab::traffic::{Call, Ending, Method, directory};
 use std::collections::BTreeMap;
 
 /// A keep-alive that is sent sooner after an error may have been under way.

@@ -2,7 +2,7 @@
 
 use super::Case;
 use crate::lab::fault::Ms;
-use crate::lab::record::{Call, Change, Method, directory};
+use crate::lab::traffic::{Call, Change, Method, directory};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The lab notices the end of a lease up to this much later.

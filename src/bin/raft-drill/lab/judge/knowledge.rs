@@ -3,7 +3,8 @@
 
 use super::Case;
 use crate::lab::fault::Ms;
-use crate::lab::record::{Change, Keys, Record};
+use crate::lab::record::Record;
+use crate::lab::traffic::{Change, Keys};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 

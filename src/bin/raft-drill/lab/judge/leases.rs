@@ -4,7 +4,7 @@
 use super::holdings::{Holding, Holdings, Lease, NOTICED_WITHIN};
 use super::{Case, Finding, Judgement, Rule, fault_at, seconds};
 use crate::lab::fault::{Kind, Ms};
-use crate::lab::record::{Call, Ending, Method, directory};
+use crate::lab::traffic::{Call, Ending, Method, directory};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The least time in which a client can be expected to give up on a member, and renew at another.

@@ -6,7 +6,8 @@
 use super::holdings::{Holding, Holdings, Lease};
 use super::{Case, Finding, Judgement, Rule, family, quoted, seconds};
 use crate::lab::fault::Ms;
-use crate::lab::record::{Call, Change, Ending, Record, directory};
+use crate::lab::record::Record;
+use crate::lab::traffic::{Call, Change, Ending, directory};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 

@@ -7,15 +7,15 @@ mod calls;
 mod clock;
 mod contenders;
 mod holdings;
-pub mod instances;
 mod knowledge;
 mod leases;
 mod locks;
 mod piles;
+pub mod processes;
 mod reads;
 pub mod recovery;
-mod rule;
 mod storms;
+mod tally;
 #[cfg(test)]
 pub mod tests;
 mod watches;
@@ -23,69 +23,19 @@ mod work;
 mod writes;
 
 use super::fault::{Fault, Kind, Ms};
-use super::record::{Call, Ending, Instance, Method, Record};
+use super::finding::{Finding, Rule};
+use super::record::{Process, Record};
+use super::traffic::{Call, Ending, Method};
 use clock::Clock;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
 pub use calls::Recovery;
-pub use rule::Rule;
+pub use tally::Tally;
 
 /// The lab notices the end of a process up to this much later.
 const EXIT_NOTICED_WITHIN: Ms = 1000;
-
-#[derive(Clone, Debug)]
-pub struct Finding {
-    pub rule: Rule,
-    pub client: Arc<str>,
-    pub at: Ms,
-    /// None if no call is concerned.
-    pub method: Option<Method>,
-    /// Empty for a lease without keys.
-    pub key: Vec<u8>,
-    pub what: String,
-    /// Why this may be no mistake. Such a finding is a warning.
-    pub doubt: Option<&'static str>,
-}
-
-impl Finding {
-    fn at_call(rule: Rule, call: &Call, what: String, doubt: Option<&'static str>) -> Self {
-        let (client, key) = (call.client.clone(), call.key.clone());
-        Self { rule, client, at: call.sent, method: Some(call.method), key, what, doubt }
-    }
-
-    fn is_like(&self, other: &Self) -> bool {
-        (self.rule, &self.client, &self.key) == (other.rule, &other.client, &other.key)
-    }
-}
-
-/// How often the faults gave the rules something to judge.
-#[derive(Clone, Debug, Default)]
-pub struct Tally {
-    /// Calls other than keep-alives and watches, since the first fault.
-    pub calls: usize,
-    pub calls_failed: usize,
-    pub watches_broken: usize,
-    pub watches_resumed: usize,
-    pub watches_compacted: usize,
-    /// Watches on a member that was cut off or silent for longer than the limit.
-    pub watches_cut_off: usize,
-    /// Leases that were kept alive since the first fault.
-    pub leases_kept: usize,
-    /// Those of them that expired.
-    pub leases_ended: usize,
-    /// The keys that went with these leases.
-    pub keys_lost: usize,
-    /// Holders of a lock who lost it with their lease, and had a successor.
-    pub holders_deposed: usize,
-    pub replies_lost: usize,
-    pub serializable_reads: usize,
-    /// Families of keys that were written regularly, and locks that changed hands regularly.
-    pub regular_work: usize,
-    pub locks: usize,
-    pub ready_checks: usize,
-}
 
 #[derive(Default)]
 pub struct Judgement {
@@ -224,17 +174,17 @@ impl<'r> Case<'r> {
     }
 
     fn has_exited(&self, client: &str) -> bool {
-        self.record.instance_of(client).is_some_and(|instance| self.has_ended(instance))
+        self.record.process_of(client).is_some_and(|process| self.has_ended(process))
     }
 
-    fn has_ended(&self, instance: &Instance) -> bool {
-        instance.ended.is_some_and(|at| at < self.record.end)
+    fn has_ended(&self, process: &Process) -> bool {
+        process.ended.is_some_and(|at| at < self.record.end)
     }
 
     /// Whether the process of `client` has ended, and no twin shows that its program runs on.
     fn may_be_done(&self, client: &str) -> bool {
-        self.record.instance_of(client).is_some_and(|own| {
-            let mut twins = self.record.instances.iter().filter(|one| one.program == own.program);
+        self.record.process_of(client).is_some_and(|own| {
+            let mut twins = self.record.processes.iter().filter(|one| one.program == own.program);
             twins.all(|twin| self.has_ended(twin))
         })
     }
@@ -292,14 +242,14 @@ fn is_waiting(call: &Call, record: &Record) -> bool {
 
 /// A process that ends without a successor is still judged, or a healthy twin would hide its crash.
 fn exits(record: &Record) -> BTreeMap<&str, Ms> {
-    // Instances are in the order of their beginnings.
-    let youngest: BTreeMap<&str, (usize, Ms)> = (record.instances.iter().enumerate())
-        .map(|(at, instance)| (instance.program.as_str(), (at, instance.began)))
+    // Processes are in the order of their beginnings.
+    let youngest: BTreeMap<&str, (usize, Ms)> = (record.processes.iter().enumerate())
+        .map(|(at, process)| (process.program.as_str(), (at, process.began)))
         .collect();
     let exit = |at: usize| {
-        let instance = &record.instances[at];
-        let (latest, began) = youngest[instance.program.as_str()];
-        instance.ended.filter(|ended| latest > at && began + EXIT_NOTICED_WITHIN >= *ended)
+        let process = &record.processes[at];
+        let (latest, began) = youngest[process.program.as_str()];
+        process.ended.filter(|ended| latest > at && began + EXIT_NOTICED_WITHIN >= *ended)
     };
     record.clients.iter().filter_map(|(client, at)| Some((&**client, exit(*at)?))).collect()
 }
@@ -307,7 +257,7 @@ fn exits(record: &Record) -> BTreeMap<&str, Ms> {
 /// What keys have in common that a program writes for one purpose: their directory, or else their
 /// name without the digits of a counter or an id.
 fn family(key: &[u8]) -> Vec<u8> {
-    match super::record::directory(key) {
+    match super::traffic::directory(key) {
         [] | [b'/'] if key.iter().any(u8::is_ascii_digit) => {
             key.iter().copied().filter(|byte| !byte.is_ascii_hexdigit()).collect()
         }

@@ -3,11 +3,11 @@
 use super::watches::{finding, has_run};
 use super::{Case, Finding, Rule};
 use crate::lab::fault::Ms;
-use crate::lab::record::Watch;
+use crate::lab::finding::RISES_PROVED;
+use crate::lab::traffic::Watch;
 
 /// One further watch may be that of a part of the application which has started late.
 const RISES_SUSPECT: usize = 2;
-pub const RISES_PROVED: usize = 3;
 
 impl Case<'_> {
     /// `watches` are those of one client and the same keys, until the client's `exit`.

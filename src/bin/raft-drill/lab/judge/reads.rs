@@ -3,7 +3,7 @@
 use super::knowledge::changes_by_keys;
 use super::{Case, Finding, Judgement, Rule};
 use crate::lab::fault::{Ms, member_name};
-use crate::lab::record::{Call, Change, Keys};
+use crate::lab::traffic::{Call, Change, Keys};
 use std::collections::BTreeMap;
 
 /// A client that reads again this much sooner than usual has rejected the response.

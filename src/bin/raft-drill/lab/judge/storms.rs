@@ -3,7 +3,7 @@
 use super::watches::has_run;
 use super::{Case, Finding, Judgement, Rule, family};
 use crate::lab::fault::Ms;
-use crate::lab::record::{Ending, Method};
+use crate::lab::traffic::{Ending, Method};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -69,16 +69,16 @@ impl Case<'_> {
             }
         }
         let mut connections = BTreeMap::<usize, Vec<Range<Ms>>>::new();
-        for (instance, time) in &self.record.turned_away {
-            connections.entry(*instance).or_default().push(time.clone());
+        for (process, time) in &self.record.turned_away {
+            connections.entry(*process).or_default().push(time.clone());
         }
         for (index, attempts) in connections {
-            let instance = &self.record.instances[index];
-            let usual = PER_SECOND_AND_CONNECTION * instance.connections_peak as usize;
+            let process = &self.record.processes[index];
+            let usual = PER_SECOND_AND_CONNECTION * process.connections_peak as usize;
             if let Some(storm) = storm(attempts, usual.max(PER_SECOND_MIN)) {
                 let mut clients = self.record.clients.iter().filter(|(_, at)| **at == index);
                 let only = clients.next().filter(|_| clients.next().is_none());
-                find(only.map_or(instance.name[..].into(), |one| one.0.clone()), None, &[], storm);
+                find(only.map_or(process.name[..].into(), |one| one.0.clone()), None, &[], storm);
             }
         }
     }

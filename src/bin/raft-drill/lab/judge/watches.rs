@@ -3,7 +3,7 @@
 use super::knowledge::{Knowledge, changes_by_keys};
 use super::{Case, Finding, Judgement, Rule, fault_at, quoted, seconds};
 use crate::lab::fault::{Fault, Kind, Ms, member_name};
-use crate::lab::record::{Change, Ending, Keys, Method, Watch, directory};
+use crate::lab::traffic::{Change, Ending, Keys, Method, Watch, directory};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A client may not have read the confirmation of a watch that broke sooner. Then it does not know

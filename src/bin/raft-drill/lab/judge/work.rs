@@ -7,7 +7,7 @@ use super::holdings::{Holding, Holdings, Lease, NOTICED_WITHIN};
 use super::locks::locks;
 use super::{Case, Finding, Judgement, Rule, family, seconds};
 use crate::lab::fault::{Fault, Ms};
-use crate::lab::record::{Call, Ending, Method, directory};
+use crate::lab::traffic::{Call, Ending, Method, directory};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 

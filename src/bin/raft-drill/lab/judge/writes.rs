@@ -2,7 +2,7 @@
 
 use super::{Case, Finding, Judgement, Rule, family};
 use crate::lab::fault::Ms;
-use crate::lab::record::{Call, Ending};
+use crate::lab::traffic::{Call, Ending};
 use std::collections::BTreeMap;
 
 /// The equal puts of one run of the command, by their digest and the end of that run.

@@ -1,10 +1,10 @@
 //! One endpoint for all members, like a TCP load balancer with health checks.
 
 use super::{BACKOFF, Route, relay};
-use crate::drill::port::Port;
 use crate::lab::fault::Kind;
 use crate::lab::record::Role;
 use crate::lab::stage::Stage;
+use crate::shared::cluster::port::Port;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;

@@ -7,7 +7,7 @@ pub mod tls;
 use super::fault::{Fault, Hop, Kind, passage};
 use super::stage::Stage;
 use super::wire::Tap;
-use crate::drill::port::Port;
+use crate::shared::cluster::port::Port;
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
@@ -104,7 +104,7 @@ async fn relay(
 async fn connect(caller: &mut TcpStream, route: Route, stage: &Arc<Stage>) -> io::Result<()> {
     let (accepted, earlier_faults) = (stage.now(), stage.record().faults.len());
     caller.set_nodelay(true)?;
-    let (instance, tls) = match &route.from {
+    let (process, tls) = match &route.from {
         Caller::Client(tls) => {
             (owner::instance(stage, caller.peer_addr()?, caller.local_addr()?).await, tls.clone())
         }
@@ -112,12 +112,12 @@ async fn connect(caller: &mut TcpStream, route: Route, stage: &Arc<Stage>) -> io
     };
     let member = TcpStream::connect(route.target).await.inspect_err(|_| {
         let mut record = stage.record();
-        if let Some(instance) = instance.filter(|_| record.admits(4 * size_of::<usize>())) {
-            record.turned_away.push((instance, accepted..stage.now()));
+        if let Some(process) = process.filter(|_| record.admits(4 * size_of::<usize>())) {
+            record.turned_away.push((process, accepted..stage.now()));
         }
     })?;
     member.set_nodelay(true)?;
-    let tap = Mutex::new(Tap::new(stage.clone(), instance, route.to));
+    let tap = Mutex::new(Tap::new(stage.clone(), process, route.to));
     let Some(tls) = tls else {
         return carry(caller, member, route, stage, &tap, earlier_faults).await;
     };
@@ -125,7 +125,7 @@ async fn connect(caller: &mut TcpStream, route: Route, stage: &Arc<Stage>) -> io
     drop(stage.active.subscribe().wait_for(passes).await);
     let mut secured = tls.accept(caller).await.inspect_err(|why| {
         // Other errors are those of a client that has given up.
-        if why.kind() == io::ErrorKind::InvalidData && instance.is_some() {
+        if why.kind() == io::ErrorKind::InvalidData && process.is_some() {
             stage.record().note_mismatch(HANDSHAKE);
         }
     })?;

@@ -1,19 +1,19 @@
 //! Finds the process at the other end of a connection. Only Linux tells that.
 
-use crate::lab::record::Instance;
+use crate::lab::record::Process;
 use crate::lab::stage::Stage;
 use std::fs;
 use std::net::SocketAddr;
 
 /// What `/proc` says of a process.
-struct Process {
+struct Status {
     pid: i32,
     program: String,
     is_zombie: bool,
     group: i32,
 }
 
-impl Process {
+impl Status {
     fn read(pid: i32) -> Option<Self> {
         let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
         let stat = String::from_utf8_lossy(&stat);
@@ -26,7 +26,7 @@ impl Process {
 }
 
 pub fn runs(pid: i32) -> bool {
-    Process::read(pid).is_some_and(|process| !process.is_zombie)
+    Status::read(pid).is_some_and(|process| !process.is_zombie)
 }
 
 /// The index of the instance that has connected from `peer` to `local`. None for the lab's own
@@ -35,7 +35,7 @@ pub async fn instance(stage: &Stage, peer: SocketAddr, local: SocketAddr) -> Opt
     let [peer, local] = [peer, local].map(|a| SocketAddr::new(a.ip().to_canonical(), a.port()));
     let known = {
         let record = stage.record();
-        let running = record.instances.iter().rev().filter(|one| one.ended.is_none());
+        let running = record.processes.iter().rev().filter(|one| one.ended.is_none());
         running.filter_map(|one| one.pid).collect()
     };
     let process = if peer.ip().is_loopback() || peer.ip() == local.ip() {
@@ -46,30 +46,30 @@ pub async fn instance(stage: &Stage, peer: SocketAddr, local: SocketAddr) -> Opt
     };
     let mut record = stage.record();
     let (name, program, pid) = match process {
-        Some(Process { pid, group, .. })
+        Some(Status { pid, group, .. })
             if pid.cast_unsigned() == std::process::id() || record.probe == Some(group) =>
         {
             return None;
         }
-        Some(Process { pid, program, .. }) => (format!("{program} {pid}"), program, Some(pid)),
+        Some(Status { pid, program, .. }) => (format!("{program} {pid}"), program, Some(pid)),
         None => (peer.ip().to_string(), String::new(), None),
     };
     // A process may change its name.
-    let is_same = |one: &Instance| {
+    let is_same = |one: &Process| {
         one.ended.is_none() && one.pid == pid && (pid.is_some() || one.name == name)
     };
-    record.instances.iter().rposition(is_same).or_else(|| {
+    record.processes.iter().rposition(is_same).or_else(|| {
         let (began, connections) = (stage.now(), vec![0; stage.size]);
-        record.admits(2 * size_of::<Instance>()).then(|| {
-            let fresh = Instance { name, program, pid, began, connections, ..Instance::default() };
-            record.instances.push(fresh);
-            record.instances.len() - 1
+        record.admits(2 * size_of::<Process>()).then(|| {
+            let fresh = Process { name, program, pid, began, connections, ..Process::default() };
+            record.processes.push(fresh);
+            record.processes.len() - 1
         })
     })
 }
 
 /// The process that has the socket open. It is most likely a `known` one, or else a young one.
-fn owner(inode: u32, mut known: Vec<i32>) -> Option<Process> {
+fn owner(inode: u32, mut known: Vec<i32>) -> Option<Status> {
     // Between its fork and its exec, a child of the lab has the lab's sockets open too.
     known.push(std::process::id().cast_signed());
     let socket = format!("socket:[{inode}]");
@@ -82,7 +82,7 @@ fn owner(inode: u32, mut known: Vec<i32>) -> Option<Process> {
         let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         pids.collect::<Vec<i32>>().into_iter().rev()
     });
-    Process::read(known.into_iter().chain(all.flatten()).find(has_socket)?)
+    Status::read(known.into_iter().chain(all.flatten()).find(has_socket)?)
 }
 
 /// The inode of the socket that is connected `from` one address `to` another, by `sock_diag(7)`.
@@ -137,7 +137,7 @@ fn inode(_: SocketAddr, _: SocketAddr) -> Option<u32> {
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;
-    use crate::launch;
+    use crate::shared::launch;
     use std::net::TcpStream;
     use std::os::fd::OwnedFd;
     use tokio::net::TcpListener;
@@ -166,8 +166,8 @@ mod tests {
         assert_eq!(instance(&stage, own.local_addr().unwrap(), local).await, None);
         assert_eq!(instance(&stage, "192.0.2.7:1".parse().unwrap(), local).await, Some(2));
         let pid = children[1].pid().as_raw_pid();
-        assert_eq!(stage.record().instances[1].pid, Some(pid));
-        assert_eq!(stage.record().instances[2].name, "192.0.2.7");
+        assert_eq!(stage.record().processes[1].pid, Some(pid));
+        assert_eq!(stage.record().processes[2].name, "192.0.2.7");
         assert!(runs(pid));
         drop(children);
         assert!(!runs(pid));

@@ -1,6 +1,6 @@
 //! `--tls`: a CA for one lab, and the certificates of the proxy and of the application.
 
-use crate::drill::member::System;
+use crate::shared::cluster::member::System;
 use raft_node::net::tls::{Dialling, client_config};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,

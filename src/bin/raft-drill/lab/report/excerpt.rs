@@ -1,8 +1,10 @@
 //! What happened around a finding: faults, the client's calls, and the application's output.
 
 use crate::lab::fault::{Ms, member_name};
-use crate::lab::judge::{Finding, fault_at, quoted};
-use crate::lab::record::{Call, Ending, Method, Record, Watch};
+use crate::lab::finding::Finding;
+use crate::lab::judge::{fault_at, quoted};
+use crate::lab::record::Record;
+use crate::lab::traffic::{Call, Ending, Method, Watch};
 
 /// The time, and the number of calls and of lines of output, before and after a finding.
 const BEFORE: (Ms, usize) = (10_000, 4);
@@ -70,7 +72,7 @@ fn around(at: Ms, lines: impl Iterator<Item = Line>) -> Vec<Line> {
 
 /// In order of time.
 pub fn lines(record: &Record, finding: &Finding) -> Vec<Line> {
-    let is_anyone = record.instance_of(&finding.client).is_none();
+    let is_anyone = record.process_of(&finding.client).is_none();
     let is_own = |client: &str| is_anyone || *client == *finding.client;
     let is_near = |at: Ms| at + BEFORE.0 >= finding.at && at < finding.at + AFTER.0;
     let concerns = |call: &Call| match (finding.method, call.method) {

@@ -3,12 +3,12 @@
 mod excerpt;
 
 use super::fault::{Fault, Ms, member_name};
-use super::judge::{self, Recovery, Rule, quoted, seconds};
-use super::record::{Instance, Record, Role};
+use super::finding::Rule;
+use super::judge::{self, Recovery, quoted, seconds};
+use super::record::{Process, Record, Role};
 use super::verdict::{Charge, Outcome, Verdict};
-use crate::game_day::page::PAGE;
-use crate::game_day::plot::{self, STYLE};
-use crate::output;
+use crate::shared::html::{self, PAGE, STYLE};
+use crate::shared::output;
 use chrono::{DateTime, Local, SecondsFormat};
 use clap::ValueEnum as _;
 use serde_json::{Value, json};
@@ -37,7 +37,7 @@ pub struct Report<'r> {
 fn escaped(text: &str) -> String {
     let is_illegal =
         |one: char| one.is_control() && one != '\n' || matches!(one, '\u{fffe}' | '\u{ffff}');
-    plot::escaped(&text.replace(is_illegal, "\u{fffd}"))
+    html::escaped(&text.replace(is_illegal, "\u{fffd}"))
 }
 
 impl Report<'_> {
@@ -130,8 +130,8 @@ impl Report<'_> {
                 course.crashes.len()
             ));
         }
-        let is_unnamed = |one: &Instance| one.pid.is_none() && one.name.starts_with("127.");
-        if !self.record.instances.is_empty() && self.record.instances.iter().all(is_unnamed) {
+        let is_unnamed = |one: &Process| one.pid.is_none() && one.name.starts_with("127.");
+        if !self.record.processes.is_empty() && self.record.processes.iter().all(is_unnamed) {
             lines.push("The lab could not tell the processes of this host apart.".to_owned());
         }
         lines.extend(course.notes.iter().cloned());
@@ -338,7 +338,7 @@ impl Report<'_> {
 mod tests {
     use super::super::fault::Kind;
     use super::super::judge::tests::{call, read, record};
-    use super::super::record::{Call, Ending, Method};
+    use super::super::traffic::{Call, Ending, Method};
     use super::super::verdict::{Standard, decide};
     use super::*;
 

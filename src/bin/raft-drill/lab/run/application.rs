@@ -2,7 +2,7 @@
 
 use crate::lab::setup::Environment;
 use crate::lab::stage::Stage;
-use crate::launch::Process;
+use crate::shared::launch::Process;
 use rustix::process::{
     Signal, WaitId, WaitIdOptions, kill_process_group, test_kill_process_group, waitid,
 };

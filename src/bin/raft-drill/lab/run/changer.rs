@@ -2,9 +2,10 @@
 //! something. The changes begin with the first fault, because some clients lose their place only if
 //! a watch breaks before its first event.
 
-use crate::grpc;
-use crate::lab::record::{Keys, Record, directory};
+use crate::lab::record::Record;
 use crate::lab::testbed::Testbed;
+use crate::lab::traffic::{Keys, directory};
+use crate::shared::grpc;
 use raft_node::proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use raft_node::proto::etcdserverpb::request_op::Request;
 use raft_node::proto::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest};

@@ -8,15 +8,15 @@ pub mod reduce;
 mod schedule;
 
 use super::fault::{Request, member_name};
-use super::judge::Rule;
+use super::finding::Rule;
 use super::record::{LAB, Record};
 use super::report::Report;
 use super::setup::{Lab, Setup};
 use super::stage::Stage;
 use super::verdict::{self, Outcome, Standard, Verdict};
 use super::{interruption, shell};
-use crate::drill::member::System;
-use crate::{bulk, output};
+use crate::shared::cluster::member::System;
+use crate::shared::{output, runtime};
 use application::{Application, Launcher, failure};
 use clap::Args;
 use player::Player;
@@ -138,7 +138,7 @@ impl RunArgs {
     fn record(&self, setup: &Setup, scenario: &Scenario, is_quiet: bool) -> Record {
         let stage = setup.stage(true);
         // The end of the runtime ends the members, and the connections, which record what is open.
-        let ending = bulk::runtime().block_on(async {
+        let ending = runtime::runtime().block_on(async {
             let mut interrupted = pin!(interruption()?);
             let lab = tokio::select! {
                 lab = setup.start(stage.clone(), self.standard()) => lab?,

@@ -2,9 +2,11 @@
 
 use super::schedule::Scenario;
 use crate::lab::fault::{Fault, Kind, member_name};
-use crate::lab::judge::{Finding, Rule, fault_at};
-use crate::lab::record::{Method, Record};
+use crate::lab::finding::{Finding, Rule};
+use crate::lab::judge::fault_at;
+use crate::lab::record::Record;
 use crate::lab::shell;
+use crate::lab::traffic::Method;
 use crate::lab::verdict::{Charge, Verdict};
 use std::collections::BTreeMap;
 
@@ -106,7 +108,7 @@ pub fn search(
 mod tests {
     use super::*;
     use crate::lab::judge::tests::{call, read, record};
-    use crate::lab::record::Ending;
+    use crate::lab::traffic::Ending;
     use crate::lab::verdict::{Standard, decide};
 
     #[test]

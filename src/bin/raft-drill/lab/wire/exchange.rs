@@ -3,11 +3,12 @@
 use super::messages::{Messages, Payload};
 use super::piece::{Headers, Part, header};
 use super::requests::{conclude, describe, hash};
-use crate::grpc;
 use crate::lab::fault::{Kind, Ms};
 use crate::lab::login::{AUTH_ENABLE, AUTHENTICATE};
-use crate::lab::record::{Call, Connection, Ending, Keys, LAB, Method, Record, Watch, Write};
+use crate::lab::record::{LAB, Record};
 use crate::lab::stage::Stage;
+use crate::lab::traffic::{Call, Connection, Ending, Keys, Method, Watch, Write};
+use crate::shared::grpc;
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::request_op::Request;
 use raft_node::proto::etcdserverpb::response_op::Response;
@@ -76,7 +77,7 @@ impl Exchange {
     pub fn open(
         stage: &Arc<Stage>,
         head: &Headers,
-        instance: Option<usize>,
+        process: Option<usize>,
         connection: Option<Connection>,
         member: usize,
     ) -> Option<Self> {
@@ -92,7 +93,7 @@ impl Exchange {
         let agent = header(head, "user-agent").unwrap_or_default();
         Some(Self {
             stage: stage.clone(),
-            client: instance.map_or(LAB.into(), |at| client(&mut record, agent, at)),
+            client: process.map_or(LAB.into(), |at| client(&mut record, agent, at)),
             connection,
             member,
             method,
@@ -400,20 +401,20 @@ impl Drop for Exchange {
     }
 }
 
-/// Names the part of an instance that sends `agent`.
-fn client(record: &mut Record, agent: &str, instance: usize) -> Arc<str> {
+/// Names the part of a process that sends `agent`.
+fn client(record: &mut Record, agent: &str, process: usize) -> Arc<str> {
     // Libraries append their own names and versions to the application's.
     let mut words = agent.split_whitespace();
     let first = words.next().unwrap_or("unnamed");
     let further = words.take_while(|word| !first.contains('/') && !word.contains('/'));
     let agent = [first].into_iter().chain(further).collect::<Vec<_>>().join(" ");
-    let name = format!("{} ({})", agent.as_bytes().escape_ascii(), record.instances[instance].name);
+    let name = format!("{} ({})", agent.as_bytes().escape_ascii(), record.processes[process].name);
     if let Some((known, _)) = record.clients.get_key_value(&*name) {
         return known.clone();
     }
     let name: Arc<str> = name.into();
     if record.admits(2 * name.len()) {
-        record.clients.insert(name.clone(), instance);
+        record.clients.insert(name.clone(), process);
     }
     name
 }

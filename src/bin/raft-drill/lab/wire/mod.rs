@@ -14,8 +14,8 @@ mod requests;
 mod tests;
 
 use super::fault::Kind;
-use super::record::Connection;
 use super::stage::Stage;
+use super::traffic::Connection;
 use bytes::BytesMut;
 pub use exchange::LOGIN;
 use exchange::{Exchange, Progress};
@@ -38,7 +38,7 @@ enum Protocol {
 pub struct Tap {
     stage: Arc<Stage>,
     /// None for a member, and for the lab itself.
-    instance: Option<usize>,
+    process: Option<usize>,
     member: usize,
     protocol: Protocol,
     connection: Option<Connection>,
@@ -50,15 +50,15 @@ pub struct Tap {
 }
 
 impl Tap {
-    pub fn new(stage: Arc<Stage>, instance: Option<usize>, member: usize) -> Self {
-        if let Some(at) = instance {
-            let own = &mut stage.record().instances[at];
+    pub fn new(stage: Arc<Stage>, process: Option<usize>, member: usize) -> Self {
+        if let Some(at) = process {
+            let own = &mut stage.record().processes[at];
             own.connections[member] += 1;
             own.connections_peak = own.connections_peak.max(own.connections.iter().sum());
         }
         Self {
             stage,
-            instance,
+            process,
             member,
             protocol: Protocol::Undecided,
             connection: None,
@@ -103,7 +103,7 @@ impl Tap {
             Protocol::Undecided if self.requests.len() < 3 => Ok(None),
             Protocol::Undecided if self.requests[0] == TLS_RECORD => {
                 self.protocol = Protocol::Unreadable;
-                if self.instance.is_some() {
+                if self.process.is_some() {
                     self.stage.record().note_mismatch(TLS);
                 }
                 Err(Unreadable)
@@ -138,7 +138,7 @@ impl Tap {
         match &piece.part {
             Part::Head(head) => {
                 let opened =
-                    Exchange::open(&self.stage, head, self.instance, self.connection, self.member);
+                    Exchange::open(&self.stage, head, self.process, self.connection, self.member);
                 self.exchanges.extend(opened.map(|exchange| (piece.stream, exchange)));
             }
             Part::Body(bytes) => {
@@ -216,8 +216,8 @@ impl Tap {
 
 impl Drop for Tap {
     fn drop(&mut self) {
-        if let Some(at) = self.instance {
-            self.stage.record().instances[at].connections[self.member] -= 1;
+        if let Some(at) = self.process {
+            self.stage.record().processes[at].connections[self.member] -= 1;
         }
     }
 }

@@ -1,6 +1,6 @@
 //! What a request for keys reads and writes, in the terms of the record.
 
-use crate::lab::record::{Call, Keys, Write};
+use crate::lab::traffic::{Call, Keys, Write};
 use prost::Message;
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::range_request::{SortOrder, SortTarget};

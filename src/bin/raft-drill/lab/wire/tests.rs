@@ -1,10 +1,11 @@
 //! The tap reads connections however their bytes are split, and changes none of them.
 
 use super::Tap;
-use crate::grpc::{self, encode_frame};
 use crate::lab::fault::{Fault, Kind};
-use crate::lab::record::{Ending, Instance, Method};
+use crate::lab::record::Process;
 use crate::lab::stage::Stage;
+use crate::lab::traffic::{Ending, Method};
+use crate::shared::grpc::{self, encode_frame};
 use raft_node::proto::etcdserverpb::{
     LeaseKeepAliveRequest, PutRequest, PutResponse, RangeRequest,
 };
@@ -16,7 +17,7 @@ fn tap(fault: Option<Kind>) -> (Arc<Stage>, Tap) {
         .active
         .send_replace(fault.map(|kind| Fault::sample(kind, None, 0, 1)).into_iter().collect());
     let (name, connections) = ("sh 7".to_owned(), vec![0; 3]);
-    stage.record().instances.push(Instance { name, connections, ..Instance::default() });
+    stage.record().processes.push(Process { name, connections, ..Process::default() });
     (stage.clone(), Tap::new(stage, Some(0), 0))
 }
 
@@ -155,7 +156,7 @@ fn unreadable_bytes_pass_and_void_the_record() {
 #[test]
 fn handshake_beside_readable_calls_is_only_noted() {
     let (stage, mut tap) = tap(None);
-    stage.record().calls.push(crate::lab::record::Call::default());
+    stage.record().calls.push(crate::lab::traffic::Call::default());
     tap.request(&[0x16, 3, 1, 0, 0]);
     assert_eq!(tap.response(&[0x15, 3, 3]), None);
     let record = stage.record();

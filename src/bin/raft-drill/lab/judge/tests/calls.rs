@@ -3,8 +3,10 @@
 use super::Level::{Clean, Fails, Warns};
 use super::{call, check, process, put, read, record};
 use crate::lab::fault::{Kind, Ms};
-use crate::lab::judge::{Recovery, Rule, judge};
-use crate::lab::record::{Call, Ending, Keys, Method, Record, Watch};
+use crate::lab::finding::Rule;
+use crate::lab::judge::{Recovery, judge};
+use crate::lab::record::Record;
+use crate::lab::traffic::{Call, Ending, Keys, Method, Watch};
 
 fn failure(at: Ms) -> Call {
     call(Method::Put, at, at + 10, Ending::Failed)
@@ -245,7 +247,7 @@ fn retry_storm_has_no_pauses() {
             (Clean, "many calls failed at once", |r| r.calls = vec![failure(11_000); 500]),
             (Clean, "each of its ten connections pauses", |r| {
                 connect(r);
-                r.instances[0].connections_peak = 10;
+                r.processes[0].connections_peak = 10;
             }),
         ],
     );

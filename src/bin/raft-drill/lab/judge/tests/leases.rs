@@ -3,8 +3,9 @@
 use super::Level::{Clean, Fails, Warns};
 use super::{call, change, check, put, record};
 use crate::lab::fault::{Kind, Ms};
-use crate::lab::judge::Rule;
-use crate::lab::record::{Call, Change, Ending, Method, Record, Write};
+use crate::lab::finding::Rule;
+use crate::lab::record::Record;
+use crate::lab::traffic::{Call, Change, Ending, Method, Write};
 
 /// A keep-alive of the lease 5 that has no success.
 fn attempt(sent: Ms, ended: Ms, ending: Ending) -> Call {

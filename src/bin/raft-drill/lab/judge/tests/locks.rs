@@ -3,8 +3,9 @@
 use super::Level::{Clean, Fails, Warns};
 use super::{call, change, check, put, record};
 use crate::lab::fault::{Kind, Ms};
-use crate::lab::judge::Rule;
-use crate::lab::record::{Call, Ending, Keys, Method, Record, Write};
+use crate::lab::finding::Rule;
+use crate::lab::record::Record;
+use crate::lab::traffic::{Call, Ending, Keys, Method, Write};
 use std::ops::Range;
 
 /// The contender with the `lease` 1 or 2 makes `call`, on a connection of its own.

@@ -9,7 +9,8 @@ mod work;
 
 use super::{Rule, judge};
 use crate::lab::fault::{Fault, Kind, Ms};
-use crate::lab::record::{Call, Change, Ending, Instance, Keys, Method, Record, Watch, Write};
+use crate::lab::record::{Process, Record};
+use crate::lab::traffic::{Call, Change, Ending, Keys, Method, Watch, Write};
 
 /// A minute of service, with a fault of the first member from 10 s to 23 s. The key `a` changes
 /// every second, at the revision of that second.
@@ -61,9 +62,9 @@ fn change(key: &str, lease: i64, at: Ms) -> Change {
 /// Makes `client` a process of `program`, which has run during `time`.
 fn process(record: &mut Record, client: &str, program: &str, time: std::ops::Range<Ms>) {
     let ended = Some(time.end).filter(|end| *end < record.end);
-    record.clients.insert(client.into(), record.instances.len());
+    record.clients.insert(client.into(), record.processes.len());
     let (program, began) = (program.to_owned(), time.start);
-    record.instances.push(Instance { program, began, ended, ..Instance::default() });
+    record.processes.push(Process { program, began, ended, ..Process::default() });
 }
 
 /// What a record is to yield.

@@ -3,9 +3,11 @@
 use super::work::stopped;
 use super::{call, change, process, read, record, watch};
 use crate::lab::fault::{Kind, Ms};
+use crate::lab::finding::Rule;
 use crate::lab::judge::recovery::{harm, is_pending, unexcused};
-use crate::lab::judge::{Rule, instances, judge};
-use crate::lab::record::{Call, Ending, Method, Record};
+use crate::lab::judge::{judge, processes};
+use crate::lab::record::Record;
+use crate::lab::traffic::{Call, Ending, Method};
 use serde_json::json;
 
 const LIMIT: Ms = 11_000;
@@ -84,11 +86,11 @@ fn page_shows_each_process_with_what_it_holds() {
     process(&mut record, "", "app", 0..60_000);
     process(&mut record, "twin", "app", 0..60_000);
     process(&mut record, "tool", "etcdctl", 20_000..20_100);
-    record.instances[0].connections = vec![0, 2];
+    record.processes[0].connections = vec![0, 2];
     record.watches =
         vec![watch(1, 9, 0, 30_000, Ending::Failed), watch(1, 9, 0, 22_000, Ending::Failed)];
     record.watches[1].client = "twin".into();
-    let views = json!(instances::views(&at(30_000, record), LIMIT));
+    let views = json!(processes::views(&at(30_000, record), LIMIT));
     let healthy = json!({
         "name": "", "is_running": true, "connections": {"node2": 2},
         "watches": {"\"a\"": ["node1"]}, "leases": {"5": 60}, "locks": {"\"s/\"": true},

@@ -3,8 +3,10 @@
 use super::Level::{Clean, Fails, Warns};
 use super::{call, check, read, record, watch};
 use crate::lab::fault::{Fault, Kind, Ms};
-use crate::lab::judge::{Rule, judge};
-use crate::lab::record::{Call, Change, Ending, Keys, Method, Record, Watch};
+use crate::lab::finding::Rule;
+use crate::lab::judge::judge;
+use crate::lab::record::Record;
+use crate::lab::traffic::{Call, Change, Ending, Keys, Method, Watch};
 use std::time::{Duration, Instant};
 
 fn refused(at: Ms) -> Watch {

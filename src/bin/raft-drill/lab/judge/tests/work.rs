@@ -3,8 +3,9 @@
 use super::Level::{Clean, Fails, Warns};
 use super::{call, change, check, put, read, record};
 use crate::lab::fault::{Kind, Ms};
-use crate::lab::judge::Rule;
-use crate::lab::record::{Call, Ending, Method, Record};
+use crate::lab::finding::Rule;
+use crate::lab::record::Record;
+use crate::lab::traffic::{Call, Ending, Method};
 use std::ops::Range;
 
 /// Two jobs a second.

@@ -1,0 +1,263 @@
+//! The report of a drill: one row per round, and whether it passed.
+
+use crate::drills::probe::{self, Findings, Violations};
+use crate::shared::cluster::control::Fault;
+use crate::shared::median::median;
+use crate::shared::output;
+use crate::shared::verdict::{self, Failure, LAG_OF_AN_ELECTION_MS};
+use serde::Serialize;
+
+/// One fault, from its beginning until the member is back.
+#[derive(Clone, Debug, Serialize)]
+pub struct Round {
+    /// Counted from 1.
+    pub number: u32,
+    /// The leader that had the fault.
+    pub leader: String,
+    /// The leader when the fault ended.
+    pub next_leader: String,
+    /// Longest time without an acknowledged write at any member, during the fault.
+    pub gap_ms: f64,
+    /// Like `gap_ms`, from the end of the fault to the end of the round.
+    pub return_gap_ms: f64,
+    /// Longest time without an acknowledged write at one of the other members, over the round.
+    pub survivors_gap_ms: f64,
+    /// The probe's worst scheduling lag, which limits the accuracy of the gaps.
+    pub own_lag_ms: f64,
+    /// Unacknowledged writes, including those to the faulty member.
+    pub failed_writes: u64,
+    /// From the end of the fault until healthy and caught up.
+    pub back_ms: f64,
+    /// The increase of the term caused by the fault.
+    pub terms: u64,
+    /// Leader or term changed again during the fault.
+    pub election_while_held: bool,
+    /// Leader or term changed on the member's return, except by transfer to a preferred leader.
+    pub election_on_return: bool,
+    /// The member is a preferred leader, and got leadership back after its return.
+    pub handed_back: bool,
+    /// Responses with an older state than one that was returned before their request began.
+    pub stale: u64,
+    /// Acknowledged writes of the round that a member lacks.
+    pub lost: u64,
+    /// Writes of the round that were applied twice.
+    pub duplicated: u64,
+    /// Keys that no client wrote.
+    pub phantom: u64,
+}
+
+impl Round {
+    /// A one-line summary.
+    pub fn describe(&self, of: u32) -> String {
+        format!(
+            "round {} of {of}: {} led, now {}; {:.1} ms without a write, back after {:.0} ms",
+            self.number, self.leader, self.next_leader, self.gap_ms, self.back_ms
+        )
+    }
+
+    /// Checks both gaps against `limits`, and that the return caused no election.
+    fn outcomes(&self, limits: GapLimits) -> [Result<(), Failure>; 3] {
+        let (number, lag_ms) = (self.number, self.own_lag_ms);
+        let held = |when: &str, gap_ms, max: Option<u64>| {
+            let when = format!("round {number}, {when}, ");
+            max.map_or(Ok(()), |max_ms| verdict::gap(&when, gap_ms, lag_ms, max_ms))
+        };
+        [
+            self.calm_return(),
+            held("during the fault", self.gap_ms, limits.fault_ms),
+            held("on return", self.return_gap_ms, limits.return_ms),
+        ]
+    }
+
+    fn calm_return(&self) -> Result<(), Failure> {
+        if !self.election_on_return {
+            return Ok(());
+        }
+        let why = format!("round {}: a member's return caused an election", self.number);
+        if self.own_lag_ms < LAG_OF_AN_ELECTION_MS {
+            return Err(Failure::Failed(why));
+        }
+        let lag_ms = self.own_lag_ms;
+        Err(Failure::Void(format!("{why}, and this tool itself was late by {lag_ms:.1} ms")))
+    }
+
+    fn row(&self) -> Vec<String> {
+        let yes_no = |yes: bool| if yes { "YES" } else { "no" }.to_owned();
+        vec![
+            self.number.to_string(),
+            self.leader.clone(),
+            self.next_leader.clone(),
+            format!("{:.1}", self.gap_ms),
+            format!("{:.1}", self.return_gap_ms),
+            format!("{:.1}", self.survivors_gap_ms),
+            format!("{:.1}", self.own_lag_ms),
+            self.failed_writes.to_string(),
+            self.terms.to_string(),
+            format!("{:.0}", self.back_ms),
+            if self.handed_back { "hand-over".to_owned() } else { yes_no(self.election_on_return) },
+            self.lost.to_string(),
+            self.stale.to_string(),
+        ]
+    }
+}
+
+/// All rounds, and the read-back after them.
+#[derive(Clone, Debug, Serialize)]
+pub struct DrillReport {
+    /// The fault of the leaders.
+    pub fault: Fault,
+    /// In order.
+    pub rounds: Vec<Round>,
+    /// Everything that was written, read back once more at the end.
+    pub read_back: Findings,
+    /// Stale responses in all rounds.
+    pub stale: Violations,
+}
+
+impl DrillReport {
+    /// Prints the table and the totals.
+    pub fn print(&self) {
+        let rows: Vec<Vec<String>> = self.rounds.iter().map(Round::row).collect();
+        let head = [
+            "round",
+            "leader",
+            "next",
+            "gap ms",
+            "on return",
+            "survivor",
+            "own lag",
+            "failed",
+            "terms",
+            "back ms",
+            "election on return",
+            "lost",
+            "stale",
+        ];
+        output::table(&head, &rows);
+        let of = |figure: fn(&Round) -> f64| -> (f64, f64) {
+            let figures: Vec<f64> = self.rounds.iter().map(figure).collect();
+            (median(&figures), figures.iter().copied().fold(0.0, f64::max))
+        };
+        let say = |what: &str, (median, max): (f64, f64)| {
+            output::line(&format!("{what}: median {median:.1} ms, longest {max:.1} ms"));
+        };
+        output::line(&format!("{} × {}", self.rounds.len(), self.fault.name()));
+        say("without an acknowledged write during the fault", of(|round| round.gap_ms));
+        say("without an acknowledged write on return", of(|round| round.return_gap_ms));
+        say("the same at one of the others, whole round", of(|round| round.survivors_gap_ms));
+        say("by which the probe itself was late", of(|round| round.own_lag_ms));
+        say("until healthy and caught up again", of(|round| round.back_ms));
+        output::line(&format!("elections caused by a return: {}", self.elections_on_return()));
+        probe::print_violations("stale answers", &self.stale);
+        probe::print_findings(&self.read_back);
+    }
+
+    fn elections_on_return(&self) -> usize {
+        self.rounds.iter().filter(|round| round.election_on_return).count()
+    }
+
+    /// Success, or the most severe failure: first a consistency violation, then another failure of
+    /// the cluster, last one that this host may have caused.
+    pub fn verdict(&self, limits: GapLimits) -> Result<(), Failure> {
+        let promises_kept =
+            |round: &Round| round.lost + round.duplicated + round.phantom + round.stale == 0;
+        let kept = self.rounds.iter().all(promises_kept);
+        if !kept || !self.read_back.clean() || self.stale.count > 0 {
+            return Err(Failure::Failed("the cluster broke its promises".to_owned()));
+        }
+        let (mut failed, mut void) = (None, None);
+        for outcome in self.rounds.iter().flat_map(|round| round.outcomes(limits)) {
+            match outcome {
+                Ok(()) => {}
+                Err(failure @ Failure::Failed(_)) => failed = failed.or(Some(failure)),
+                Err(failure @ Failure::Void(_)) => void = void.or(Some(failure)),
+            }
+        }
+        failed.or(void).map_or(Ok(()), Err)
+    }
+}
+
+/// Maximum time without an acknowledged write; `None` means unlimited.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct GapLimits {
+    /// During the fault.
+    pub fault_ms: Option<u64>,
+    /// From the end of the fault to the end of the round.
+    pub return_ms: Option<u64>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report() -> DrillReport {
+        let round = Round {
+            number: 1,
+            leader: "node1".to_owned(),
+            next_leader: "node2".to_owned(),
+            gap_ms: 40.0,
+            return_gap_ms: 8.0,
+            survivors_gap_ms: 45.0,
+            own_lag_ms: 1.0,
+            failed_writes: 300,
+            back_ms: 200.0,
+            terms: 1,
+            election_while_held: false,
+            election_on_return: false,
+            handed_back: false,
+            stale: 0,
+            lost: 0,
+            duplicated: 0,
+            phantom: 0,
+        };
+        let stale = Violations::default();
+        let read_back = Findings::default();
+        DrillReport { fault: Fault::Stop, rounds: vec![round], read_back, stale }
+    }
+
+    #[test]
+    fn verdict_fails_on_each_violation() {
+        assert_eq!(report().verdict(GapLimits::default()), Ok(()));
+        let breaks: [fn(&mut DrillReport); 7] = [
+            |report| report.rounds[0].lost = 1,
+            |report| report.rounds[0].stale = 1,
+            |report| report.rounds[0].duplicated = 1,
+            |report| report.rounds[0].phantom = 1,
+            |report| report.rounds[0].election_on_return = true,
+            |report| report.read_back.lost.add("gone".to_owned()),
+            |report| report.stale.add("old".to_owned()),
+        ];
+        for break_it in breaks {
+            let mut broken = report();
+            break_it(&mut broken);
+            assert!(broken.verdict(GapLimits::default()).is_err());
+        }
+    }
+
+    #[test]
+    fn each_gap_has_its_own_limit() {
+        let limits = |fault_ms, return_ms| GapLimits { fault_ms, return_ms };
+        assert_eq!(report().verdict(limits(Some(40), Some(8))), Ok(()));
+        assert!(
+            report().verdict(limits(Some(30), None)).unwrap_err().to_string().contains("40.0 ms")
+        );
+        assert!(
+            report().verdict(limits(None, Some(6))).unwrap_err().to_string().contains("8.0 ms")
+        );
+    }
+
+    #[test]
+    fn busy_host_voids_run_but_hides_no_violation() {
+        let mut busy = report();
+        busy.rounds[0].own_lag_ms = 120.0;
+        busy.rounds[0].election_on_return = true;
+        let limits = GapLimits { fault_ms: Some(30), return_ms: None };
+        assert_eq!(busy.verdict(limits).map_err(|why| why.exit_code()), Err(75));
+        busy.rounds[0].lost = 1;
+        assert_eq!(busy.verdict(limits).map_err(|why| why.exit_code()), Err(1));
+        let mut other = report();
+        other.rounds.push(busy.rounds[0].clone());
+        (other.rounds[0].gap_ms, other.rounds[1].lost) = (900.0, 0);
+        assert_eq!(other.verdict(limits).map_err(|why| why.exit_code()), Err(1), "a calm round");
+    }
+}

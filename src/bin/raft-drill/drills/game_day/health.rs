@@ -1,0 +1,224 @@
+//! Records the health that each member reports during a game day, and checks whether it was
+//! correct.
+
+use crate::shared::cluster::survey::is_serving;
+use crate::shared::grpc::{Endpoint, Link};
+use serde::Serialize;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+use tokio::task::JoinHandle;
+
+/// The polling interval for each member.
+const INTERVAL: Duration = Duration::from_millis(20);
+
+/// A member's state, as its gRPC health service reports it to a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Health {
+    /// `leader` and `ready` are SERVING.
+    Leads,
+    /// `ready` is SERVING.
+    Ready,
+    /// It answers that it cannot serve.
+    Unready,
+    /// It does not answer.
+    Silent,
+    /// It was removed, and is no longer polled.
+    Gone,
+}
+
+impl Health {
+    /// The name in the report.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Leads => "leads",
+            Self::Ready => "ready",
+            Self::Unready => "not ready",
+            Self::Silent => "no answer",
+            Self::Gone => "no member",
+        }
+    }
+}
+
+/// A change of the health that a member reports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Change {
+    /// When the response arrived.
+    pub at: Instant,
+    /// The member's index.
+    pub member: usize,
+    /// The new state.
+    pub health: Health,
+}
+
+/// Polls the health of every member, until dropped.
+pub struct HealthWatch {
+    timeline: Arc<Mutex<Timeline>>,
+    tasks: Vec<JoinHandle<()>>,
+}
+
+impl HealthWatch {
+    /// Starts with no members.
+    pub fn start() -> Self {
+        Self { timeline: Arc::default(), tasks: Vec::new() }
+    }
+
+    /// Starts polling one more member.
+    pub fn add(&mut self, endpoint: &Endpoint) {
+        let link = Link::open(endpoint.clone());
+        self.tasks.push(tokio::spawn(watch(link, self.tasks.len(), self.timeline.clone())));
+    }
+
+    /// Stops polling a member that is being removed.
+    pub fn retire(&mut self, member: usize) {
+        self.tasks[member].abort();
+        lock(&self.timeline).note(Change { at: Instant::now(), member, health: Health::Gone });
+    }
+
+    /// The changes so far.
+    pub fn timeline(&self) -> Timeline {
+        lock(&self.timeline).clone()
+    }
+}
+
+impl Drop for HealthWatch {
+    fn drop(&mut self) {
+        for task in &self.tasks {
+            task.abort();
+        }
+    }
+}
+
+fn lock(timeline: &Mutex<Timeline>) -> MutexGuard<'_, Timeline> {
+    timeline.lock().expect("nothing panics with it in hand")
+}
+
+async fn watch(link: Link, member: usize, timeline: Arc<Mutex<Timeline>>) {
+    loop {
+        let health = ask(&link).await;
+        lock(&timeline).note(Change { at: Instant::now(), member, health });
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+async fn ask(link: &Link) -> Health {
+    match (is_serving(link, "ready").await, is_serving(link, "leader").await) {
+        (Ok(true), Ok(true)) => Health::Leads,
+        (Ok(true), Ok(false)) => Health::Ready,
+        (Ok(false), Ok(_)) => Health::Unready,
+        (Err(_), _) | (_, Err(_)) => Health::Silent,
+    }
+}
+
+/// The changes of all members' health, in order.
+#[derive(Clone, Debug, Default)]
+pub struct Timeline {
+    changes: Vec<Change>,
+}
+
+impl Timeline {
+    fn note(&mut self, change: Change) {
+        let last = self.changes.iter().rev().find(|last| last.member == change.member);
+        let news = match last {
+            // A member's timeline begins with its first response.
+            None => change.health != Health::Silent,
+            // `Gone` is final: a response may still have been in flight.
+            Some(last) => ![change.health, Health::Gone].contains(&last.health),
+        };
+        if news {
+            self.changes.push(change);
+        }
+    }
+
+    /// A timeline of `changes`.
+    #[cfg(test)]
+    pub fn of(changes: &[Change]) -> Self {
+        let mut timeline = Self::default();
+        for change in changes {
+            timeline.note(*change);
+        }
+        timeline
+    }
+
+    /// The changes in chronological order.
+    pub fn changes(&self) -> &[Change] {
+        &self.changes
+    }
+
+    /// The time since which all members report correctly: one leads, the others are ready, and the
+    /// `faulty` one reports the given state. Otherwise the error says which report is wrong.
+    pub fn truth(
+        &self,
+        members: &[usize],
+        faulty: Option<(usize, Health)>,
+        name: impl Fn(usize) -> String,
+    ) -> Result<Instant, String> {
+        let (mut since, mut leaders) = (None, 0);
+        for member in members {
+            let last = self.changes.iter().rev().find(|change| change.member == *member);
+            let last = last.ok_or_else(|| format!("{} never answered", name(*member)))?;
+            let right = match faulty.filter(|(faulty, _)| faulty == member) {
+                Some((_, wanted)) => last.health == wanted,
+                None => [Health::Leads, Health::Ready].contains(&last.health),
+            };
+            if !right {
+                let told = last.health.name();
+                return Err(format!("the health of {} was wrong: \"{told}\"", name(*member)));
+            }
+            leaders += usize::from(last.health == Health::Leads);
+            since = since.max(Some(last.at));
+        }
+        let led = since.filter(|_| leaders == 1);
+        led.ok_or_else(|| format!("{leaders} members said that they lead"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn told(changes: &[(u64, usize, Health)]) -> (Instant, Timeline) {
+        let start = Instant::now();
+        let change = |(ms, member, health): &(u64, usize, Health)| Change {
+            at: start + Duration::from_millis(*ms),
+            member: *member,
+            health: *health,
+        };
+        let changes: Vec<Change> = changes.iter().map(change).collect();
+        (start, Timeline::of(&changes))
+    }
+
+    #[test]
+    fn health_changes_are_recorded_from_first_response() {
+        use Health::{Gone, Leads, Ready, Silent};
+        let (_, timeline) =
+            told(&[(0, 0, Silent), (1, 0, Leads), (2, 1, Ready), (3, 0, Leads), (4, 1, Silent)]);
+        let noted = |timeline: &Timeline| -> Vec<_> {
+            timeline.changes().iter().map(|one| (one.member, one.health)).collect()
+        };
+        assert_eq!(noted(&timeline), [(0, Leads), (1, Ready), (1, Silent)]);
+        let (_, timeline) = told(&[(0, 0, Ready), (1, 0, Gone), (2, 0, Ready)]);
+        assert_eq!(noted(&timeline), [(0, Ready), (0, Gone)]);
+    }
+
+    #[test]
+    fn health_converges_when_last_member_reports_correctly() {
+        use Health::{Leads, Ready, Silent};
+        let truth = |changes: &[(u64, usize, Health)], faulty| {
+            let (start, timeline) = told(changes);
+            let since = timeline.truth(&[0, 1, 2], faulty, |member| format!("node{}", member + 1));
+            since.map(|at| (at - start).as_millis())
+        };
+        let whole = [(0, 0, Leads), (0, 1, Ready), (7, 2, Ready)];
+        assert_eq!(truth(&whole, None), Ok(7));
+        assert!(truth(&whole[..2], None).unwrap_err().contains("node3 never answered"));
+        let killed = [&whole[..], &[(50, 0, Silent)]].concat();
+        let faulty = Some((0, Silent));
+        assert!(truth(&killed, faulty).unwrap_err().contains("0 members said"));
+        let led = [&killed[..], &[(80, 1, Leads)]].concat();
+        assert_eq!(truth(&led, faulty), Ok(80));
+        assert!(truth(&led, None).unwrap_err().contains("node1 was wrong: \"no answer\""));
+        let two = [&whole[..], &[(90, 2, Leads)]].concat();
+        assert!(truth(&two, None).unwrap_err().contains("2 members said"));
+    }
+}

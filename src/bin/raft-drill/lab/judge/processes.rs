@@ -1,0 +1,89 @@
+//! What each process of the application has open, for the page.
+
+use super::holdings::Holdings;
+use super::recovery::{absences, is_fresh};
+use super::{Case, Recovery, quoted};
+use crate::lab::fault::{Ms, member_name};
+use crate::lab::record::Record;
+use crate::lab::traffic::directory;
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A process that has ended is shown for this long, unless it lived only for a moment.
+const SHOWN_FOR: Ms = 30_000;
+const MOMENT: Ms = 2000;
+const INSTANCES_MAX: usize = 50;
+
+#[derive(Debug, Default, Serialize)]
+pub struct View {
+    name: String,
+    is_running: bool,
+    /// By the member's name.
+    connections: BTreeMap<String, u32>,
+    /// By the keys, the member of each watch.
+    watches: BTreeMap<String, Vec<String>>,
+    /// The time to live of each lease, by its id.
+    leases: BTreeMap<String, i64>,
+    /// Whether the process holds each lock, or else waits for it.
+    locks: BTreeMap<String, bool>,
+    /// The longest wait for a success since the latest fault began.
+    recovery_ms: Option<Ms>,
+    /// Some part has not recovered from a fault.
+    is_absent: bool,
+}
+
+pub fn views(record: &Record, limit: Ms) -> Vec<View> {
+    let mut views = BTreeMap::new();
+    for (index, process) in record.processes.iter().enumerate().rev() {
+        let is_recent = |at: Ms| at > process.began + MOMENT && at + SHOWN_FOR > record.end;
+        if process.ended.is_none_or(is_recent) && views.len() < INSTANCES_MAX {
+            let open = process.connections.iter().enumerate().filter(|(_, count)| **count > 0);
+            let connections = open.map(|(member, count)| (member_name(member), *count)).collect();
+            let (name, is_running) = (process.name.clone(), process.ended.is_none());
+            views.insert(index, View { name, is_running, connections, ..View::default() });
+        }
+    }
+    let mut edit = |client: &str, change: &mut dyn FnMut(&mut View)| {
+        if let Some(view) = record.clients.get(client).and_then(|index| views.get_mut(index)) {
+            change(view);
+        }
+    };
+    for watch in record.watches.iter().filter(|one| one.ended >= record.end) {
+        let (keys, member) = (quoted(&watch.keys.key), member_name(watch.member));
+        edit(&watch.client, &mut |view| {
+            view.watches.entry(keys.clone()).or_default().push(member.clone());
+        });
+    }
+    let case = Case::new(record, limit);
+    let holdings = Holdings::new(&case);
+    for (id, lease) in holdings.leases.iter().filter(|(id, _)| record.leases.contains(id)) {
+        edit(&lease.renewed.client, &mut |view| {
+            view.leases.insert(format!("{id:x}"), lease.renewed.ttl_s);
+        });
+    }
+    let mut taken = BTreeSet::new();
+    for holding in holdings.all.iter().filter(|one| one.end.is_none()) {
+        let key = &holding.put.key[..];
+        let lock = if holding.is_queued { directory(key) } else { key };
+        let is_held = taken.insert(lock);
+        if let Some(lease) = holdings.leases.get(&holding.put.lease)
+            && (holding.is_queued || holding.is_guarded)
+        {
+            edit(&lease.renewed.client, &mut |view| {
+                view.locks.entry(quoted(lock)).or_insert(is_held);
+            });
+        }
+    }
+    for (recovery, client) in case.waits().pop().unwrap_or_default() {
+        edit(&client, &mut |view| match recovery {
+            Recovery::After(ms) => view.recovery_ms = view.recovery_ms.max(Some(ms)),
+            Recovery::Never => view.is_absent = true,
+        });
+    }
+    for absence in
+        absences(record, 0).iter().filter(|one| one.doubt.is_none() || is_fresh(record, one))
+    {
+        edit(&absence.client, &mut |view| view.is_absent = true);
+    }
+    views.into_values().collect()
+}

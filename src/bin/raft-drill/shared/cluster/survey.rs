@@ -1,0 +1,176 @@
+//! Queries the members for their leader and progress, and waits until they agree or one has caught
+//! up.
+
+use super::control::Cluster;
+use crate::shared::grpc::{self, CallError, Link};
+use raft_node::proto::etcdserverpb::{RangeRequest, RangeResponse, StatusRequest, StatusResponse};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
+
+const ASK_DEADLINE: Duration = Duration::from_millis(500);
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(20);
+const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
+/// The gRPC code of a health check for an unknown service.
+const NOT_FOUND: i32 = 5;
+/// Only a preferred leader knows this service. It serves once the member expects no hand-over.
+const PREFERRED_LEADER: &str = "preferred-leader";
+
+/// The leader and term that the members agree on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Steady {
+    /// The leader's index among the endpoints.
+    pub leader: usize,
+    /// The Raft term.
+    pub term: u64,
+}
+
+impl Steady {
+    /// Whether `next` results from exactly one leadership transfer to `member`.
+    pub fn is_handed_over(self, member: usize, next: Self) -> bool {
+        self.leader != member && next == Self { leader: member, term: self.term + 1 }
+    }
+}
+
+/// The leader and term, if all `members` agree on them and the leader is one of `members`.
+pub async fn steady(links: &[Arc<Link>], members: &[usize]) -> Option<Steady> {
+    let mut agreed: Option<(u64, u64)> = None;
+    let mut leader = None;
+    for member in members {
+        let status = status(&links[*member]).await?;
+        let says = (status.leader, status.raft_term);
+        if status.leader == 0 || agreed.is_some_and(|agreed| agreed != says) {
+            return None;
+        }
+        agreed = Some(says);
+        if status.header?.member_id == status.leader {
+            leader = Some(*member);
+        }
+    }
+    leader.zip(agreed).map(|(leader, (_, term))| Steady { leader, term })
+}
+
+/// Waits for [`steady`].
+pub async fn until_steady(
+    links: &[Arc<Link>],
+    members: &[usize],
+    within: Duration,
+) -> Result<Steady, String> {
+    let begun = Instant::now();
+    loop {
+        if let Some(steady) = steady(links, members).await {
+            return Ok(steady);
+        }
+        if begun.elapsed() > within {
+            return Err(format!("no leader that all agree on within {} s", within.as_secs()));
+        }
+        tokio::time::sleep(ASK_AGAIN_AFTER).await;
+    }
+}
+
+/// Waits until `member` passes every health check, follows `leader`, and has applied what the
+/// leader had at the first query.
+pub async fn until_back(
+    cluster: &Arc<dyn Cluster>,
+    links: &[Arc<Link>],
+    member: usize,
+    leader: usize,
+    within: Duration,
+) -> Result<(), String> {
+    let begun = Instant::now();
+    let mut goal = None;
+    loop {
+        if goal.is_none() {
+            goal = status(&links[leader]).await.map(|status| status.raft_index);
+        }
+        let lacking = match goal {
+            Some(goal) => lacking(cluster, &links[member], member, goal).await?,
+            None => Some("the leader does not answer"),
+        };
+        let Some(lacking) = lacking else {
+            return Ok(());
+        };
+        if begun.elapsed() > within {
+            let name = cluster.name(member);
+            return Err(format!("{name} is not back after {} s: {lacking}", within.as_secs()));
+        }
+        tokio::time::sleep(ASK_AGAIN_AFTER).await;
+    }
+}
+
+/// Why the member has not recovered yet, if it has not.
+async fn lacking(
+    cluster: &Arc<dyn Cluster>,
+    link: &Link,
+    member: usize,
+    goal: u64,
+) -> Result<Option<&'static str>, String> {
+    let Some(status) = status(link).await else {
+        return Ok(Some("it does not answer"));
+    };
+    if status.leader == 0 {
+        return Ok(Some("it knows no leader"));
+    }
+    if status.raft_applied_index < goal {
+        return Ok(Some("it has not caught up"));
+    }
+    if !serves(link).await {
+        return Ok(Some("its gRPC health is not SERVING"));
+    }
+    let read = RangeRequest { key: b"\0"[..].into(), ..Default::default() };
+    if link.unary::<RangeResponse>(grpc::RANGE, &read, ASK_DEADLINE).await.is_err() {
+        return Ok(Some("it answers no linearizable read"));
+    }
+    let cluster = cluster.clone();
+    let healthy = tokio::task::spawn_blocking(move || cluster.is_healthy(member));
+    let healthy = healthy.await.map_err(|stopped| stopped.to_string())??;
+    Ok((!healthy).then_some("docker does not report it healthy"))
+}
+
+/// Checks gRPC health, using the strictest service that the server knows.
+async fn serves(link: &Link) -> bool {
+    for service in [PREFERRED_LEADER, "ready", ""] {
+        match is_serving(link, service).await {
+            Err(CallError::Status { code: NOT_FOUND, .. }) => {}
+            answer => return answer.unwrap_or(false),
+        }
+    }
+    false
+}
+
+/// Whether the member is a preferred leader. If so, this waits until it expects no hand-over.
+pub async fn await_preference(link: &Link, within: Duration) -> Result<bool, String> {
+    let begun = Instant::now();
+    loop {
+        match is_serving(link, PREFERRED_LEADER).await {
+            Ok(true) => return Ok(true),
+            Err(CallError::Status { code: NOT_FOUND, .. }) => return Ok(false),
+            Ok(false) | Err(_) if begun.elapsed() > within => {
+                return Err(format!("a member is not settled after {} s", within.as_secs()));
+            }
+            Ok(false) | Err(_) => tokio::time::sleep(ASK_AGAIN_AFTER).await,
+        }
+    }
+}
+
+/// Whether the member's gRPC health reports `service` as SERVING.
+pub async fn is_serving(link: &Link, service: &str) -> Result<bool, CallError> {
+    is_serving_within(link, service, ASK_DEADLINE).await
+}
+
+/// As [`is_serving`], with another deadline.
+pub async fn is_serving_within(
+    link: &Link,
+    service: &str,
+    deadline: Duration,
+) -> Result<bool, CallError> {
+    let request = HealthCheckRequest { service: service.to_owned() };
+    let answer: HealthCheckResponse = link.unary(HEALTH_CHECK, &request, deadline).await?;
+    Ok(answer.status() == ServingStatus::Serving)
+}
+
+/// `Maintenance.Status`.
+pub async fn status(link: &Link) -> Option<StatusResponse> {
+    link.unary(grpc::STATUS, &StatusRequest::default(), ASK_DEADLINE).await.ok()
+}

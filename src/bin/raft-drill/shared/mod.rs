@@ -1,0 +1,13 @@
+//! What the benchmarks, the drills and the lab have in common.
+
+pub mod cluster;
+#[cfg(test)]
+pub mod fake;
+pub mod grpc;
+pub mod html;
+pub mod lag;
+pub mod launch;
+pub mod median;
+pub mod output;
+pub mod runtime;
+pub mod verdict;
