@@ -1,5 +1,6 @@
 //! `raft-drill lab` from outside. `tests/clients/walk_lab.py` tests its findings on an application.
 
+use std::process::Output;
 use std::time::Duration;
 
 use harness::lab::{self, Lab};
@@ -12,7 +13,7 @@ use tokio::time::timeout;
 const KEY: &str = r#"{"key":"YQ=="}"#;
 const LONG: &str = "--duration-ms=600000";
 /// A patience of one second is too short for a busy host.
-const LENIENT: &str = "--tolerate=stalled,work-stopped,never-recovered";
+pub const LENIENT: &str = "--tolerate=stalled,work-stopped,never-recovered";
 
 async fn post(endpoint: &str, path: &str, body: &str) -> Result<String, String> {
     let exchange = async {
@@ -167,17 +168,23 @@ async fn faults_of_etcds_leader_elect_another() {
 }
 
 /// Runs `script` under one short fault, unless the `options` name a scenario. `put` is a write.
-/// Returns what the lab has printed.
-fn judged(options: &[&str], script: &str, code: i32, conclusion: &str) -> String {
+pub fn run(dir: &TempDir, options: &[&str], script: &str) -> Output {
     let drill = env!("CARGO_BIN_EXE_raft-drill");
     let script = format!("put() {{ '{drill}' put k $$; }}; {script}");
-    let dir = TempDir::new().expect("a temporary directory");
     let mut command = lab::command(dir.path());
-    command.args(["run", "--patience-s=1"]).args(options);
-    if !options.iter().any(|option| option.starts_with("--scenario")) {
-        command.arg("--scenario=client-delay");
+    command.arg("run").args(options);
+    for (name, value) in [("--patience-s", "1"), ("--scenario", "client-delay")] {
+        if !options.iter().any(|option| option.starts_with(name)) {
+            command.args([name, value]);
+        }
     }
-    let output = command.args(["--", "sh", "-c", &script]).output().expect("raft-drill is built");
+    command.args(["--", "sh", "-c", &script]).output().expect("raft-drill is built")
+}
+
+/// Checks the exit code and the reports of a [`run`]. Returns what the lab has printed.
+pub fn judged(options: &[&str], script: &str, code: i32, conclusion: &str) -> String {
+    let dir = TempDir::new().expect("a temporary directory");
+    let output = run(&dir, options, script);
     assert_eq!(output.status.code(), Some(code), "{output:?}");
     let read = |name| std::fs::read_to_string(dir.path().join("lab-report").join(name));
     let [html, junit] = ["report.html", "junit.xml"].map(|name| read(name).expect("a report"));
@@ -259,7 +266,7 @@ fn application_that_stays_unready_fails_and_is_reduced_to_one_fault() {
     let printed =
         judged(&options, script, 1, "FAILED not-ready: the application, at fault 1, reset");
     let (_, repeat) = printed.split_once("This command has repeated it:").expect(&printed);
-    assert!(repeat.contains("rm started' --scenario reset -- sh -c"), "{repeat}");
+    assert!(repeat.contains("rm started' --patience-s 1 --scenario reset -- sh -c"), "{repeat}");
 }
 
 #[tokio::test]

@@ -13,6 +13,7 @@ mod faults;
 mod import;
 mod kubernetes;
 mod lab;
+mod lab_instances;
 mod launcher;
 #[cfg(target_os = "linux")]
 mod launcher_ports;

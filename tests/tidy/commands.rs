@@ -16,6 +16,7 @@ const OWN_HOSTS: Run = Untyped("names the reader's hosts or files; tests/cluster
 const SYSTEMD: Run = Untyped("needs systemd as the host's init");
 const REGISTRY: Run = Untyped("needs an image registry; tests/deploy/chart has the steps");
 const PROCEDURES: Run = Typed("tests/deploy/compose/procedures.rs");
+const LAB_GUIDES: Run = Typed("tests/clients/walk_lab_guides.py");
 const CONSOLE: &str = "```console";
 
 const ROWS: &[Row] = &[
@@ -30,8 +31,10 @@ const ROWS: &[Row] = &[
     ("docs/drills.md", CONSOLE, Typed("tests/deploy/image/start.rs")),
     ("docs/drills.md", "--rounds 20", Untyped("its limits hold only on a quiet machine")),
     ("docs/lab.md", "$ raft-drill lab\n", Untyped("takes fixed ports; tests/cluster takes others")),
+    ("docs/lab.md", "--instances", Untyped("tests/clients runs it on other ports")),
     ("docs/lab.md", "careless.py", Untyped("tests/clients runs it with further options")),
-    ("docs/lab.md", "docker compose", Untyped("needs the reader's application")),
+    ("docs/lab.md", "docker compose", LAB_GUIDES),
+    ("docs/lab-patroni.md", CONSOLE, LAB_GUIDES),
     ("docs/libraries.md", "just lab-libraries", Untyped("takes a quarter of an hour")),
     ("docs/membership.md", CONSOLE, Typed("tests/deploy/compose/manual.rs")),
     ("docs/membership.md", "RAFT_NODE_ID=4", OWN_HOSTS),

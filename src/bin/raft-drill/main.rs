@@ -69,7 +69,7 @@ enum Command {
     /// Every fault and every planned change on the running compose cluster, and a report
     GameDay(game_day::GameDayArgs),
     /// A cluster behind a proxy, with faults on demand, and a verdict on your application
-    Lab(lab::LabArgs),
+    Lab(Box<lab::LabArgs>),
     /// Run one member of a new cluster on loopback, of this project or of etcd
     #[command(hide = true)]
     Member(Member),
@@ -133,7 +133,8 @@ fn secure(command: &Command, tls: TlsFlags, matches: &ArgMatches) -> Result<(), 
 fn main() -> ExitCode {
     let matches = Cli::command().get_matches();
     let Cli { command, tls } = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    if let Err(why) = secure(&command, tls, &matches) {
+    let checked = if let Command::Lab(args) = &command { args.check() } else { Ok(()) };
+    if let Err(why) = checked.and_then(|()| secure(&command, tls, &matches)) {
         output::progress(&format!("raft-drill: {why}"));
         return ExitCode::from(USAGE);
     }
@@ -145,7 +146,7 @@ fn main() -> ExitCode {
         Command::Probe(args) => probe::run(&args),
         Command::Drill(args) => failover::run(&args),
         Command::GameDay(args) => game_day::run(&args),
-        Command::Lab(args) => return lab::main(args),
+        Command::Lab(args) => return lab::main(*args),
         Command::Member(member) => member.exec().map_err(Failure::from),
         Command::Fill(args) => bulk::run_fill(&args).map_err(Failure::from),
         Command::Hash(args) => bulk::run_hash(&args).map_err(Failure::from),

@@ -44,3 +44,20 @@ async fn application_shows_with_its_watch_and_then_its_finding() {
     browser.shows(".instances .state", "not recovered").await;
     browser.shows(".charges", "warning watch-abandoned").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs chromedriver"]
+async fn instance_has_a_lane_and_no_green_state_once_it_has_failed() {
+    let options = ["--ready=test ! -e broken", "--leads=true", "--patience-s=1"];
+    let (browser, lab) = tokio::join!(Browser::start(), Lab::start(&options));
+    browser.open(&lab.addr, "").await;
+    let create = r#"{"create_request":{"key":"YQ=="}}"#;
+    let mut watch = Exchange::begin(&lab.endpoints[1], "/v3/watch", "", Some(create)).await;
+    watch.until("created").await;
+    browser.shows(".lanes > svg", "leads").await;
+    browser.press("Client delay").await;
+    std::fs::write(lab.dir.path().join("broken"), "").expect("a file");
+    browser.shows(".lanes > svg", "leads, then down").await;
+    browser.shows(".charges", "FAILED not-ready").await;
+    browser.shows(".instances .state", "failed").await;
+}

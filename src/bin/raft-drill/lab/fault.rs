@@ -1,13 +1,16 @@
 //! The faults, and what each does to the bytes that pass the proxy.
 
+use super::instance::InstanceId;
+pub use super::instance::Ms;
 use crate::shared::cluster::control;
 pub use crate::shared::cluster::processes::member_name;
 use clap::{Args, ValueEnum};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Value, json};
 use std::time::Duration;
 
-/// Milliseconds since the start of the lab.
-pub type Ms = u64;
+/// The durations that a fault may have.
+pub const DURATIONS: std::ops::RangeInclusive<Ms> = 100..=3_600_000;
 
 /// Begins the note of a fault that the lab could not play to its end.
 pub const FAILED: &str = "failed: ";
@@ -58,6 +61,14 @@ pub enum Kind {
     ExpireTokens,
     /// The application's tokens become invalid, and its connections are reset
     ForgetTokens,
+    /// One instance of the application crashes, and starts again after the takeover
+    KillInstance,
+    /// One instance of the application hangs beyond its lease
+    FreezeInstance,
+    /// One instance of the application reaches no member, and keeps running
+    CutOff,
+    /// One instance of the application starts again while all members are down
+    ColdStart,
 }
 
 /// Where a fault acts.
@@ -68,6 +79,7 @@ pub enum Group {
     Network,
     Clients,
     Protocol,
+    Instances,
 }
 
 impl Kind {
@@ -97,12 +109,29 @@ impl Kind {
             | Self::WithholdKeepAlives
             | Self::ExpireTokens
             | Self::ForgetTokens => Group::Protocol,
+            Self::KillInstance | Self::FreezeInstance | Self::CutOff | Self::ColdStart => {
+                Group::Instances
+            }
         }
     }
 
     /// Whether the fault always concerns all members.
     pub fn is_global(self) -> bool {
         matches!(self, Self::Outage | Self::LoseQuorum | Self::Compact) || self.ends_tokens()
+    }
+
+    pub fn hits_instance(self) -> bool {
+        self.group() == Group::Instances
+    }
+
+    /// Whether all members are down.
+    pub fn is_outage(self) -> bool {
+        matches!(self, Self::Outage | Self::ColdStart)
+    }
+
+    /// Whether the fault ends once its instance has lost its lease, unless the user gives a time.
+    pub fn has_goal(self) -> bool {
+        self.hits_instance() && !self.is_outage()
     }
 
     pub fn ends_tokens(self) -> bool {
@@ -113,7 +142,9 @@ impl Kind {
     pub fn of_process(self) -> Option<control::Fault> {
         match self {
             Self::Stop => Some(control::Fault::Stop),
-            Self::Kill | Self::LoseDisk | Self::Outage => Some(control::Fault::Kill),
+            Self::Kill | Self::LoseDisk | Self::Outage | Self::ColdStart => {
+                Some(control::Fault::Kill)
+            }
             Self::Freeze => Some(control::Fault::Freeze),
             _ => None,
         }
@@ -127,7 +158,7 @@ impl Kind {
 
     /// Whether the members' ports refuse connections, so that a client's attempts leave no trace.
     pub fn refuses(self) -> bool {
-        matches!(self, Self::Stop | Self::Kill | Self::LoseDisk | Self::Outage)
+        matches!(self, Self::Stop | Self::Kill | Self::LoseDisk) || self.is_outage()
     }
 
     /// Whether the fault makes sense only for a member that votes.
@@ -139,7 +170,7 @@ impl Kind {
         match self {
             Self::Silent => "busiest",
             Self::PeerDelay => "leader",
-            _ if self.needs_member() => "leader",
+            _ if self.needs_member() || self.hits_instance() => "leader",
             _ => "all",
         }
     }
@@ -149,7 +180,11 @@ impl Kind {
             Self::HandOver | Self::Reset | Self::ExpireTokens | Self::ForgetTokens => 100,
             // Outlasts the usual budgets for retries.
             Self::Outage => 25_000,
-            Self::WithholdKeepAlives => 120_000,
+            Self::WithholdKeepAlives | Self::KillInstance | Self::FreezeInstance | Self::CutOff => {
+                120_000
+            }
+            // Outlasts the usual timeouts for a first connection.
+            Self::ColdStart => 12_000,
             _ => 5000,
         }
     }
@@ -162,40 +197,51 @@ pub struct Request {
     /// The fault
     #[arg(value_enum)]
     pub kind: Kind,
-    /// node1, node2, …, leader, follower, busiest, watched, pinned or all [default: by fault]
+    /// node1, node2, …, leader, follower, busiest, watched, pinned or all; for an instance: leader,
+    /// standby or its number [default: by fault]
+    #[serde(default, deserialize_with = "name_or_number")]
     pub target: Option<String>,
-    /// How long the fault lasts [default: 5000 for most faults]
+    /// How long the fault lasts [default: 5000 for most faults; for an instance, beyond its lease]
     #[arg(long, value_name = "MS")]
     pub duration_ms: Option<Ms>,
     /// For the delays: the time added in each direction [default: 100]
     #[arg(long, value_name = "MS")]
     pub delay_ms: Option<Ms>,
+    /// The duration that a schedule has chosen, which applies if the user gives none.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub planned_ms: Option<Ms>,
+}
+
+fn name_or_number<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
+    Ok(Option::<Value>::deserialize(from)?.map(|target| match target {
+        Value::String(name) => name,
+        other => other.to_string(),
+    }))
 }
 
 /// A fault that has begun.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug)]
 pub struct Fault {
     /// Its position among all faults.
     pub id: usize,
     pub kind: Kind,
-    /// The index of the member; none for all members.
-    #[serde(rename = "target", serialize_with = "serialize_target")]
+    /// The index of the member; none for all members, and for a fault of an instance.
     pub member: Option<usize>,
-    #[serde(skip)]
+    pub instance: Option<InstanceId>,
+    /// The target as the request has named it, such as `standby`.
+    pub aim: Option<String>,
     pub delay: Duration,
-    #[serde(rename = "from_ms")]
+    /// The duration, if the user has given one.
+    pub duration: Option<Ms>,
     pub from: Ms,
     /// The planned end, until the fault has ended.
-    #[serde(rename = "to_ms")]
     pub to: Ms,
     pub ended: bool,
+    /// Some processes of a frozen instance go on.
+    pub has_survivors: bool,
     /// What the fault achieved, or why it failed.
     pub note: String,
-}
-
-#[allow(clippy::ref_option, reason = "the form that serde calls")]
-fn serialize_target<S: serde::Serializer>(at: &Option<usize>, to: S) -> Result<S::Ok, S::Error> {
-    to.serialize_str(&at.map_or_else(|| "all".to_owned(), member_name))
 }
 
 /// One direction of a connection.
@@ -208,12 +254,31 @@ pub enum Hop {
 
 impl Fault {
     pub fn concerns(&self, member: usize) -> bool {
-        self.member.is_none_or(|own| own == member)
+        !self.kind.has_goal() && self.member.is_none_or(|own| own == member)
+    }
+
+    /// The target, as a request names it.
+    pub fn target(&self) -> Option<String> {
+        self.member.map(member_name).or(self.instance.map(InstanceId::number))
     }
 
     pub fn title(&self) -> String {
         let kind = self.kind.name();
-        self.member.map_or(kind.clone(), |member| format!("{kind} {}", member_name(member)))
+        match (self.member, self.instance) {
+            (Some(member), _) => format!("{kind} {}", member_name(member)),
+            (_, Some(id)) if kind.ends_with("-instance") => format!("{kind} {}", id.number()),
+            (_, Some(id)) => format!("{kind} {id}"),
+            (None, None) => kind,
+        }
+    }
+
+    /// The fault as the API gives it.
+    pub fn json(&self) -> Value {
+        json!({
+            "id": self.id, "kind": self.kind, "target": self.target().as_deref().unwrap_or("all"),
+            "instance": self.instance, "title": self.title(), "from_ms": self.from,
+            "to_ms": self.to, "ended": self.ended, "note": self.note,
+        })
     }
 
     /// The delay of bytes on `hop` in a cluster of `size` voters; none while they are held back.
@@ -252,7 +317,20 @@ pub fn passage(active: &[Fault], hop: Hop, size: usize) -> Option<Duration> {
 impl Fault {
     pub fn sample(kind: Kind, member: Option<usize>, from: Ms, to: Ms) -> Self {
         let delay = Duration::from_millis(100);
-        Self { id: 0, kind, member, delay, from, to, ended: true, note: String::new() }
+        Self {
+            id: 0,
+            kind,
+            member,
+            instance: None,
+            aim: None,
+            delay,
+            duration: None,
+            from,
+            to,
+            ended: true,
+            has_survivors: false,
+            note: String::new(),
+        }
     }
 }
 
@@ -293,6 +371,15 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn target_in_json_is_a_name_or_a_number() {
+        let target = |json| serde_json::from_value::<Request>(json).unwrap().target;
+        assert_eq!(target(json!({"kind": "cut-off", "target": 2})).as_deref(), Some("2"));
+        assert_eq!(target(json!({"kind": "kill", "target": "node2"})).as_deref(), Some("node2"));
+        assert_eq!(target(json!({"kind": "kill", "target": null})), None);
+        assert_eq!(target(json!({"kind": "kill"})), None);
     }
 
     #[test]

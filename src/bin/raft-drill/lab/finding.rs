@@ -28,6 +28,11 @@ impl Finding {
         Self { rule, client, at: call.sent, method: Some(call.method), key, what, doubt }
     }
 
+    /// A finding that no single call shows.
+    pub fn without_call(rule: Rule, client: &str, at: Ms, what: String) -> Self {
+        Self { rule, client: client.into(), at, method: None, key: Vec::new(), what, doubt: None }
+    }
+
     pub fn is_like(&self, other: &Self) -> bool {
         (self.rule, &self.client, &self.key) == (other.rule, &other.client, &other.key)
     }
@@ -54,6 +59,8 @@ pub enum Rule {
     RegistrationUnleased,
     SelfDeadlock,
     LeaseNotRenewed,
+    TwoLeaders,
+    NoLeader,
 }
 
 impl Rule {
@@ -136,6 +143,16 @@ impl Rule {
                 "Keep the lease alive for as long as you hold the lock, and stop the work when the \
                  lease ends."
             }
+            Self::TwoLeaders => {
+                "Lead only until a deadline: the time of the last keep-alive that succeeded, plus \
+                 the time to live (Go: until `session.Done()`). After a campaign, check that your \
+                 key still exists. A daemon that outlives a frozen instance needs a watchdog."
+            }
+            Self::NoLeader => {
+                "After any error, and when the lease has ended, revoke the lease and campaign \
+                 again under a new one, without a limit on the attempts. If a takeover is only \
+                 slow, raise --patience-s."
+            }
         }
     }
 
@@ -152,7 +169,11 @@ impl Rule {
             | Self::KeepAliveStopped
             | Self::RegistrationLost
             | Self::RegistrationUnleased => "clients.md#leases",
-            Self::DeposedHolder | Self::SelfDeadlock | Self::LeaseNotRenewed => "clients.md#locks",
+            Self::DeposedHolder
+            | Self::SelfDeadlock
+            | Self::LeaseNotRenewed
+            | Self::TwoLeaders
+            | Self::NoLeader => "clients.md#locks",
             Self::NeverRecovered
             | Self::WriteRepeated
             | Self::NotReady

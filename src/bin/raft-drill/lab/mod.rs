@@ -2,11 +2,14 @@
 //!
 //! `setup` starts the `members` as processes, and every connection to them passes the `proxy`. The
 //! `testbed` begins and ends each `fault`, for the `server` or for the schedule of a `run`. The
-//! `wire` and the `monitor` fill the `record`, in which the `judge` finds mistakes. The `verdict`
-//! weighs them, and the `report` shows it.
+//! probes of the `application`, the `wire` and the `monitor` fill the `record`, in which the
+//! `judge` finds mistakes. The `verdict` weighs each `finding`, and the `report` shows the verdict.
 
+mod application;
 mod fault;
 mod finding;
+mod instance;
+mod instance_faults;
 mod judge;
 mod load;
 mod login;
@@ -24,16 +27,17 @@ mod stage;
 mod testbed;
 mod traffic;
 mod verdict;
+mod waiting;
 mod wire;
 
 use crate::shared::{output, runtime};
 use clap::{Arg, Args, Subcommand};
 use raft_node::cli::client::TlsFlags;
 use report::Report;
-use setup::{Lab, Setup};
+use setup::{Mode, Setup};
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
-use verdict::{Outcome, Standard};
+use verdict::Outcome;
 
 const USUAL_URL: &str = "http://127.0.0.1:2378";
 
@@ -55,45 +59,66 @@ pub struct LabArgs {
     load: bool,
 }
 
+#[derive(Args)]
+struct Address {
+    #[arg(long, help = "The lab's address [default: $LAB_URL, or http://127.0.0.1:2378]")]
+    url: Option<String>,
+}
+
+impl Address {
+    fn url(self) -> String {
+        let exported = || std::env::var(setup::URL_VARIABLE).ok().filter(|url| !url.is_empty());
+        self.url.or_else(exported).unwrap_or_else(|| USUAL_URL.to_owned())
+    }
+}
+
 #[derive(Subcommand)]
 enum Command {
     /// Cause a fault in the lab that runs
     Fault {
         #[command(flatten)]
         request: fault::Request,
-        /// The lab's address
-        #[arg(long, default_value = USUAL_URL)]
-        url: String,
+        #[command(flatten)]
+        lab: Address,
     },
     /// End all faults, and wait until all members are ready
     Heal {
-        /// The lab's address
-        #[arg(long, default_value = USUAL_URL)]
-        url: String,
+        #[command(flatten)]
+        lab: Address,
     },
     /// Run a command under a schedule of faults, and judge what its clients did
     Run {
         #[command(flatten)]
-        setup: Setup,
+        setup: Box<Setup>,
         #[command(flatten)]
         run: Box<run::RunArgs>,
     },
+}
+
+impl LabArgs {
+    /// Finds the mistakes in the command line that need more than one option to show.
+    pub fn check(&self) -> Result<(), String> {
+        match &self.command {
+            Some(Command::Run { setup, .. }) => setup.application.check(),
+            _ => self.setup.application.check(),
+        }
+    }
 }
 
 pub fn main(LabArgs { command, setup, load }: LabArgs) -> ExitCode {
     let outcome = match command {
         None => serve(&setup, load).map(|()| Outcome::Passed),
         Some(Command::Run { setup, run }) => Ok(run.run(&setup)),
-        Some(Command::Fault { request, url }) => {
+        Some(Command::Fault { request, lab }) => {
             let body = serde_json::to_string(&request).expect("plain fields");
-            server::call(&url, http::Method::POST, body).map(|fault| {
+            server::call(&lab.url(), http::Method::POST, body).map(|fault| {
                 let target = fault["target"].as_str().unwrap_or_default();
                 output::line(&format!("{} {target}", request.kind.name()));
                 Outcome::Passed
             })
         }
-        Some(Command::Heal { url }) => {
-            server::call(&url, http::Method::DELETE, String::new()).map(|_| Outcome::Passed)
+        Some(Command::Heal { lab }) => {
+            server::call(&lab.url(), http::Method::DELETE, String::new()).map(|_| Outcome::Passed)
         }
     };
     match outcome {
@@ -109,15 +134,13 @@ pub fn main(LabArgs { command, setup, load }: LabArgs) -> ExitCode {
 
 /// Ends with the verdict, which does not change the exit code.
 fn serve(setup: &Setup, has_load: bool) -> Result<(), String> {
-    let (stage, standard) = (setup.stage(false), Standard::default());
+    let (stage, standard) = (setup.stage(Mode::ByHand), setup.application.standard());
     let record = runtime::runtime().block_on(async {
         let interrupted = interruption()?;
-        let Lab { site, url, environment } = setup.start(stage.clone(), standard.clone()).await?;
-        site.load.figures().running = has_load;
-        for (name, value) in environment {
-            output::line(&format!("export {name}={}", shell::quoted(&value)));
-        }
-        output::line(&format!("The lab is ready at {url}"));
+        let lab = setup.start(stage.clone(), Mode::ByHand).await?;
+        lab.site.load.figures().running = has_load;
+        lab.print_exports();
+        output::line(&format!("The lab is ready at {}", lab.url));
         interrupted.await;
         let mut record = stage.record().clone();
         record.close(stage.now());
@@ -125,13 +148,7 @@ fn serve(setup: &Setup, has_load: bool) -> Result<(), String> {
     })?;
     if !record.calls.is_empty() {
         let verdict = verdict::decide(&record, &standard);
-        let mut words = shell::own_words();
-        words.retain(|word| word != "--load");
-        words.insert(2, "run".to_owned());
-        words.extend(["--", "YOUR-COMMAND"].map(str::to_owned));
-        let repeats = run::reduce::suggestions(&record, &verdict, &words);
-        let title = "The verdict on your application".to_owned();
-        Report { record: &record, verdict: &verdict, title, manual: None, repeats }.print();
+        Report::of_open_lab(&record, &verdict).print();
     }
     Ok(())
 }

@@ -1,7 +1,8 @@
 //! Records what the cluster really does, by connections that no fault touches.
 
+use super::application::procfs;
 use super::fault::{Ms, member_name};
-use super::proxy::owner;
+use super::instance::{InstanceId, Roster};
 use super::record::{Election, Record, Role};
 use super::stage::Stage;
 use super::traffic::Change;
@@ -45,8 +46,18 @@ pub fn start(stage: &Arc<Stage>, links: &[Arc<Link>]) {
 async fn follow_processes(stage: Arc<Stage>) {
     loop {
         sleep(LEASES_INTERVAL).await;
-        for process in stage.record().processes.iter_mut().filter(|one| one.ended.is_none()) {
-            process.ended = process.pid.filter(|pid| !owner::runs(*pid)).map(|_| stage.now());
+        let (now, record) = (stage.now(), &mut *stage.record());
+        let mut present = BTreeSet::new();
+        for process in record.processes.iter_mut().filter(|one| one.ended.is_none()) {
+            process.ended = process.pid.filter(|pid| !procfs::runs(*pid)).map(|_| now);
+            present.extend(process.instance.filter(|_| process.ended.is_none()));
+        }
+        if matches!(record.roster, Roster::Declared | Roster::Discovered) {
+            for (index, instance) in record.instances.iter_mut().enumerate() {
+                if !present.contains(&InstanceId::from_index(index)) {
+                    instance.end_life(now);
+                }
+            }
         }
     }
 }

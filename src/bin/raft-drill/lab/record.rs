@@ -2,6 +2,7 @@
 
 use super::fault::{Fault, Kind, Ms};
 use super::finding::Finding;
+use super::instance::{Answer, Instance, InstanceId, Period, Question, Roster};
 use super::secrets::Secrets;
 use super::traffic::{Call, Change, Connection, Keys, Watch};
 use serde::Serialize;
@@ -15,7 +16,7 @@ const BYTES_MAX: usize = 512 << 20;
 
 const TOO_MUCH: &str = "the traffic outgrew the lab's record of 512 MiB: lower the load";
 
-/// The client's name for the lab's own load and for `--ready`, whose calls are not recorded.
+/// The client's name for the lab's own load and for the probes, whose calls are not recorded.
 pub const LAB: &str = "the lab";
 
 #[derive(Clone, Default)]
@@ -40,13 +41,16 @@ pub struct Record {
     pub leases: BTreeSet<i64>,
     pub lease_ends: BTreeMap<i64, Ms>,
 
+    pub roster: Roster,
+    pub instances: Vec<Instance>,
+
     /// For each member, the requests since the last fault.
     pub requests: Vec<u64>,
     pub processes: Vec<Process>,
     /// The process of each client. A client is the part of a process with one user agent.
     pub clients: BTreeMap<Arc<str>, usize>,
-    /// The process group of `--ready`.
-    pub probe: Option<i32>,
+    /// The process groups of the probes that run.
+    pub probes: BTreeSet<i32>,
     /// The calls that have no response yet, and the watches that have not ended, by a serial
     /// number.
     pub open_calls: BTreeMap<u64, Call>,
@@ -79,20 +83,23 @@ pub struct Record {
 
 /// What became of the command and the schedule of a run.
 #[derive(Clone, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent options")]
 pub struct Course {
     /// The number of faults in the schedule.
     pub planned: usize,
     /// The faults of the scenario that this lab cannot play, and why.
     pub omitted: Vec<(Kind, &'static str)>,
     pub needs_login: bool,
+    pub asks_ready: bool,
+    pub asks_leads: bool,
     /// The lab changes the watched keys, and has held that back until the first fault.
     pub changes_watched: bool,
-    /// When the command had exited, and was started again.
+    /// The first key that the lab has created, because it found no watched key to write again.
+    pub invented_key: Option<Vec<u8>>,
+    /// When the command had exited by itself, and was started again.
     pub restarts: Vec<Ms>,
-    /// Those of the `restarts` that followed a failure.
+    /// When the command exited by itself with a failure.
     pub crashes: Vec<Ms>,
-    /// How often `--ready` was asked after a fault.
-    pub ready_checks: usize,
     /// What was proved before the next fault began, which may have healed it.
     pub findings: Vec<Finding>,
     /// How the command, `--ready` or `--verify` failed.
@@ -109,6 +116,7 @@ pub struct Process {
     pub name: String,
     pub program: String,
     pub pid: Option<i32>,
+    pub instance: Option<InstanceId>,
     /// The time of its first connection.
     pub began: Ms,
     pub ended: Option<Ms>,
@@ -135,6 +143,73 @@ impl Record {
 
     pub fn process_of(&self, client: &str) -> Option<&Process> {
         self.clients.get(client).map(|at| &self.processes[*at])
+    }
+
+    pub fn instance_of(&self, client: &str) -> Option<InstanceId> {
+        self.process_of(client)?.instance
+    }
+
+    pub fn numbered(&self) -> impl Iterator<Item = (InstanceId, &Instance)> {
+        self.instances.iter().enumerate().map(|(index, one)| (InstanceId::from_index(index), one))
+    }
+
+    /// The instance's name in reports.
+    pub fn name_of(&self, id: InstanceId) -> String {
+        if self.roster == Roster::Whole { "the application".to_owned() } else { id.to_string() }
+    }
+
+    /// Notes that the process at `index` is a client. An instance that the lab has not started
+    /// begins its life with that, because a mere health check must not take a number.
+    pub fn enrol(&mut self, index: usize, now: Ms) {
+        let Process { pid, instance: claimed, .. } = self.processes[index];
+        let vacant = self.instances.iter().position(|one| !one.is_running());
+        let id = match self.roster {
+            Roster::Whole | Roster::Started => return,
+            Roster::Declared => {
+                claimed.or(vacant.filter(|_| pid.is_none()).map(InstanceId::from_index))
+            }
+            Roster::Discovered => {
+                let free = vacant.unwrap_or(self.instances.len());
+                claimed.or((free < InstanceId::MAX).then(|| InstanceId::from_index(free)))
+            }
+        };
+        if let Some(id) = id.filter(|_| self.roster == Roster::Discovered) {
+            self.instances.resize_with(self.instances.len().max(id.index() + 1), Instance::default);
+        }
+        self.processes[index].instance = id.filter(|id| id.index() < self.instances.len());
+        if let Some(id) = self.processes[index].instance {
+            self.instances[id.index()].begin_life(now);
+        }
+    }
+
+    /// A late yes of `--ready` is downtime until its answer.
+    pub fn add_answer(
+        &mut self,
+        id: InstanceId,
+        question: Question,
+        mut time: Range<Ms>,
+        answer: Answer,
+        wording: String,
+    ) {
+        let is_repeated = self.instances[id.index()].answers(question).latest() == Some(answer);
+        if self.end != 0 || !is_repeated && !self.admits(size_of::<Period>() + wording.len()) {
+            return;
+        }
+        let answers = self.instances[id.index()].answers(question);
+        if answer == Answer::Yes {
+            if self.faults.is_empty() || answers.usual_time.is_none() {
+                answers.learn_time(time.end - time.start);
+            }
+            if let Some(delay) = answers.delay(&time).filter(|_| question == Question::Ready) {
+                time.start = delay.end;
+                answers.add(delay, Answer::No, "answered late".to_owned());
+            }
+        }
+        answers.add(time, answer, wording);
+    }
+
+    pub fn has_traffic(&self) -> bool {
+        !self.calls.is_empty() || self.open_calls.values().any(|call| *call.client != *LAB)
     }
 
     /// Ends the run `now`, with all calls and watches that are still open.
@@ -173,6 +248,10 @@ impl Record {
         let is_late = self.end != 0 && call.sent >= self.end;
         let bytes = size_of::<Call>() + call.key.len() + reads;
         if !is_late && *call.client != *LAB && self.admits(bytes) {
+            let id = self.instance_of(&call.client).filter(|_| call.is_served());
+            if let Some(life) = id.and_then(|id| self.instances[id.index()].lives.last_mut()) {
+                life.served.get_or_insert(call.ended);
+            }
             self.calls.push(call);
         }
     }
@@ -211,6 +290,42 @@ pub struct Election {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn client_gets_the_number_that_it_names_or_a_free_one() {
+        let numbers = |roster, declared: usize| {
+            let instances = vec![Instance::default(); declared];
+            let mut record = Record { roster, instances, ..Record::default() };
+            let clients =
+                [(Some(7), Some("2")), (Some(8), None), (None, None), (Some(9), Some("5"))];
+            clients.map(|(pid, named)| {
+                let instance = named.and_then(InstanceId::parse);
+                record.processes.push(Process { pid, instance, ..Process::default() });
+                record.enrol(record.processes.len() - 1, 0);
+                record.processes.last().unwrap().instance.map_or("-".into(), InstanceId::number)
+            })
+        };
+        assert_eq!(numbers(Roster::Discovered, 0), ["2", "1", "3", "5"]);
+        assert_eq!(numbers(Roster::Declared, 2), ["2", "-", "1", "-"]);
+    }
+
+    #[test]
+    fn late_yes_is_downtime_and_a_usually_slow_yes_is_not() {
+        let downtime = |usual: Ms, question| {
+            let mut record = Record { instances: vec![Instance::default()], ..Record::default() };
+            let ask = |record: &mut Record, time| {
+                record.add_answer(InstanceId::FIRST, question, time, Answer::Yes, String::new());
+            };
+            ask(&mut record, 0..20_000);
+            (0..20).for_each(|_| ask(&mut record, 20_000..20_000 + usual));
+            record.faults.push(Fault::sample(Kind::Reset, None, 30_000, 30_001));
+            ask(&mut record, 30_000..34_000);
+            let times = record.instances[0].answers(question).times(Answer::No, 60_000);
+            times.map(|time| time.end - time.start).sum::<Ms>()
+        };
+        assert_eq!(downtime(100, Question::Ready), 3900);
+        assert_eq!([downtime(3000, Question::Ready), downtime(100, Question::Leads)], [0, 0]);
+    }
 
     #[test]
     fn record_stops_at_its_bound() {

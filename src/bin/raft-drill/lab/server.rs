@@ -1,12 +1,13 @@
 //! The lab's page and its JSON API, and the client of `lab fault`.
 
-use super::fault::{Kind, Request, member_name};
-use super::judge::processes;
+use super::fault::{Fault, Kind, Request, member_name};
+use super::judge::{probes, processes, warm_up};
 use super::load::Load;
 use super::record::Record;
 use super::report::Report;
 use super::testbed::Testbed;
 use super::verdict::{self, Standard};
+use super::waiting;
 use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
@@ -30,6 +31,9 @@ const SHOWN_MAX: usize = 200;
 /// page of a long run leaves the CPU to the application.
 const VIEW_LIFETIME: u32 = 10;
 
+const SCHEDULED: &str = "this run follows its schedule alone: to cause faults and to ask for the \
+                         verdict yourself, give it --scenario none";
+
 const POLICY: &str = "default-src 'self'; require-trusted-types-for 'script'; base-uri 'none'; \
                       frame-ancestors 'none'";
 
@@ -48,7 +52,7 @@ macro_rules! files {
 /// The page imports the console's modules by their place in the source tree, so that the type
 /// checker finds them. A browser ends that path's `..` at the root.
 const FILES: &[(&str, &str)] = files![
-    "index.html", "lab.css", "lab.js", "application.js";
+    "index.html", "lab.css", "lab.js", "application.js", "timeline.js";
     "console.css", "icon.svg", "cluster/axis.js", "cluster/lanes.js", "lib/dom.js",
     "lib/format.js", "lib/widgets.js"
 ];
@@ -60,6 +64,8 @@ pub struct Site {
     pub endpoints: Vec<String>,
     /// The advertised host name.
     pub host: String,
+    /// A schedule causes the faults, and no user.
+    pub has_schedule: bool,
     pub standard: Standard,
     /// The latest view of the application, and until when it is served.
     pub application: Arc<Mutex<Option<(String, Instant)>>>,
@@ -70,6 +76,8 @@ impl Site {
         let mut router = axum::Router::new()
             .route("/api/state", get(state))
             .route("/api/application", get(application))
+            .route("/api/verdict", get(final_verdict))
+            .route("/api/junit.xml", get(junit))
             .route("/api/faults", post(inject).delete(heal))
             .route("/api/load", post(set_load));
         for &(path, content) in FILES {
@@ -99,8 +107,8 @@ async fn guard(State(site): State<Site>, request: axum::extract::Request, next: 
     if let Err(why) = check_origin(request.headers(), &site.host) {
         return refusal(StatusCode::FORBIDDEN, why);
     }
-    if request.method() != Method::GET && site.testbed.stage.is_scheduled {
-        return refusal(StatusCode::CONFLICT, "a run follows its schedule alone");
+    if request.method() != Method::GET && site.has_schedule {
+        return refusal(StatusCode::CONFLICT, SCHEDULED);
     }
     next.run(request).await
 }
@@ -133,8 +141,18 @@ fn latest<T>(all: &[T]) -> &[T] {
     &all[all.len().saturating_sub(SHOWN_MAX)..]
 }
 
+fn lane_json(lane: &probes::Lane) -> Value {
+    let periods = latest(&lane.periods).iter().map(|(state, time)| {
+        let state = state.name();
+        json!({"state": state, "from_ms": time.start, "to_ms": time.end})
+    });
+    json!({"number": lane.id, "name": lane.name, "periods": periods.collect::<Vec<_>>()})
+}
+
 async fn state(State(site): State<Site>) -> Json<Value> {
     let stage = &site.testbed.stage;
+    let mut kinds = Kind::value_variants().to_vec();
+    kinds.retain(|kind| site.testbed.obstacle(*kind).is_none());
     let (now, record) = (stage.now(), stage.record());
     let member = |(at, endpoint): (usize, &String)| {
         let periods: Vec<Value> = record
@@ -149,17 +167,17 @@ async fn state(State(site): State<Site>) -> Json<Value> {
             "duration_ms": kind.default_duration(),
         })
     };
-    let kinds =
-        Kind::value_variants().iter().filter(|kind| site.testbed.obstacle(**kind).is_none());
     Json(json!({
         "now_ms": now,
-        "is_scheduled": stage.is_scheduled,
+        "is_scheduled": site.has_schedule,
+        "awaited": warm_up::awaited(&record, now).map(|awaited| awaited.describe(&record)),
+        "instances": probes::lanes(&record, now).iter().map(lane_json).collect::<Vec<_>>(),
         "system": site.testbed.system(),
         "leader": record.leader.map(member_name),
         "members": site.endpoints.iter().enumerate().map(member).collect::<Vec<_>>(),
         "elections": latest(&record.elections),
-        "faults": latest(&record.faults),
-        "kinds": kinds.map(kind).collect::<Vec<_>>(),
+        "faults": latest(&record.faults).iter().map(Fault::json).collect::<Vec<_>>(),
+        "kinds": kinds.iter().map(kind).collect::<Vec<_>>(),
         "load": *site.load.figures(),
     }))
 }
@@ -169,7 +187,9 @@ async fn application(State(site): State<Site>) -> Response {
     let mut latest = site.application.lock().await;
     let blind_spot = stage.record().blind_spot;
     let view = match (blind_spot, &*latest) {
-        (Some(why), _) => json!({"instances": [], "findings": [], "blind_spot": why}).to_string(),
+        (Some(why), _) => {
+            json!({"instances": [], "findings": [], "faults": [], "blind_spot": why}).to_string()
+        }
         (None, Some((view, until))) if began < *until => view.clone(),
         (None, _) => {
             let standard = site.standard.clone();
@@ -184,9 +204,46 @@ fn view(record: &Record, standard: &Standard) -> String {
     let verdict = &verdict::decide(record, standard);
     let report =
         Report { record, verdict, title: String::new(), manual: None, repeats: Vec::new() };
-    let instances = processes::views(record, standard.limit);
-    let view = json!({"instances": instances, "findings": report.findings(), "blind_spot": null});
+    let instances = processes::views(record, standard.limit, &verdict.culprits());
+    let view = json!({
+        "instances": instances, "findings": report.findings(), "faults": latest(&report.faults()),
+        "blind_spot": null,
+    });
     record.secrets.redact(&view.to_string())
+}
+
+#[derive(Clone, Copy)]
+enum Format {
+    Json,
+    JUnit,
+}
+
+async fn final_verdict(State(site): State<Site>) -> Response {
+    conclude(&site, Format::Json).await
+}
+
+async fn junit(State(site): State<Site>) -> Response {
+    conclude(&site, Format::JUnit).await
+}
+
+/// Answers once the application has had its time, because an earlier pass would prove nothing.
+async fn conclude(site: &Site, format: Format) -> Response {
+    let (stage, standard) = (&site.testbed.stage, site.standard.clone());
+    if site.has_schedule {
+        return refusal(StatusCode::CONFLICT, SCHEDULED);
+    }
+    if let Err(why) = waiting::for_verdict(stage, standard.limit).await {
+        return refusal(StatusCode::SERVICE_UNAVAILABLE, &why);
+    }
+    let judge = move |record: &Record| {
+        let verdict = verdict::decide(record, &standard);
+        let report = Report::of_open_lab(record, &verdict);
+        match format {
+            Format::Json => ([(header::CONTENT_TYPE, "application/json")], report.json()),
+            Format::JUnit => ([(header::CONTENT_TYPE, "application/xml")], report.junit()),
+        }
+    };
+    stage.review(judge).await.into_response()
 }
 
 async fn inject(State(site): State<Site>, body: Bytes) -> Response {
@@ -195,7 +252,7 @@ async fn inject(State(site): State<Site>, body: Bytes) -> Response {
         Err(why) => return refusal(StatusCode::BAD_REQUEST, &why.to_string()),
     };
     match site.testbed.inject(&request).await {
-        Ok((fault, _task)) => Json(fault).into_response(),
+        Ok((fault, _task)) => Json(fault.json()).into_response(),
         Err(why) => refusal(StatusCode::UNPROCESSABLE_ENTITY, &why),
     }
 }

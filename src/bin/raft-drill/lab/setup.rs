@@ -1,5 +1,8 @@
 //! The options that `lab` and `lab run` share, and the start of a lab.
 
+use super::application::ApplicationArgs;
+use super::application::command::{Environment, Launcher};
+use super::instance::{Instance, InstanceId, Question, Roster};
 use super::load::Load;
 use super::login::{self, Passwords};
 use super::members::Members;
@@ -8,7 +11,6 @@ use super::proxy::{self, Caller, Route, balancer};
 use super::server::Site;
 use super::stage::Stage;
 use super::testbed::Testbed;
-use super::verdict::Standard;
 use crate::shared::cluster::member::{Member, System, variable};
 use crate::shared::cluster::port::Port;
 use crate::shared::cluster::processes::{Processes, temporary_directory};
@@ -25,14 +27,30 @@ const USUAL_PORTS: [u16; 6] = [2378, 2379, 22379, 32379, 42379, 52379];
 /// As for etcd's gateway.
 const BALANCER_PORT: u16 = 23790;
 
-/// The variables that tell the application how to reach the lab.
-pub type Environment = Vec<(&'static str, String)>;
+/// Holds the address of the lab's API.
+pub const URL_VARIABLE: &str = "LAB_URL";
+
+/// How a lab is used.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    ByHand,
+    Run { has_command: bool, has_schedule: bool },
+}
 
 pub struct Lab {
     pub site: Site,
     /// The page's address.
     pub url: String,
     pub environment: Environment,
+}
+
+impl Lab {
+    /// Prints the variables, for an application that the user starts.
+    pub fn print_exports(&self) {
+        for (name, value) in &self.environment {
+            output::line(&format!("export {name}={}", super::shell::quoted(value)));
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -59,7 +77,7 @@ pub struct Setup {
     /// Demand a login of clients, as a user that the lab creates
     #[arg(long)]
     login: bool,
-    /// Which ports to use [default: the usual ones if they are free; for `run` free ones]
+    /// Which ports to use [default: the usual ones if they are free; for a command, free ones]
     #[arg(long, value_enum)]
     ports: Option<Ports>,
     /// The address to listen on; whoever reaches it can cause faults
@@ -77,11 +95,31 @@ pub struct Setup {
     /// A variable for all members
     #[arg(long = "set", value_parser = variable, value_name = "NAME=VALUE")]
     variables: Vec<(String, String)>,
+    #[command(flatten)]
+    pub application: ApplicationArgs,
 }
 
 impl Setup {
-    pub fn stage(&self, is_scheduled: bool) -> Arc<Stage> {
-        Arc::new(Stage::new(self.members, self.replicas.into(), is_scheduled))
+    pub fn stage(&self, mode: Mode) -> Arc<Stage> {
+        let application = &self.application;
+        let mut stage = Stage::new(self.members, self.replicas.into(), mode != Mode::ByHand);
+        stage.hosts = application.hosts();
+        let mut record = stage.record();
+        record.roster = match (application.instances, mode) {
+            (Some(_), Mode::Run { has_command: true, .. }) => Roster::Started,
+            (Some(_), _) => Roster::Declared,
+            (None, Mode::Run { has_schedule: true, .. }) => Roster::Whole,
+            (None, _) if application.has_probes() => Roster::Whole,
+            (None, _) => Roster::Discovered,
+        };
+        record.instances = vec![Instance::default(); application.instances.unwrap_or_default()];
+        if record.roster == Roster::Whole && application.has_probes() {
+            record.instances.push(Instance::default());
+        }
+        record.course.asks_ready = application.ready.is_some();
+        record.course.asks_leads = application.leads.is_some();
+        drop(record);
+        Arc::new(stage)
     }
 
     pub fn system(&self) -> System {
@@ -105,7 +143,7 @@ impl Setup {
     }
 
     /// The ports of the page, of the members and of the balancer.
-    fn reserve(&self, stage: &Stage) -> Result<(Port, Vec<Port>, Port), String> {
+    fn reserve(&self, stage: &Stage, mode: Mode) -> Result<(Port, Vec<Port>, Port), String> {
         let reserve = |ports: Ports| -> Result<_, String> {
             let port = |usual: u16| {
                 Port::reserve((self.listen, if ports == Ports::Usual { usual } else { 0 }).into())
@@ -117,7 +155,7 @@ impl Setup {
         };
         match self.ports {
             Some(ports) => reserve(ports),
-            None if stage.is_scheduled => reserve(Ports::Free),
+            None if matches!(mode, Mode::Run { has_command: true, .. }) => reserve(Ports::Free),
             None => reserve(Ports::Usual).or_else(|why| {
                 output::progress(&format!("{why}; the lab takes free ports"));
                 reserve(Ports::Free)
@@ -171,10 +209,38 @@ impl Setup {
         member.variables.extend(self.variables.iter().cloned());
     }
 
-    /// `standard` is for the findings on the page.
-    pub async fn start(&self, stage: Arc<Stage>, standard: Standard) -> Result<Lab, String> {
+    /// Starts the probes, with a balancer of their own that no fault of clients hits.
+    fn probe(
+        &self,
+        stage: &Arc<Stage>,
+        routes: Vec<Route>,
+        environment: impl FnOnce(&[String], String) -> Environment,
+    ) -> Result<(), String> {
+        if !self.application.has_probes() {
+            return Ok(());
+        }
+        if stage.record().roster == Roster::Whole {
+            stage.record().instances[0].begin_life(stage.now());
+        }
+        let port = Port::reserve((self.listen, 0).into())?;
+        let address = self.local(&port).to_string();
+        let environment = environment(&vec![address.clone(); stage.size], address);
+        tokio::spawn(balancer::serve(port, routes, stage.clone()));
+        let launcher = Arc::new(Launcher { stage: stage.clone(), environment, is_quiet: true });
+        let ApplicationArgs { ready, leads, .. } = &self.application;
+        for id in (0..stage.record().instances.len()).map(InstanceId::from_index) {
+            for (probe, question) in [(ready, Question::Ready), (leads, Question::Leads)] {
+                if let Some(probe) = probe.clone() {
+                    tokio::spawn(probe.follow(question, id, launcher.clone()));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub async fn start(&self, stage: Arc<Stage>, mode: Mode) -> Result<Lab, String> {
         let (binary, dir) = (self.binary()?, temporary_directory()?);
-        let (page, ports, balancer) = self.reserve(&stage)?;
+        let (page, ports, balancer) = self.reserve(&stage, mode)?;
         let listener = page.listen().map_err(|why| format!("{}: {why}", page.address))?;
         let tls = self.tls.then(|| self.tls(dir.path())).transpose()?;
         let passwords = self.login.then(Passwords::random);
@@ -183,8 +249,11 @@ impl Setup {
             stage.record().secrets.add(password);
         }
         let endpoints: Vec<String> = ports.iter().map(|port| self.advertised(port)).collect();
-        let environment =
-            environment(&endpoints, self.advertised(&balancer), tls.as_ref(), passwords.as_ref());
+        let lab_url = format!("http://{}", self.advertised(&page));
+        let variables = |endpoints: &[String], balancer: String| {
+            environment(&lab_url, endpoints, balancer, tls.as_ref(), passwords.as_ref())
+        };
+        let environment = variables(&endpoints, self.advertised(&balancer));
 
         let mut processes = Processes::new(&binary, self.system(), stage.size, dir)?;
         for (member, endpoint) in processes.members.iter_mut().zip(&endpoints) {
@@ -192,7 +261,8 @@ impl Setup {
             self.configure(member, &stage, tls.as_ref());
         }
         let members = Members::connect(&stage, processes)?;
-        let from = Caller::Client(tls.as_ref().map(|tls| tls.acceptor.clone()));
+        let acceptor = tls.as_ref().map(|tls| tls.acceptor.clone());
+        let from = Caller::Client(acceptor.clone());
         let route = |to| Route { from: from.clone(), to, target: members.address(to) };
         let targets = ports.iter().map(|port| self.local(port).to_string().parse());
         let targets = targets.collect::<Result<_, _>>()?;
@@ -204,14 +274,21 @@ impl Setup {
             (0..stage.size).map(route).collect(),
             stage.clone(),
         ));
-        let testbed = Testbed::start(stage.clone(), members, passwords.clone()).await?;
+        let of_probe = |to| Route { from: Caller::Probe(acceptor.clone()), ..route(to) };
+        let probe_routes = (0..stage.size).map(of_probe).collect();
+        let standard = self.application.standard();
+        let testbed =
+            Testbed::start(stage.clone(), members, passwords.clone(), standard.limit).await?;
+        self.probe(&stage, probe_routes, variables)?;
 
         let dialling = tls.map(|tls| tls.dialling()).transpose()?;
         let (host, load) = (self.advertise.clone().unwrap_or_default(), Load::default());
         tokio::spawn(load.clone().run(stage, targets, dialling, passwords));
-        let site = Site { testbed, load, endpoints, host, standard, application: Arc::default() };
+        let has_schedule = matches!(mode, Mode::Run { has_schedule: true, .. });
+        let application = Arc::default();
+        let site = Site { testbed, load, endpoints, host, has_schedule, standard, application };
         tokio::spawn(axum::serve(listener, site.clone().router()).into_future());
-        Ok(Lab { site, url: format!("http://{}/", self.advertised(&page)), environment })
+        Ok(Lab { site, url: format!("{lab_url}/"), environment })
     }
 }
 
@@ -220,6 +297,7 @@ fn url(endpoint: &str, tls: Option<&Tls>) -> String {
 }
 
 fn environment(
+    lab_url: &str,
     endpoints: &[String],
     balancer: String,
     tls: Option<&Tls>,
@@ -238,5 +316,6 @@ fn environment(
     if let Some(Passwords { user, .. }) = passwords {
         all.extend([("ETCDCTL_USER", login::USER.to_owned()), ("ETCDCTL_PASSWORD", user.clone())]);
     }
+    all.push((URL_VARIABLE, lab_url.to_owned()));
     all
 }

@@ -1,9 +1,9 @@
 //! The state that all tasks of a lab share.
 
-use super::fault::{Fault, Kind, Ms};
+use super::fault::{self, Fault, Hop, Kind, Ms};
 use super::record::Record;
 use std::sync::{Mutex, MutexGuard};
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::watch;
 
 pub struct Stage {
@@ -12,8 +12,10 @@ pub struct Stage {
     pub size: usize,
     /// The number of those that vote. They come first, and the others are replicas.
     pub voters: usize,
-    /// A schedule causes the faults, and no user.
+    /// The lab belongs to `lab run`, which may be on a busy CI runner, and has no user to wait.
     pub is_scheduled: bool,
+    /// Each instance's host name, if the probes name one for each.
+    pub hosts: Vec<String>,
     pub active: watch::Sender<Vec<Fault>>,
     /// Whether the proxy accepts connections for each member.
     pub listening: watch::Sender<Vec<bool>>,
@@ -35,6 +37,7 @@ impl Stage {
             size,
             voters,
             is_scheduled,
+            hosts: Vec::new(),
             active: watch::Sender::new(Vec::new()),
             listening: watch::Sender::new(vec![false; size]),
             record: Mutex::new(record),
@@ -51,6 +54,15 @@ impl Stage {
 
     pub fn is_active(&self, kind: Kind, member: usize) -> bool {
         self.active.borrow().iter().any(|fault| fault.kind == kind && fault.concerns(member))
+    }
+
+    /// The delay of bytes on `hop` of a connection from `process`; none while they are held back.
+    pub fn passage(&self, active: &[Fault], hop: Hop, process: Option<usize>) -> Option<Duration> {
+        let cuts_off = |fault: &Fault| {
+            fault.kind == Kind::CutOff
+                && process.is_some_and(|at| self.record().processes[at].instance == fault.instance)
+        };
+        fault::passage(active, hop, self.voters).filter(|_| !active.iter().any(cuts_off))
     }
 
     /// Applies `judge` to the record as if the run ended now. A thread does that, because the proxy

@@ -1,6 +1,7 @@
 //! A running cluster, in which faults begin and end.
 
-use super::fault::{FAILED, Fault, Group, Kind, Ms, Request, member_name};
+use super::fault::{DURATIONS, FAILED, Fault, Kind, Ms, Request, member_name};
+use super::instance_faults::{self, Strike};
 use super::login::{self, Passwords};
 use super::members::Members;
 use super::monitor::{self, BUSY_DEADLINE};
@@ -24,7 +25,6 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-const DURATIONS: std::ops::RangeInclusive<Ms> = 100..=3_600_000;
 const DELAY: Ms = 100;
 const DELAY_MAX: Ms = 60_000;
 const RECENT: Ms = 10_000;
@@ -44,6 +44,8 @@ pub struct Testbed {
     members: Members,
     links: Vec<Arc<Link>>,
     passwords: Option<Passwords>,
+    /// The time that a client may take to recover.
+    limit: Ms,
 }
 
 impl Testbed {
@@ -52,11 +54,12 @@ impl Testbed {
         stage: Arc<Stage>,
         members: Members,
         passwords: Option<Passwords>,
+        limit: Ms,
     ) -> Result<Arc<Self>, String> {
         members.start().await?;
         let links: Vec<_> = (0..stage.size).map(|member| members.link(member)).collect();
         monitor::start(&stage, &links);
-        let testbed = Self { stage, members, links, passwords };
+        let testbed = Self { stage, members, links, passwords, limit };
         testbed.settle().await?;
         if let Some(passwords) = &testbed.passwords {
             testbed.demand_logins(passwords).await?;
@@ -85,6 +88,9 @@ impl Testbed {
     pub fn obstacle(&self, kind: Kind) -> Option<&'static str> {
         if kind == Kind::LoseDisk && self.system() == System::Etcd {
             return Some("a member of etcd does not start without its log");
+        }
+        if kind.hits_instance() {
+            return instance_faults::obstacle(kind, self.stage.record().roster);
         }
         (kind.ends_tokens() && self.passwords.is_none()).then_some("tokens need --login")
     }
@@ -177,7 +183,8 @@ impl Testbed {
     /// Checks `request`, and makes its fault active.
     async fn admit(&self, request: &Request) -> Result<Fault, String> {
         let (kind, name) = (request.kind, request.kind.name());
-        let duration = request.duration_ms.unwrap_or(kind.default_duration());
+        let duration =
+            request.duration_ms.or(request.planned_ms).unwrap_or(kind.default_duration());
         let delay = request.delay_ms.unwrap_or(DELAY);
         if !DURATIONS.contains(&duration) || delay > DELAY_MAX {
             return Err(format!("a duration is {DURATIONS:?} ms, a delay at most {DELAY_MAX} ms"));
@@ -185,8 +192,12 @@ impl Testbed {
         if let Some(why) = self.obstacle(kind) {
             return Err(format!("{name} cannot be played: {why}"));
         }
-        let member =
-            self.resolve(request.target.as_deref().unwrap_or(kind.default_target()), kind).await?;
+        let target = request.target.as_deref().unwrap_or(kind.default_target());
+        let (member, instance) = if kind.hits_instance() {
+            (None, Some(instance_faults::resolve(&self.stage, target, self.limit).await?))
+        } else {
+            (self.resolve(target, kind).await?, None)
+        };
         if member.is_none() && kind.needs_member() {
             return Err(format!("{name} needs one member; `outage` and `lose-quorum` hit all"));
         }
@@ -197,20 +208,32 @@ impl Testbed {
         if kind == Kind::LoseDisk && !self.is_settled().await {
             return Err(format!("{name} could lose data now: wait until all members are ready"));
         }
-        let occupies = |kind: Kind| kind.group() == Group::Members && kind != Kind::HandOver;
+        let occupies = |kind: Kind| kind.of_process().is_some();
         let clashes = |other: &&Fault| {
             let both_lose_disks = kind == Kind::LoseDisk && other.kind == kind;
             let is_shared = member.is_none_or(|member| other.concerns(member));
             occupies(kind) && occupies(other.kind) && (is_shared || both_lose_disks)
+                || instance.is_some() && other.instance == instance
         };
         let mut record = self.stage.record();
         if let Some(other) = record.faults.iter().filter(|other| !other.ended).find(clashes) {
             return Err(format!("wait for the end of `{}`, or heal it", other.title()));
         }
-        let (id, from, delay) =
-            (record.faults.len(), self.stage.now(), Duration::from_millis(delay));
-        let (to, note) = (from + duration, String::new());
-        let fault = Fault { id, kind, member, delay, from, to, ended: false, note };
+        let from = self.stage.now();
+        let fault = Fault {
+            id: record.faults.len(),
+            kind,
+            member,
+            instance,
+            aim: request.target.clone(),
+            delay: Duration::from_millis(delay),
+            duration: request.duration_ms,
+            from,
+            to: from + duration,
+            ended: false,
+            has_survivors: false,
+            note: String::new(),
+        };
         record.faults.push(fault.clone());
         record.requests.fill(0);
         // A client that logs in for each connection must not get a token that is about to end.
@@ -244,23 +267,33 @@ impl Testbed {
     async fn play(self: Arc<Self>, fault: Fault, begun: oneshot::Sender<Result<(), String>>) {
         let leases = self.mortal_leases(&fault);
         let beginning = self.begin(&fault).await;
+        let strike = Strike::begin(&self.stage, &fault, &leases);
         begun.send(beginning.clone()).ok();
         if beginning.is_ok() {
             let healed = async {
                 let mut active = self.stage.active.subscribe();
                 drop(active.wait_for(|all| all.iter().all(|one| one.id != fault.id)).await);
             };
+            let goal = async {
+                match strike.as_ref().filter(|_| fault.kind.has_goal() && fault.duration.is_none())
+                {
+                    Some(strike) => strike.reach_goal(self.limit).await,
+                    None if fault.kind == Kind::WithholdKeepAlives => self.starve(&leases).await,
+                    None => std::future::pending().await,
+                }
+            };
             tokio::select! {
                 () = self.last(&fault) => {}
                 () = healed => {}
-                () = self.starve(&leases), if fault.kind == Kind::WithholdKeepAlives => {}
+                () = goal => {}
             }
         }
-        let outcome = self.finish(&fault, &leases).await;
+        let of_strike = strike.map(|strike| strike.note()).unwrap_or_default();
+        let outcome = self.finish(&fault, &leases).await.map(|note| note + &of_strike);
         let note = beginning.and(outcome).unwrap_or_else(|why| format!("{FAILED}{why}"));
         self.stage.active.send_modify(|active| active.retain(|one| one.id != fault.id));
-        let id = fault.id;
-        self.stage.record().faults[id] = Fault { to: self.stage.now(), ended: true, note, ..fault };
+        let recorded = &mut self.stage.record().faults[fault.id];
+        (recorded.to, recorded.ended, recorded.note) = (self.stage.now(), true, note);
     }
 
     /// Waits for the planned end of `fault`.
@@ -352,7 +385,7 @@ impl Testbed {
             Kind::WithholdKeepAlives => {
                 let record = self.stage.record();
                 let ended = leases.iter().filter(|id| !record.ttls_s.contains_key(id));
-                Ok(format!("leases ended: {}", ended.count()))
+                Ok(format!("leases starved: {}", ended.count()))
             }
             _ => Ok(String::new()),
         }

@@ -2,11 +2,12 @@
 
 use super::fault::{FAILED, Ms};
 use super::finding::{Finding, Rule};
+use super::judge::probes::{Downtime, Takeover};
 use super::judge::{self, Judgement, Recovery, Tally};
 use super::record::Record;
 use super::traffic::Call;
 use clap::ValueEnum as _;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 const SILENT_COMMAND: &str = "the command sent no request for keys, leases or watches to the \
@@ -74,10 +75,22 @@ pub struct Verdict {
     pub untested: BTreeMap<Rule, &'static str>,
     /// For each fault, the client that took longest to recover.
     pub slowest: Vec<Option<(Recovery, Arc<str>)>>,
+    pub downtimes: Vec<Option<Downtime>>,
+    pub takeovers: Vec<Option<Takeover>>,
+    /// What else the run has left untested or unknown.
+    pub notes: Vec<String>,
+}
+
+impl Verdict {
+    /// The clients and instances whose findings fail the run.
+    pub fn culprits(&self) -> BTreeSet<&str> {
+        self.charges.iter().filter(|one| one.fails).map(|one| &*one.finding.client).collect()
+    }
 }
 
 pub fn decide(record: &Record, standard: &Standard) -> Verdict {
-    let Judgement { findings, tally, slowest } = judge::judge(record, standard.limit);
+    let Judgement { findings, tally, slowest, downtimes, takeovers, notes, unsettled } =
+        judge::judge(record, standard.limit);
     let charges = charges(findings, standard);
     let is_proved = |charge: &Charge| charge.fails && charge.finding.doubt.is_none();
     let course = &record.course;
@@ -85,6 +98,8 @@ pub fn decide(record: &Record, standard: &Standard) -> Verdict {
     let void = |why: &str| (Outcome::Void, Some(why.to_owned()));
     let (outcome, reason) = if let Some(why) = record.blind_spot.or(course.obstacle.as_deref()) {
         void(why)
+    } else if let Some(why) = harm_by_counter(record, &charges) {
+        void(&why)
     } else if let Some(why) = &course.failure {
         (Outcome::Failed, Some(why.clone()))
     } else if record.calls.is_empty() {
@@ -101,6 +116,8 @@ pub fn decide(record: &Record, standard: &Standard) -> Verdict {
         (Outcome::Failed, None)
     } else if let Some(why) = shortfall(record) {
         void(&why)
+    } else if let Some(why) = unsettled {
+        void(why)
     } else if is_idle(record) {
         let is_trying = record.calls.iter().any(|call| !call.is_served() && is_late(&&call.sent));
         void(if is_trying { UNRECOVERED } else { IDLE })
@@ -110,7 +127,7 @@ pub fn decide(record: &Record, standard: &Standard) -> Verdict {
     let is_silent = |rule: &&Rule| charges.iter().all(|charge| charge.finding.rule != **rule);
     let silent = Rule::value_variants().iter().filter(is_silent);
     let untested = silent.filter_map(|rule| Some((*rule, tally.lack(*rule)?))).collect();
-    Verdict { outcome, reason, charges, tally, untested, slowest }
+    Verdict { outcome, reason, charges, tally, untested, slowest, downtimes, takeovers, notes }
 }
 
 fn charges(findings: Vec<Finding>, standard: &Standard) -> Vec<Charge> {
@@ -125,6 +142,23 @@ fn charges(findings: Vec<Finding>, standard: &Standard) -> Vec<Charge> {
     let mut charges: Vec<Charge> = like.into_values().collect();
     charges.sort_by_key(|charge| (!charge.fails, charge.finding.at));
     charges
+}
+
+/// The lab's own trouble is no failure: an application that crashes or becomes unready as the lab's
+/// counter appears may be unable to decode it. A mistake that the traffic proves still counts.
+fn harm_by_counter(record: &Record, charges: &[Charge]) -> Option<String> {
+    let key = judge::quoted(record.course.invented_key.as_ref()?);
+    let is_early = |at: Ms| judge::fault_at(record, at).is_some_and(|fault| fault.id == 0);
+    let failures = || charges.iter().filter(|one| one.fails).map(|one| &one.finding);
+    let has_crashed = record.course.crashes.first().is_some_and(|at| is_early(*at));
+    let is_suspect = has_crashed && record.course.failure.is_some()
+        || failures().any(|one| one.rule == Rule::NotReady && is_early(one.at));
+    let is_only_evidence = failures().all(|one| one.rule == Rule::NotReady || one.doubt.is_some());
+    let why = format!(
+        "the application failed when --change-watched created {key}, which it may be unable to \
+         decode: put a key of your own there first, which the lab then writes again unchanged"
+    );
+    (is_suspect && is_only_evidence).then_some(why)
 }
 
 /// What is missing of the schedule.
@@ -156,7 +190,7 @@ fn is_idle(record: &Record) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fault::Kind;
+    use super::super::fault::{Fault, Kind};
     use super::super::judge::tests::{call, read, record, watch};
     use super::super::traffic::{Ending, Method};
     use super::Outcome::{Failed, Passed, Void};
@@ -248,6 +282,19 @@ mod tests {
                 assert_eq!(verdict.reason.is_none(), reason.is_empty(), "{name}");
                 assert!(verdict.reason.unwrap_or_default().contains(reason), "{name}");
             }
+        }
+    }
+
+    #[test]
+    fn crash_at_the_labs_counter_is_void() {
+        for (invented, crash, outcome) in
+            [(true, 10_500, Void), (true, 40_500, Failed), (false, 10_500, Failed)]
+        {
+            let mut record = busy();
+            record.faults.push(Fault { id: 1, ..Fault::sample(Kind::Reset, None, 40_000, 40_100) });
+            record.course.invented_key = invented.then(|| b"a/raft-drill-lab".to_vec());
+            (record.course.crashes, record.course.failure) = (vec![crash], Some("exit".into()));
+            assert_eq!(decide(&record, &Standard::default()).outcome, outcome, "{crash}");
         }
     }
 

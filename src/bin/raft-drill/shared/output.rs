@@ -58,8 +58,16 @@ impl Ticker {
     }
 }
 
-/// Columns padded to their widest cell; the first is left-aligned, the others right-aligned.
+/// Prints the [`table_lines`].
 pub fn table(head: &[&str], rows: &[Vec<String>]) {
+    for text in table_lines(head, rows) {
+        line(&text);
+    }
+}
+
+/// Columns padded to their widest cell; the first is left-aligned, the others right-aligned.
+pub fn table_lines(head: &[&str], rows: &[Vec<String>]) -> Vec<String> {
+    let mut lines = Vec::new();
     let widths: Vec<usize> = head
         .iter()
         .enumerate()
@@ -80,6 +88,7 @@ pub fn table(head: &[&str], rows: &[Vec<String>]) {
             };
             written.expect("a string takes whatever is written to it");
         }
-        line(text.trim_end());
+        lines.push(text.trim_end().to_owned());
     }
+    lines
 }

@@ -5,13 +5,17 @@ import { clock, millis } from "../lib/format.js";
 import { extent, overlaps, percent, place, timeAxis } from "./axis.js";
 
 /** @import { Interval } from "./axis.js" */
-/** @import { History, Period } from "./history.js" */
+/** @typedef {Interval & {role: string, label?: string}} Period the role is the bar's class */
 /** @typedef {Interval & {label: string, isHarmless?: boolean}} Mark */
 
+/** @type {Record<string, string>} */
 const ROLES = {
   leader: "leader", follower: "follower", leaderless: "no leader", unreachable: "unreachable",
   stopped: "stopped",
 };
+
+/** @param {Period} period */
+const labelOf = ({ role, label }) => label ?? ROLES[role];
 
 /** Sizes in pixels. The style sheet has the same for the names beside the lanes. */
 const [TOP, LANE, BAR, NAMES, LETTER] = [30, 34, 26, 76, 7];
@@ -24,7 +28,7 @@ const [TOP, LANE, BAR, NAMES, LETTER] = [30, 34, 26, 76, 7];
  */
 function bar(period, y, span, width) {
   const [left, right] = [place(span, period.from), place(span, period.to)];
-  const name = ROLES[period.role];
+  const name = labelOf(period);
   const fits = (right - left) * width / 100 > name.length * LETTER + 16;
   return h("g.period", { class: period.role },
     h("title", {}, `${name} from ${clock(period.from)}, for ${millis(period.to - period.from)}`),
@@ -58,7 +62,7 @@ function flags(marks, span, bottom, width) {
 }
 
 /**
- * @param {History["lanes"]} members
+ * @param {{name: string, periods: Period[]}[]} members
  * @param {Mark[]} marks
  * @param {Interval} span
  * @param {number} boxWidth in pixels, to choose the labels that fit
@@ -69,7 +73,7 @@ export function lanes(members, marks, span, boxWidth, origin) {
   const shown = members.map(({ periods }) => periods.filter((period) => overlaps(span, period)));
   const gaps = marks.filter((mark) => overlaps(span, mark));
   const description = members.map(({ name }, at) =>
-    `${name}: ${shown[at].map(({ role }) => ROLES[role]).join(", then ") || "unknown"}`);
+    `${name}: ${shown[at].map(labelOf).join(", then ") || "unknown"}`);
   return h("div.lanes", {},
     h("ul", { "aria-hidden": "true" }, members.map(({ name }) => h("li", { title: name }, name))),
     h("svg", { height: bottom + 22, role: "img", "aria-label": description.join(". ") },

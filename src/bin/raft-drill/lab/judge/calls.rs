@@ -1,7 +1,7 @@
 //! Clients that are slow to succeed again, or never do.
 
-use super::{Case, Finding, Judgement, Rule, family, is_login, seconds};
-use crate::lab::fault::{Fault, Kind, Ms};
+use super::{Case, Finding, Judgement, Rule, backoff_end, family, is_login, seconds};
+use crate::lab::fault::{Fault, Ms};
 use crate::lab::traffic::{Call, Ending, Method, directory};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -45,7 +45,7 @@ impl<'c, 'r> History<'c, 'r> {
     }
 }
 
-impl Case<'_> {
+impl<'r> Case<'r> {
     /// For each fault, the longest wait of each client.
     pub(super) fn waits(&self) -> Vec<Vec<(Recovery, Arc<str>)>> {
         let histories: Vec<History> = self.calls.values().map(|own| History::new(own)).collect();
@@ -60,7 +60,7 @@ impl Case<'_> {
                 }
             }
         };
-        let waits = |window: Range<Ms>| {
+        let waits = |fault: &'r Fault, window: Range<Ms>| {
             let waits = histories.iter().filter_map(|history| {
                 // After a stream has broken, the next keep-alive is not due at once.
                 let is_break =
@@ -70,9 +70,9 @@ impl Case<'_> {
                 let longest = calls.filter_map(|call| recovery(history, &window, call)).max()?;
                 Some((longest, history.calls[0].client.clone()))
             });
-            waits.collect()
+            waits.chain(self.silent_waits(fault)).collect()
         };
-        self.windows().map(|(_, window)| waits(window)).collect()
+        self.windows().map(|(fault, window)| waits(fault, window)).collect()
     }
 
     /// Keep-alives and watches may wait longer without harm, and have rules of their own.
@@ -97,10 +97,10 @@ impl Case<'_> {
         }
     }
 
-    /// A client that waited or retried beyond the limit, without a success.
+    /// `stalled`: a client waits or retries for longer than the patience, without a success.
     fn stall(&self, history: &History, fault: &Fault, window: &Range<Ms>) -> Option<Finding> {
         // After an outage, a correct client may sleep through its backoff.
-        let clock = if fault.kind == Kind::Outage { &self.fair } else { &self.served };
+        let clock = if backoff_end(fault).is_some() { &self.fair } else { &self.served };
         let is_bad = |call: &&Call| !call.is_served() || call.ended - call.sent > SLOW;
         let bad: Vec<&Call> =
             history.during(window).filter(|call| call.is_unary()).filter(is_bad).collect();
@@ -143,7 +143,8 @@ impl Case<'_> {
         })
     }
 
-    /// A client that was busy, met a fault, and had no `unary` call served ever after.
+    /// `never-recovered`: a busy client meets a fault, and none of its `unary` calls succeeds
+    /// again.
     fn death(&self, unary: &[&Call], history: &History) -> Option<Finding> {
         let end = unary.iter().rposition(|call| call.is_served())?;
         let (last, later) = (unary[end], &unary[end + 1..]);

@@ -30,7 +30,9 @@ impl Case<'_> {
         }
     }
 
-    /// The client never learned that `put` had made the holding at `index`, and queued again.
+    /// `self-deadlock`: a client queues behind its own key, and keeps that key alive.
+    ///
+    /// The client never learned that `put` had made the holding at `index`.
     fn deadlock(&self, holdings: &Holdings, index: usize, put: &Call) -> Option<Finding> {
         let (old, queue) = (&holdings.all[index], directory(&put.key));
         let end = old.end.map_or(self.record.end, |end| end.at);
@@ -64,7 +66,8 @@ impl Case<'_> {
         Some(Finding { at: put.ended, ..finding })
     }
 
-    /// The first of the `tenures` has expired, and its holder shows no sign of knowing that.
+    /// `lease-not-renewed`: the first of the `tenures` expires without any keep-alive, and its
+    /// holder shows no sign of knowing that.
     fn unrenewed(&self, tenures: &[Tenure]) -> Option<Finding> {
         let Tenure { holding, lease, .. } = tenures[0];
         let (client, end) = (&lease.renewed.client, holding.end.filter(|_| holding.is_lost)?);

@@ -2,8 +2,9 @@
 
 use super::Case;
 use crate::lab::fault::Ms;
-use crate::lab::traffic::{Call, Change, Method, directory};
+use crate::lab::traffic::{Call, Change, Method};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 /// The lab notices the end of a lease up to this much later.
 pub const NOTICED_WITHIN: Ms = 500;
@@ -42,6 +43,13 @@ pub struct Holding<'r> {
     pub is_queued: bool,
 }
 
+impl Holding<'_> {
+    /// The time of the holding, if the run ends at `end`.
+    pub fn time(&self, end: Ms) -> Range<Ms> {
+        self.put.at..self.end.map_or(end, |change| change.at)
+    }
+}
+
 pub struct Holdings<'r> {
     pub leases: BTreeMap<i64, Lease<'r>>,
     /// In the order of their puts.
@@ -76,10 +84,7 @@ impl<'r> Holdings<'r> {
             if change.lease != 0 && !change.is_delete {
                 held.insert(&change.key, all.len());
                 let is_guarded = guarded.contains(&(change.lease, &change.key));
-                // etcd's recipe names a contender's key after its lease.
-                let is_queued = case.record.queues.contains(directory(&change.key))
-                    || is_guarded
-                        && change.key.ends_with(format!("/{:x}", change.lease).as_bytes());
+                let is_queued = case.is_queued(&change.key, change.lease, is_guarded);
                 all.push(Holding { put: change, end: None, is_lost: false, is_guarded, is_queued });
             }
         }

@@ -63,7 +63,7 @@ impl Case<'_> {
         self.exit_after(&lease.renewed.client, lease.renewed.sent)
     }
 
-    /// The rule `registration-unleased`: keys that were kept alive, and now have no lease.
+    /// `registration-unleased`: a key that was kept alive is put again without a lease.
     fn unleased(&self, holdings: &Holdings) -> Vec<Finding> {
         let latest: BTreeMap<&[u8], &Holding> =
             holdings.all.iter().map(|holding| (&holding.put.key[..], holding)).collect();
@@ -146,8 +146,10 @@ impl Case<'_> {
         !lease.attempts.is_empty() || self.may_have_refused(member, last, last + lease.ttl() / 2)
     }
 
-    /// The rule `registration-lost`. A contender may well leave a lock's queue, so any other key of
-    /// the lease is the better evidence.
+    /// `registration-lost`: a key goes with its lease at a fault, and is never put again.
+    ///
+    /// A contender may well leave a lock's queue, so any other key of the lease is the better
+    /// evidence.
     fn unregistered(
         &self,
         lease: &Lease,
@@ -176,8 +178,10 @@ impl Case<'_> {
         Some(Finding { key: holding.put.key.clone(), ..finding })
     }
 
-    /// The rule `keep-alive-stopped`. Only a keep-alive that was seen to fail proves that the
-    /// client did not let the lease end on purpose.
+    /// `keep-alive-stopped`: keep-alives end at a fault, and the client gets no new lease.
+    ///
+    /// Only a keep-alive that was seen to fail proves that the client did not let the lease end on
+    /// purpose.
     fn stopped(&self, lease: &Lease, expiry: Ms, habits: &Habits) -> Option<Finding> {
         let Lease { renewed, attempts, .. } = lease;
         // A client that tried until the end knows that the lease is gone.
@@ -219,8 +223,8 @@ impl Case<'_> {
         })
     }
 
-    /// The rule `lease-lost`: the keep-alives clung to one faulty member, although the cluster
-    /// served for most of the lease's life.
+    /// `lease-lost`: a lease expires while its keep-alives wait at one faulty member, although the
+    /// cluster serves for most of the lease's life.
     fn lost(&self, lease: &Lease, expiry: Ms, habits: &Habits) -> Option<Finding> {
         let Lease { renewed, attempts, .. } = lease;
         let is_wanted = attempts.iter().any(|call| call.ended + NOTICED_WITHIN >= expiry);

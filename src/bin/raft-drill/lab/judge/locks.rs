@@ -4,8 +4,8 @@
 //! if it is like those that the holder made with the lock, and unlike those of a waiting contender.
 
 use super::holdings::{Holding, Holdings, Lease};
-use super::{Case, Finding, Judgement, Rule, family, quoted, seconds};
-use crate::lab::fault::Ms;
+use super::{Case, Finding, Judgement, Rule, family, fault_at, quoted, seconds};
+use crate::lab::fault::{Kind, Ms};
 use crate::lab::record::Record;
 use crate::lab::traffic::{Call, Change, Ending, directory};
 use std::collections::{BTreeMap, BTreeSet};
@@ -116,11 +116,19 @@ impl Case<'_> {
 
     /// The time after the loss of `old`, in which its process should write no more.
     fn aftermath(&self, old: &Tenure) -> Range<Ms> {
-        old.time().end + GRACE..self.exit_after(&old.lease.renewed.client, old.start.at)
+        let (client, loss) = (&old.lease.renewed.client, old.time().end);
+        // A frozen holder cannot learn of its loss before the thaw.
+        let freeze = fault_at(self.record, loss).filter(|fault| {
+            fault.kind == Kind::FreezeInstance && fault.instance == self.record.instance_of(client)
+        });
+        freeze.map_or(loss, |fault| fault.to.max(loss)) + GRACE
+            ..self.exit_after(client, old.start.at)
     }
 
-    /// A plain write of `old` while `new` holds the lock. The mistake is proven if both write the
-    /// same keys with the lock, and `new` was seen to wait without writing them.
+    /// `deposed-holder`: the `old` holder writes without a comparison while `new` holds the lock.
+    ///
+    /// The mistake is proven if both write the same keys with the lock, and `new` was seen to wait
+    /// without writing them.
     fn overlap(&self, old: &Tenure, new: &Tenure, writes: &Writes) -> Option<Finding> {
         let (client, rival) = (&old.lease.renewed.client, &new.lease.renewed.client);
         let is_of = |tenure: &Tenure, write: &Call| {
@@ -172,8 +180,9 @@ impl Case<'_> {
         Some(Finding::at_call(Rule::DeposedHolder, write, what, doubt))
     }
 
-    /// Where the wire does not tell contenders apart, what they write may: one writer before the
-    /// loss, and two in turns after it.
+    /// `deposed-holder`: keys have one writer before the loss of a lock, and two in turns after it.
+    ///
+    /// Where the wire does not tell contenders apart, what they write may.
     fn turns(&self, old: &Tenure, later: &[Tenure], writes: &Writes) -> Option<Finding> {
         let shapes = |time: Range<Ms>| {
             let mut shapes: BTreeMap<Vec<u8>, Vec<(u64, &Call)>> = BTreeMap::new();

@@ -1,4 +1,7 @@
-//! Finds a client's mistakes in the record. Pure.
+//! Finds the application's mistakes in the record. Pure.
+//!
+//! The rules in `probes` rest on the application's own answers, and the others on its traffic. The
+//! comment of each rule's function names the finding, and states the rule.
 //!
 //! A correct client must never be blamed. So time counts only while the cluster served, whatever
 //! has informed the client excuses it, and a suspicion without proof is only a warning.
@@ -11,25 +14,34 @@ mod knowledge;
 mod leases;
 mod locks;
 mod piles;
+pub mod probes;
 pub mod processes;
 mod reads;
 pub mod recovery;
+mod refusals;
 mod storms;
 mod tally;
 #[cfg(test)]
 pub mod tests;
+mod times;
+mod vacancies;
+pub mod warm_up;
 mod watches;
 mod work;
 mod writes;
 
 use super::fault::{Fault, Kind, Ms};
 use super::finding::{Finding, Rule};
+use super::instance::{InstanceId, Roster};
 use super::record::{Process, Record};
-use super::traffic::{Call, Ending, Method};
+use super::traffic::{Call, Ending, Method, directory};
 use clock::Clock;
+use holdings::Holdings;
+use probes::{Downtime, Inquiry, Takeover};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
+use times::Times;
 
 pub use calls::Recovery;
 pub use tally::Tally;
@@ -44,33 +56,42 @@ pub struct Judgement {
     pub tally: Tally,
     /// For each fault, the client that took longest to recover.
     pub slowest: Vec<Option<(Recovery, Arc<str>)>>,
+    /// For each fault, if `--ready` was given.
+    pub downtimes: Vec<Option<Downtime>>,
+    /// For each fault, unless the leader stayed.
+    pub takeovers: Vec<Option<Takeover>>,
+    /// What the run has left untested or unknown, beside whole rules.
+    pub notes: Vec<String>,
+    /// Why the application's state at the end of the run allows no pass.
+    pub unsettled: Option<&'static str>,
 }
 
 /// `limit` is the time that a client may take to recover.
 pub fn judge(record: &Record, limit: Ms) -> Judgement {
     // The calls that the record lacks could excuse any finding.
     if record.blind_spot.is_some() {
-        return Judgement { slowest: vec![None; record.faults.len()], ..Judgement::default() };
+        return Judgement::default();
     }
     let case = Case::new(record, limit);
     let slowest = case.waits().into_iter().map(|waits| waits.into_iter().max()).collect();
     let mut judgement = Judgement { slowest, ..Judgement::default() };
-    judgement.tally.ready_checks = record.course.ready_checks;
+    let holdings = Holdings::new(&case);
+    Inquiry::new(&case, &holdings).judge(&mut judgement);
     case.judge_calls(&mut judgement);
+    case.judge_refusals(&mut judgement);
     case.judge_writes(&mut judgement);
     case.judge_reads(&mut judgement);
     case.judge_watches(&mut judgement);
-    let holdings = holdings::Holdings::new(&case);
     case.judge_leases(&holdings, &mut judgement);
     case.judge_locks(&holdings, &mut judgement);
     case.judge_contenders(&holdings, &mut judgement);
+    case.judge_vacancies(&holdings, &mut judgement);
     case.judge_work(&holdings, &mut judgement);
     case.judge_storms(&mut judgement);
+    judgement.notes.extend(case.idle_faults());
     for earlier in &record.course.findings {
         let is_proved = |one: &Finding| one.is_like(earlier) && one.doubt.is_none();
-        if earlier.rule == Rule::NotReady {
-            judgement.findings.push(earlier.clone());
-        } else if !judgement.findings.iter().any(is_proved) {
+        if !judgement.findings.iter().any(is_proved) {
             let what = format!("{} That changed only after the next fault.", earlier.what);
             judgement.findings.push(Finding { what, ..earlier.clone() });
         }
@@ -79,19 +100,28 @@ pub fn judge(record: &Record, limit: Ms) -> Judgement {
     judgement
 }
 
+/// The instance that holds a lock, as far as the traffic shows one.
+pub fn lock_holder(record: &Record, limit: Ms) -> Option<InstanceId> {
+    let case = Case::new(record, limit);
+    let holdings = Holdings::new(&case);
+    let holders = case.present_contenders(&holdings).into_iter().filter(|one| one.holds);
+    holders.into_iter().find_map(|holder| record.instance_of(holder.client))
+}
+
 /// Whether the cluster served too little for the lack of findings to mean anything.
 pub fn is_starved(record: &Record) -> bool {
     let time = record.faults.first().map_or(record.end, |first| first.from)..record.end;
-    let outages = record.faults.iter().filter(|fault| fault.kind == Kind::Outage);
+    let outages = record.faults.iter().filter(|fault| fault.kind.is_outage());
     let planned: Ms = outages.map(|fault| fault.to - fault.from).sum();
     let length = time.end.saturating_sub(time.start).saturating_sub(planned);
     length > 10_000 && Clock::new(record, []).during(time) < length / 2
 }
 
-/// Until when a correct client may sleep after an outage: a pause that doubles with each attempt
-/// grows as long as the outage itself.
+/// Until when a correct client may sleep after it could reach no member: a pause that doubles with
+/// each attempt grows as long as the fault itself.
 pub fn backoff_end(fault: &Fault) -> Option<Ms> {
-    (fault.kind == Kind::Outage).then(|| fault.to + (fault.to - fault.from))
+    (fault.kind.is_outage() || fault.kind == Kind::CutOff)
+        .then(|| fault.to + (fault.to - fault.from))
 }
 
 /// The latest fault that began before `at`.
@@ -111,12 +141,12 @@ pub fn quoted(key: &[u8]) -> String {
 struct Case<'r> {
     record: &'r Record,
     limit: Ms,
-    /// Runs while some member would have served any request.
+    /// Runs while some member would have served any request of any instance.
     served: Clock,
     /// Runs while a client that stays away has no excuse. An attempt at a silent member may not
     /// show on the wire.
     fair: Clock,
-    /// Runs between the faults, except for the backoff after an outage.
+    /// Runs between the faults, except for a backoff and for the start of an instance.
     calm: Clock,
     /// Each client's calls, by the time they were sent. A login that succeeds is no service.
     calls: BTreeMap<&'r str, Vec<&'r Call>>,
@@ -129,16 +159,20 @@ impl<'r> Case<'r> {
         // The rules search these lists by bisection, which would silently blame the wrong client.
         assert!(record.faults.is_sorted_by_key(|fault| fault.from), "faults begin in order");
         assert!(record.changes.is_sorted_by_key(|one| one.revision), "changes arrive in order");
-        assert!(record.course.restarts.is_sorted(), "one process runs at a time");
+        assert!(record.course.restarts.is_sorted(), "restarts are in order");
         let times = |kinds: [Kind; 2]| {
             let faults = record.faults.iter().filter(move |fault| kinds.contains(&fault.kind));
             faults.map(|fault| fault.from..fault.to)
         };
+        let of_instances = record.faults.iter().filter(|fault| fault.kind.has_goal());
         let withheld = times([Kind::WithholdKeepAlives, Kind::Compact]);
+        let withheld = withheld.chain(of_instances.map(|fault| fault.from..fault.to));
         let backoffs = record.faults.iter().filter_map(|one| Some(one.from..backoff_end(one)?));
+        let starts = record.instances.iter().flat_map(|one| probes::starts(record, one));
+        let excused: Vec<_> = backoffs.chain(starts).collect();
         let faults = record.faults.iter().map(|fault| fault.from..fault.to);
-        let calm = Clock::new(record, faults.chain(backoffs.clone()));
-        let unfair = withheld.clone().chain(times([Kind::Silent, Kind::Freeze])).chain(backoffs);
+        let calm = Clock::new(record, faults.chain(excused.clone()));
+        let unfair = withheld.clone().chain(times([Kind::Silent, Kind::Freeze])).chain(excused);
         let mut calls: BTreeMap<&str, Vec<&Call>> = BTreeMap::new();
         for call in record.calls.iter().filter(|call| call.sent < record.end && !is_login(call)) {
             calls.entry(&call.client).or_default().push(call);
@@ -152,6 +186,22 @@ impl<'r> Case<'r> {
 
     fn first_fault(&self) -> Ms {
         self.record.faults.first().map_or(self.record.end, |fault| fault.from)
+    }
+
+    /// The times in which the leader answered the lab's own reads.
+    fn serving(&self) -> Times {
+        self.record.serving.iter().cloned().collect()
+    }
+
+    fn fault_times(&self, is_wanted: impl Fn(Kind) -> bool) -> Times {
+        let faults = self.record.faults.iter().filter(|fault| is_wanted(fault.kind));
+        faults.map(|fault| fault.from..fault.to).collect()
+    }
+
+    /// Whether `key` stands in the queue of a lock. etcd's recipe names a key after its lease.
+    fn is_queued(&self, key: &[u8], lease: i64, is_guarded: bool) -> bool {
+        self.record.queues.contains(directory(key))
+            || is_guarded && key.ends_with(format!("/{lease:x}").as_bytes())
     }
 
     /// Each fault, with the time until the next.
@@ -168,9 +218,14 @@ impl<'r> Case<'r> {
     /// When the `client` that ran at `at` was replaced. Its successor owes nothing to its watches
     /// or leases.
     fn exit_after(&self, client: &str, at: Ms) -> Ms {
-        let restarts = &self.record.course.restarts;
+        let restarts = self.restarts();
         let next = restarts.get(restarts.partition_point(|exit| *exit < at));
         next.into_iter().chain(self.exits.get(client)).copied().fold(self.record.end, Ms::min)
+    }
+
+    /// When the whole application was started again. One instance's restart spares the others.
+    fn restarts(&self) -> &[Ms] {
+        if self.record.roster == Roster::Started { &[] } else { &self.record.course.restarts }
     }
 
     fn has_exited(&self, client: &str) -> bool {
@@ -248,6 +303,11 @@ fn exits(record: &Record) -> BTreeMap<&str, Ms> {
         .collect();
     let exit = |at: usize| {
         let process = &record.processes[at];
+        if let Some(id) = process.instance.filter(|_| record.roster == Roster::Started)
+            && let Some(end) = record.instances[id.index()].life_at(process.began)?.ended
+        {
+            return Some(end);
+        }
         let (latest, began) = youngest[process.program.as_str()];
         process.ended.filter(|ended| latest > at && began + EXIT_NOTICED_WITHIN >= *ended)
     };
@@ -257,7 +317,7 @@ fn exits(record: &Record) -> BTreeMap<&str, Ms> {
 /// What keys have in common that a program writes for one purpose: their directory, or else their
 /// name without the digits of a counter or an id.
 fn family(key: &[u8]) -> Vec<u8> {
-    match super::traffic::directory(key) {
+    match directory(key) {
         [] | [b'/'] if key.iter().any(u8::is_ascii_digit) => {
             key.iter().copied().filter(|byte| !byte.is_ascii_hexdigit()).collect()
         }

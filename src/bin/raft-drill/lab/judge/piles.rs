@@ -10,6 +10,9 @@ use crate::lab::traffic::Watch;
 const RISES_SUSPECT: usize = 2;
 
 impl Case<'_> {
+    /// `watches-piled-up`: a client has one more watch of the same keys after each of several
+    /// faults.
+    ///
     /// `watches` are those of one client and the same keys, until the client's `exit`.
     pub(super) fn pile(&self, watches: &[&Watch], exit: Ms) -> Option<Finding> {
         let open = |at: Ms| {

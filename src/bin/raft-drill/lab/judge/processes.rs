@@ -4,6 +4,7 @@ use super::holdings::Holdings;
 use super::recovery::{absences, is_fresh};
 use super::{Case, Recovery, quoted};
 use crate::lab::fault::{Ms, member_name};
+use crate::lab::instance::InstanceId;
 use crate::lab::record::Record;
 use crate::lab::traffic::directory;
 use serde::Serialize;
@@ -17,6 +18,7 @@ const INSTANCES_MAX: usize = 50;
 #[derive(Debug, Default, Serialize)]
 pub struct View {
     name: String,
+    instance: Option<InstanceId>,
     is_running: bool,
     /// By the member's name.
     connections: BTreeMap<String, u32>,
@@ -30,17 +32,61 @@ pub struct View {
     recovery_ms: Option<Ms>,
     /// Some part has not recovered from a fault.
     is_absent: bool,
+    /// A finding that fails the run names this process, or its instance.
+    has_failed: bool,
 }
 
-pub fn views(record: &Record, limit: Ms) -> Vec<View> {
+/// A key that holds a lock, or queues for it.
+pub(super) struct Contender<'r> {
+    pub client: &'r str,
+    pub lock: &'r [u8],
+    pub holds: bool,
+}
+
+impl<'r> Case<'r> {
+    /// The contenders at the end of the record. A single key is a lock only if another client has
+    /// wanted it too.
+    pub(super) fn present_contenders(&self, holdings: &Holdings<'r>) -> Vec<Contender<'r>> {
+        let (mut taken, mut contenders) = (BTreeSet::new(), Vec::new());
+        let mut users: BTreeMap<&[u8], BTreeSet<&str>> = BTreeMap::new();
+        for call in self.calls.values().flatten().filter(|call| call.lease != 0) {
+            users.entry(&call.key).or_default().insert(&call.client);
+        }
+        for holding in holdings.all.iter().filter(|one| one.end.is_none()) {
+            let Some(lease) = holdings.leases.get(&holding.put.lease) else { continue };
+            let (key, client) = (&holding.put.key[..], &*lease.renewed.client);
+            let lock = if holding.is_queued { directory(key) } else { key };
+            let holds = taken.insert(lock);
+            if holding.is_queued || holding.is_guarded && users[key].len() > 1 {
+                contenders.push(Contender { client, lock, holds });
+            }
+        }
+        contenders
+    }
+}
+
+/// The `culprits` are the clients and instances that have failed.
+pub fn views(record: &Record, limit: Ms, culprits: &BTreeSet<&str>) -> Vec<View> {
     let mut views = BTreeMap::new();
+    let clients: BTreeSet<usize> = record.clients.values().copied().collect();
     for (index, process) in record.processes.iter().enumerate().rev() {
         let is_recent = |at: Ms| at > process.began + MOMENT && at + SHOWN_FOR > record.end;
-        if process.ended.is_none_or(is_recent) && views.len() < INSTANCES_MAX {
+        if clients.contains(&index)
+            && process.ended.is_none_or(is_recent)
+            && views.len() < INSTANCES_MAX
+        {
             let open = process.connections.iter().enumerate().filter(|(_, count)| **count > 0);
             let connections = open.map(|(member, count)| (member_name(member), *count)).collect();
             let (name, is_running) = (process.name.clone(), process.ended.is_none());
-            views.insert(index, View { name, is_running, connections, ..View::default() });
+            let instance = process.instance;
+            let is_named = |id: InstanceId| {
+                culprits.iter().any(|names| names.split(" and ").any(|name| name == id.to_string()))
+            };
+            let has_failed = culprits.contains("the application") || instance.is_some_and(is_named);
+            views.insert(
+                index,
+                View { name, instance, is_running, connections, has_failed, ..View::default() },
+            );
         }
     }
     let mut edit = |client: &str, change: &mut dyn FnMut(&mut View)| {
@@ -61,18 +107,13 @@ pub fn views(record: &Record, limit: Ms) -> Vec<View> {
             view.leases.insert(format!("{id:x}"), lease.renewed.ttl_s);
         });
     }
-    let mut taken = BTreeSet::new();
-    for holding in holdings.all.iter().filter(|one| one.end.is_none()) {
-        let key = &holding.put.key[..];
-        let lock = if holding.is_queued { directory(key) } else { key };
-        let is_held = taken.insert(lock);
-        if let Some(lease) = holdings.leases.get(&holding.put.lease)
-            && (holding.is_queued || holding.is_guarded)
-        {
-            edit(&lease.renewed.client, &mut |view| {
-                view.locks.entry(quoted(lock)).or_insert(is_held);
-            });
-        }
+    for Contender { client, lock, holds } in case.present_contenders(&holdings) {
+        edit(client, &mut |view| {
+            view.locks.entry(quoted(lock)).or_insert(holds);
+        });
+    }
+    for client in culprits {
+        edit(client, &mut |view| view.has_failed = true);
     }
     for (recovery, client) in case.waits().pop().unwrap_or_default() {
         edit(&client, &mut |view| match recovery {
@@ -85,5 +126,7 @@ pub fn views(record: &Record, limit: Ms) -> Vec<View> {
     {
         edit(&absence.client, &mut |view| view.is_absent = true);
     }
-    views.into_values().collect()
+    let mut views: Vec<View> = views.into_values().collect();
+    views.sort_by_key(|view| view.instance);
+    views
 }

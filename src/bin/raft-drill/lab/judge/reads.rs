@@ -31,6 +31,9 @@ impl Case<'_> {
         }
     }
 
+    /// `read-went-back`: a serializable read returns an older state than the client has read
+    /// before.
+    ///
     /// `reads` are one client's of the same keys, which have had these `changes`.
     fn stale(&self, reads: &[&Call], changes: &[&Change]) -> Vec<Finding> {
         let is_hasty = |at: usize| {

@@ -3,6 +3,7 @@
 
 use super::clock::Clock;
 use super::holdings::Holdings;
+use super::probes::Inquiry;
 use super::{Case, Finding, Judgement, Rule, backoff_end};
 use crate::lab::fault::{Fault, Ms};
 use crate::lab::record::Record;
@@ -24,6 +25,7 @@ pub fn is_pending(record: &Record, limit: Ms) -> bool {
     let has_time =
         |one: &Finding| is_fresh(record, one) && case.calm.during(one.at..record.end) <= limit;
     case.backs_off(fault)
+        || Inquiry::new(&case, &holdings).is_pending()
         || case.awaits_lease(&holdings)
         || case.awaits_work(&holdings)
         || absences(record, 0).iter().any(has_time)
@@ -35,12 +37,6 @@ pub fn harm(record: &Record, limit: Ms) -> Vec<Finding> {
         .into_iter()
         .filter(|one| is_fresh(record, one) && one.doubt.is_none())
         .collect()
-}
-
-/// The time since `from` in which the application had no excuse to be unready.
-pub fn unexcused(record: &Record, limit: Ms, from: Ms) -> Ms {
-    let case = Case::new(record, limit);
-    case.idle_time(&(from..record.end), &Holdings::new(&case))
 }
 
 /// Whether the latest fault has caused `finding`.
@@ -71,7 +67,12 @@ impl Case<'_> {
         backoff_end(fault).is_some_and(|end| self.record.end < end)
             && self.calls.iter().any(|(client, calls)| {
                 let last = calls.iter().map(|call| call.ended).max().unwrap_or_default();
-                last + ACTIVE_WITHIN >= fault.from && last < fault.to && !self.has_exited(client)
+                let is_hit =
+                    fault.kind.is_outage() || self.record.instance_of(client) == fault.instance;
+                is_hit
+                    && last + ACTIVE_WITHIN >= fault.from
+                    && last < fault.to
+                    && !self.has_exited(client)
             })
     }
 

@@ -35,6 +35,7 @@ fn storm(mut attempts: Vec<Range<Ms>>, minimum: usize) -> Option<(Ms, usize)> {
 }
 
 impl Case<'_> {
+    /// `retry-storm`: at least 80 attempts fail in one second, without a pause between them.
     pub(super) fn judge_storms(&self, Judgement { findings, .. }: &mut Judgement) {
         let mut series = BTreeMap::<_, (&[u8], Vec<Range<Ms>>)>::new();
         let calls = self.calls.values().flatten().filter(|call| {

@@ -1,6 +1,13 @@
 //! What a run has put to the test.
 
+use super::Case;
+use crate::lab::fault::{Fault, Kind, Ms};
 use crate::lab::finding::Rule;
+use crate::lab::traffic::Ending;
+use std::ops::Range;
+
+/// A client that has called a member this shortly before a fault still uses that member.
+const RECENT: Ms = 10_000;
 
 /// How often the faults gave the rules something to judge.
 #[derive(Clone, Debug, Default)]
@@ -26,7 +33,11 @@ pub struct Tally {
     /// Families of keys that were written regularly, and locks that changed hands regularly.
     pub regular_work: usize,
     pub locks: usize,
-    pub ready_checks: usize,
+    pub asks_ready: bool,
+    pub asks_leads: bool,
+    pub instances: usize,
+    /// The faults after which an instance began to lead.
+    pub takeovers: usize,
 }
 
 impl Tally {
@@ -57,11 +68,60 @@ impl Tally {
             Rule::DeposedHolder => (self.holders_deposed, "no holder lost a lock to another"),
             Rule::WriteRepeated => (self.replies_lost, "no reply to a write was lost"),
             Rule::ReadWentBack => (self.serializable_reads, "no read was serializable"),
-            Rule::NotReady => (self.ready_checks, "no --ready was asked after a fault"),
+            Rule::NotReady => (self.asks_ready.into(), "no --ready was given"),
+            Rule::TwoLeaders if !self.asks_leads => (0, "no --leads was given"),
+            Rule::TwoLeaders if self.instances < 2 => (0, "there was only one instance"),
+            Rule::TwoLeaders => (self.takeovers, "no instance took over"),
+            Rule::NoLeader if self.asks_leads => return None,
             Rule::WorkStopped => (self.regular_work, "no write was regular before the faults"),
             Rule::RetryStorm => (self.calls_failed + self.watches_broken, "no call failed"),
-            Rule::SelfDeadlock | Rule::LeaseNotRenewed => (self.locks, "no client took a lock"),
+            Rule::SelfDeadlock | Rule::LeaseNotRenewed | Rule::NoLeader => {
+                (self.locks, "no client took a lock")
+            }
         };
         (cases == 0).then_some(lack)
+    }
+}
+
+impl Case<'_> {
+    /// Names each fault that met nothing.
+    pub(super) fn idle_faults(&self) -> impl Iterator<Item = String> {
+        self.windows().filter_map(|(fault, window)| {
+            let (number, title, why) = (fault.id + 1, fault.title(), self.miss(fault, &window)?);
+            Some(format!("Not tested: fault {number}, {title}: {why}."))
+        })
+    }
+
+    /// Why `fault` met nothing in its `window`, if that is so.
+    fn miss(&self, fault: &Fault, window: &Range<Ms>) -> Option<&'static str> {
+        let (mut calls, mut watches) = (self.record.calls.iter(), self.record.watches.iter());
+        let (is_met, why) = match fault.kind {
+            Kind::Compact => (
+                watches.any(|one| {
+                    one.requested < fault.to && one.ended >= fault.from
+                        || one.ending == Ending::Compacted && window.contains(&one.ended)
+                }),
+                "no watch was open",
+            ),
+            Kind::LoseReply => (
+                calls.any(|one| one.ending == Ending::ReplyLost && window.contains(&one.ended)),
+                "no client wrote",
+            ),
+            Kind::WithholdKeepAlives => {
+                (self.record.lease_ends.values().any(|at| window.contains(at)), "no lease ended")
+            }
+            Kind::Kill | Kind::Silent | Kind::ClientDelay => {
+                let uses = |member, time: Range<Ms>| {
+                    fault.concerns(member)
+                        && time.start < fault.to
+                        && time.end + RECENT > fault.from
+                };
+                let is_used = calls.any(|one| uses(one.member, one.sent..one.ended))
+                    || watches.any(|one| uses(one.member, one.requested..one.ended));
+                (is_used, "no client used that member")
+            }
+            _ => return None,
+        };
+        (!is_met).then_some(why)
     }
 }

@@ -1,6 +1,7 @@
 //! Watches that were not resumed, resumed at a wrong revision, or left on a member without news.
 
 use super::knowledge::{Knowledge, changes_by_keys};
+use super::refusals::EDGE;
 use super::{Case, Finding, Judgement, Rule, fault_at, quoted, seconds};
 use crate::lab::fault::{Fault, Kind, Ms, member_name};
 use crate::lab::traffic::{Change, Ending, Keys, Method, Watch, directory};
@@ -86,6 +87,7 @@ impl<'r> Series<'_, 'r> {
             let is_tested = next.requested >= self.case.first_fault() && !self.changes.is_empty();
             tally.watches_resumed += usize::from(is_tested);
             findings.extend(self.skipped(watch, next).or_else(|| self.repeated(watch, next)));
+            findings.extend(self.waited(watch, next));
         }
         for fault in &self.case.record.faults {
             let is_long = self.case.served.during(fault.from..fault.to) > self.case.limit;
@@ -134,6 +136,14 @@ impl<'r> Series<'_, 'r> {
         Some(unread.map_or((first, Some(READ_BY_OTHERS)), |change| (change, None)))
     }
 
+    /// Whether `watch` waits for the key of another contender, in an election that `--leads`
+    /// judges. The probe shows any harm, so such a watch needs no warning.
+    fn is_for_election(&self, watch: &Watch) -> bool {
+        self.case.record.course.asks_leads
+            && watch.keys.end.is_empty()
+            && self.changes.iter().any(|change| change.lease != 0)
+    }
+
     fn has_changed_since(&self, watch: &Watch) -> bool {
         let mut later =
             self.changes.iter().rev().take_while(|one| one.revision >= watch.position());
@@ -150,6 +160,8 @@ impl<'r> Series<'_, 'r> {
             && self.missed(watch, watch.ended, is_overdue).next().is_some()
     }
 
+    /// `watch-abandoned`: a watch breaks, and the client neither watches nor polls those keys
+    /// again.
     fn abandoned(&self) -> Option<Finding> {
         let Self { case, knowledge, .. } = self;
         let watches = || self.watches.iter().copied();
@@ -205,6 +217,7 @@ impl<'r> Series<'_, 'r> {
                 Some("the client reads the keys too, as it did while it watched")
             }
             None if self.has_changed_since(watch) || reads_of(key) > 0 => return None,
+            None if self.is_for_election(watch) => return None,
             None => Some(NO_CHANGE),
         };
         Some(finding(Rule::WatchAbandoned, watch, watch.ended, what, doubt))
@@ -231,6 +244,7 @@ impl<'r> Series<'_, 'r> {
         pairs
     }
 
+    /// `events-skipped`: the `next` watch begins after a change that the client has not learned of.
     fn skipped(&self, watch: &Watch, next: &Watch) -> Option<Finding> {
         let Self { case, knowledge, .. } = self;
         let knows_position = watch.names_revision
@@ -266,6 +280,7 @@ impl<'r> Series<'_, 'r> {
         Some(finding(Rule::EventsSkipped, watch, watch.ended, what, doubt))
     }
 
+    /// `events-repeated`: the `next` watch gets events that the client has already consumed.
     fn repeated(&self, watch: &Watch, next: &Watch) -> Option<Finding> {
         // A client that watches from the very revision of its read has started over, as Patroni
         // does, and merely hears again what it has just read.
@@ -285,6 +300,42 @@ impl<'r> Series<'_, 'r> {
         (count > 0).then(|| finding(Rule::EventsRepeated, watch, watch.ended, what, doubt))
     }
 
+    /// `watch-stranded`: a watch waits for longer than the patience until its dead member returns.
+    fn waited(&self, watch: &Watch, next: &Watch) -> Option<Finding> {
+        let case = self.case;
+        let fault = fault_at(case.record, watch.ended).filter(|fault| {
+            fault.kind.refuses() && [watch.member, next.member].map(Some) == [fault.member; 2]
+        })?;
+        let time = case.served.during(watch.ended..fault.to);
+        if !self.is_broken(watch) || time <= case.limit || next.requested + EDGE < fault.to {
+            return None;
+        }
+        let mut what = format!(
+            "The watch waited for {} to return, for {} of service.",
+            member_name(watch.member),
+            seconds(time)
+        );
+        let by = fault.to - EDGE;
+        let is_old = |change: &Change| case.served.during(change.at..fault.to) > case.limit / 2;
+        let doubt = match self.worst(self.missed(watch, by, is_old), by) {
+            Some((change, doubt)) => {
+                what = format!("{what} {}", miss(change));
+                doubt
+            }
+            None if self.changes.iter().any(|one| (watch.ended..by).contains(&one.at)) => {
+                return None;
+            }
+            None if self.knowledge.was_read_during(&watch.keys.key, &(watch.ended..by)) => {
+                return None;
+            }
+            None if self.is_for_election(watch) => return None,
+            None => Some(NO_CHANGE),
+        };
+        Some(finding(Rule::WatchStranded, watch, watch.ended, what, doubt))
+    }
+
+    /// `watch-stranded`: a watch stays for longer than the patience on a member that has no news.
+    ///
     /// Of the watches and attempts during `fault`, those `here` were at its member.
     fn stranded(&self, fault: &Fault, here: &[&Watch], elsewhere: &[&Watch]) -> Option<Finding> {
         let case = self.case;
@@ -320,6 +371,7 @@ impl<'r> Series<'_, 'r> {
             None if self.changes.iter().any(|change| (from..to).contains(&change.at)) => {
                 return None;
             }
+            None if self.is_for_election(watch) => return None,
             None => Some(NO_CHANGE),
         };
         Some(finding(Rule::WatchStranded, watch, from, what, doubt))

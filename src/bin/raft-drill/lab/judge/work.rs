@@ -17,8 +17,11 @@ const BURST: Ms = 50;
 const LATEST_PAUSES: usize = 30;
 /// Work is regular if it was done this often before the first fault, spread over `BUSY_FOR`; or if
 /// it keeps to a timer.
-const BUSY_TIMES: usize = 4;
+pub const BUSY_TIMES: usize = 4;
 const BUSY_FOR: Ms = 900;
+/// Work that begins later has to be done this often between two faults, because a recovery writes
+/// too.
+const LATE_BUSY_TIMES: usize = 10;
 const TIMER_PAUSES: usize = 5;
 /// How long work may wait for an abandoned lock: a default session of etcd's Go client, which an
 /// election prolongs.
@@ -72,7 +75,13 @@ impl<'r> Case<'r> {
         let is_busy = early.len() >= BUSY_TIMES && early.last()?.at - early[0].at >= BUSY_FOR;
         let punctual = pauses.iter().filter(|pause| pause.abs_diff(median) <= median / 20).count();
         let is_timer = !early.is_empty() && punctual >= TIMER_PAUSES.max(pauses.len() / 2);
-        (is_busy || is_timer).then(|| pauses[pauses.len() * 3 / 4])
+        let is_calm = |run: &[Beat]| {
+            let time = run[0].at..run[run.len() - 1].at;
+            let length = time.end - time.start;
+            length >= self.limit / 2 && 10 * self.calm.during(time) >= 9 * length
+        };
+        let is_late_busy = || beats.rchunks_exact(LATE_BUSY_TIMES).take(LATEST_PAUSES).any(is_calm);
+        (is_busy || is_timer || is_late_busy()).then(|| pauses[pauses.len() * 3 / 4])
     }
 
     pub(super) fn judge_work(&self, holdings: &Holdings<'r>, judgement: &mut Judgement) {
@@ -107,7 +116,7 @@ impl<'r> Case<'r> {
 
     fn work(&self, holdings: &Holdings<'r>) -> Vec<Work<'r>> {
         // A test suite moves from one kind of work to the next.
-        if self.record.course.restarts.len() > self.record.course.crashes.len() {
+        if self.restarts().len() > self.record.course.crashes.len() {
             return Vec::new();
         }
         let mut all = BTreeMap::<(Kind, Vec<u8>, &str), Vec<Beat>>::new();
@@ -181,7 +190,7 @@ impl<'r> Case<'r> {
 
     /// The calm part of `time` in which no abandoned lock stood in the way. A correct client that
     /// cannot release its lock lets the lease expire, and all others have to wait for that.
-    pub(super) fn idle_time(&self, time: &Range<Ms>, holdings: &Holdings) -> Ms {
+    fn idle_time(&self, time: &Range<Ms>, holdings: &Holdings) -> Ms {
         let mut queues = BTreeSet::new();
         let abandonment = |holding: &Holding| {
             let lease = holdings.leases.get(&holding.put.lease);
@@ -223,6 +232,18 @@ impl<'r> Case<'r> {
         self.clings(&stuck).then(|| self.served.during(stuck[0].sent..end))
     }
 
+    /// Whether the work went on during the fault of `gap`, and no call failed after that.
+    fn has_outlived_fault(&self, work: &Work, gap: &Gap, until: Ms) -> bool {
+        let earlier = &work.beats[..work.beats.partition_point(|beat| beat.at <= gap.last.at)];
+        let Some(latest) = earlier.last_chunk::<BUSY_TIMES>() else { return false };
+        let time = latest[0].at..until;
+        time.start > gap.fault.from
+            && gap.fault.instance.is_none()
+            && !self.may_have_refused(gap.last.call.member, gap.last.at, until)
+            && !latest.iter().any(|beat| self.has_failed(&beat.call.client, &time))
+    }
+
+    /// `work-stopped`: regular work ends at a fault, and does not resume within the patience.
     fn stoppage(
         &self,
         all: &[Work],
@@ -245,6 +266,9 @@ impl<'r> Case<'r> {
             seconds(*pause)
         );
         let around = fault.from.min(time.start).saturating_sub(2000)..time.start + 2 * pause + 1500;
+        if stuck.is_none() && self.has_outlived_fault(work, gap, around.end) {
+            return None;
+        }
         let workers: BTreeSet<_> = work.beats.iter().map(|beat| &beat.call.client).collect();
         let has_failed = stuck.is_some()
             || self.may_have_refused(last.call.member, time.start, around.end)

@@ -38,6 +38,9 @@ impl Case<'_> {
         }
     }
 
+    /// `write-repeated`: after a lost reply, a client sends the same put again without a
+    /// comparison.
+    ///
     /// `calls` are all those of the client that has made the equal `puts`.
     fn repeat(&self, puts: &[&Call], calls: &[&Call]) -> Option<Finding> {
         let first = puts.iter().find(|put| is_lost(put))?;

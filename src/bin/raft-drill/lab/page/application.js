@@ -7,6 +7,7 @@ import { problem } from "../../../../api/admin/console/lib/widgets.js";
 /**
  * @typedef {object} Instance
  * @property {string} name
+ * @property {number | null} instance the number of the instance that the process belongs to
  * @property {boolean} is_running
  * @property {Record<string, number>} connections by member
  * @property {Record<string, string[]>} watches by key, the member of each watch
@@ -14,11 +15,20 @@ import { problem } from "../../../../api/admin/console/lib/widgets.js";
  * @property {Record<string, boolean>} locks by name, whether the instance holds the lock
  * @property {number | null} recovery_ms
  * @property {boolean} is_absent
+ * @property {boolean} has_failed
  */
 /**
  * @typedef {{fails: boolean} & Record<"head" | "place" | "what" | "remedy" | "excerpt", string>}
  *   Finding
- * @typedef {{instances: Instance[], findings: Finding[], blind_spot: string | null}} Application
+ * @typedef {{id: number} & Record<"successor" | "takeover_ms" | "downtime_ms", number | null>}
+ *   Figures
+ */
+/**
+ * @typedef {object} Application
+ * @property {Instance[]} instances
+ * @property {Finding[]} findings
+ * @property {Figures[]} faults
+ * @property {string | null} blind_spot
  */
 
 const ROWS_MAX = 6;
@@ -32,7 +42,9 @@ const list = (name, rows) => rows.length > 0 && h("div", {}, h("dt", {}, name),
   rows.length > ROWS_MAX && h("dd.faint", {}, `and ${rows.length - ROWS_MAX} more`));
 
 /** @param {Instance} instance */
-function recovery({ is_running: isRunning, is_absent: isAbsent, recovery_ms: ms }) {
+function recovery(instance) {
+  const { is_running: isRunning, is_absent: isAbsent, recovery_ms: ms } = instance;
+  if (instance.has_failed) return h("span.state.bad", {}, "failed");
   if (!isRunning) return h("span.state.warn", {}, "exited");
   if (isAbsent) return h("span.state.bad", {}, "not recovered");
   return ms !== null && h("span.state.good", {}, `recovered in ${millis(ms)}`);
@@ -40,11 +52,13 @@ function recovery({ is_running: isRunning, is_absent: isAbsent, recovery_ms: ms 
 
 /** @param {Instance} instance */
 function card(instance) {
-  const { name, connections, watches, leases, locks } = instance;
+  const { name, instance: number, connections, watches, leases, locks } = instance;
   /** @param {string[]} members */
   const where = (members) => (members.length > 1 ? `${members.length} times` : `at ${members[0]}`);
   return h("li", { key: name },
-    h("header", {}, h("h3", {}, name), recovery(instance)),
+    h("header", {},
+      h("h3", {}, number ? [`Instance ${number} `, h("small", {}, name)] : name),
+      recovery(instance)),
     Object.keys(connections).length === 0 && h("p.faint.small", {}, "No connection is open."),
     h("dl", {},
       list("Connections", Object.entries(connections).map(([to, count]) => `${count} to ${to}`)),

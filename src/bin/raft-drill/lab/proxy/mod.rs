@@ -4,7 +4,7 @@ pub mod balancer;
 pub mod owner;
 pub mod tls;
 
-use super::fault::{Fault, Hop, Kind, passage};
+use super::fault::{Fault, Hop, Kind};
 use super::stage::Stage;
 use super::wire::Tap;
 use crate::shared::cluster::port::Port;
@@ -15,7 +15,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_rustls::TlsAcceptor;
@@ -35,6 +35,8 @@ const HANDSHAKE: &str = "a client's TLS handshake failed: connect with TLS, trus
 #[derive(Clone)]
 pub enum Caller {
     Client(Option<TlsAcceptor>),
+    /// A probe, which no fault hits, because its failure would be held against the application.
+    Probe(Option<TlsAcceptor>),
     Member(usize),
     /// Any of etcd's members, which advertise these peer ports.
     Etcd(Arc<[u16]>),
@@ -104,9 +106,18 @@ async fn relay(
 async fn connect(caller: &mut TcpStream, route: Route, stage: &Arc<Stage>) -> io::Result<()> {
     let (accepted, earlier_faults) = (stage.now(), stage.record().faults.len());
     caller.set_nodelay(true)?;
+    if let Caller::Probe(tls) = &route.from {
+        let mut member = TcpStream::connect(route.target).await?;
+        member.set_nodelay(true)?;
+        return match tls {
+            Some(tls) => copy_bidirectional(&mut tls.accept(caller).await?, &mut member).await,
+            None => copy_bidirectional(caller, &mut member).await,
+        }
+        .map(drop);
+    }
     let (process, tls) = match &route.from {
         Caller::Client(tls) => {
-            (owner::instance(stage, caller.peer_addr()?, caller.local_addr()?).await, tls.clone())
+            (owner::process(stage, caller.peer_addr()?, caller.local_addr()?).await, tls.clone())
         }
         _ => (None, None),
     };
@@ -121,7 +132,7 @@ async fn connect(caller: &mut TcpStream, route: Route, stage: &Arc<Stage>) -> io
     let Some(tls) = tls else {
         return carry(caller, member, route, stage, &tap, earlier_faults).await;
     };
-    let passes = |all: &Vec<Fault>| passage(all, Hop::Request(route.to), stage.voters).is_some();
+    let passes = |all: &Vec<Fault>| stage.passage(all, Hop::Request(route.to), process).is_some();
     drop(stage.active.subscribe().wait_for(passes).await);
     let mut secured = tls.accept(caller).await.inspect_err(|why| {
         // Other errors are those of a client that has given up.
@@ -205,15 +216,17 @@ async fn pump(
     stage: &Stage,
     tap: &Mutex<Tap>,
 ) -> io::Result<()> {
-    let mut active = stage.active.subscribe();
+    let (mut active, process) = (stage.active.subscribe(), lock(tap).process());
     let mut queue: VecDeque<(Instant, Vec<u8>)> = VecDeque::new();
     let (mut buffer, mut read, mut queued, mut end) = (vec![0; READ_BYTES], 0, 0, None);
     loop {
         let fresh = &buffer[..std::mem::take(&mut read)];
         let hop = hop(fresh);
         let is_request = matches!(hop, Hop::Request(_));
-        let delay = passage(&active.borrow_and_update(), hop, stage.voters);
+        active.mark_unchanged();
+        // The tap comes first, because a first request gives its client an instance.
         let fresh = if is_request { lock(tap).request(fresh) } else { fresh.to_vec() };
+        let delay = stage.passage(&active.borrow(), hop, process);
         if !fresh.is_empty() {
             queued += fresh.len();
             queue.push_back((Instant::now(), fresh));

@@ -1,71 +1,120 @@
-//! Finds the process at the other end of a connection. Only Linux tells that.
+//! Finds the process and the instance at the other end of a connection. Only Linux tells the
+//! process.
 
-use crate::lab::record::Process;
+use crate::lab::application::procfs::{self, Status};
+use crate::lab::instance::{InstanceId, Launch, NUMBER_VARIABLE, Roster};
+use crate::lab::record::{Process, Record};
 use crate::lab::stage::Stage;
+use std::collections::BTreeSet;
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
-/// What `/proc` says of a process.
-struct Status {
-    pid: i32,
-    program: String,
-    is_zombie: bool,
-    group: i32,
+/// What the search for a caller needs of the record. A thread searches, because that takes time.
+struct Suspects {
+    /// The processes that have called before, the youngest first.
+    known: Vec<i32>,
+    has_found_any: bool,
+    probes: BTreeSet<i32>,
+    roster: Roster,
+    launches: Vec<(InstanceId, Launch)>,
 }
 
-impl Status {
-    fn read(pid: i32) -> Option<Self> {
-        let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
-        let stat = String::from_utf8_lossy(&stat);
-        let (program, rest) = stat.split_once('(')?.1.rsplit_once(") ")?;
-        let mut fields = rest.split(' ');
-        let is_zombie = fields.next()? == "Z";
-        let program = program.as_bytes().escape_ascii().to_string();
-        Some(Self { pid, program, is_zombie, group: fields.nth(1)?.parse().ok()? })
+enum Owner {
+    /// The lab's load, a probe, or a caller that has gone before the search.
+    Nobody,
+    Application(Status, Option<InstanceId>),
+}
+
+impl Suspects {
+    fn new(record: &Record) -> Self {
+        let running = record.processes.iter().rev().filter(|one| one.ended.is_none());
+        let launches = record.numbered().filter_map(|(id, one)| Some((id, one.launch.clone()?)));
+        Self {
+            known: running.filter_map(|one| one.pid).collect(),
+            has_found_any: record.processes.iter().any(|one| one.pid.is_some()),
+            probes: record.probes.clone(),
+            roster: record.roster,
+            launches: launches.collect(),
+        }
+    }
+
+    fn search(self, peer: SocketAddr, local: SocketAddr) -> Option<Owner> {
+        let Some(found) = inode(peer, local).and_then(|inode| owner(inode, self.known.clone()))
+        else {
+            // A socket that is missing has been closed, if this system has shown sockets before.
+            return (self.has_found_any && inode(peer, local).is_none()).then_some(Owner::Nobody);
+        };
+        if self.known.contains(&found.pid) {
+            return Some(Owner::Application(found, None));
+        }
+        let is_probe = found.lineage().any(|one| self.probes.contains(&one.group));
+        if is_probe || found.pid.cast_unsigned() == std::process::id() {
+            return Some(Owner::Nobody);
+        }
+        let instance = match self.roster {
+            Roster::Whole => None,
+            Roster::Started => self
+                .launches
+                .iter()
+                .find(|(_, launch)| found.descends_from(launch))
+                .map(|one| one.0),
+            Roster::Declared | Roster::Discovered => {
+                found.lineage().find_map(|one| InstanceId::parse(&one.variable(NUMBER_VARIABLE)?))
+            }
+        };
+        Some(Owner::Application(found, instance))
     }
 }
 
-pub fn runs(pid: i32) -> bool {
-    Status::read(pid).is_some_and(|process| !process.is_zombie)
-}
-
-/// The index of the instance that has connected from `peer` to `local`. None for the lab's own
+/// The index of the process that has connected from `peer` to `local`. None for the lab's own
 /// connections.
-pub async fn instance(stage: &Stage, peer: SocketAddr, local: SocketAddr) -> Option<usize> {
+pub async fn process(stage: &Stage, peer: SocketAddr, local: SocketAddr) -> Option<usize> {
     let [peer, local] = [peer, local].map(|a| SocketAddr::new(a.ip().to_canonical(), a.port()));
-    let known = {
-        let record = stage.record();
-        let running = record.processes.iter().rev().filter(|one| one.ended.is_none());
-        running.filter_map(|one| one.pid).collect()
-    };
-    let process = if peer.ip().is_loopback() || peer.ip() == local.ip() {
-        let search = move || owner(inode(peer, local)?, known);
-        tokio::task::spawn_blocking(search).await.ok().flatten()
+    let found = if peer.ip().is_loopback() || peer.ip() == local.ip() {
+        let suspects = Suspects::new(&stage.record());
+        tokio::task::spawn_blocking(move || suspects.search(peer, local)).await.ok().flatten()
     } else {
         None
     };
-    let mut record = stage.record();
-    let (name, program, pid) = match process {
-        Some(Status { pid, group, .. })
-            if pid.cast_unsigned() == std::process::id() || record.probe == Some(group) =>
-        {
-            return None;
+    let (name, program, pid, mut instance) = match found {
+        Some(Owner::Nobody) => return None,
+        Some(Owner::Application(Status { pid, program, .. }, instance)) => {
+            (format!("{program} {pid}"), program, Some(pid), instance)
         }
-        Some(Status { pid, program, .. }) => (format!("{program} {pid}"), program, Some(pid)),
-        None => (peer.ip().to_string(), String::new(), None),
+        None => (peer.ip().to_string(), String::new(), None, None),
     };
     // A process may change its name.
     let is_same = |one: &Process| {
         one.ended.is_none() && one.pid == pid && (pid.is_some() || one.name == name)
     };
+    if pid.is_none() && !stage.record().processes.iter().any(is_same) {
+        instance = instance_at(&stage.hosts, peer.ip()).await;
+    }
+    let mut record = stage.record();
     record.processes.iter().rposition(is_same).or_else(|| {
         let (began, connections) = (stage.now(), vec![0; stage.size]);
         record.admits(2 * size_of::<Process>()).then(|| {
-            let fresh = Process { name, program, pid, began, connections, ..Process::default() };
+            let fresh =
+                Process { name, program, pid, instance, began, connections, ..Process::default() };
             record.processes.push(fresh);
             record.processes.len() - 1
         })
     })
+}
+
+/// The instance whose host has the address `ip`. The names resolve side by side, because the name
+/// of a container that has not started yet may take seconds to fail.
+async fn instance_at(hosts: &[String], ip: IpAddr) -> Option<InstanceId> {
+    let lookups = hosts.iter().enumerate().map(|(index, host)| {
+        Box::pin(async move {
+            let mut found = tokio::net::lookup_host((host.as_str(), 0)).await.map_err(drop)?;
+            found.any(|one| one.ip() == ip).then(|| InstanceId::from_index(index)).ok_or(())
+        })
+    });
+    if hosts.is_empty() {
+        return None;
+    }
+    futures_util::future::select_ok(lookups).await.ok().map(|(id, _)| id)
 }
 
 /// The process that has the socket open. It is most likely a `known` one, or else a young one.
@@ -77,11 +126,7 @@ fn owner(inode: u32, mut known: Vec<i32>) -> Option<Status> {
         let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
         files.filter_map(|file| fs::read_link(file.path()).ok()).any(|to| *to == *socket)
     };
-    let all = std::iter::once_with(|| {
-        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-        let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        pids.collect::<Vec<i32>>().into_iter().rev()
-    });
+    let all = std::iter::once_with(|| procfs::pids().into_iter().rev());
     Status::read(known.into_iter().chain(all.flatten()).find(has_socket)?)
 }
 
@@ -143,7 +188,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     #[tokio::test]
-    async fn each_process_is_an_instance_but_the_lab_is_none() {
+    async fn each_caller_is_a_process_but_the_lab_is_none() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (stage, local) = (Stage::new(3, 0, true), listener.local_addr().unwrap());
         let connect =
@@ -155,7 +200,7 @@ mod tests {
             children.push(launch::Process::spawn(&mut command).unwrap());
             for _ in 0..2 {
                 let (stream, peer) = listener.accept().await.unwrap();
-                assert_eq!(instance(&stage, peer, local).await, Some(index));
+                assert_eq!(process(&stage, peer, local).await, Some(index));
                 streams.push(stream);
             }
         }
@@ -163,13 +208,13 @@ mod tests {
         let mut heir = std::process::Command::new("sleep");
         heir.arg("60").stdout(OwnedFd::from(own.try_clone().unwrap()));
         children.push(launch::Process::spawn(&mut heir).unwrap());
-        assert_eq!(instance(&stage, own.local_addr().unwrap(), local).await, None);
-        assert_eq!(instance(&stage, "192.0.2.7:1".parse().unwrap(), local).await, Some(2));
+        assert_eq!(process(&stage, own.local_addr().unwrap(), local).await, None);
+        assert_eq!(process(&stage, "192.0.2.7:1".parse().unwrap(), local).await, Some(2));
         let pid = children[1].pid().as_raw_pid();
         assert_eq!(stage.record().processes[1].pid, Some(pid));
         assert_eq!(stage.record().processes[2].name, "192.0.2.7");
-        assert!(runs(pid));
+        assert!(procfs::runs(pid));
         drop(children);
-        assert!(!runs(pid));
+        assert!(!procfs::runs(pid));
     }
 }

@@ -1,10 +1,12 @@
 //! What happened around a finding: faults, the client's calls, and the application's output.
 
 use crate::lab::fault::{Ms, member_name};
-use crate::lab::finding::Finding;
+use crate::lab::finding::{Finding, Rule};
+use crate::lab::instance::Answer;
 use crate::lab::judge::{fault_at, quoted};
 use crate::lab::record::Record;
 use crate::lab::traffic::{Call, Ending, Method, Watch};
+use std::collections::BTreeSet;
 
 /// The time, and the number of calls and of lines of output, before and after a finding.
 const BEFORE: (Ms, usize) = (10_000, 4);
@@ -70,8 +72,53 @@ fn around(at: Ms, lines: impl Iterator<Item = Line>) -> Vec<Line> {
     shown
 }
 
-/// In order of time.
-pub fn lines(record: &Record, finding: &Finding) -> Vec<Line> {
+/// What explains a finding of a probe: the changes of answers and of leased keys, and failed calls.
+fn of_instances(record: &Record, at: Ms) -> Vec<Line> {
+    let mut answers = Vec::new();
+    for (id, instance) in record.numbered() {
+        for (option, periods) in
+            [("--ready", &instance.ready.periods), ("--leads", &instance.leads.periods)]
+        {
+            answers.extend(periods.iter().map(|period| {
+                let answer = match period.answer {
+                    Answer::Yes => "says yes",
+                    Answer::No => "says no",
+                    Answer::Silence => "gives no answer",
+                };
+                // A silence begins with its question, and an answer may come much later.
+                let at = if period.answer == Answer::Silence {
+                    period.first.start
+                } else {
+                    period.first.end
+                };
+                (at, format!("{}: {option} {answer}", record.name_of(id)))
+            }));
+        }
+    }
+    let leased: BTreeSet<_> =
+        record.changes.iter().filter(|one| one.lease != 0).map(|one| &one.key).collect();
+    let changes =
+        record.changes.iter().filter(|change| leased.contains(&change.key)).map(|change| {
+            let how = if change.is_delete {
+                "is gone".into()
+            } else {
+                format!("has lease {:x}", change.lease)
+            };
+            (change.at, format!("{} {how}", quoted(&change.key)))
+        });
+    let is_failure = |call: &&Call| {
+        call.ending != Ending::Answered || call.method == Method::KeepAlive && call.ttl_s <= 0
+    };
+    let failures = record.calls.iter().filter(is_failure).map(|call| {
+        let (sent, text) = of_call(call, record.end);
+        let id = record.instance_of(&call.client);
+        (sent, format!("{}: {text}", id.map_or(call.client.to_string(), |id| id.to_string())))
+    });
+    [around(at, answers.into_iter()), around(at, changes), around(at, failures)].concat()
+}
+
+/// The calls and watches of the finding's client.
+fn of_client(record: &Record, finding: &Finding) -> Vec<Line> {
     let is_anyone = record.process_of(&finding.client).is_none();
     let is_own = |client: &str| is_anyone || *client == *finding.client;
     let is_near = |at: Ms| at + BEFORE.0 >= finding.at && at < finding.at + AFTER.0;
@@ -89,12 +136,18 @@ pub fn lines(record: &Record, finding: &Finding) -> Vec<Line> {
         Some(Method::Watch) => watch.keys.key == finding.key,
         method => method != Some(Method::KeepAlive),
     });
+    around(finding.at, calls.chain(watches.flat_map(|one| of_watch(one, record.end))))
+}
+
+/// In order of time.
+pub fn lines(record: &Record, finding: &Finding) -> Vec<Line> {
+    let is_asked = finding.method.is_none() && finding.rule != Rule::RetryStorm;
     let mut all =
-        around(finding.at, calls.chain(watches.flat_map(|one| of_watch(one, record.end))));
-    let output = record
-        .output
-        .iter()
-        .filter(|(at, line)| is_near(*at) && *at < record.end && !line.is_empty());
+        if is_asked { of_instances(record, finding.at) } else { of_client(record, finding) };
+    let output = record.output.iter().filter(|(at, line)| {
+        (finding.at.saturating_sub(BEFORE.0)..record.end.min(finding.at + AFTER.0)).contains(at)
+            && !line.is_empty()
+    });
     all.extend(around(finding.at, output.map(|(at, line)| (*at, format!("| {line}")))));
     let began = fault_at(record, finding.at).map_or(finding.at, |fault| fault.from);
     let times = || all.iter().map(|(at, _)| *at).chain([began]);
@@ -104,6 +157,11 @@ pub fn lines(record: &Record, finding: &Finding) -> Vec<Line> {
         ..0,
         faults.map(|one| (one.from, format!("-- fault {}: {}", one.id + 1, one.title()))),
     );
+    let returns = record
+        .faults
+        .iter()
+        .filter(|one| one.instance.is_some() && one.ended && shown.contains(&one.to));
+    all.extend(returns.map(|one| (one.to, format!("-- fault {} ends", one.id + 1))));
     all.sort_by_key(|(at, _)| *at);
     all
 }

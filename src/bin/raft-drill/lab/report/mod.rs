@@ -1,26 +1,31 @@
-//! The verdict of a run: as text, as one HTML page, and as `JUnit` XML.
+//! The verdict of a run: as text and JSON, as one HTML page, and as `JUnit` XML.
 
 mod excerpt;
+mod html;
+mod junit;
 
-use super::fault::{Fault, Ms, member_name};
+use super::fault::{Fault, Ms};
 use super::finding::Rule;
+use super::judge::probes::{Downtime, Takeover};
 use super::judge::{self, Recovery, quoted, seconds};
-use super::record::{Process, Record, Role};
+use super::record::{Process, Record};
+use super::run::reduce;
+use super::shell;
 use super::verdict::{Charge, Outcome, Verdict};
-use crate::shared::html::{self, PAGE, STYLE};
 use crate::shared::output;
 use chrono::{DateTime, Local, SecondsFormat};
-use clap::ValueEnum as _;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::fmt::{self, Write as _};
+use std::fmt;
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// Has the colours of the lab's page.
-const OWN_STYLE: &str = include_str!("report.css");
+const WAIT: &str = "The wait is the longest of any client for a success, while the cluster served.";
+const DOWN: &str = "Down is the time in which no instance was ready, while the cluster served. The \
+                    time in which the cluster could not serve either is in brackets.";
+const TAKEOVER: &str = "A takeover lasts from the beginning of the fault until an instance leads.";
 
-const CAPTION: &str =
-    "The wait is the longest of any client for a success, while the cluster served.";
+type Figures = (Option<(Recovery, Arc<str>)>, Option<Downtime>, Option<Takeover>);
 
 pub struct Report<'r> {
     pub record: &'r Record,
@@ -37,10 +42,23 @@ pub struct Report<'r> {
 fn escaped(text: &str) -> String {
     let is_illegal =
         |one: char| one.is_control() && one != '\n' || matches!(one, '\u{fffe}' | '\u{ffff}');
-    html::escaped(&text.replace(is_illegal, "\u{fffd}"))
+    crate::shared::html::escaped(&text.replace(is_illegal, "\u{fffd}"))
 }
 
-impl Report<'_> {
+impl<'r> Report<'r> {
+    /// The report of a lab in which the user causes the faults.
+    pub fn of_open_lab(record: &'r Record, verdict: &'r Verdict) -> Self {
+        let mut words = shell::own_words();
+        words.retain(|word| word != "--load");
+        if words.get(2).is_none_or(|word| word != "run") {
+            words.insert(words.len().min(2), "run".to_owned());
+            words.extend(["--", "YOUR-COMMAND"].map(str::to_owned));
+        }
+        let repeats = reduce::suggestions(record, verdict, &words);
+        let title = "The verdict on your application".to_owned();
+        Self { record, verdict, title, manual: None, repeats }
+    }
+
     fn wall_clock(&self, at: Ms) -> DateTime<Local> {
         (self.record.began.unwrap_or(UNIX_EPOCH) + Duration::from_millis(at)).into()
     }
@@ -49,16 +67,54 @@ impl Report<'_> {
         self.wall_clock(at).format("%T%.3f").to_string()
     }
 
-    fn say(&self, text: &str) {
-        output::line(&self.record.secrets.redact(text));
+    fn render(&self, write: fn(&Self, &mut String) -> fmt::Result) -> String {
+        let mut text = String::new();
+        write(self, &mut text).expect("a string takes any text");
+        self.record.secrets.redact(&text)
+    }
+
+    pub fn junit(&self) -> String {
+        self.render(Self::write_junit)
     }
 
     /// The name and the content of each file.
     pub fn files(&self) -> [(&'static str, String); 2] {
-        let (mut html, mut junit) = (String::new(), String::new());
-        self.html(&mut html).and(self.junit(&mut junit)).expect("a string takes any text");
-        [("report.html", html), ("junit.xml", junit)]
-            .map(|(name, text)| (name, self.record.secrets.redact(&text)))
+        [("report.html", self.render(Self::write_html)), ("junit.xml", self.junit())]
+    }
+
+    /// The faults with their figures, as the API gives them.
+    pub fn faults(&self) -> Vec<Value> {
+        let fault = |fault: &Fault| {
+            let (wait, downtime, takeover) = self.figures(fault);
+            let mut all = fault.json();
+            all["wait_ms"] = match wait {
+                Some((Recovery::After(ms), _)) => json!(ms),
+                _ => Value::Null,
+            };
+            all["downtime_ms"] = json!(downtime.map(|downtime| downtime.own));
+            all["downtime_with_cluster_ms"] = json!(downtime.map(|downtime| downtime.with_cluster));
+            (all["successor"], all["takeover_ms"]) = match takeover {
+                Some(Takeover::By(id, ms)) => (json!(id), json!(ms)),
+                _ => (Value::Null, Value::Null),
+            };
+            all
+        };
+        self.record.faults.iter().map(fault).collect()
+    }
+
+    /// The verdict as the API gives it.
+    pub fn json(&self) -> String {
+        let outcome = match self.verdict.outcome {
+            Outcome::Passed => "passed",
+            Outcome::Failed => "failed",
+            Outcome::Void => "void",
+        };
+        let verdict = json!({
+            "outcome": outcome, "reason": self.verdict.reason, "findings": self.findings(),
+            "faults": self.faults(),
+            "text": self.lines().join("\n"),
+        });
+        self.record.secrets.redact(&verdict.to_string())
     }
 
     /// The findings, for the lab's page.
@@ -67,6 +123,7 @@ impl Report<'_> {
             let ([head, place, what, remedy], excerpt) =
                 (self.wording(charge), self.excerpt(charge));
             json!({
+                "rule": charge.finding.rule.name(),
                 "fails": charge.fails, "head": head, "place": place, "what": what, "remedy": remedy,
                 "excerpt": excerpt.join("\n"),
             })
@@ -98,10 +155,12 @@ impl Report<'_> {
         if self.record.blind_spot.is_some() || self.record.faults.is_empty() {
             return course.notes.clone();
         }
+        let takeovers = course.asks_leads.then(|| format!("; takeovers: {}", tally.takeovers));
+        let takeovers = takeovers.unwrap_or_default();
         let mut lines = vec![format!(
             "Tested: faults: {} of {}; calls: {}, failed: {}; watches broken: {}, resumed: {}; \
-             compactions met: {}; regular work: {}; leases ended: {}; holders deposed: {}; \
-             lost replies: {}.",
+             compactions met: {}; regular work: {}; kept leases ended: {}; holders deposed: {}; \
+             lost replies: {}{takeovers}.",
             self.record.faults.len(),
             course.planned.max(self.record.faults.len()),
             tally.calls,
@@ -124,10 +183,11 @@ impl Report<'_> {
         let untested =
             |(why, names): (_, Vec<_>)| format!("Not tested: {}: {why}.", names.join(", "));
         lines.extend(lacks.into_iter().map(untested));
+        lines.extend(self.verdict.notes.iter().cloned());
         if let restarts @ 1.. = course.restarts.len() {
             lines.push(format!(
                 "The command was started again. Restarts: {restarts}, after a failure: {}.",
-                course.crashes.len()
+                course.crashes.len().min(restarts)
             ));
         }
         let is_unnamed = |one: &Process| one.pid.is_none() && one.name.starts_with("127.");
@@ -172,165 +232,83 @@ impl Report<'_> {
         lines.chain(excerpt).chain(repeat).collect::<Vec<_>>().join("\n  ")
     }
 
-    const HEAD: [&'static str; 6] = ["fault", "began", "lasted", "wait", "client", "note"];
+    /// The slowest client's wait, the downtime and the takeover of `fault`.
+    fn figures(&self, fault: &Fault) -> Figures {
+        let Verdict { slowest, downtimes, takeovers, .. } = self.verdict;
+        let wait = slowest.get(fault.id).cloned().flatten();
+        (
+            wait,
+            downtimes.get(fault.id).copied().flatten(),
+            takeovers.get(fault.id).copied().flatten(),
+        )
+    }
+
+    fn head(&self) -> Vec<&'static str> {
+        let course = &self.record.course;
+        let of_probes =
+            [course.asks_ready.then_some("down"), course.asks_leads.then_some("takeover")];
+        let first = ["fault", "began", "lasted", "wait", "client"].into_iter();
+        first.chain(of_probes.into_iter().flatten()).chain(["note"]).collect()
+    }
+
+    fn captions(&self) -> Vec<&'static str> {
+        let course = &self.record.course;
+        let all =
+            [Some(WAIT), course.asks_ready.then_some(DOWN), course.asks_leads.then_some(TAKEOVER)];
+        all.into_iter().flatten().collect()
+    }
 
     fn row(&self, fault: &Fault) -> Vec<String> {
-        let (wait, client) = match &self.verdict.slowest[fault.id] {
+        let (course, (wait, downtime, takeover)) = (&self.record.course, self.figures(fault));
+        let (wait, client) = match &wait {
             None => ("-".to_owned(), ""),
             Some((Recovery::After(ms), client)) => (format!("{ms} ms"), &**client),
             Some((Recovery::Never, client)) => ("never".to_owned(), &**client),
         };
-        vec![
-            format!("{:>2} {}", fault.id + 1, fault.title()),
-            self.time_of_day(fault.from),
-            seconds(fault.to.min(self.record.end).saturating_sub(fault.from)),
-            wait,
-            self.record.secrets.redact(client),
-            fault.note.clone(),
-        ]
+        // An instance's number says enough, and keeps the table narrow.
+        let instance = self.record.instance_of(client).map(|id| id.to_string());
+        let down = match downtime {
+            Some(Downtime { own, with_cluster: ..100 }) => seconds(own),
+            Some(Downtime { own, with_cluster }) => {
+                format!("{} (+{})", seconds(own), seconds(with_cluster))
+            }
+            None => "-".to_owned(),
+        };
+        let takeover = match takeover {
+            Some(Takeover::By(id, ms)) => format!("{}, by {}", seconds(ms), id.number()),
+            Some(Takeover::Never) => "none".to_owned(),
+            None => "-".to_owned(),
+        };
+        let cells = [
+            Some(format!("{:>2} {}", fault.id + 1, fault.title())),
+            Some(self.time_of_day(fault.from)),
+            Some(seconds(fault.to.min(self.record.end).saturating_sub(fault.from))),
+            Some(wait),
+            instance.or_else(|| Some(self.record.secrets.redact(client))),
+            course.asks_ready.then_some(down),
+            course.asks_leads.then_some(takeover),
+            Some(fault.note.clone()),
+        ];
+        cells.into_iter().flatten().collect()
+    }
+
+    /// The verdict as text.
+    fn lines(&self) -> Vec<String> {
+        let mut lines = vec![format!("\n{}\n", self.title)];
+        if !self.record.faults.is_empty() {
+            let rows: Vec<_> = self.record.faults.iter().map(|fault| self.row(fault)).collect();
+            lines.extend(output::table_lines(&self.head(), &rows));
+            lines.push(format!("\n{}\n", self.captions().join("\n")));
+        }
+        lines
+            .extend((0..self.verdict.charges.len()).map(|index| format!("{}\n", self.text(index))));
+        lines.into_iter().chain(self.coverage()).chain([self.conclusion()]).collect()
     }
 
     pub fn print(&self) {
-        self.say(&format!("\n{}\n", self.title));
-        if !self.record.faults.is_empty() {
-            let rows: Vec<_> = self.record.faults.iter().map(|fault| self.row(fault)).collect();
-            output::table(&Self::HEAD, &rows);
-            output::line(&format!("\n{CAPTION}\n"));
+        for line in self.lines() {
+            output::line(&self.record.secrets.redact(&line));
         }
-        for index in 0..self.verdict.charges.len() {
-            self.say(&format!("{}\n", self.text(index)));
-        }
-        for line in self.coverage().into_iter().chain([self.conclusion()]) {
-            self.say(&line);
-        }
-    }
-
-    fn html(&self, out: &mut String) -> fmt::Result {
-        let colour = match self.verdict.outcome {
-            Outcome::Passed => "good",
-            Outcome::Failed => "bad",
-            Outcome::Void => "warn",
-        };
-        let coverage: Vec<String> = self.coverage().iter().map(|line| escaped(line)).collect();
-        writeln!(
-            out,
-            "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
-             <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
-             <title>Lab report</title>\n<style>\n{STYLE}{PAGE}{OWN_STYLE}</style>\n</head>\n\
-             <body>\n<h1>Lab report</h1>\n<p class=\"verdict {colour}\">{}</p>\n\
-             <p class=\"faint\">{}</p>\n<h2>Findings</h2>\n<ol>",
-            escaped(&self.conclusion()),
-            escaped(&self.title),
-        )?;
-        for (charge, (sentence, command)) in self.verdict.charges.iter().zip(&self.repeats) {
-            let [head, place, what, remedy] = self.wording(charge).map(|text| escaped(&text));
-            let colour = if charge.fails { "bad" } else { "warn" };
-            let link = self.link(charge.finding.rule);
-            let link = link.map(|url| format!(" <a href=\"{}\">More</a>", escaped(&url)));
-            writeln!(
-                out,
-                "<li><header class=\"{colour}\">{head}</header><p><code>{place}</code></p>\
-                 <p>{what}</p><p class=\"faint\">{remedy}{}</p>\n<pre>{}</pre>\n\
-                 <p class=\"faint\">{sentence}</p><pre class=\"command\">{}</pre></li>",
-                link.unwrap_or_default(),
-                escaped(&self.excerpt(charge).join("\n")),
-                escaped(command)
-            )?;
-        }
-        let blank = if self.verdict.charges.is_empty() { "<li>None.</li>" } else { "" };
-        writeln!(out, "{blank}</ol>\n<h2>Coverage</h2>\n<p>{}</p>", coverage.join("<br>\n"))?;
-        writeln!(out, "<h2>Members and faults</h2>\n<figure>")?;
-        self.lanes(out)?;
-        write!(out, "</figure>\n<h2>Recovery</h2>\n<figure><table><tr>")?;
-        Self::HEAD.iter().try_for_each(|cell| write!(out, "<th>{cell}</th>"))?;
-        for fault in &self.record.faults {
-            let mut row = self.row(fault);
-            let note = row.pop().filter(|note| !note.is_empty()).map(|note| format!("; {note}"));
-            row.push(fault.kind.help() + &note.unwrap_or_default());
-            write!(out, "</tr>\n<tr>")?;
-            row.iter().try_for_each(|cell| write!(out, "<td>{}</td>", escaped(cell)))?;
-        }
-        writeln!(out, "</tr></table></figure>\n<p class=\"faint\">{CAPTION}</p>\n</body>\n</html>")
-    }
-
-    fn lanes(&self, out: &mut String) -> fmt::Result {
-        let (size, end) = (self.record.lanes.len(), self.record.end.max(1));
-        let x = |at: Ms| 50 + 890 * at.min(end) / end;
-        let bottom = 24 + 26 * size;
-        writeln!(out, "<svg viewBox=\"0 0 950 {}\" role=\"img\">", bottom + 20)?;
-        for fault in &self.record.faults {
-            let (left, width) = (x(fault.from), (x(fault.to) - x(fault.from)).max(1));
-            writeln!(
-                out,
-                "<rect class=\"grid band\" x=\"{left}\" width=\"{width}\" y=\"16\" height=\"{}\"/>\
-                 <text x=\"{left}\" y=\"12\">{}</text>",
-                bottom - 16,
-                fault.id + 1
-            )?;
-        }
-        for member in 0..size {
-            let y = 24 + 26 * member;
-            writeln!(out, "<text y=\"{}\">{}</text>", y + 13, member_name(member))?;
-            for (role, time) in self.record.periods(member, end) {
-                let class = match role {
-                    Role::Leader => "leader",
-                    Role::Follower => "follower",
-                    Role::Leaderless => "leaderless",
-                    Role::Unreachable => "unreachable",
-                };
-                let (left, width) = (x(time.start), x(time.end).saturating_sub(x(time.start)));
-                let place = format!("x=\"{left}\" width=\"{width}\" y=\"{y}\" height=\"18\"");
-                writeln!(out, "<rect class=\"{class}\" {place}/>")?;
-            }
-        }
-        writeln!(
-            out,
-            "<text x=\"50\" y=\"{}\"><tspan class=\"leader\">■</tspan> leader \
-             <tspan class=\"follower\">■</tspan> follower <tspan class=\"leaderless\">■</tspan> no \
-             leader <tspan class=\"unreachable\">■</tspan> unreachable</text></svg>",
-            bottom + 16
-        )
-    }
-
-    /// A test case for each rule, and one for the user's commands.
-    fn junit(&self, out: &mut String) -> fmt::Result {
-        let Verdict { outcome, reason, charges, untested, .. } = self.verdict;
-        let texts = |rule: Rule, fails: bool| {
-            let is_own =
-                |at: &usize| charges[*at].finding.rule == rule && charges[*at].fails == fails;
-            (0..charges.len()).filter(is_own).map(|at| self.text(at)).collect::<Vec<_>>().join("\n")
-        };
-        let result = |failure: String, lack: Option<&&str>| match reason {
-            Some(why) if *outcome == Outcome::Void => Some(("error", why.clone())),
-            _ if !failure.is_empty() => Some(("failure", failure)),
-            _ => lack.map(|why| ("skipped", (*why).to_owned())),
-        };
-        let case = |rule: &Rule| {
-            (rule.name(), result(texts(*rule, true), untested.get(rule)), texts(*rule, false))
-        };
-        let mut cases: Vec<_> = Rule::value_variants().iter().map(case).collect();
-        let command = result(reason.clone().unwrap_or_default(), None);
-        cases.push(("command".to_owned(), command, self.coverage().join("\n")));
-        let [failures, errors, skipped] = ["failure", "error", "skipped"].map(|tag| {
-            cases.iter().filter_map(|case| case.1.as_ref()).filter(|(own, _)| *own == tag).count()
-        });
-        writeln!(
-            out,
-            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuite name=\"{}\" tests=\"{}\" \
-             failures=\"{failures}\" errors=\"{errors}\" skipped=\"{skipped}\" time=\"{:.1}\">",
-            escaped(&self.title),
-            cases.len(),
-            self.record.end as f64 / 1000.0
-        )?;
-        for (name, result, remarks) in &cases {
-            write!(out, "<testcase classname=\"lab\" name=\"{name}\">")?;
-            if let Some((tag, text)) = result {
-                let message = escaped(text.lines().next().unwrap_or_default());
-                write!(out, "<{tag} message=\"{message}\">{}</{tag}>", escaped(text))?;
-            }
-            writeln!(out, "<system-out>{}</system-out></testcase>", escaped(remarks))?;
-        }
-        writeln!(out, "</testsuite>")
     }
 }
 
@@ -371,15 +349,7 @@ mod tests {
                 assert!(places.is_sorted(), "{text}");
             }
             assert_eq!(html.contains("href"), manual.is_some());
-            assert!(junit.contains(r#"failures="1" errors="0" skipped="16""#), "{junit}");
+            assert!(junit.contains(r#"failures="1" errors="0" skipped="18""#), "{junit}");
         }
-    }
-
-    #[test]
-    fn colours_are_those_of_the_page() {
-        let page = include_str!("../../../../api/admin/console/console.css");
-        let colours =
-            OWN_STYLE.split(['{', ';']).map(str::trim).filter(|one| one.starts_with("--"));
-        assert_eq!(colours.filter(|colour| page.contains(colour)).count(), 8);
     }
 }

@@ -1,6 +1,9 @@
 //! `--change-watched`: the lab changes the keys that clients watch, so that a broken watch misses
 //! something. The changes begin with the first fault, because some clients lose their place only if
 //! a watch breaks before its first event.
+//!
+//! The lab writes an existing key again with its own value, because the application may be unable
+//! to decode any other. Only if no watch has such a key, the lab creates keys with a counter.
 
 use crate::lab::record::Record;
 use crate::lab::testbed::Testbed;
@@ -9,7 +12,7 @@ use crate::shared::grpc;
 use raft_node::proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use raft_node::proto::etcdserverpb::request_op::Request;
 use raft_node::proto::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
@@ -17,81 +20,175 @@ use std::time::Duration;
 const INTERVAL: Duration = Duration::from_millis(200);
 /// If more is watched, the watches take turns.
 const CHANGES_AT_ONCE: usize = 16;
-/// The key under a watched prefix.
+/// The key that the lab creates under a watched prefix.
 const NAME: &[u8] = b"raft-drill-lab";
 
+#[derive(Debug, PartialEq, Eq)]
+enum Change {
+    Rewrite(Vec<u8>),
+    Count(Vec<u8>),
+}
+
+/// What the lab knows of the store's keys.
+#[derive(Default)]
+struct Store {
+    existing: BTreeSet<Vec<u8>>,
+    ever_leased: BTreeSet<Vec<u8>>,
+    /// For each key, the writes that depended on a comparison.
+    guarded_writes: BTreeMap<Vec<u8>, usize>,
+    counters: BTreeSet<Vec<u8>>,
+    changes_seen: usize,
+    calls_seen: usize,
+}
+
 pub async fn run(testbed: &Testbed) -> Infallible {
-    let (mut last, mut leased, mut seen, mut count) = (None::<Keys>, BTreeSet::new(), 0, 0_u64);
+    let (mut store, mut last, mut count) = (Store::default(), None::<Keys>, 0_u64);
     while testbed.stage.record().faults.is_empty() {
         tokio::time::sleep(INTERVAL).await;
     }
     loop {
         tokio::time::sleep(INTERVAL).await;
         count += 1;
-        let changes: Vec<TxnRequest> = {
-            let record = testbed.stage.record();
-            let fresh = record.changes[seen..].iter().filter(|change| change.lease != 0);
-            leased.extend(fresh.map(|change| change.key.clone()));
-            seen = record.changes.len();
+        let changes: Vec<Change> = {
+            let record = &mut *testbed.stage.record();
+            store.follow(record);
             let rest = record.watched.range((last.take().map_or(Unbounded, Excluded), Unbounded));
             let turn: Vec<&Keys> = rest.take(CHANGES_AT_ONCE).collect();
             last = turn.get(CHANGES_AT_ONCE - 1).map(|keys| (*keys).clone());
-            turn.into_iter().filter_map(|keys| change(keys, &record, &leased, count)).collect()
+            let changes = store.changes(&turn, record);
+            if record.course.invented_key.is_none() {
+                record.course.invented_key = store.counters.first().cloned();
+            }
+            changes
         };
         for change in changes {
             // Fails while a fault keeps the cluster from serving.
-            if testbed.ask(grpc::TXN, &change).await.is_err() {
+            if testbed.ask(grpc::TXN, &request(&change, count)).await.is_err() {
                 break;
             }
         }
     }
 }
 
-/// A key without a lease would hold a lock for ever, so locks and `leased` keys are left alone.
-fn change(
-    keys: &Keys,
-    record: &Record,
-    leased: &BTreeSet<Vec<u8>>,
-    count: u64,
-) -> Option<TxnRequest> {
-    let key = if keys.end.is_empty() { keys.key.clone() } else { [&keys.key, NAME].concat() };
-    if !keys.contains(&key) || leased.contains(&key) || record.queues.contains(directory(&key)) {
-        return None;
+impl Store {
+    fn follow(&mut self, record: &Record) {
+        for change in &record.changes[self.changes_seen..] {
+            if change.is_delete {
+                self.existing.remove(&change.key);
+            } else {
+                self.existing.insert(change.key.clone());
+            }
+            self.ever_leased.extend((change.lease != 0).then(|| change.key.clone()));
+        }
+        for call in &record.calls[self.calls_seen..] {
+            if call.applied_write().is_some_and(|write| write.is_guarded) {
+                *self.guarded_writes.entry(call.key.clone()).or_default() += 1;
+            }
+        }
+        (self.changes_seen, self.calls_seen) = (record.changes.len(), record.calls.len());
     }
+
+    /// A key among `keys` whose revision the application does not compare, as it does for a lock
+    /// and for a key that it updates in transactions. A single comparison has only created the key.
+    fn rewritable(&self, keys: &Keys, record: &Record) -> Option<&Vec<u8>> {
+        let mut own = self.existing.range(keys.key.clone()..).take_while(|key| keys.contains(key));
+        own.find(|key| {
+            let allowed = usize::from(!self.ever_leased.contains(*key));
+            self.guarded_writes.get(*key).is_none_or(|count| *count <= allowed)
+                && !record.queues.contains(directory(key))
+                && !self.counters.contains(*key)
+        })
+    }
+
+    fn changes(&mut self, turn: &[&Keys], record: &Record) -> Vec<Change> {
+        let may_create = record.watched.iter().all(|keys| self.rewritable(keys, record).is_none());
+        let mut change = |keys: &&Keys| {
+            let is_single = keys.end.is_empty();
+            let counter = if is_single { keys.key.clone() } else { [&keys.key, NAME].concat() };
+            if self.counters.contains(&counter) {
+                return Some(if is_single {
+                    Change::Rewrite(counter)
+                } else {
+                    Change::Count(counter)
+                });
+            }
+            if let Some(key) = self.rewritable(keys, record) {
+                return Some(Change::Rewrite(key.clone()));
+            }
+            // A key without a lease would hold a lock for ever.
+            let is_lock =
+                self.ever_leased.contains(&counter) || record.queues.contains(directory(&counter));
+            let is_free = keys.contains(&counter) && !is_lock && !self.existing.contains(&counter);
+            (may_create && is_free).then(|| {
+                self.counters.insert(counter.clone());
+                Change::Count(counter)
+            })
+        };
+        turn.iter().filter_map(&mut change).collect()
+    }
+}
+
+/// Never overwrites a value of the application, which may have written the key meanwhile.
+fn request(change: &Change, count: u64) -> TxnRequest {
+    let (Change::Rewrite(key) | Change::Count(key)) = change;
     let put = |put| vec![RequestOp { request: Some(Request::RequestPut(put)) }];
     let same = PutRequest { key: key.clone().into(), ..PutRequest::default() };
     let counted = put(PutRequest { value: count.to_string().into(), ..same.clone() });
-    if !keys.end.is_empty() {
-        return Some(TxnRequest { success: counted, ..TxnRequest::default() });
-    }
+    let unchanged = put(PutRequest { ignore_value: true, ignore_lease: true, ..same });
     let is_missing = Compare {
-        key: key.into(),
+        key: key.clone().into(),
         target: CompareTarget::Version.into(),
         target_union: Some(TargetUnion::Version(0)),
         ..Compare::default()
     };
-    let unchanged = put(PutRequest { ignore_value: true, ignore_lease: true, ..same });
-    Some(TxnRequest { compare: vec![is_missing], success: counted, failure: unchanged })
+    let (success, failure) = match change {
+        Change::Rewrite(_) => (Vec::new(), unchanged),
+        Change::Count(_) if key.ends_with(NAME) => (counted.clone(), counted),
+        Change::Count(_) => (counted, unchanged),
+    };
+    TxnRequest { compare: vec![is_missing], success, failure }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    /// What the lab does under the `watched` keys, of which those with a final slash are prefixes.
+    fn changes(watched: &[&str]) -> String {
+        let keys = |key: &&str| match key.strip_suffix('/') {
+            Some(stem) => Keys::new(key.as_bytes(), format!("{stem}0").as_bytes()),
+            None => Keys::new(key.as_bytes(), b""),
+        };
+        let set = |keys: &str| keys.split(' ').map(Vec::from).collect::<BTreeSet<_>>();
+        let watched = watched.iter().map(keys).collect();
+        let record = Record { queues: set("lock/"), watched, ..Record::default() };
+        let mut store = Store {
+            existing: set("routes/a services/a lock/7 leader jobs/a jobs/b"),
+            ever_leased: set("services/a lock/7 leader old-leader"),
+            guarded_writes: [("routes/a", 1), ("leader", 1), ("jobs/a", 2)]
+                .map(|(key, count)| (key.into(), count))
+                .into(),
+            ..Store::default()
+        };
+        let word = |change| match change {
+            Change::Rewrite(key) => format!("rewrite {}", key.escape_ascii()),
+            Change::Count(key) => format!("count {}", key.escape_ascii()),
+        };
+        let changes = store.changes(&record.watched.iter().collect::<Vec<_>>(), &record);
+        changes.into_iter().map(word).collect::<Vec<_>>().join(", ")
+    }
+
     #[test]
-    fn locks_are_left_alone() {
-        let record = Record { queues: [b"lock/".to_vec()].into(), ..Record::default() };
-        let leased = [b"leader".to_vec()].into();
-        for (key, end, is_changed) in [
-            ("jobs/", "jobs0", true),
-            ("settings", "", true),
-            ("lock/", "lock0", false),
-            ("lock/7", "", false),
-            ("leader", "", false),
-            ("a", "ab", false),
+    fn keys_are_rewritten_and_created_only_as_a_last_resort() {
+        for (watched, expected) in [
+            (&["routes/"][..], "rewrite routes/a"),
+            (&["routes/", "empty/", "missing"], "rewrite routes/a"),
+            (&["services/"], "rewrite services/a"),
+            (&["jobs/"], "rewrite jobs/b"),
+            (&["empty/", "missing"], "count empty/raft-drill-lab, count missing"),
+            (&["lock/", "lock/7", "leader", "old-leader", "jobs/a"], ""),
         ] {
-            let keys = Keys::new(key.as_bytes(), end.as_bytes());
-            assert_eq!(change(&keys, &record, &leased, 1).is_some(), is_changed, "{key}");
+            assert_eq!(changes(watched), expected, "{watched:?}");
         }
     }
 }

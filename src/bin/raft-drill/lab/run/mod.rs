@@ -1,62 +1,56 @@
 //! `lab run`: plays a schedule of faults against a command.
 
-mod application;
 mod changer;
 mod player;
-mod ready;
 pub mod reduce;
 mod schedule;
+mod supervisor;
 
-use super::fault::{Request, member_name};
-use super::finding::Rule;
-use super::record::{LAB, Record};
+use super::application::command::{Application, Launcher};
+use super::fault::Request;
+use super::instance::InstanceId;
+use super::judge::warm_up::{self, Awaited};
+use super::record::Record;
 use super::report::Report;
-use super::setup::{Lab, Setup};
+use super::setup::{Lab, Mode, Setup};
 use super::stage::Stage;
-use super::verdict::{self, Outcome, Standard, Verdict};
+use super::testbed::Testbed;
+use super::verdict::{self, Outcome, Verdict};
 use super::{interruption, shell};
 use crate::shared::cluster::member::System;
 use crate::shared::{output, runtime};
-use application::{Application, Launcher, failure};
 use clap::Args;
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use player::Player;
 use raft_node::cli::local_path;
-use ready::Readiness;
-use schedule::Scenario;
-use std::cell::RefCell;
+use schedule::{Scenario, Step};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::pin::pin;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use supervisor::Supervisor;
 use tokio::time::{sleep, timeout};
 
 /// For the start of the application, and for `--verify`. Either may have to compile first.
 const COMMAND_WITHIN: Duration = Duration::from_mins(5);
-const SILENCE_NOTED_AFTER: Duration = Duration::from_secs(5);
+const WAIT_NOTED_AFTER: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The pause before a command that has failed is started again.
-const RESTART_AFTER: Duration = Duration::from_secs(1);
 
 const INTERRUPTED: &str = "the run was interrupted";
 
 #[derive(Args)]
-#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub struct RunArgs {
-    /// usual, all, members, network, clients, protocol, FAULT or FAULT:TARGET; or several, with
-    /// commas
+    /// usual, all, members, network, clients, protocol, instances, or FAULT with an optional
+    /// :TARGET and :DURATION, as in kill:node1:30s; or several, with commas. With none, you or the
+    /// command cause the faults
     #[arg(long, default_value = "usual", value_name = "NAME")]
     scenario: Scenario,
     /// Decides the order, the targets and the durations of the faults
     #[arg(long, default_value_t = 1, value_name = "N")]
     seed: u64,
-    /// How long a client may take to recover; the long faults last 5 s more
-    #[arg(long, default_value_t = Standard::PATIENCE_S, value_name = "SECONDS")]
-    #[arg(value_parser = clap::value_parser!(u64).range(1..=600))]
-    patience_s: u64,
-    /// A shell command that succeeds, or a URL that answers with 2xx, when the application works;
-    /// asked before the faults, and after each
-    #[arg(long, value_name = "COMMAND|URL")]
-    ready: Option<Readiness>,
     /// A shell command that must succeed after the faults, while the application still runs
     #[arg(long, value_name = "COMMAND")]
     verify: Option<String>,
@@ -67,14 +61,8 @@ pub struct RunArgs {
     #[arg(long)]
     restart: bool,
     /// After a failure, find the fewest faults that repeat each finding, by further runs
-    #[arg(long)]
+    #[arg(long, requires = "command")]
     reduce: bool,
-    /// Let warnings fail the run
-    #[arg(long)]
-    strict: bool,
-    /// Findings that never fail the run, because the application intends that behaviour
-    #[arg(long, value_enum, value_delimiter = ',', value_name = "FINDING,…")]
-    tolerate: Vec<Rule>,
     /// Where report.html and junit.xml are written
     #[arg(long, default_value = "lab-report", value_name = "DIRECTORY")]
     #[arg(value_parser = local_path())]
@@ -82,17 +70,13 @@ pub struct RunArgs {
     /// The address of the manual, to which the findings then link
     #[arg(long, value_name = "URL")]
     manual: Option<String>,
-    /// The application, with its arguments
-    #[arg(required = true, last = true)]
+    /// The application, with its arguments. Without a command, the lab waits for clients at the
+    /// address of --listen
+    #[arg(required_unless_present = "listen", last = true)]
     command: Vec<OsString>,
 }
 
 impl RunArgs {
-    fn standard(&self) -> Standard {
-        let (tolerated, is_strict) = (self.tolerate.clone(), self.strict);
-        Standard { tolerated, is_strict, ..Standard::with_patience(self.patience_s) }
-    }
-
     /// Prints the verdict, and writes the reports.
     pub fn run(&self, setup: &Setup) -> Outcome {
         let unwritable = |why| {
@@ -103,10 +87,11 @@ impl RunArgs {
             return unwritable(why);
         }
         let record = &self.record(setup, &self.scenario, false);
-        let verdict = &verdict::decide(record, &self.standard());
+        let verdict = &verdict::decide(record, &setup.application.standard());
         let words =
             self.command.iter().map(|word| word.to_string_lossy().replace(char::is_control, " "));
         let command = words.collect::<Vec<_>>().join(" ");
+        let command = if command.is_empty() { "Your application".to_owned() } else { command };
         let on = if setup.system() == System::Etcd { ", on etcd" } else { "" };
         let title = format!("{command}: scenario {}, seed {}{on}", self.scenario.name, self.seed);
         let repeats = self.repeats(setup, record, verdict);
@@ -128,7 +113,7 @@ impl RunArgs {
         reduce::search(record, verdict, &shell::own_words(), |scenario| {
             output::progress(&format!("--reduce tries {}", scenario.name));
             let record = self.record(setup, scenario, true);
-            let charges = verdict::decide(&record, &self.standard()).charges;
+            let charges = verdict::decide(&record, &setup.application.standard()).charges;
             let failures = charges.iter().filter_map(reduce::failure).collect();
             (record.course.obstacle.as_deref() != Some(INTERRUPTED)).then_some(failures)
         })
@@ -136,14 +121,19 @@ impl RunArgs {
 
     /// Plays `scenario` in a lab of its own.
     fn record(&self, setup: &Setup, scenario: &Scenario, is_quiet: bool) -> Record {
-        let stage = setup.stage(true);
+        let (has_command, has_schedule) = (!self.command.is_empty(), !scenario.steps.is_empty());
+        let mode = Mode::Run { has_command, has_schedule };
+        let stage = setup.stage(mode);
         // The end of the runtime ends the members, and the connections, which record what is open.
         let ending = runtime::runtime().block_on(async {
             let mut interrupted = pin!(interruption()?);
             let lab = tokio::select! {
-                lab = setup.start(stage.clone(), self.standard()) => lab?,
+                lab = setup.start(stage.clone(), mode) => lab?,
                 () = &mut interrupted => return Err(INTERRUPTED.to_owned()),
             };
+            if !has_command {
+                lab.print_exports();
+            }
             if !is_quiet {
                 output::progress(&format!("The lab is ready at {}", lab.url));
             }
@@ -170,37 +160,35 @@ impl RunArgs {
         interrupted: impl Future<Output = ()>,
     ) -> Ending {
         let (testbed, mut interrupted) = (&site.testbed, pin!(interrupted));
-        let (stage, limit) = (&testbed.stage, self.standard().limit);
-        let mut faults = scenario.faults.clone();
-        let omitted = faults.iter().filter_map(|(kind, _)| Some((*kind, testbed.obstacle(*kind)?)));
-        let omitted: Vec<_> = omitted.collect();
-        faults.retain(|(kind, _)| testbed.obstacle(*kind).is_none());
-        if faults.is_empty() {
-            return Ending::Obstacle(format!("this scenario cannot be played: {}", omitted[0].1));
-        }
-        let is_absent = |name: &&String| {
-            name.starts_with("node") && (0..stage.size).all(|at| member_name(at) != **name)
+        let (stage, limit, has_schedule) = (&testbed.stage, site.standard.limit, site.has_schedule);
+        let steps = match playable(testbed, scenario) {
+            Ok(steps) => steps,
+            Err(why) => return Ending::Obstacle(why),
         };
-        if let Some(name) = faults.iter().filter_map(|(_, target)| target.as_ref()).find(is_absent)
-        {
-            return Ending::Obstacle(format!("this lab has {} members, and no {name}", stage.size));
-        }
-        {
-            let course = &mut stage.record().course;
-            (course.planned, course.omitted) = (faults.len(), omitted);
-            course.changes_watched = self.change_watched;
-        }
+        stage.record().course.changes_watched = self.change_watched;
+        let schedule = schedule::plan(&steps, scenario.is_ordered, self.seed, limit);
         let launcher = &Launcher { stage: stage.clone(), environment, is_quiet };
-        let ready = self.ready.as_ref();
-        let player = Player { testbed, launcher, ready, limit, probe_time: 0, was_ready: true };
-        let (schedule, mut application) = (schedule::plan(&faults, self.seed, limit), None);
+        let (command, restarts_failures) = (&self.command[..], self.restart);
+        let supervisor = Supervisor { launcher, command, restarts_failures, has_schedule, limit };
+        let count = if command.is_empty() { 0 } else { stage.record().instances.len().max(1) };
+        let mut applications: Vec<Option<Application>> = (0..count).map(|_| None).collect();
+        let mut exits: FuturesUnordered<_> = (applications.iter_mut().enumerate())
+            .map(|(index, slot)| supervisor.keep_running(InstanceId::from_index(index), slot))
+            .collect();
+        let player = Player { testbed, limit, is_quiet };
         let mut ending = tokio::select! {
             biased;
-            exit = self.keep_running(&mut application, launcher) => exit,
-            ending = self.play(player, &schedule) => ending,
+            Some(exit) = exits.next() => exit,
+            ending = play(player, &schedule), if has_schedule => ending,
+            never = changer::run(testbed), if self.change_watched => match never {},
             () = until(|| stage.record().blind_spot.is_some()) => Ending::CutShort,
-            () = &mut interrupted => Ending::Obstacle(INTERRUPTED.to_owned()),
+            () = &mut interrupted => if has_schedule {
+                Ending::Obstacle(INTERRUPTED.to_owned())
+            } else {
+                Ending::CutShort
+            },
         };
+        drop(exits);
         stage.record().end = stage.now();
         testbed.heal();
         if let (Ending::Played, Some(script)) = (&ending, &self.verify) {
@@ -209,66 +197,71 @@ impl RunArgs {
                 () = interrupted => Ending::Obstacle(INTERRUPTED.to_owned()),
             };
         }
-        let status = if let Some(running) = application { running.end().await } else { None };
-        if let Some(code @ 1..128) = status.and_then(|status| status.code()) {
+        let statuses = join_all(applications.into_iter().flatten().map(Application::end)).await;
+        let mut codes = statuses.into_iter().filter_map(|status| status?.code());
+        if let Some(code) = codes.find(|code| (1..128).contains(code)) {
             let note = format!("After the lab's SIGTERM, the command exited with {code}.");
             stage.record().course.notes.push(note);
         }
         ending
     }
+}
 
-    /// Starts the command, and again whenever it has done its work, as a test suite does.
-    async fn keep_running(&self, slot: &mut Option<Application>, launcher: &Launcher) -> Ending {
-        let stage = &launcher.stage;
-        loop {
-            match launcher.start(&self.command) {
-                Ok(started) => slot.insert(started).exited().await,
-                Err(why) => return Ending::Failure(format!("the command {why}")),
-            }
-            let exited = stage.now();
-            let failure = failure(slot.take().expect("it has just exited").end().await);
-            let (has_called, has_met_faults) =
-                (has_traffic(stage), !stage.record().faults.is_empty());
-            match &failure {
-                Some(_) if self.restart && has_called => stage.record().course.crashes.push(exited),
-                Some(how) => {
-                    let hint = if has_met_faults {
-                        "; if it does so by design, give --restart"
-                    } else {
-                        ""
-                    };
-                    return Ending::Failure(format!("the command {how}{hint}"));
-                }
-                None if has_called => {}
-                None => return Ending::CutShort,
-            }
-            stage.record().course.restarts.push(exited);
-            sleep(if failure.is_some() { RESTART_AFTER } else { POLL_INTERVAL }).await;
+/// The steps of `scenario` that this lab can play. The record gets the others.
+fn playable(testbed: &Testbed, scenario: &Scenario) -> Result<Vec<Step>, String> {
+    let (members, instances) = (testbed.stage.size, testbed.stage.record().instances.len());
+    let (mut steps, mut omitted) = (Vec::new(), Vec::new());
+    for step in &scenario.steps {
+        let lacks_standby = step.target.as_deref() == Some("standby") && instances == 1;
+        let lack = lacks_standby.then_some("a fault of a standby needs two instances");
+        match testbed.obstacle(step.kind).or(lack) {
+            Some(why) if omitted.contains(&(step.kind, why)) => {}
+            Some(why) => omitted.push((step.kind, why)),
+            None => steps.push(step.clone()),
         }
     }
+    if let Some((_, why)) = omitted.first().filter(|_| steps.is_empty()) {
+        return Err(format!("this scenario cannot be played: {why}"));
+    }
+    steps.iter().try_for_each(|step| step.check_size(members, instances))?;
+    let course = &mut testbed.stage.record().course;
+    (course.planned, course.omitted) = (steps.len(), omitted);
+    Ok(steps)
+}
 
-    async fn play(&self, mut player: Player<'_>, schedule: &[Request]) -> Ending {
-        let (testbed, answer) = (player.testbed, RefCell::new("did not end".to_owned()));
-        if self.ready.is_some() && !player.launcher.is_quiet {
-            output::progress("The faults wait for --ready");
-        }
-        let Ok(time) = timeout(COMMAND_WITHIN, player.ask_until_ready(&answer)).await else {
-            return Ending::Failure(format!("after 5 minutes, --ready still {}", answer.borrow()));
+async fn play(player: Player<'_>, schedule: &[Request]) -> Ending {
+    if let Err(ending) = await_start(&player.testbed.stage, player.is_quiet).await {
+        return ending;
+    }
+    player.play(schedule).await.map_or_else(Ending::Obstacle, |()| Ending::Played)
+}
+
+/// Waits until the application is up, and says what is missing if that takes long.
+async fn await_start(stage: &Arc<Stage>, is_quiet: bool) -> Result<(), Ending> {
+    let (mut current, mut since, mut is_noted) = (None, Instant::now(), false);
+    let began = since;
+    loop {
+        let (awaited, what) = {
+            let record = stage.record();
+            let Some(awaited) = warm_up::awaited(&record, stage.now()) else { return Ok(()) };
+            (awaited, awaited.describe(&record))
         };
-        player.probe_time = time;
-        let traffic = || until(|| has_traffic(&testbed.stage));
-        if timeout(SILENCE_NOTED_AFTER, traffic()).await.is_err() {
-            output::progress("The faults wait up to 5 minutes for a request to ETCD_ENDPOINTS");
-            if timeout(COMMAND_WITHIN, traffic()).await.is_err() {
-                return Ending::CutShort;
-            }
+        if current.replace(awaited) != Some(awaited) {
+            (since, is_noted) = (Instant::now(), false);
         }
-        tokio::select! {
-            result = player.play(schedule) => {
-                result.map_or_else(Ending::Obstacle, |()| Ending::Played)
-            }
-            never = changer::run(testbed), if self.change_watched => match never {},
+        if !is_quiet && !is_noted && since.elapsed() > WAIT_NOTED_AFTER {
+            output::progress(&format!("The faults wait for {what}"));
+            is_noted = true;
         }
+        let late = format!("after 5 minutes, the faults still waited for {what}");
+        match awaited {
+            _ if began.elapsed() < COMMAND_WITHIN => {}
+            Awaited::Request => return Err(Ending::CutShort),
+            Awaited::Ready | Awaited::Leader => return Err(Ending::Failure(late)),
+            Awaited::Instance(_) => return Err(Ending::Obstacle(late)),
+            Awaited::AllReady(_) | Awaited::SteadyTraffic => {}
+        }
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -287,13 +280,8 @@ async fn until(mut holds: impl FnMut() -> bool) {
     }
 }
 
-fn has_traffic(stage: &Stage) -> bool {
-    let record = stage.record();
-    !record.calls.is_empty() || record.open_calls.values().any(|call| *call.client != *LAB)
-}
-
 async fn verify(script: &str, launcher: &Launcher) -> Ending {
-    let shell = async { launcher.start(&["sh", "-c", script])?.outcome().await };
+    let shell = async { launcher.start(&["sh", "-c", script], None)?.outcome().await };
     match timeout(COMMAND_WITHIN, shell).await {
         Ok(Ok(())) => Ending::Played,
         Ok(Err(how)) => Ending::Failure(format!("--verify {how}")),

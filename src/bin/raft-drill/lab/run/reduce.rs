@@ -13,22 +13,37 @@ use std::collections::BTreeMap;
 /// What a run has failed for: each rule, and the user agent that broke it.
 pub type Failures = Vec<(Rule, String)>;
 
-/// The processes of another run have other ids.
+/// The processes of another run have other ids, and other instances lead there.
 pub fn failure(charge: &Charge) -> Option<(Rule, String)> {
     let Finding { rule, client, .. } = &charge.finding;
-    let is_id = |one: char| one.is_ascii_digit() || ".:)".contains(one);
-    charge.fails.then(|| (*rule, client.trim_end_matches(is_id).to_owned()))
+    let (agent, process) = client.rsplit_once(" (").unwrap_or(("", client));
+    let program = process.replace(|one: char| one.is_ascii_digit() || ".:)".contains(one), "");
+    charge.fails.then(|| (*rule, format!("{agent}{program}")))
+}
+
+/// `fault` in a scenario, with `target`, and with the duration that the user gave it.
+fn step(fault: &Fault, target: Option<String>) -> String {
+    let duration = fault.duration.map(|ms| match ms % 1000 {
+        0 => format!("{}s", ms / 1000),
+        _ => format!("{ms}ms"),
+    });
+    let parts: Vec<_> = [Some(fault.kind.name()), target, duration].into_iter().flatten().collect();
+    parts.join(":")
+}
+
+/// `fault` in a scenario that aims it as the schedule does. An instance keeps its role.
+fn unaimed(fault: &Fault) -> String {
+    step(fault, fault.instance.and(fault.aim.clone()).filter(|aim| aim != "leader"))
 }
 
 /// `fault` in a scenario, aimed at the same client again.
 fn aimed(fault: &Fault, finding: &Finding) -> String {
-    let kind = fault.kind.name();
     match fault.member {
         // The schedule aims these at the client by itself.
-        _ if matches!(fault.kind, Kind::Silent | Kind::Partition) => kind,
-        Some(_) if finding.method == Some(Method::Watch) => format!("{kind}:watched"),
-        Some(member) => format!("{kind}:{}", member_name(member)),
-        None => kind,
+        _ if matches!(fault.kind, Kind::Silent | Kind::Partition) => unaimed(fault),
+        Some(_) if finding.method == Some(Method::Watch) => step(fault, Some("watched".into())),
+        Some(member) => step(fault, Some(member_name(member))),
+        None => unaimed(fault),
     }
 }
 
@@ -39,13 +54,12 @@ fn candidates(record: &Record, finding: &Finding) -> Vec<String> {
     };
     let repeated = |one: String| vec![one; finding.rule.faults_needed()].join(",");
     let own = aimed(fault, finding);
-    let earlier: Vec<String> =
-        record.faults[..fault.id].iter().map(|one| one.kind.name()).collect();
-    let mut all = vec![repeated(own.clone()), repeated(fault.kind.name())];
+    let earlier: Vec<String> = record.faults[..fault.id].iter().map(unaimed).collect();
+    let mut all = vec![repeated(own.clone()), repeated(unaimed(fault))];
     // The harm may show only during the next fault.
     all.extend(earlier.last().cloned().map(repeated));
     all.extend(earlier.iter().rev().map(|first| format!("{first},{own}")));
-    all.extend((earlier.len() > 1).then(|| format!("{},{}", earlier.join(","), fault.kind.name())));
+    all.extend((earlier.len() > 1).then(|| format!("{},{}", earlier.join(","), unaimed(fault))));
     all
 }
 
@@ -61,10 +75,22 @@ fn command(words: &[String], scenario: &str) -> String {
     all.map(shell::quoted).collect::<Vec<_>>().join(" ")
 }
 
+/// The faults since the previous takeover, if `finding` is about a takeover. Any of them may have
+/// harmed the standby, which shows only when the standby is needed.
+fn since_takeover(record: &Record, finding: &Finding) -> Option<String> {
+    let is_takeover =
+        |fault: &Fault| fault.kind.has_goal() && fault.aim.as_deref() != Some("standby");
+    let is_about_leaders = matches!(finding.rule, Rule::TwoLeaders | Rule::NoLeader);
+    let fault = fault_at(record, finding.at).filter(|one| is_about_leaders && is_takeover(one))?;
+    let first = record.faults[..fault.id].iter().rposition(is_takeover).map_or(0, |at| at + 1);
+    Some(record.faults[first..=fault.id].iter().map(unaimed).collect::<Vec<_>>().join(","))
+}
+
 /// For each charge, a sentence and its command.
 pub fn suggestions(record: &Record, verdict: &Verdict, words: &[String]) -> Vec<(String, String)> {
     let suggestion = |charge: &Charge| {
-        let Some(guess) = candidates(record, &charge.finding).into_iter().next() else {
+        let likeliest = || candidates(record, &charge.finding).into_iter().next();
+        let Some(guess) = since_takeover(record, &charge.finding).or_else(likeliest) else {
             return Default::default();
         };
         let hint = if charge.fails { " (--reduce finds out)" } else { "" };
@@ -99,7 +125,10 @@ pub fn search(
                 continue 'charges;
             }
         }
-        repeat.0 = format!("None of {} further runs has repeated it. The first was:", all.len());
+        let Some(first) = all.first() else { continue };
+        let sentence =
+            format!("None of {} further runs has repeated it. The first was:", all.len());
+        *repeat = (sentence, command(words, first));
     }
     repeats
 }
@@ -107,9 +136,38 @@ pub fn search(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::lab::instance::InstanceId;
     use crate::lab::judge::tests::{call, read, record};
     use crate::lab::traffic::Ending;
     use crate::lab::verdict::{Standard, decide};
+
+    #[test]
+    fn guess_for_a_takeover_has_the_faults_that_may_have_harmed_the_standby() {
+        let faults = [
+            (Kind::FreezeInstance, "leader", None),
+            (Kind::Reset, "all", None),
+            (Kind::CutOff, "standby", Some(9000)),
+            (Kind::KillInstance, "leader", None),
+        ];
+        let fault = |(id, (kind, aim, duration)): (usize, (Kind, &str, _))| Fault {
+            id,
+            instance: kind.hits_instance().then_some(InstanceId::FIRST),
+            aim: Some(aim.to_owned()),
+            duration,
+            ..Fault::sample(kind, None, 1000 * id as u64, 1000 * id as u64 + 1)
+        };
+        let record = Record {
+            faults: faults.into_iter().enumerate().map(fault).collect(),
+            ..Record::default()
+        };
+        let guess =
+            |rule| since_takeover(&record, &Finding::without_call(rule, "", 3500, String::new()));
+        assert_eq!(
+            guess(Rule::NoLeader).as_deref(),
+            Some("reset,cut-off:standby:9s,kill-instance")
+        );
+        assert_eq!(guess(Rule::Stalled), None);
+    }
 
     #[test]
     fn search_ends_at_the_fewest_faults_that_repeat_the_finding() {
@@ -132,7 +190,7 @@ mod tests {
             let mut count = 0;
             let repeats = search(&record, &verdict, &words, |tried| {
                 count += 1;
-                let has = |kind: &Kind| tried.faults.iter().any(|(own, _)| own == kind);
+                let has = |kind: &Kind| tried.steps.iter().any(|step| step.kind == *kind);
                 let rule =
                     if needed.iter().all(has) { Rule::NeverRecovered } else { Rule::Stalled };
                 Some(vec![(rule, String::new())])

@@ -1,15 +1,14 @@
 //! The faults of a run. A seed decides their order, targets and durations, for each fault by
 //! itself, so that a part of a scenario is played as it was within the whole.
 
-use crate::lab::fault::{Group, Kind, Ms, Request};
+use crate::lab::fault::{DURATIONS, Group, Kind, Ms, Request};
+use crate::lab::instance::InstanceId;
 use clap::ValueEnum as _;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt as _, SeedableRng as _};
 
 /// The least time between two faults, once the members are ready again.
 pub const REST: Ms = 600;
-/// How much longer than the client's limit the run goes on after the last fault.
-pub const AFTERMATH: Ms = 1500;
 /// How much longer than the client's limit a long fault lasts: an election of etcd fits in.
 const OVERTIME: Ms = 4000;
 /// In this time, members with etcd's timeouts give up their leader.
@@ -27,99 +26,222 @@ const RARE: [Kind; 7] = [
     Kind::ClientDelay,
 ];
 const TARGETS: [&str; 6] = ["leader", "follower", "busiest", "watched", "pinned", "all"];
+const INSTANCE_TARGETS: [&str; 2] = ["leader", "standby"];
 
-/// A name, and its faults, each with its target if the user has named one.
+/// A fault of a scenario, with what the user has said about it.
+#[derive(Clone, Debug)]
+pub struct Step {
+    pub kind: Kind,
+    pub target: Option<String>,
+    duration: Option<Ms>,
+}
+
 #[derive(Clone, Debug)]
 pub struct Scenario {
     pub name: String,
-    pub faults: Vec<(Kind, Option<String>)>,
+    /// Empty for the scenario `none`.
+    pub steps: Vec<Step>,
+    /// The steps are played as listed, because a fault of an instance sets the stage for the next.
+    pub is_ordered: bool,
 }
 
 impl std::str::FromStr for Scenario {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Self, String> {
-        let has = |kind: &&Kind, part: &str| match part {
-            "all" => true,
-            "usual" => !RARE.contains(kind),
-            "members" => kind.group() == Group::Members,
-            "network" => kind.group() == Group::Network,
-            "clients" => kind.group() == Group::Clients,
-            "protocol" => kind.group() == Group::Protocol,
-            _ => Kind::from_str(part, false) == Ok(**kind),
-        };
-        let mut faults = Vec::new();
-        for part in name.split(',') {
-            let (part, target) = part.split_once(':').map_or((part, None), |(a, b)| (a, Some(b)));
-            let kinds: Vec<_> =
-                Kind::value_variants().iter().filter(|one| has(one, part)).collect();
-            if kinds.is_empty() {
-                let known = "usual, all, members, network, clients, protocol, or a fault";
-                return Err(format!("{part:?} is no scenario: choose {known}"));
+        let (mut steps, mut has_group) = (Vec::new(), false);
+        for part in name.split(',').filter(|_| name != "none") {
+            match group(part.split(':').next().unwrap_or(part)) {
+                Some(_) if part.contains(':') => {
+                    return Err(format!(
+                        "{part}: only a single fault takes a target or a duration"
+                    ));
+                }
+                Some(group) => {
+                    steps.extend(group);
+                    has_group = true;
+                }
+                None => steps.push(part.parse()?),
             }
-            if let Some(target) = target {
-                check_target(&kinds, target).map_err(|why| format!("{part}:{target}: {why}"))?;
-            }
-            faults.extend(kinds.into_iter().map(|kind| (*kind, target.map(str::to_owned))));
         }
-        Ok(Self { name: name.to_owned(), faults })
+        let is_ordered = !has_group && steps.iter().any(|step| step.kind.hits_instance());
+        Ok(Self { name: name.to_owned(), steps, is_ordered })
     }
 }
 
-fn check_target(kinds: &[&Kind], target: &str) -> Result<(), String> {
-    let is_member = target.strip_prefix("node").is_some_and(|n| matches!(n.parse(), Ok(1..=9_u8)));
-    match kinds {
-        _ if !is_member && !TARGETS.contains(&target) => {
-            Err(format!("a target is a member such as node1, or one of {}", TARGETS.join(", ")))
-        }
-        [kind] if kind.is_global() && target != "all" => Err("it concerns all members".to_owned()),
-        [kind] if kind.needs_member() && target == "all" => {
-            Err("it needs one member; `outage` and `lose-quorum` hit all".to_owned())
-        }
-        [_] => Ok(()),
-        _ => Err("only a single fault takes a target".to_owned()),
+fn group(name: &str) -> Option<Vec<Step>> {
+    let has = |kind: &&Kind| match name {
+        "all" => true,
+        "usual" => !RARE.contains(kind),
+        "members" => kind.group() == Group::Members,
+        "network" => kind.group() == Group::Network,
+        "clients" => kind.group() == Group::Clients,
+        "protocol" => kind.group() == Group::Protocol,
+        "instances" => kind.group() == Group::Instances,
+        _ => false,
+    };
+    let of_standby: &[Kind] = match name {
+        "usual" => &[Kind::CutOff],
+        "all" | "instances" => &[Kind::CutOff, Kind::FreezeInstance],
+        _ => &[],
+    };
+    let step = |kind: &Kind, target: Option<&str>| Step {
+        kind: *kind,
+        target: target.map(str::to_owned),
+        duration: None,
+    };
+    let steps = Kind::value_variants().iter().filter(has).map(|kind| step(kind, None));
+    let steps: Vec<_> =
+        steps.chain(of_standby.iter().map(|kind| step(kind, Some("standby")))).collect();
+    (!steps.is_empty()).then_some(steps)
+}
+
+impl std::str::FromStr for Step {
+    type Err = String;
+
+    /// Reads `KIND[:TARGET][:DURATION]`.
+    fn from_str(text: &str) -> Result<Self, String> {
+        let mut parts: Vec<&str> = text.split(':').collect();
+        let kind = Kind::from_str(parts[0], false).map_err(|_| {
+            let known = "usual, all, members, network, clients, protocol, instances, or a fault";
+            format!("{:?} is no scenario: choose {known}", parts[0])
+        })?;
+        let duration = parts[1..].last().and_then(|last| milliseconds(last));
+        parts.truncate(parts.len() - usize::from(duration.is_some()));
+        let checked = match parts[1..] {
+            _ if duration.is_some_and(|ms| !DURATIONS.contains(&ms)) => {
+                Err("a duration is 100ms to 60m".to_owned())
+            }
+            [] => Ok(()),
+            [target] => check_target(kind, target),
+            _ => Err("write FAULT:TARGET:DURATION, as in kill:node1:30s".to_owned()),
+        };
+        checked.map_err(|why| format!("{text}: {why}"))?;
+        Ok(Self { kind, target: parts.get(1).map(|target| (*target).to_owned()), duration })
     }
+}
+
+/// A duration needs its unit, because a bare number names an instance.
+fn milliseconds(text: &str) -> Option<Ms> {
+    let units = [("ms", 1), ("s", 1000), ("m", 60_000)];
+    let scaled = |(unit, factor): (&str, Ms)| {
+        Some(text.strip_suffix(unit)?.parse::<Ms>().ok()?.saturating_mul(factor))
+    };
+    units.into_iter().find_map(scaled)
+}
+
+fn member_number(target: &str) -> Option<usize> {
+    target.strip_prefix("node")?.parse().ok().filter(|number| (1..=9).contains(number))
+}
+
+fn check_target(kind: Kind, target: &str) -> Result<(), String> {
+    let duration = "and a duration has a unit, as in 30s";
+    if kind.hits_instance() {
+        let is_known = INSTANCE_TARGETS.contains(&target) || InstanceId::parse(target).is_some();
+        let advice = || format!("a target is leader, standby or an instance's number, {duration}");
+        is_known.then_some(()).ok_or_else(advice)
+    } else if member_number(target).is_none() && !TARGETS.contains(&target) {
+        let others = TARGETS.join(", ");
+        Err(format!("a target is a member such as node1, or one of {others}, {duration}"))
+    } else if kind.is_global() && target != "all" {
+        Err("it concerns all members".to_owned())
+    } else if kind.needs_member() && target == "all" {
+        Err("it needs one member; `outage` and `lose-quorum` hit all".to_owned())
+    } else {
+        Ok(())
+    }
+}
+
+impl Step {
+    /// Refuses a target that a lab of this size lacks.
+    pub fn check_size(&self, members: usize, instances: usize) -> Result<(), String> {
+        let target = self.target.as_deref().unwrap_or_default();
+        match InstanceId::parse(target) {
+            Some(id) if id.index() >= instances => {
+                Err(format!("this lab has {instances} instances, and no {id}"))
+            }
+            None if member_number(target) > Some(members) => {
+                Err(format!("this lab has {members} members, and no {target}"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The parts of a schedule, in their order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Phase {
+    /// Breaks all watches before they have had an event, and keeps them away for a while.
+    FirstCompaction,
+    /// Two leaders need a standby that no fault has cost its lease.
+    LeaderCutOff,
+    Early,
+    Outage,
+    Standby,
+    /// Shows what the earlier faults did to the standby, before the end of all leases heals that.
+    FirstTakeover,
+    Withholding,
+    Late,
+    ColdStart,
+    Silence,
+    Partition,
+    LastTakeover,
 }
 
 /// `limit` is the time from which a client that has not recovered is blamed.
-pub fn plan(faults: &[(Kind, Option<String>)], seed: u64, limit: Ms) -> Vec<Request> {
-    let ranked = faults.iter().enumerate().map(|(at, (kind, target))| {
-        let repetition = faults[..at].iter().filter(|(earlier, _)| earlier == kind).count() as u64;
+pub fn plan(steps: &[Step], is_ordered: bool, seed: u64, limit: Ms) -> Vec<Request> {
+    let ranked = steps.iter().enumerate().map(|(at, Step { kind, target, duration })| {
+        let repetition = steps[..at].iter().filter(|earlier| earlier.kind == *kind).count() as u64;
         // A named generator, because `StdRng` may change its sequence between releases of rand.
         let own = seed.rotate_left(32) ^ (*kind as u64) << 16 ^ repetition;
         let mut random = Xoshiro256PlusPlus::seed_from_u64(own);
         let phase = match kind {
-            // Breaks all watches before they have had an event, and keeps them away for a while.
-            Kind::Compact if repetition == 0 => 0,
-            Kind::Outage => 2,
-            Kind::WithholdKeepAlives => 3,
-            Kind::Silent => 5,
-            Kind::Partition => 6,
-            _ => 1 + 3 * random.random_range(0..2_u8),
+            Kind::Compact if repetition == 0 => Phase::FirstCompaction,
+            Kind::Outage => Phase::Outage,
+            Kind::WithholdKeepAlives => Phase::Withholding,
+            Kind::Silent => Phase::Silence,
+            Kind::Partition => Phase::Partition,
+            Kind::ColdStart => Phase::ColdStart,
+            _ if target.as_deref() == Some("standby") => Phase::Standby,
+            Kind::CutOff => Phase::LeaderCutOff,
+            Kind::KillInstance | Kind::FreezeInstance => {
+                let is_first = (*kind == Kind::KillInstance) == (seed % 2 == 1);
+                if is_first { Phase::FirstTakeover } else { Phase::LastTakeover }
+            }
+            _ => [Phase::Early, Phase::Late][random.random_range(0..2_u8) as usize],
         };
-        let rank: (u8, u32) = (phase, random.random());
+        let rank: (Phase, u32) = (phase, random.random());
         let member =
             ["leader", "leader", "busiest", "follower"][random.random_range(0..4_u8) as usize];
         let short = random.random_range(800..1600);
-        let duration = match kind {
+        // A client that waits for its one dead member shows only if that member stays away.
+        let is_long_kill = *kind == Kind::Kill && repetition == 0;
+        let withholding = WITHHOLDING_MIN.max(5 * limit);
+        let planned = match kind {
+            _ if is_long_kill => limit + OVERTIME,
             Kind::Partition | Kind::Silent => limit + OVERTIME,
             Kind::Outage => kind.default_duration().max(2 * limit),
-            Kind::WithholdKeepAlives => WITHHOLDING_MIN.max(5 * limit),
+            Kind::ColdStart => kind.default_duration(),
+            Kind::WithholdKeepAlives => withholding,
+            _ if kind.has_goal() => (withholding + limit + OVERTIME).min(*DURATIONS.end()),
             Kind::LoseReply | Kind::Compact => short + 800,
             Kind::LoseQuorum | Kind::Freeze | Kind::OneWay => short + LEADER_LOST_WITHIN,
             _ => short.min(kind.default_duration()),
         };
         let usual = match kind {
             Kind::Partition => "watched",
-            Kind::Silent => "pinned",
+            _ if is_long_kill || *kind == Kind::Silent => "pinned",
             _ if kind.needs_member() && *kind != Kind::HandOver => member,
             _ => kind.default_target(),
         };
         let target = Some(target.as_deref().unwrap_or(usual).to_owned());
-        (rank, Request { kind: *kind, target, duration_ms: Some(duration), delay_ms: None })
+        let (duration_ms, planned_ms) = (*duration, Some(planned));
+        (rank, Request { kind: *kind, target, duration_ms, delay_ms: None, planned_ms })
     });
     let mut ranked: Vec<_> = ranked.collect();
-    ranked.sort_by_key(|(rank, _)| *rank);
+    if !is_ordered {
+        ranked.sort_by_key(|(rank, _)| *rank);
+    }
     ranked.into_iter().map(|(_, request)| request).collect()
 }
 
@@ -128,14 +250,16 @@ mod tests {
     use super::*;
 
     fn planned(name: &str, seed: u64) -> Vec<Request> {
-        plan(&name.parse::<Scenario>().unwrap().faults, seed, 11_000)
+        let scenario: Scenario = name.parse().unwrap();
+        plan(&scenario.steps, scenario.is_ordered, seed, 11_000)
     }
 
     #[test]
     fn seed_decides_the_schedule_of_every_kind() {
         assert_eq!(planned("all", 7), planned("all", 7));
         assert_ne!(planned("all", 7), planned("all", 8));
-        let faults = planned("all", 7);
+        let mut faults = planned("all", 7);
+        faults.retain(|fault| fault.target.as_deref() != Some("standby"));
         assert_eq!(faults[0].kind, Kind::Compact);
         for kind in Kind::value_variants() {
             assert_eq!(faults.iter().filter(|fault| fault.kind == *kind).count(), 1);
@@ -154,20 +278,60 @@ mod tests {
     #[test]
     fn usual_schedule_leaves_room_in_three_minutes() {
         for seed in 0..100 {
-            let faults = planned("usual", seed);
-            let time: Ms = faults.iter().map(|fault| fault.duration_ms.unwrap() + REST).sum();
-            assert!(time + 11_000 + AFTERMATH < 155_000, "seed {seed}: {time}");
+            let faults = planned("usual", seed).into_iter().filter(|one| !one.kind.hits_instance());
+            let time: Ms = faults.map(|fault| fault.planned_ms.unwrap() + REST).sum();
+            assert!(
+                time + 11_000 + crate::lab::waiting::AFTERMATH < 170_000,
+                "seed {seed}: {time}"
+            );
         }
     }
 
     #[test]
-    fn scenario_lists_groups_faults_and_targets() {
-        let count = |name: &str| name.parse::<Scenario>().map(|one| one.faults.len()).ok();
-        let counts = ["clients", "kill,kill:node2", "protocol,pause", "outage:all"].map(count);
-        assert_eq!(counts, [3, 2, 6, 1].map(Some));
-        for wrong in ["kill,all-of-it", "", "kill:", "kill:all", "outage:node1", "usual:leader"] {
+    fn one_kill_outlasts_the_patience() {
+        let is_long = |fault: &&Request| fault.planned_ms > Some(11_000);
+        assert_eq!(planned("kill,kill,stop", 1).iter().filter(is_long).count(), 1);
+    }
+
+    #[test]
+    fn takeover_follows_each_fault_that_could_harm_a_standby() {
+        for seed in 0..20 {
+            let faults = planned("usual", seed);
+            let is_takeover =
+                |one: &Request| one.kind.has_goal() && one.target.as_deref() == Some("leader");
+            let standby = faults.iter().position(|one| one.target.as_deref() == Some("standby"));
+            assert!(is_takeover(&faults[standby.unwrap() + 1]), "seed {seed}");
+            assert!(is_takeover(faults.last().unwrap()), "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn list_with_a_fault_of_an_instance_keeps_its_order() {
+        let kinds: Vec<_> =
+            planned("kill-instance,compact", 1).iter().map(|one| one.kind).collect();
+        assert_eq!(kinds, [Kind::KillInstance, Kind::Compact]);
+    }
+
+    #[test]
+    fn scenario_lists_groups_faults_targets_and_durations() {
+        let count = |name: &str| name.parse::<Scenario>().map(|one| one.steps.len()).ok();
+        let names = ["clients", "kill,kill:node2", "protocol,pause", "outage:all", "instances"];
+        assert_eq!(names.map(count), [3, 2, 6, 1, 6].map(Some));
+        assert_eq!(count("none"), Some(0));
+        let wrong = "kill,all-of-it  kill: kill:all outage:node1 usual:leader usual:5s none,kill \
+                     kill:30 kill:5ms kill:61m kill:5s:node1 kill:standby cut-off:node1 cut-off:0";
+        for wrong in wrong.split(' ') {
             assert_eq!(count(wrong), None, "{wrong}");
         }
-        assert_eq!(planned("silent:node2", 1)[0].target.as_deref(), Some("node2"));
+        for (name, target, duration) in [
+            ("silent:node2", "node2", None),
+            ("stop:node1:30s", "node1", Some(30_000)),
+            ("outage:2m", "all", Some(120_000)),
+            ("cut-off:2", "2", None),
+            ("cut-off:standby:500ms", "standby", Some(500)),
+        ] {
+            let fault = &planned(name, 1)[0];
+            assert_eq!((fault.target.as_deref(), fault.duration_ms), (Some(target), duration));
+        }
     }
 }

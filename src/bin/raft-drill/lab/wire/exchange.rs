@@ -93,7 +93,7 @@ impl Exchange {
         let agent = header(head, "user-agent").unwrap_or_default();
         Some(Self {
             stage: stage.clone(),
-            client: process.map_or(LAB.into(), |at| client(&mut record, agent, at)),
+            client: process.map_or(LAB.into(), |at| client(&mut record, agent, at, stage.now())),
             connection,
             member,
             method,
@@ -402,13 +402,16 @@ impl Drop for Exchange {
 }
 
 /// Names the part of a process that sends `agent`.
-fn client(record: &mut Record, agent: &str, process: usize) -> Arc<str> {
+fn client(record: &mut Record, agent: &str, process: usize, now: Ms) -> Arc<str> {
     // Libraries append their own names and versions to the application's.
     let mut words = agent.split_whitespace();
     let first = words.next().unwrap_or("unnamed");
     let further = words.take_while(|word| !first.contains('/') && !word.contains('/'));
     let agent = [first].into_iter().chain(further).collect::<Vec<_>>().join(" ");
-    let name = format!("{} ({})", agent.as_bytes().escape_ascii(), record.processes[process].name);
+    record.enrol(process, now);
+    let own = &record.processes[process];
+    let instance = own.instance.map(|id| format!("{id}, ")).unwrap_or_default();
+    let name = format!("{} ({instance}{})", agent.as_bytes().escape_ascii(), own.name);
     if let Some((known, _)) = record.clients.get_key_value(&*name) {
         return known.clone();
     }

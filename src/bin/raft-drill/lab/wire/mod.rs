@@ -69,6 +69,10 @@ impl Tap {
         }
     }
 
+    pub fn process(&self) -> Option<usize> {
+        self.process
+    }
+
     pub fn has_watches(&self) -> bool {
         self.exchanges.values().any(Exchange::has_watches)
     }

@@ -93,6 +93,14 @@ fn deposed_holder_writes_beside_its_successor() {
             }),
             (Warns, "the successor writes nothing", |r| r.calls.retain(|call| !is_of(call, 2))),
             (Clean, "it stops in time", stop_in_time),
+            (Clean, "it was frozen, and writes once at the thaw", |r| {
+                r.faults[0].kind = Kind::FreezeInstance;
+                r.calls
+                    .retain(|call| !is_of(call, 1) || call.sent < 10_000 || call.sent / 1000 == 23);
+            }),
+            (Fails, "it was frozen, and goes on writing", |r| {
+                r.faults[0].kind = Kind::FreezeInstance;
+            }),
             (Clean, "it stops in time, and nothing else differs", |r| {
                 stop_in_time(r);
                 share_all(r);

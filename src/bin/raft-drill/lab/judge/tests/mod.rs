@@ -3,7 +3,11 @@
 mod calls;
 mod leases;
 mod locks;
+mod probes;
 mod recovery;
+mod refusals;
+mod vacancies;
+mod warm_up;
 mod watches;
 mod work;
 

@@ -4,7 +4,7 @@ use super::work::stopped;
 use super::{call, change, process, read, record, watch};
 use crate::lab::fault::{Kind, Ms};
 use crate::lab::finding::Rule;
-use crate::lab::judge::recovery::{harm, is_pending, unexcused};
+use crate::lab::judge::recovery::{harm, is_pending};
 use crate::lab::judge::{judge, processes};
 use crate::lab::record::Record;
 use crate::lab::traffic::{Call, Ending, Method};
@@ -72,14 +72,6 @@ fn harm_counts_although_the_next_fault_heals_it() {
 }
 
 #[test]
-fn backoff_and_an_abandoned_lock_excuse_an_unready_application() {
-    let locked = Record { queues: [b"s/".to_vec()].into(), ..overdue_lease(20) };
-    let times =
-        [overdue_lease(20), record(Kind::Outage), locked].map(|r| unexcused(&r, LIMIT, 24_000));
-    assert_eq!(times, [36_000, 24_000, 20_000]);
-}
-
-#[test]
 fn page_shows_each_process_with_what_it_holds() {
     let mut record =
         Record { queues: [b"s/".to_vec()].into(), leases: [5].into(), ..overdue_lease(60) };
@@ -90,12 +82,13 @@ fn page_shows_each_process_with_what_it_holds() {
     record.watches =
         vec![watch(1, 9, 0, 30_000, Ending::Failed), watch(1, 9, 0, 22_000, Ending::Failed)];
     record.watches[1].client = "twin".into();
-    let views = json!(processes::views(&at(30_000, record), LIMIT));
+    let views = json!(processes::views(&at(30_000, record), LIMIT, &["twin"].into()));
     let healthy = json!({
         "name": "", "is_running": true, "connections": {"node2": 2},
         "watches": {"\"a\"": ["node1"]}, "leases": {"5": 60}, "locks": {"\"s/\"": true},
-        "recovery_ms": null, "is_absent": false,
+        "recovery_ms": null, "is_absent": false, "instance": null, "has_failed": false,
     });
+    assert_eq!(views[1]["has_failed"], true);
     assert_eq!(
         (&views[0], &views[1]["is_absent"], &views[2]),
         (&healthy, &json!(true), &json!(null))

@@ -2,7 +2,7 @@
 
 use super::Level::{Clean, Fails, Warns};
 use super::{call, change, check, put, read, record};
-use crate::lab::fault::{Kind, Ms};
+use crate::lab::fault::{Fault, Kind, Ms};
 use crate::lab::finding::Rule;
 use crate::lab::record::Record;
 use crate::lab::traffic::{Call, Ending, Method};
@@ -62,6 +62,19 @@ fn regular_writes_have_to_resume() {
             (Warns, "only its twin goes on", |r| r.calls.extend(jobs(0..60).map(by_twin))),
             (Warns, "it turned to other keys", |r| {
                 r.calls.extend((10..60).map(|s| put("next/1", s, s * 1000)));
+            }),
+            (Fails, "it does a job every one or two seconds", |r| {
+                r.calls
+                    .splice(1..21, [4000, 5100, 7000, 8400, 9900].map(|at| put("done/1", at, at)));
+            }),
+            (Fails, "it began only after the first fault", |r| {
+                r.faults.insert(0, Fault::sample(Kind::Reset, None, 0, 1));
+                r.calls.splice(1..21, (1..15).map(|n| put("done/1", n, n * 700)));
+            }),
+            (Clean, "it finished its batch after a failover", |r| r.calls.extend(jobs(11..18))),
+            (Fails, "it went on, until another call failed", |r| {
+                r.calls.extend(jobs(11..18));
+                r.calls.push(call(Method::Txn, 18_000, 18_001, Ending::Failed));
             }),
             (Clean, "it resumed in time", |r| r.calls.extend(jobs(33..60))),
             (Clean, "its twin has won the lock", |r| {

@@ -1,6 +1,7 @@
-//! The user's commands: the application, and those of `--ready` and `--verify`.
+//! The user's commands: the application, and those of the probes and of `--verify`.
 
-use crate::lab::setup::Environment;
+use super::procfs::{self, TOKEN_VARIABLE};
+use crate::lab::instance::{InstanceId, Launch, NUMBER_VARIABLE};
 use crate::lab::stage::Stage;
 use crate::shared::launch::Process;
 use rustix::process::{
@@ -25,6 +26,9 @@ const LINE_BYTES_MAX: u64 = 1 << 20;
 const LINES_MAX: usize = 200_000;
 const COLUMNS_MAX: usize = 200;
 
+/// The variables that tell the application how to reach the lab.
+pub type Environment = Vec<(&'static str, String)>;
+
 /// Starts commands with the lab's variables.
 pub struct Launcher {
     pub stage: Arc<Stage>,
@@ -34,38 +38,66 @@ pub struct Launcher {
 }
 
 impl Launcher {
-    /// The command's output goes into the record.
-    pub fn start(&self, words: &[impl AsRef<OsStr>]) -> Result<Application, String> {
+    /// The command's output goes into the record. As an `instance`, the command begins a life.
+    pub fn start(
+        &self,
+        words: &[impl AsRef<OsStr>],
+        instance: Option<InstanceId>,
+    ) -> Result<Application, String> {
         let pipe = || io::pipe().map_err(|why| format!("could not start: {why}"));
         let ((output, to_output), (errors, to_errors)) = (pipe()?, pipe()?);
         let mut command = Command::new(&words[0]);
         command.args(&words[1..]).stdout(to_output).stderr(to_errors);
         // Python would hold its lines back, because a pipe is no terminal.
         command.env("PYTHONUNBUFFERED", "1");
+        let token = format!("{:032x}", rand::random::<u128>());
+        if let Some(id) = instance {
+            command.env(NUMBER_VARIABLE, id.number()).env(TOKEN_VARIABLE, &token);
+        }
         let mut application = self.spawn(&mut command)?;
-        application.readers =
-            vec![self.read(output, io::stdout()), self.read(errors, io::stderr())];
+        if let Some(id) = instance {
+            let launch = Launch { group: application.group(), token };
+            let own = &mut self.stage.record().instances[id.index()];
+            own.begin_life(self.stage.now());
+            own.launch = Some(launch.clone());
+            application.role = Role::Instance(id, launch);
+        }
+        application.readers = vec![
+            self.read(output, io::stdout(), instance),
+            self.read(errors, io::stderr(), instance),
+        ];
         Ok(application)
     }
 
-    /// Runs the `script` of `--ready`, whose output and calls are not the application's.
-    pub async fn probe(&self, script: &str) -> Result<(), String> {
+    /// Runs the `script` of a probe, whose output and calls are not the application's.
+    pub async fn probe(&self, script: &str, id: InstanceId) -> Result<ExitStatus, String> {
         let mut command = Command::new("sh");
-        let shell =
-            self.spawn(command.args(["-c", script]).stdout(Stdio::null()).stderr(Stdio::null()))?;
-        self.stage.record().probe = Some(shell.process.pid().as_raw_pid());
-        shell.outcome().await
+        command.args(["-c", script]).env(NUMBER_VARIABLE, id.number());
+        let mut shell = self.spawn(command.stdout(Stdio::null()).stderr(Stdio::null()))?;
+        self.stage.record().probes.insert(shell.group());
+        shell.role = Role::Probe;
+        shell.exited().await;
+        shell.end().await.ok_or_else(|| "the shell has no exit status".to_owned())
     }
 
     fn spawn(&self, command: &mut Command) -> Result<Application, String> {
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         match Process::spawn(command.process_group(0)) {
-            Ok(process) => Ok(Application { process, is_over: false, readers: Vec::new() }),
+            Ok(process) => {
+                let (stage, role) = (self.stage.clone(), Role::Other);
+                Ok(Application { stage, process, role, is_over: false, readers: Vec::new() })
+            }
             Err(why) => Err(format!("could not start: {}: {why}", command.get_program().display())),
         }
     }
 
-    fn read(&self, pipe: PipeReader, mut echo: impl Write + Send + 'static) -> JoinHandle<()> {
+    fn read(
+        &self,
+        pipe: PipeReader,
+        mut echo: impl Write + Send + 'static,
+        instance: Option<InstanceId>,
+    ) -> JoinHandle<()> {
+        let label = instance.map(|id| format!("{id}: ")).unwrap_or_default();
         let (stage, is_quiet, mut pipe) = (self.stage.clone(), self.is_quiet, BufReader::new(pipe));
         std::thread::spawn(move || {
             let mut line = Vec::new();
@@ -76,7 +108,7 @@ impl Launcher {
                 if record.output.len() == LINES_MAX {
                     record.output.pop_front();
                 }
-                record.output.push_back((stage.now(), printable(&text).into()));
+                record.output.push_back((stage.now(), (label.clone() + &printable(&text)).into()));
                 drop(record);
                 if !is_quiet {
                     echo.write_all(text.as_bytes()).and_then(|()| echo.flush()).ok();
@@ -96,14 +128,27 @@ fn printable(line: &str) -> String {
     all.map(|one| if one.is_control() { ' ' } else { one }).take(COLUMNS_MAX).collect()
 }
 
+enum Role {
+    /// Its daemons end with it, as in a container.
+    Instance(InstanceId, Launch),
+    Probe,
+    Other,
+}
+
 /// A command, in a process group that ends with this.
 pub struct Application {
+    stage: Arc<Stage>,
     process: Process,
+    role: Role,
     is_over: bool,
     readers: Vec<JoinHandle<()>>,
 }
 
 impl Application {
+    fn group(&self) -> i32 {
+        self.process.pid().as_raw_pid()
+    }
+
     /// Leaves the process unreaped, so that its id still names its group and no other.
     pub async fn exited(&self) {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
@@ -121,6 +166,9 @@ impl Application {
     /// Gives the whole group its time, since a shell ends before the instances that it has started.
     pub async fn end(mut self) -> Option<ExitStatus> {
         let group = self.process.pid();
+        if let Role::Instance(id, _) = &self.role {
+            self.stage.record().instances[id.index()].end_life(self.stage.now());
+        }
         kill_process_group(group, Signal::TERM).ok();
         let emptied = async {
             while matches!(self.process.try_wait(), Ok(None))
@@ -133,6 +181,7 @@ impl Application {
             kill_process_group(group, Signal::KILL).ok();
         }
         self.is_over = true;
+        self.release();
         let drained = async {
             while !self.readers.iter().all(JoinHandle::is_finished) {
                 sleep(POLL_INTERVAL).await;
@@ -141,10 +190,22 @@ impl Application {
         timeout(DRAIN_WITHIN, drained).await.ok();
         self.process.try_wait().ok().flatten()
     }
+
+    fn release(&mut self) {
+        match std::mem::replace(&mut self.role, Role::Other) {
+            Role::Instance(id, launch) => {
+                procfs::kill_descendants(&launch);
+                self.stage.record().instances[id.index()].launch = None;
+            }
+            Role::Probe => drop(self.stage.record().probes.remove(&self.group())),
+            Role::Other => {}
+        }
+    }
 }
 
 impl Drop for Application {
     fn drop(&mut self) {
+        self.release();
         if !self.is_over {
             kill_process_group(self.process.pid(), Signal::KILL).ok();
         }
@@ -172,7 +233,7 @@ mod tests {
         let launcher = Launcher { stage: stage.clone(), environment, is_quiet: true };
         let script = r#"(trap 'sleep 0.3; printf "\033[31mdown\033[0m\n"; exit' TERM
             echo "up $SECRET"; while :; do sleep 0.05; done) 2>/dev/null & wait"#;
-        let application = launcher.start(&["sh", "-c", script]).unwrap();
+        let application = launcher.start(&["sh", "-c", script], None).unwrap();
         while stage.record().output.is_empty() {
             sleep(POLL_INTERVAL).await;
         }

@@ -1,0 +1,29 @@
+# Tests two containers of a service, with nothing but docker:
+#
+#   docker compose up --build --exit-code-from lab
+#
+# For your own service, change `build` under `x-service`, and the two URLs.
+
+x-service: &service
+  build: .
+  init: true
+  environment:
+    ETCD_ENDPOINTS: lab:2379,lab:22379,lab:32379
+  depends_on:
+    lab: {condition: service_healthy}
+
+services:
+  app1: *service
+  app2: *service
+
+  lab:
+    # The root of raft-node's repository.
+    build: ../../..
+    entrypoint: [/raft-drill, lab, run, --listen, 0.0.0.0, --advertise, lab, --report, /data]
+    # The lab numbers the containers by the hosts of these URLs. `$$` is compose's way to write `$`.
+    command:
+      - --instances=2
+      - --leads=http://app$$LAB_INSTANCE:8000/leader
+      - --ready=http://app$$LAB_INSTANCE:8000/ready
+      - --scenario=${SCENARIO:-usual}
+    ports: ["127.0.0.1:${LAB_PORT:-2378}:2378"]

@@ -1,0 +1,68 @@
+//! The user's application: what the user says about it, its `command`, and each `probe` of it.
+
+pub mod command;
+pub mod probe;
+pub mod procfs;
+
+use super::finding::Rule;
+use super::instance::{InstanceId, NUMBER_VARIABLE};
+use super::verdict::Standard;
+use clap::Args;
+use clap::builder::RangedU64ValueParser;
+use probe::Probe;
+
+#[derive(Args)]
+pub struct ApplicationArgs {
+    #[arg(help = "The number of instances, each of which has its own number in LAB_INSTANCE")]
+    #[arg(long, value_name = "N")]
+    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..=InstanceId::MAX as u64))]
+    pub instances: Option<usize>,
+    /// A shell command that succeeds, or a URL that answers with 2xx, when an instance works
+    #[arg(long, value_name = "COMMAND|URL")]
+    pub ready: Option<Probe>,
+    #[arg(
+        help = "A shell command that succeeds, or a URL that answers with 2xx, when an instance \
+                  acts as the leader; both may name $LAB_INSTANCE"
+    )]
+    #[arg(long, value_name = "COMMAND|URL")]
+    pub leads: Option<Probe>,
+    /// How long a client may take to recover; the long faults last 5 s more
+    #[arg(long, default_value_t = Standard::PATIENCE_S, value_name = "SECONDS")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=600))]
+    patience_s: u64,
+    /// Let warnings fail the run
+    #[arg(long)]
+    strict: bool,
+    /// Findings that never fail the run, because the application intends that behaviour
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "FINDING,…")]
+    tolerate: Vec<Rule>,
+}
+
+impl ApplicationArgs {
+    pub fn standard(&self) -> Standard {
+        let (tolerated, is_strict) = (self.tolerate.clone(), self.strict);
+        Standard { tolerated, is_strict, ..Standard::with_patience(self.patience_s) }
+    }
+
+    pub fn has_probes(&self) -> bool {
+        self.ready.is_some() || self.leads.is_some()
+    }
+
+    /// One URL for all instances would show two leaders in any application.
+    pub fn check(&self) -> Result<(), String> {
+        if self.instances > Some(1) && self.leads.as_ref().is_some_and(Probe::is_one_url) {
+            return Err(format!(
+                "--leads has one URL for all instances: name the instance in the URL, and keep \
+                 your shell out with single quotes: 'http://127.0.0.1:800${NUMBER_VARIABLE}/leader'"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Each instance's host, if a probe's URL names one for each.
+    pub fn hosts(&self) -> Vec<String> {
+        let ids = || (0..self.instances.unwrap_or_default()).map(InstanceId::from_index);
+        let hosts = |probe: &Probe| ids().map(|id| probe.own_host(id)).collect();
+        self.leads.iter().chain(&self.ready).find_map(hosts).unwrap_or_default()
+    }
+}

@@ -1,0 +1,219 @@
+//! `--ready` and `--leads`: ask each instance, all the time, whether it works and whether it leads.
+
+use super::command::Launcher;
+use crate::lab::instance::{Answer, InstanceId, Ms, NUMBER_VARIABLE, Question};
+use http::{StatusCode, Uri};
+use raft_node::net::dial::{Dialer, describe};
+use raft_node::net::tls::Dialling;
+use std::process::ExitStatus;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until, timeout};
+
+const INTERVAL: Duration = Duration::from_millis(200);
+/// Keeps a slow probe from taking a whole core.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+/// The time for an answer, beyond twice its usual time.
+const ANSWER_WITHIN: Ms = 5000;
+/// A script for `--ready` may be a whole test, whose usual time is unknown until it has passed.
+const FIRST_PASS_WITHIN: Ms = 300_000;
+/// The exit codes with which curl (7, 28, 52, 56), `timeout` (124) and the shell (126, 127) say
+/// that they got no answer.
+const SILENT_CODES: [i32; 7] = [7, 28, 52, 56, 124, 126, 127];
+
+#[derive(Clone, Debug)]
+pub enum Probe {
+    /// Says yes with a status of 2xx. The text may name `LAB_INSTANCE` as a shell does.
+    Url(String),
+    /// Says yes with the exit code 0.
+    Script(String),
+}
+
+fn expand(template: &str, id: InstanceId) -> Option<Uri> {
+    let [braced, bare] = [format!("${{{NUMBER_VARIABLE}}}"), format!("${NUMBER_VARIABLE}")];
+    let text = template.replace(&braced, &id.number()).replace(&bare, &id.number());
+    let url: Uri =
+        text.parse().ok().filter(|_| !text.contains(['{', '}']) || text.contains('?'))?;
+    let (host, authority) = (url.host()?, url.authority()?.as_str());
+    let has_valid_port = authority.ends_with(host) || url.port().is_some();
+    (!host.is_empty() && !host.contains('$') && has_valid_port).then_some(url)
+}
+
+impl std::str::FromStr for Probe {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        if !text.starts_with("http://") && !text.starts_with("https://") {
+            return Ok(Self::Script(text.to_owned()));
+        }
+        let advice =
+            || format!("write a URL such as 'http://127.0.0.1:800${NUMBER_VARIABLE}/ready'");
+        expand(text, InstanceId::FIRST).map(|_| Self::Url(text.to_owned())).ok_or_else(advice)
+    }
+}
+
+impl Probe {
+    fn url(&self, id: InstanceId) -> Option<Uri> {
+        let Self::Url(template) = self else { return None };
+        expand(template, id)
+    }
+
+    pub fn is_one_url(&self) -> bool {
+        let [first, second] = [0, 1].map(|index| self.url(InstanceId::from_index(index)));
+        first.is_some() && first == second
+    }
+
+    /// The host in the URL of `id`, if each instance has its own.
+    pub fn own_host(&self, id: InstanceId) -> Option<String> {
+        let host = |id| Some(self.url(id)?.host()?.trim_matches(['[', ']']).to_owned());
+        host(id).filter(|own| host(InstanceId::from_index(id.index() + 1)).as_ref() != Some(own))
+    }
+
+    /// Asks once. Returns the answer and its wording.
+    async fn ask(&self, launcher: &Launcher, id: InstanceId, within: Ms) -> (Answer, String) {
+        let within = Duration::from_millis(within);
+        let asking = async {
+            match self {
+                Self::Script(script) => launcher.probe(script, id).await.map(of_exit),
+                Self::Url(_) => {
+                    let url = self.url(id).ok_or(format!("the URL of {id} is not valid"))?;
+                    get(&url, within).await.map(of_status)
+                }
+            }
+        };
+        match timeout(within, asking).await {
+            Ok(Ok(answer)) => answer,
+            Ok(Err(why)) => (Answer::Silence, format!("gave no answer: {why}")),
+            Err(_) => (Answer::Silence, "gave no answer in time".to_owned()),
+        }
+    }
+
+    /// Asks instance `id` until the end of the run, and records its answers.
+    pub async fn follow(self, question: Question, id: InstanceId, launcher: Arc<Launcher>) {
+        let stage = &launcher.stage;
+        let may_be_test = question == Question::Ready && matches!(self, Self::Script(_));
+        let first_time = if may_be_test { FIRST_PASS_WITHIN } else { ANSWER_WITHIN };
+        while stage.record().end == 0 {
+            let usual = stage.record().instances[id.index()].answers(question).usual_time;
+            let within = usual.map_or(first_time, |usual| ANSWER_WITHIN + 2 * usual);
+            let (asked, next) = (stage.now(), Instant::now() + INTERVAL);
+            let (answer, wording) = self.ask(&launcher, id, within).await;
+            stage.record().add_answer(id, question, asked..stage.now(), answer, wording);
+            sleep_until(next.max(Instant::now() + PAUSE_MIN)).await;
+        }
+    }
+}
+
+fn of_exit(status: ExitStatus) -> (Answer, String) {
+    let answer = match status.code() {
+        Some(0) => Answer::Yes,
+        Some(code) if !SILENT_CODES.contains(&code) => Answer::No,
+        _ => Answer::Silence,
+    };
+    let hint = ": the shell found no such command, and a URL begins with http://";
+    (answer, format!("ended with {status}{}", if status.code() == Some(127) { hint } else { "" }))
+}
+
+fn of_status(status: StatusCode) -> (Answer, String) {
+    let answer = match status {
+        _ if status.is_success() => Answer::Yes,
+        // A proxy gives these in place of the instance's answer.
+        StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => Answer::Silence,
+        _ => Answer::No,
+    };
+    (answer, format!("answered with the status {}", status.as_u16()))
+}
+
+/// The status of the response.
+async fn get(url: &Uri, within: Duration) -> Result<StatusCode, String> {
+    let (dialer, port) = match url.scheme_str() {
+        // An application under test usually signs its own certificate.
+        Some("https") => (Dialer::secured(Dialling::unverified()), 443),
+        _ => (Dialer::plain(), 80),
+    };
+    let address = format!("{}:{}", url.host().unwrap_or_default(), url.port_u16().unwrap_or(port));
+    let address = address.parse().map_err(|_| format!("{address} is no address"))?;
+    let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
+    let path = format!("{}{query}", url.path());
+    dialer.status(&address, &path, within).await.map_err(|error| describe(&error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Answer::{No, Silence, Yes};
+    use super::*;
+    use crate::lab::stage::Stage;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    const WITHIN: Ms = 60_000;
+
+    fn launcher() -> Launcher {
+        let environment = vec![("ETCD_ENDPOINTS", "here".to_owned())];
+        Launcher { stage: Stage::new(3, 0, true).into(), environment, is_quiet: true }
+    }
+
+    #[tokio::test]
+    async fn status_of_the_instances_url_is_the_answer() {
+        let (launcher, second) = (launcher(), InstanceId::from_index(1));
+        for (response, expected) in [
+            ("HTTP/1.1 204 OK", Yes),
+            ("HTTP/1.0 503 No", No),
+            ("HTTP/1.1 502 Bad Gateway", Silence),
+            ("SSH-2.0-x200", Silence),
+        ] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let url = format!("http://{}/$LAB_INSTANCE", listener.local_addr().unwrap());
+            let probe: Probe = url.parse().unwrap();
+            let serve = async {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                let mut line = [0; 15];
+                stream.read_exact(&mut line).await.unwrap();
+                assert_eq!(&line, b"GET /2 HTTP/1.1");
+                stream.write_all(format!("{response}\r\n\r\n").as_bytes()).await.unwrap();
+                stream
+            };
+            let ((answer, _), _stream) = tokio::join!(probe.ask(&launcher, second, WITHIN), serve);
+            assert_eq!(answer, expected, "{response}");
+        }
+    }
+
+    #[tokio::test]
+    async fn exit_code_of_the_script_is_the_answer() {
+        let launcher = launcher();
+        for (script, within, expected) in [
+            (r#"test "$ETCD_ENDPOINTS $LAB_INSTANCE" = "here 1""#, WITHIN, Yes),
+            ("exit 1", WITHIN, No),
+            ("exit 22", WITHIN, No),
+            ("exit 28", WITHIN, Silence),
+            ("no-such-program", WITHIN, Silence),
+            ("kill -9 $$", WITHIN, Silence),
+            ("sleep 600", 50, Silence),
+        ] {
+            let probe: Probe = script.parse().unwrap();
+            assert_eq!(
+                probe.ask(&launcher, InstanceId::FIRST, within).await.0,
+                expected,
+                "{script}"
+            );
+        }
+        assert!(launcher.stage.record().probes.is_empty());
+    }
+
+    #[test]
+    fn url_names_the_instance_as_a_shell_does() {
+        for (text, is_one_url, host) in [
+            ("http://127.0.0.1:8001/", true, None),
+            ("http://127.0.0.1:800$LAB_INSTANCE/", false, None),
+            ("https://app${LAB_INSTANCE}.test/leader", false, Some("app1.test")),
+            ("curl http://127.0.0.1:8001/", false, None),
+        ] {
+            let probe: Probe = text.parse().unwrap();
+            assert_eq!(probe.is_one_url(), is_one_url, "{text}");
+            assert_eq!(probe.own_host(InstanceId::FIRST).as_deref(), host, "{text}");
+        }
+        for wrong in ["http://", "http://a:800{n}/", "http://a:800$N/", "http://a/{instance}"] {
+            assert!(wrong.parse::<Probe>().is_err(), "{wrong}");
+        }
+    }
+}

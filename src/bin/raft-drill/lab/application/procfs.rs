@@ -1,0 +1,88 @@
+//! What `/proc` says of processes. Other systems than Linux say nothing.
+
+use crate::lab::instance::Launch;
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use std::fs;
+
+/// Holds the token of a [`Launch`].
+pub const TOKEN_VARIABLE: &str = "LAB_INSTANCE_TOKEN";
+/// Bounds a walk through parents, whose ids the kernel may reuse meanwhile.
+const GENERATIONS_MAX: usize = 64;
+
+#[derive(Clone)]
+pub struct Status {
+    pub pid: i32,
+    pub program: String,
+    is_zombie: bool,
+    parent: i32,
+    pub group: i32,
+}
+
+impl Status {
+    pub fn read(pid: i32) -> Option<Self> {
+        let stat = fs::read(format!("/proc/{pid}/stat")).ok()?;
+        let stat = String::from_utf8_lossy(&stat);
+        let (program, rest) = stat.split_once('(')?.1.rsplit_once(") ")?;
+        let mut fields = rest.split(' ');
+        let is_zombie = fields.next()? == "Z";
+        let program = program.as_bytes().escape_ascii().to_string();
+        let (parent, group) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        Some(Self { pid, program, is_zombie, parent, group })
+    }
+
+    /// The process and its ancestors.
+    pub fn lineage(&self) -> impl Iterator<Item = Self> + use<> {
+        let lineage = std::iter::successors(Some(self.clone()), |child| Self::read(child.parent));
+        lineage.take(GENERATIONS_MAX)
+    }
+
+    /// The value that the variable had when the process started.
+    pub fn variable(&self, name: &str) -> Option<String> {
+        let environment = fs::read(format!("/proc/{}/environ", self.pid)).ok()?;
+        let value = |entry: &[u8]| {
+            let value = entry.strip_prefix(name.as_bytes())?.strip_prefix(b"=")?;
+            String::from_utf8(value.to_vec()).ok()
+        };
+        environment.split(|byte| *byte == 0).find_map(value)
+    }
+
+    /// Ancestors count, because a program may clear or overwrite its environment.
+    pub fn descends_from(&self, launch: &Launch) -> bool {
+        self.lineage().any(|one| {
+            one.group == launch.group
+                || one.variable(TOKEN_VARIABLE).as_ref() == Some(&launch.token)
+        })
+    }
+}
+
+pub fn runs(pid: i32) -> bool {
+    Status::read(pid).is_some_and(|process| !process.is_zombie)
+}
+
+/// The ids of all processes, in ascending order.
+pub fn pids() -> Vec<i32> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
+}
+
+/// The processes that `launch` has led to, and that still run.
+pub fn descendants(launch: &Launch) -> Vec<Status> {
+    let all = pids().into_iter().filter_map(Status::read);
+    all.filter(|one| !one.is_zombie && one.descends_from(launch)).collect()
+}
+
+pub fn signal_group(group: i32, signal: Signal) {
+    if let Some(group) = Pid::from_raw(group) {
+        kill_process_group(group, signal).ok();
+    }
+}
+
+/// Kills all that `launch` has led to, as the loss of a machine does.
+pub fn kill_descendants(launch: &Launch) {
+    // The search comes first, because the death of a parent hides its children's descent.
+    let found = descendants(launch);
+    signal_group(launch.group, Signal::KILL);
+    for pid in found.iter().filter_map(|one| Pid::from_raw(one.pid)) {
+        kill_process(pid, Signal::KILL).ok();
+    }
+}

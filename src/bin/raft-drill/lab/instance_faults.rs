@@ -1,0 +1,196 @@
+//! The faults that hit one instance of the application: their targets, effects and ends.
+
+use super::application::procfs::{self, Status};
+use super::fault::{Fault, Kind, Ms};
+use super::instance::{Instance, InstanceId, Launch, Roster};
+use super::judge::{self, probes};
+use super::record::Record;
+use super::stage::Stage;
+use rustix::process::Signal;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A fault goes on for this long after its goal, which is enough to prove two leaders.
+const AFTER_GOAL: Ms = probes::OVERLAP_MAX + 2000;
+/// The same for an instance that is dead, and so cannot lead.
+const AFTER_GOAL_IF_DEAD: Ms = 500;
+
+/// Why a lab with this `roster` cannot play `kind`, if that is so.
+pub fn obstacle(kind: Kind, roster: Roster) -> Option<&'static str> {
+    match roster {
+        Roster::Whole => Some("faults of instances need --instances"),
+        Roster::Declared | Roster::Discovered if kind != Kind::CutOff => {
+            Some("the lab has not started the instances: use `lab run --instances N -- COMMAND`")
+        }
+        _ => None,
+    }
+}
+
+/// The instance that `target` names.
+pub async fn resolve(stage: &Stage, target: &str, limit: Ms) -> Result<InstanceId, String> {
+    let holder = stage.review(move |record| judge::lock_holder(record, limit)).await;
+    choose(&stage.record(), target, holder, stage.is_scheduled)
+}
+
+/// `holder` holds a lock. A schedule `may_guess`, so that a run goes on without a leader.
+fn choose(
+    record: &Record,
+    target: &str,
+    holder: Option<InstanceId>,
+    may_guess: bool,
+) -> Result<InstanceId, String> {
+    let running = || record.numbered().filter(|(_, one)| one.is_running());
+    // Of two leaders, the newer one holds the lock.
+    let term = |one: &Instance| one.leads.periods.last().map(|period| period.first.start);
+    let asked = running().filter(|(_, one)| one.leads_now()).max_by_key(|(_, one)| term(one));
+    let leader = if record.course.asks_leads { asked.map(|(id, _)| id) } else { holder };
+    let leader = leader.or(running().map(|(id, _)| id).next().filter(|_| may_guess));
+    let advice = if record.course.asks_leads { "" } else { "give the lab --leads, or " };
+    let unknown = || format!("no instance is known to lead: {advice}name an instance's number");
+    match target {
+        "leader" => leader.ok_or_else(unknown),
+        "standby" => {
+            let leader = leader.ok_or_else(unknown)?;
+            let standby = running().map(|(id, _)| id).find(|id| *id != leader);
+            standby.ok_or_else(|| format!("only {leader} runs, so there is no standby"))
+        }
+        number => {
+            let id = InstanceId::parse(number).ok_or_else(|| {
+                format!("this fault has no target {number:?}: choose leader, standby or a number")
+            })?;
+            let is_running = running().any(|(other, _)| other == id);
+            is_running.then_some(id).ok_or_else(|| {
+                format!("{id} has not called the lab, or has exited: is its LAB_INSTANCE set?")
+            })
+        }
+    }
+}
+
+/// A fault of an instance, from its beginning to its end.
+pub struct Strike<'s> {
+    stage: &'s Stage,
+    id: InstanceId,
+    kind: Kind,
+    /// The instance's leases that expire if the fault lasts for its planned time.
+    leases: BTreeSet<i64>,
+    awaits_successor: bool,
+    frozen_groups: BTreeSet<i32>,
+    /// The programs of the instance that go on while it is frozen.
+    survivors: BTreeSet<String>,
+}
+
+impl<'s> Strike<'s> {
+    /// `mortal` are the leases of all clients that could expire during `fault`. The proxy cuts an
+    /// instance off, and the supervisor starts a killed instance again.
+    pub fn begin(stage: &'s Stage, fault: &Fault, mortal: &BTreeSet<i64>) -> Option<Self> {
+        let (id, record) = (fault.instance?, stage.record());
+        let own = record.calls.iter().filter(|call| mortal.contains(&call.lease));
+        let own = own.filter(|call| record.instance_of(&call.client) == Some(id));
+        let leases = own.map(|call| call.lease).collect();
+        let instance = &record.instances[id.index()];
+        let awaits_successor = instance.leads_now() && record.instances.len() > 1;
+        let callers = record.processes.iter().filter(|one| one.ended.is_none());
+        let callers: BTreeSet<i32> = callers.filter_map(|one| one.pid).collect();
+        let launch = instance.launch.clone();
+        drop(record);
+        let (kind, frozen_groups, survivors) = (fault.kind, BTreeSet::new(), BTreeSet::new());
+        let mut strike =
+            Self { stage, id, kind, leases, awaits_successor, frozen_groups, survivors };
+        match (kind, launch) {
+            (Kind::KillInstance | Kind::ColdStart, Some(launch)) => {
+                stage.record().instances[id.index()].end_life(stage.now());
+                procfs::kill_descendants(&launch);
+            }
+            (Kind::FreezeInstance, Some(launch)) => {
+                strike.freeze(&launch, &callers);
+                stage.record().faults[fault.id].has_survivors = !strike.survivors.is_empty();
+            }
+            _ => {}
+        }
+        Some(strike)
+    }
+
+    /// Stops the process groups of the command and of its `callers`. A daemon that the instance
+    /// manages goes on, as a database does when its manager hangs.
+    fn freeze(&mut self, launch: &Launch, callers: &BTreeSet<i32>) {
+        let all = procfs::descendants(launch);
+        let calling = all.iter().filter(|one| callers.contains(&one.pid));
+        self.frozen_groups = calling.map(|one| one.group).chain([launch.group]).collect();
+        for group in &self.frozen_groups {
+            procfs::signal_group(*group, Signal::STOP);
+        }
+        let goes_on = |one: &Status| !self.frozen_groups.contains(&one.group);
+        self.survivors = all.into_iter().filter(goes_on).map(|one| one.program).collect();
+    }
+
+    /// Waits until the instance has lost what it held: until a successor leads, or has had its time
+    /// `limit` for that; or else until the instance's leases have expired.
+    pub async fn reach_goal(&self, limit: Ms) {
+        let (stage, began) = (self.stage, self.stage.now());
+        let unseen_lease = if self.awaits_successor { probes::UNSEEN_LEASE } else { AFTER_GOAL };
+        // The successor may still sleep after an earlier fault.
+        let backoffs = {
+            let record = stage.record();
+            let earlier = record.faults.iter().filter(|fault| fault.ended);
+            earlier.filter_map(judge::backoff_end).max().unwrap_or_default()
+        };
+        let mut expired = self.leases.is_empty().then_some(began + unseen_lease);
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let (now, record) = (stage.now(), stage.record());
+            if self.leases.iter().all(|lease| !record.ttls_s.contains_key(lease)) {
+                expired.get_or_insert(now);
+            }
+            let has_successor = self.awaits_successor
+                && record.numbered().any(|(id, other)| id != self.id && other.leads_now());
+            let due = |at: Ms| if self.awaits_successor { at.max(backoffs) + limit } else { at };
+            if has_successor || expired.is_some_and(|at| now >= due(at)) {
+                break;
+            }
+        }
+        let has_rest = self.kind == Kind::KillInstance
+            && stage.record().numbered().any(|(_, other)| other.leads_now());
+        sleep(Duration::from_millis(if has_rest { AFTER_GOAL_IF_DEAD } else { AFTER_GOAL })).await;
+    }
+
+    pub fn note(&self) -> String {
+        let names: Vec<&str> = self.survivors.iter().map(String::as_str).collect();
+        if names.is_empty() { String::new() } else { format!("not frozen: {}", names.join(", ")) }
+    }
+}
+
+impl Drop for Strike<'_> {
+    fn drop(&mut self) {
+        for group in &self.frozen_groups {
+            procfs::signal_group(*group, Signal::CONT);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lab::instance::Answer;
+
+    #[test]
+    fn target_is_the_leader_a_standby_or_a_number() {
+        let mut record = Record { instances: vec![Instance::default(); 3], ..Record::default() };
+        record.instances[..2].iter_mut().for_each(|one| one.begin_life(0));
+        let second = Some(InstanceId::from_index(1));
+        let chosen = |record: &Record, holder, may_guess| {
+            ["leader", "standby", "2", "3", "node1"].map(|target| {
+                choose(record, target, holder, may_guess).map_or("-".to_owned(), InstanceId::number)
+            })
+        };
+        assert_eq!(chosen(&record, None, false), ["-", "-", "2", "-", "-"]);
+        assert_eq!(chosen(&record, None, true)[..2], ["1", "2"]);
+        assert_eq!(chosen(&record, second, false)[..2], ["2", "1"]);
+        record.course.asks_leads = true;
+        record.instances[0].leads.add(0..1, Answer::Yes, String::new());
+        assert_eq!(chosen(&record, second, false)[..2], ["1", "2"]);
+        record.instances[1].leads.add(5..6, Answer::Yes, String::new());
+        assert_eq!(chosen(&record, None, false)[..2], ["2", "1"]);
+    }
+}

@@ -1,0 +1,183 @@
+//! The rules for `--leads`, and the time that each takeover took.
+
+use super::conduct::Conduct;
+use super::{BLIP, Gap, Inquiry};
+use crate::lab::fault::{Kind, Ms};
+use crate::lab::finding::{Finding, Rule};
+use crate::lab::instance::InstanceId;
+use crate::lab::judge::times::Times;
+use crate::lab::judge::{Judgement, fault_at, seconds};
+use std::ops::Range;
+
+/// A deposed leader has this long to notice. The session of etcd's Go client looks once a second.
+pub const OVERLAP_MAX: Ms = 2000;
+
+/// What became of the leadership after a fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Takeover {
+    /// The instance began to lead this long after the fault began.
+    By(InstanceId, Ms),
+    /// No instance led when the next fault began, or the run ended.
+    Never,
+}
+
+/// A time in which two instances led.
+pub struct Overlap {
+    pub pair: [InstanceId; 2],
+    pub time: Range<Ms>,
+}
+
+pub fn overlaps(conducts: &[Conduct]) -> Vec<Overlap> {
+    let mut all = Vec::new();
+    for (first, one) in conducts.iter().enumerate() {
+        for (second, other) in conducts.iter().enumerate().skip(first + 1) {
+            let pair = [first, second].map(InstanceId::from_index);
+            let both = one.proved_leading.and(&other.proved_leading);
+            all.extend(both.spans().map(|time| Overlap { pair, time }));
+        }
+    }
+    all
+}
+
+impl Inquiry<'_, '_> {
+    /// Returns whether the run has ended in a long vacancy that the answers do not prove.
+    pub(super) fn judge_leaders(&self, judgement: &mut Judgement) -> bool {
+        let mut is_leader_unknown = false;
+        let Judgement { findings, tally, takeovers, notes, .. } = judgement;
+        *takeovers = self.case.windows().map(|(_, window)| self.takeover(&window)).collect();
+        findings.extend(overlaps(&self.conducts).iter().filter_map(|one| self.two_leaders(one)));
+        let denials = self.conducts.iter().map(|one| &one.not_leading);
+        let denied = denials.fold(self.campaign_chances(), |all, one| all.and(one));
+        for gap in self.vacancies().iter().filter(|gap| gap.is_too_long()) {
+            let finding = self.no_leader(gap, &denied);
+            let unanswered = self.campaign_chances().within(&gap.time).without(&denied).length();
+            if finding.is_none() && unanswered > BLIP {
+                let time = seconds(unanswered);
+                notes.push(format!(
+                    "Not known: who led for {time}, in which --leads gave no answer."
+                ));
+            }
+            is_leader_unknown |= finding.is_none() && gap.time.end >= self.case.record.end;
+            findings.extend(finding);
+        }
+        tally.takeovers =
+            takeovers.iter().filter(|one| matches!(one, Some(Takeover::By(..)))).count();
+        tally.asks_leads = self.case.record.course.asks_leads;
+        tally.instances = self.conducts.len();
+        is_leader_unknown
+    }
+
+    /// The length of `overlap` without the times in which the lab's host stalled.
+    fn length(&self, overlap: &Overlap) -> Ms {
+        let is_down = |kind: Kind| kind.is_outage() || kind == Kind::LoseQuorum;
+        let awake = Times::union([&self.case.serving(), &self.case.fault_times(is_down)]);
+        awake.within(&overlap.time).length()
+    }
+
+    /// `two-leaders`: two instances say that they lead, at the same time and for more than 2 s.
+    fn two_leaders(&self, overlap: &Overlap) -> Option<Finding> {
+        let Overlap { pair: [one, other], time } = overlap;
+        let hint = if time.start < self.case.first_fault() {
+            " That began before any fault: does --leads ask each instance, by $LAB_INSTANCE?"
+        } else {
+            ""
+        };
+        let length = seconds(time.end - time.start);
+        let what = format!("By --leads, both instances led for {length}.{hint}");
+        let finding = Finding::without_call(
+            Rule::TwoLeaders,
+            &format!("{one} and {other}"),
+            time.start,
+            what,
+        );
+        (self.length(overlap) > OVERLAP_MAX).then_some(finding)
+    }
+
+    /// Whether two instances say that they lead, and have not yet done so for too long.
+    pub(super) fn has_young_overlap(&self) -> bool {
+        let record = self.case.record;
+        let leaders: Vec<_> = record.numbered().filter(|(_, one)| one.leads_now()).collect();
+        let since = leaders.iter().filter_map(|(_, one)| Some(one.leads.periods.last()?.first.end));
+        let since =
+            since.chain(record.faults.last().map(|fault| fault.to)).max().unwrap_or_default();
+        let is_proved = |one: &Overlap| one.time.end >= since && self.length(one) > OVERLAP_MAX;
+        leaders.len() > 1
+            && record.end < since + 3 * OVERLAP_MAX
+            && !overlaps(&self.conducts).iter().any(is_proved)
+    }
+
+    /// The times in which a campaign could have succeeded. A campaign may wait at a member that
+    /// gives no sign of its fault.
+    fn campaign_chances(&self) -> Times {
+        self.chances
+            .without(&self.case.fault_times(|kind| matches!(kind, Kind::Silent | Kind::Freeze)))
+    }
+
+    /// The times since the first fault in which no instance was known to lead.
+    pub(super) fn vacancies(&self) -> Vec<Gap> {
+        let record = self.case.record;
+        if !record.course.asks_leads {
+            return Vec::new();
+        }
+        let vacant = Times::from(self.case.first_fault()..record.end).without(&self.led);
+        let chances = self.campaign_chances();
+        vacant.spans().map(|time| self.gap(time, &chances, self.case.limit)).collect()
+    }
+
+    /// `no-leader`: all instances say that they do not lead, for longer than the patience after the
+    /// old lease has expired.
+    fn no_leader(&self, vacancy: &Gap, denied: &Times) -> Option<Finding> {
+        let gap = self.gap(vacancy.time.clone(), denied, vacancy.allowed);
+        let what = format!(
+            "By --leads, no instance led for {}. For {} of that time, the cluster served, an \
+             instance could reach it, and no lease had to expire.{}",
+            seconds(gap.time.end - gap.time.start),
+            seconds(gap.counted),
+            self.silent_instances(&gap.time).collect::<String>()
+        );
+        let finding =
+            Finding::without_call(Rule::NoLeader, "the application", gap.time.start, what);
+        gap.is_too_long().then_some(finding)
+    }
+
+    /// A sentence for each instance that ran during `time`, and made no call.
+    fn silent_instances(&self, time: &Range<Ms>) -> impl Iterator<Item = String> {
+        let record = self.case.record;
+        record.numbered().filter_map(move |(id, _)| {
+            let own =
+                record.calls.iter().filter(|call| record.instance_of(&call.client) == Some(id));
+            let last = own.map(|call| call.sent).filter(|sent| *sent < time.end).max()?;
+            let is_silent = last < time.start
+                && self.conducts[id.index()].able.within(time).length() > self.case.limit;
+            let fault = fault_at(record, last).filter(|_| is_silent)?;
+            Some(format!(
+                " The last call of {id} was at fault {}, {}.",
+                fault.id + 1,
+                fault.title()
+            ))
+        })
+    }
+
+    /// The first change of the leader during `window`.
+    fn takeover(&self, window: &Range<Ms>) -> Option<Takeover> {
+        let terms = self.conducts.iter().enumerate().flat_map(|(index, own)| {
+            let starts = own.leading.spans().map(|span| span.start);
+            let new = starts.filter(|at| window.contains(at) && self.begins_term(own, *at));
+            new.map(move |at| (at, InstanceId::from_index(index)))
+        });
+        let is_vacant =
+            self.case.record.course.asks_leads && !self.led.contains(window.end.max(1) - 1);
+        let first = terms.min().map(|(at, id)| Takeover::By(id, at - window.start));
+        first.or(is_vacant.then_some(Takeover::Never))
+    }
+
+    /// A leader that answers again after a freeze or a silence only continues its term, unless
+    /// another instance has led meanwhile.
+    fn begins_term(&self, own: &Conduct, at: Ms) -> bool {
+        let previous = own.leading.within(&(0..at)).spans().next_back().map(|span| span.end);
+        previous.is_none_or(|end| {
+            let stepped_down = own.not_leading.without(&own.frozen);
+            Times::union([&stepped_down, &self.led]).within(&(end..at)).length() > 0
+        })
+    }
+}

@@ -1,0 +1,157 @@
+//! The rules that rest on the application's own answers to `--ready` and `--leads`.
+//!
+//! Each rule finds the gaps in which something was wrong, and then counts only the part of a gap in
+//! which the application could have done better.
+
+mod conduct;
+mod lanes;
+mod leaders;
+mod readiness;
+
+use super::holdings::{Holdings, NOTICED_WITHIN};
+use super::times::Times;
+use super::{Case, Judgement, backoff_end};
+use crate::lab::fault::{Kind, Ms};
+use crate::lab::instance::Answers;
+use conduct::Conduct;
+use std::ops::Range;
+
+pub(super) use conduct::starts;
+pub use lanes::{Lane, State, lanes};
+pub use leaders::{OVERLAP_MAX, Takeover};
+pub use readiness::Downtime;
+
+/// An election that uses no lease of the cluster has a timeout that the lab cannot see. This is
+/// twice the default of Kubernetes' elections.
+pub const UNSEEN_LEASE: Ms = 30_000;
+/// The next fault waits at most this long for a lease to expire.
+const LEASE_WAIT_MAX: Ms = 120_000;
+/// An instance that has come back campaigns again within this time.
+const REJOINING: Ms = 6000;
+/// A gap that is younger than this at the end of a run may be one unlucky answer.
+const BLIP: Ms = 2000;
+
+/// A time in which the application lacked something.
+struct Gap {
+    time: Range<Ms>,
+    /// The part of the time that counts against the application.
+    counted: Ms,
+    /// The application may take this long.
+    allowed: Ms,
+}
+
+impl Gap {
+    fn is_too_long(&self) -> bool {
+        self.counted > self.allowed
+    }
+}
+
+/// The case, as far as the instances are concerned.
+pub(super) struct Inquiry<'c, 'r> {
+    case: &'c Case<'r>,
+    holdings: &'c Holdings<'r>,
+    /// By the index of the instance.
+    conducts: Vec<Conduct>,
+    /// Some instance said that it leads.
+    led: Times,
+    /// The cluster served, and the lab withheld nothing from all clients.
+    service: Times,
+    /// In that service, some instance could have taken over.
+    chances: Times,
+}
+
+impl<'c, 'r> Inquiry<'c, 'r> {
+    pub fn new(case: &'c Case<'r>, holdings: &'c Holdings<'r>) -> Self {
+        let record = case.record;
+        let conducts = Conduct::of_all(record, record.end);
+        let outages = record.faults.iter().filter(|fault| fault.kind.is_outage());
+        let backoffs: Times = outages.filter_map(|one| Some(one.from..backoff_end(one)?)).collect();
+        let withheld =
+            case.fault_times(|kind| matches!(kind, Kind::WithholdKeepAlives | Kind::Compact));
+        let service = case.serving().without(&withheld).without(&backoffs);
+        let chances = service.and(&Times::union(conducts.iter().map(|one| &one.able)));
+        let led = Times::union(conducts.iter().map(|one| &one.leading));
+        Self { case, holdings, conducts, led, service, chances }
+    }
+
+    pub fn judge(&self, judgement: &mut Judgement) {
+        let is_leader_unknown = self.judge_leaders(judgement);
+        self.judge_readiness(judgement);
+        let is_unsettled = |gaps: Vec<Gap>| {
+            gaps.iter().any(|gap| self.is_open(gap) && gap.time.start + BLIP < gap.time.end)
+        };
+        judgement.unsettled = if is_leader_unknown || is_unsettled(self.vacancies()) {
+            Some("when the run ended, no instance was known to lead")
+        } else {
+            is_unsettled(self.downtimes()).then_some("when the run ended, --ready still failed")
+        };
+    }
+
+    /// Whether `gap` lasts until the end, and could still close in time.
+    fn is_open(&self, gap: &Gap) -> bool {
+        let end = self.case.record.end;
+        let is_alive = self.conducts.iter().any(|one| one.running.contains(end - 1));
+        gap.time.end >= end && !gap.is_too_long() && is_alive
+    }
+
+    /// Whether waiting longer could change what the probes prove about the latest fault.
+    pub fn is_pending(&self) -> bool {
+        let record = self.case.record;
+        let since = record.faults.last().map_or(0, |fault| fault.to);
+        let is_outdated =
+            |answers: &Answers| answers.periods.last().is_some_and(|one| one.last.start < since);
+        // The proof of a vacancy lags behind the vacancy by the first answers.
+        let vacancies =
+            self.vacancies().into_iter().map(|gap| Gap { allowed: gap.allowed + BLIP, ..gap });
+        let gaps = vacancies.chain(self.downtimes());
+        let of_instances =
+            (self.absences().into_iter().chain(self.silent_starts())).map(|one| one.1);
+        let is_waiting =
+            record.instances.iter().any(|one| is_outdated(&one.ready) || is_outdated(&one.leads))
+                || gaps.chain(of_instances).any(|gap| self.is_open(&gap))
+                || self.has_young_overlap()
+                || self.is_rejoining();
+        is_waiting && record.end < since + LEASE_WAIT_MAX + self.case.limit
+    }
+
+    /// Whether the instance of the latest fault has only just come back. Its next campaign may show
+    /// two leaders, and no probe says when that campaign is over.
+    fn is_rejoining(&self) -> bool {
+        let record = self.case.record;
+        let Some(fault) = record.faults.last() else { return false };
+        let life = fault.instance.and_then(|id| record.instances[id.index()].lives.last());
+        life.is_some_and(|life| match (life.ended, life.served) {
+            (None, Some(served)) => record.end < served.max(fault.to) + REJOINING,
+            _ => record.end < fault.to + REJOINING,
+        })
+    }
+
+    /// The gap during `time`. Only the longest part of `counting` between two waits for a lease
+    /// counts.
+    fn gap(&self, time: Range<Ms>, counting: &Times, allowed: Ms) -> Gap {
+        // An application that has a leader waits for no lease.
+        let free = Times::from(time.clone()).without(&self.lease_waits(&time).without(&self.led));
+        let counted = free.spans().map(|span| counting.within(&span).length()).max();
+        Gap { time, counted: counted.unwrap_or_default(), allowed }
+    }
+
+    /// The times in which a key waited for its lease to expire, and so may have blocked a
+    /// successor. Keys that the application abandons later in the `gap`, without a fault, are no
+    /// excuse.
+    fn lease_waits(&self, gap: &Range<Ms>) -> Times {
+        let (case, asks_leads) = (self.case, self.case.record.course.asks_leads);
+        if asks_leads && self.holdings.all.is_empty() {
+            return Times::from(gap.start..gap.start + UNSEEN_LEASE);
+        }
+        let waits = self.holdings.all.iter().filter_map(|holding| {
+            let lease = self.holdings.leases.get(&holding.put.lease)?;
+            let may_block =
+                lease.is_kept() || holding.is_queued || asks_leads && lease.ttl() <= LEASE_WAIT_MAX;
+            let at = holding.put.at;
+            let is_early = at <= gap.start + case.limit || case.is_disturbed(at);
+            let end = holding.end.map_or(case.record.end, |end| end.at + NOTICED_WITHIN);
+            (may_block && is_early).then(|| lease.renewed.sent.max(at)..end)
+        });
+        waits.collect()
+    }
+}

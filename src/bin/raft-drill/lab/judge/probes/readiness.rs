@@ -1,0 +1,141 @@
+//! The rules for `--ready` and for restarted instances, and the downtime of each fault.
+
+use super::conduct::Conduct;
+use super::{Gap, Inquiry};
+use crate::lab::fault::Ms;
+use crate::lab::finding::{Finding, Rule};
+use crate::lab::instance::{InstanceId, Roster};
+use crate::lab::judge::times::Times;
+use crate::lab::judge::{Judgement, seconds};
+use crate::lab::record::Record;
+use std::ops::Range;
+
+/// While others serve, one instance may take this long to rejoin them, as a database that rewinds.
+const REJOIN_MAX: Ms = 60_000;
+
+/// How long no instance was ready, from one fault to the next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Downtime {
+    /// While the cluster served.
+    pub own: Ms,
+    /// While the cluster could not serve either.
+    pub with_cluster: Ms,
+}
+
+/// Whether `--ready` holds for a standby too. Some applications are ready only at their leader.
+pub fn are_standbys_ready(record: &Record, conducts: &[Conduct]) -> bool {
+    let calm = Times::from(0..record.faults.first().map_or(Ms::MAX, |fault| fault.from));
+    conducts.iter().fold(calm, |all, one| all.and(&one.ready)).length() > 0
+}
+
+impl Inquiry<'_, '_> {
+    pub(super) fn judge_readiness(&self, judgement: &mut Judgement) {
+        let (record, down) = (self.case.record, self.down());
+        let downtime = |window: Range<Ms>| {
+            let all = down.within(&window);
+            let own = all.and(&self.case.serving()).length();
+            record.course.asks_ready.then(|| Downtime { own, with_cluster: all.length() - own })
+        };
+        judgement.downtimes = self.case.windows().map(|(_, window)| downtime(window)).collect();
+        judgement.tally.asks_ready = record.course.asks_ready;
+
+        let mut downtimes = self.downtimes();
+        downtimes.retain(Gap::is_too_long);
+        let of_all = downtimes.iter().map(|gap| self.not_ready(None, gap));
+        let is_own =
+            |gap: &Gap| downtimes.iter().all(|all| !all.time.contains(&(gap.time.end - 1)));
+        let absences =
+            self.absences().into_iter().filter(|(_, gap)| gap.is_too_long() && is_own(gap));
+        judgement
+            .findings
+            .extend(of_all.chain(absences.map(|(id, gap)| self.not_ready(Some(id), &gap))));
+        let silent = self.silent_starts().into_iter().filter(|(_, gap)| gap.is_too_long());
+        judgement.findings.extend(silent.map(|(id, gap)| never_connected(id, &gap)));
+        if record.course.asks_ready
+            && self.conducts.len() > 1
+            && !are_standbys_ready(record, &self.conducts)
+        {
+            let note =
+                "Not tested: each instance's own readiness: the instances were never all ready.";
+            judgement.notes.push(note.to_owned());
+        }
+    }
+
+    /// The times since the first fault in which no instance was ready.
+    fn down(&self) -> Times {
+        let record = self.case.record;
+        let asked =
+            if record.course.asks_ready { self.case.first_fault()..record.end } else { 0..0 };
+        Times::from(asked).without(&Times::union(self.conducts.iter().map(|one| &one.ready)))
+    }
+
+    /// The patience, and the time that the probe itself takes.
+    fn patience(&self) -> Ms {
+        let instances = self.case.record.instances.iter();
+        self.case.limit + instances.filter_map(|one| one.ready.usual_time).max().unwrap_or_default()
+    }
+
+    pub(super) fn downtimes(&self) -> Vec<Gap> {
+        self.down().spans().map(|time| self.gap(time, &self.chances, self.patience())).collect()
+    }
+
+    /// The times in which `own` could have come back: between the faults.
+    fn calm(&self, own: &Conduct) -> Times {
+        self.service.and(&own.able).without(&self.case.fault_times(|_| true))
+    }
+
+    /// The times in which one of several instances ran, and was not ready.
+    pub(super) fn absences(&self) -> Vec<(InstanceId, Gap)> {
+        let (record, mut all) = (self.case.record, Vec::new());
+        if self.conducts.len() < 2 || !are_standbys_ready(record, &self.conducts) {
+            return all;
+        }
+        for (index, own) in self.conducts.iter().enumerate() {
+            let down =
+                own.running.within(&(self.case.first_fault()..record.end)).without(&own.ready);
+            let (calm, allowed) = (self.calm(own), self.patience().max(REJOIN_MAX));
+            let gaps = down.spans().map(|time| self.gap(time, &calm, allowed));
+            all.extend(gaps.map(|gap| (InstanceId::from_index(index), gap)));
+        }
+        all
+    }
+
+    /// `not-ready`: no instance is ready for longer than the patience while the cluster serves, or
+    /// one `instance` stays unready for a minute between the faults.
+    fn not_ready(&self, instance: Option<InstanceId>, gap: &Gap) -> Finding {
+        let (record, last) = (self.case.record, gap.time.end - 1);
+        let able = self.conducts.iter().position(|one| one.able.contains(last)).unwrap_or_default();
+        let witness = &record.instances[instance.map_or(able, InstanceId::index)];
+        let what = format!(
+            "For {}, of which {} count, --ready {}.",
+            seconds(gap.time.end - gap.time.start),
+            seconds(gap.counted),
+            witness.ready.wording_at(last)
+        );
+        let client = instance.map_or("the application".to_owned(), |id| id.to_string());
+        Finding::without_call(Rule::NotReady, &client, gap.time.start, what)
+    }
+
+    /// The times from each restart of an instance to its first call that was served.
+    pub(super) fn silent_starts(&self) -> Vec<(InstanceId, Gap)> {
+        let (record, mut all) = (self.case.record, Vec::new());
+        for (id, instance) in record.numbered().filter(|_| record.roster == Roster::Started) {
+            let calm = self.calm(&self.conducts[id.index()]);
+            for life in instance.lives.iter().skip(1) {
+                let end = life.served.or(life.ended).map_or(record.end, |at| at.min(record.end));
+                let (time, allowed) = (life.began..end, self.case.limit.max(REJOIN_MAX / 2));
+                all.push((id, Gap { counted: calm.within(&time).length(), time, allowed }));
+            }
+        }
+        all
+    }
+}
+
+/// `never-recovered`: an instance that has started again makes no call that succeeds.
+fn never_connected(id: InstanceId, gap: &Gap) -> Finding {
+    let what = format!(
+        "The instance started again. In {} of service, none of its calls succeeded.",
+        seconds(gap.counted)
+    );
+    Finding::without_call(Rule::NeverRecovered, &id.to_string(), gap.time.start, what)
+}

@@ -1,0 +1,114 @@
+//! Clients that wait for a dead member, instead of calling another.
+//!
+//! A refused connection leaves no trace, so the evidence is a regular client's silence. The proxy
+//! does not accept and reset such connections, because clients treat a reset unlike a refusal.
+
+use super::{Case, Judgement, Recovery, backoff_end, seconds};
+use crate::lab::fault::{Fault, Ms, member_name};
+use crate::lab::finding::{Finding, Rule};
+use crate::lab::traffic::{Call, Method};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// A client is regular if it has made this many pauses by itself, which add up to `BUSY_FOR`.
+const PAUSES_MIN: usize = 2;
+const BUSY_FOR: Ms = 900;
+/// A member ends, and accepts connections again, this close to the ends of its fault.
+pub const EDGE: Ms = 1000;
+
+/// A client got no answer from the time at which a call was due, while its member was down.
+struct Silence<'r> {
+    last: &'r Call,
+    next: Option<&'r Call>,
+    time: Range<Ms>,
+}
+
+impl<'r> Case<'r> {
+    /// The longest pause that the client has made between two calls by its own choice.
+    fn own_pause(&self, calls: &[&Call]) -> Option<Ms> {
+        let is_forced = |call: &Call, until: Ms| {
+            self.record.faults.iter().any(|fault| {
+                let is_hit = fault.kind.refuses() && fault.concerns(call.member)
+                    || fault.instance.is_some()
+                        && fault.instance == self.record.instance_of(&call.client);
+                is_hit
+                    && fault.from <= until
+                    && call.ended <= backoff_end(fault).unwrap_or(fault.to)
+            })
+        };
+        let own = calls
+            .windows(2)
+            .filter(|pair| pair[0].is_served() && !is_forced(pair[0], pair[1].sent));
+        let pauses: Vec<Ms> = own.map(|pair| pair[1].sent.saturating_sub(pair[0].ended)).collect();
+        let is_regular = pauses.len() >= PAUSES_MIN && pauses.iter().sum::<Ms>() >= BUSY_FOR;
+        pauses.into_iter().max().filter(|_| is_regular)
+    }
+
+    fn silence(&self, calls: &[&'r Call], fault: &Fault) -> Option<Silence<'r>> {
+        let served = || calls.iter().copied().filter(|call| call.is_served());
+        let back = fault.to.min(self.record.end).saturating_sub(EDGE).max(fault.from + 1);
+        let last = served().filter(|call| call.ended < back).max_by_key(|call| call.ended)?;
+        let next = served().filter(|call| call.ended >= back).min_by_key(|call| call.ended);
+        let stays = |call: &Call| Some(call.member) == fault.member;
+        if !stays(last) || !next.is_none_or(stays) {
+            return None;
+        }
+        let due = last.ended + self.own_pause(calls)?;
+        let end = next.map_or(self.exit_after(&last.client, last.sent), |next| next.ended);
+        let was_active =
+            due + EDGE >= fault.from && !(next.is_none() && self.has_exited(&last.client));
+        was_active.then(|| Silence { last, next, time: due.max(fault.from)..end })
+    }
+
+    fn silences(&self, fault: &'r Fault) -> impl Iterator<Item = Silence<'r>> {
+        let clients =
+            self.calls.values().filter(|_| fault.kind.refuses() && fault.member.is_some());
+        clients.filter_map(|calls| self.silence(calls, fault))
+    }
+
+    /// How long each client has waited in silence for the member of `fault`.
+    pub(super) fn silent_waits(
+        &self,
+        fault: &'r Fault,
+    ) -> impl Iterator<Item = (Recovery, Arc<str>)> {
+        self.silences(fault).filter(|one| one.next.is_some() || !fault.ended).map(|silence| {
+            let time = self.served.during(silence.time);
+            let is_lost = silence.next.is_none() && time > self.limit;
+            (
+                if is_lost { Recovery::Never } else { Recovery::After(time) },
+                silence.last.client.clone(),
+            )
+        })
+    }
+
+    pub(super) fn judge_refusals(&self, judgement: &mut Judgement) {
+        for fault in &self.record.faults {
+            let found =
+                self.silences(fault).filter_map(|silence| self.wait_for_member(fault, &silence));
+            judgement.findings.extend(found);
+        }
+    }
+
+    /// `stalled`: a regular client falls silent while its member is down, for longer than the
+    /// patience, and calls that same member again once it is back.
+    fn wait_for_member(&self, fault: &Fault, silence: &Silence) -> Option<Finding> {
+        let Silence { last, next, time } = silence;
+        let length = self.served.during(time.start..time.end.min(fault.to));
+        // Keep-alives may wait without harm, unless their lease ends meanwhile.
+        let lease_end = self.record.lease_ends.get(&last.lease);
+        let is_harmed = last.is_unary()
+            || next.is_some_and(Call::is_unary)
+            || last.method == Method::KeepAlive && lease_end.is_some_and(|at| time.contains(at));
+        let what = format!(
+            "No call succeeded for {}, although the cluster served. The client waited for {} to \
+             return.",
+            seconds(length),
+            member_name(last.member)
+        );
+        let finding =
+            Finding { at: time.start, ..Finding::at_call(Rule::Stalled, last, what, None) };
+        // A backoff lasts at most as long as the fault. A later call has another cause.
+        let has_returned = next.is_some_and(|next| next.sent <= 2 * fault.to - fault.from);
+        (has_returned && is_harmed && length > self.limit).then_some(finding)
+    }
+}

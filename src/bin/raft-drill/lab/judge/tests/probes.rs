@@ -1,0 +1,313 @@
+//! The rules for `--leads` and `--ready`, and the figures and lanes that the probes give.
+
+use super::Level::{Clean, Fails};
+use super::{call, change, check, read, record};
+use crate::lab::fault::{Kind, Ms};
+use crate::lab::finding::Rule;
+use crate::lab::instance::Answer::{self, No, Silence, Yes};
+use crate::lab::instance::{Answers, Instance, InstanceId, Life, Roster};
+use crate::lab::judge::judge;
+use crate::lab::judge::probes::{Downtime, Takeover, lanes};
+use crate::lab::judge::recovery::is_pending;
+use crate::lab::record::Record;
+use crate::lab::traffic::{Call, Ending, Method};
+use crate::lab::verdict::{Outcome, Standard, decide};
+
+const LIMIT: Ms = 11_000;
+const END: Ms = 120_000;
+
+/// Five answers a second until `END`. Each of the `turns` is a second, and the answer from then on.
+pub fn answers(turns: &[(Ms, Answer)]) -> Answers {
+    let mut all = Answers::default();
+    for at in (0..END).step_by(200) {
+        let (_, answer) = turns.iter().rfind(|(second, _)| second * 1000 <= at).unwrap();
+        all.add(at..at + 1, *answer, String::new());
+    }
+    all
+}
+
+fn life(began: Ms, ended: Option<Ms>) -> Life {
+    Life { began, served: Some(began + 100), ended }
+}
+
+/// The key of the leader's lease, which is last renewed at 9 s, and expires at `expiry`.
+fn lease_until(record: &mut Record, expiry: Ms) {
+    let renewal = call(Method::KeepAlive, 9000, 9001, Ending::Answered);
+    record.calls = (0..120).map(|s| read(s * 1000)).collect();
+    record.calls.push(Call { lease: 5, ttl_s: 6, ..renewal });
+    record.changes = vec![change("leader", 5, 1000), change("leader", 0, expiry)];
+}
+
+/// The first of two instances leads, and is hit from 10 s to 23 s. Its lease expires at 15 s, and
+/// the second instance leads from 16 s on.
+fn failover(kind: Kind) -> Record {
+    let instance = |leads: &[(Ms, Answer)]| Instance {
+        lives: vec![life(0, None)],
+        ready: answers(&[(0, Yes)]),
+        leads: answers(leads),
+        launch: None,
+    };
+    let instances = vec![instance(&[(0, Yes), (15, No)]), instance(&[(0, No), (16, Yes)])];
+    let mut record = Record { instances, roster: Roster::Started, end: END, ..record(kind) };
+    (record.course.asks_ready, record.course.asks_leads) = (true, true);
+    record.serving[0].end = END;
+    hit(&mut record, kind);
+    lease_until(&mut record, 15_000);
+    record
+}
+
+fn hit(record: &mut Record, kind: Kind) {
+    let fault = &mut record.faults[0];
+    fault.kind = kind;
+    fault.member = kind.needs_member().then_some(0);
+    fault.instance = kind.hits_instance().then_some(InstanceId::FIRST);
+    if matches!(kind, Kind::KillInstance | Kind::ColdStart) {
+        record.instances[0].lives = vec![life(0, Some(10_000)), life(24_000, None)];
+    }
+}
+
+fn leads(record: &mut Record, index: usize, turns: &[(Ms, Answer)]) {
+    record.instances[index].leads = answers(turns);
+}
+
+fn ready(record: &mut Record, turns: [&[(Ms, Answer)]; 2]) {
+    for (instance, turns) in record.instances.iter_mut().zip(turns) {
+        instance.ready = answers(turns);
+    }
+}
+
+fn two_leaders() -> Record {
+    let mut record = failover(Kind::CutOff);
+    leads(&mut record, 0, &[(0, Yes), (24, No)]);
+    record
+}
+
+fn no_leader() -> Record {
+    let mut record = failover(Kind::CutOff);
+    leads(&mut record, 1, &[(0, No)]);
+    record
+}
+
+#[test]
+fn two_leaders_overlap_for_longer_than_a_grace() {
+    check(
+        two_leaders,
+        Rule::TwoLeaders,
+        Fails,
+        &[
+            (Clean, "the old leader steps down in time", |r| leads(r, 0, &[(0, Yes), (15, No)])),
+            (Clean, "it notices its loss a second late", |r| leads(r, 0, &[(0, Yes), (17, No)])),
+            (Clean, "its probe gives no answer", |r| {
+                leads(r, 0, &[(0, Yes), (11, Silence), (24, No)]);
+            }),
+            (Clean, "it was frozen, and steps down at the thaw", |r| hit(r, Kind::FreezeInstance)),
+            (Clean, "it needs 2 s after the thaw", |r| {
+                hit(r, Kind::FreezeInstance);
+                leads(r, 0, &[(0, Yes), (10, Silence), (23, Yes), (25, No)]);
+            }),
+            (Fails, "it needs 5 s after the thaw", |r| {
+                hit(r, Kind::FreezeInstance);
+                leads(r, 0, &[(0, Yes), (10, Silence), (23, Yes), (28, No)]);
+            }),
+            (Fails, "its database goes on while it is frozen", |r| {
+                hit(r, Kind::FreezeInstance);
+                r.faults[0].has_survivors = true;
+            }),
+            (Clean, "it was killed, and has left a file that says yes", |r| {
+                hit(r, Kind::KillInstance);
+                leads(r, 0, &[(0, Yes)]);
+            }),
+            (Fails, "it leads again as soon as it has started", |r| {
+                hit(r, Kind::KillInstance);
+                leads(r, 0, &[(0, Yes), (10, Silence), (25, Yes)]);
+            }),
+            (Fails, "the standby promotes itself in an outage", |r| {
+                hit(r, Kind::Outage);
+                r.serving = vec![0..10_000, 24_000..END];
+            }),
+            (Clean, "the lab's host stalled", |r| r.serving = vec![0..16_500, 23_000..END]),
+        ],
+    );
+}
+
+#[test]
+fn no_leader_needs_denials_after_the_lease_has_expired() {
+    check(
+        no_leader,
+        Rule::NoLeader,
+        Fails,
+        &[
+            (Clean, "the standby takes over", |r| leads(r, 1, &[(0, No), (16, Yes)])),
+            (Clean, "it polls every 10 s", |r| leads(r, 1, &[(0, No), (25, Yes)])),
+            (Fails, "it takes over after the patience", |r| leads(r, 1, &[(0, No), (28, Yes)])),
+            (Clean, "it waits for a lease of a minute", |r| {
+                lease_until(r, 70_000);
+                leads(r, 1, &[(0, No), (71, Yes)]);
+            }),
+            (Fails, "the old leader keeps its lease, and does not act", |r| {
+                r.changes.pop();
+                r.calls.last_mut().unwrap().sent = 118_000;
+                r.calls.last_mut().unwrap().ended = 118_001;
+            }),
+            (Clean, "the election has a timeout in place of a lease", |r| {
+                r.changes.clear();
+                leads(r, 1, &[(0, No), (50, Yes)]);
+            }),
+            (Fails, "it has no lease, and never takes over", |r| r.changes.clear()),
+            (Clean, "the standby's probe gives no answer", |r| {
+                leads(r, 1, &[(0, No), (12, Silence)]);
+            }),
+            (Fails, "only the dead leader's probe gives no answer", |r| {
+                hit(r, Kind::KillInstance);
+                r.instances[0].lives.pop();
+                leads(r, 0, &[(0, Yes), (10, Silence)]);
+            }),
+            (Clean, "the only instance is cut off, and backs off", |r| {
+                r.instances.pop();
+                leads(r, 0, &[(0, Yes), (15, No), (45, Yes)]);
+            }),
+            (Clean, "the cluster did not serve", |r| r.serving = vec![0..20_000, 115_000..END]),
+            (Clean, "all keep-alives were withheld", |r| {
+                hit(r, Kind::WithholdKeepAlives);
+                leads(r, 1, &[(0, No), (33, Yes)]);
+            }),
+        ],
+    );
+}
+
+#[test]
+fn application_has_to_be_ready_while_the_cluster_serves() {
+    const DOWN: &[(Ms, Answer)] = &[(0, Yes), (10, No), (24, Yes)];
+    const UP: &[(Ms, Answer)] = &[(0, Yes)];
+    let mistake = || {
+        let mut record = failover(Kind::Partition);
+        ready(&mut record, [DOWN; 2]);
+        record.changes.clear();
+        record.course.asks_leads = false;
+        record
+    };
+    check(
+        mistake,
+        Rule::NotReady,
+        Fails,
+        &[
+            (Fails, "the probe gives no answer", |r| ready(r, [&[(0, Yes), (10, Silence)]; 2])),
+            (Clean, "it is back within the patience", |r| {
+                ready(r, [&[(0, Yes), (10, No), (20, Yes)]; 2]);
+            }),
+            (Clean, "the probe itself takes 5 s", |r| r.instances[0].ready.usual_time = Some(5000)),
+            (Clean, "the cluster was down for part of the time", |r| {
+                r.serving = vec![0..10_000, 14_000..END];
+            }),
+            (Clean, "it backs off after an outage", |r| hit(r, Kind::Outage)),
+            (Clean, "it waits for a lease to expire", |r| {
+                lease_until(r, 15_000);
+                leads(r, 0, &[(0, Yes), (10, No)]);
+            }),
+            (Fails, "a lease expires, but the application has a leader", |r| {
+                lease_until(r, 15_000);
+                leads(r, 0, &[(0, Yes)]);
+            }),
+            (Clean, "another instance serves", |r| ready(r, [DOWN, UP])),
+            (Clean, "one instance takes 50 s to rejoin", |r| {
+                ready(r, [&[(0, Yes), (10, No), (73, Yes)], UP]);
+            }),
+            (Fails, "one instance never rejoins", |r| ready(r, [&[(0, Yes), (10, No)], UP])),
+            (Clean, "only the leader is ever ready", |r| {
+                ready(r, [&[(0, Yes), (10, No)], &[(0, No), (16, Yes)]]);
+            }),
+            (Clean, "the only instance starts as slowly as it first did", |r| {
+                r.instances.pop();
+                hit(r, Kind::KillInstance);
+                ready(r, [&[(0, No), (9, Yes), (10, No), (42, Yes)], UP]);
+            }),
+        ],
+    );
+}
+
+#[test]
+fn restarted_instance_has_to_reach_the_cluster() {
+    let mistake = || {
+        let mut record = failover(Kind::ColdStart);
+        record.instances[0].lives[1].served = None;
+        record
+    };
+    check(
+        mistake,
+        Rule::NeverRecovered,
+        Fails,
+        &[
+            (Clean, "it backs off", |r| r.instances[0].lives[1].served = Some(50_000)),
+            (Clean, "the user has started it", |r| r.roster = Roster::Declared),
+        ],
+    );
+}
+
+#[test]
+fn correct_failover_has_no_finding_under_any_fault_of_an_instance() {
+    for kind in [Kind::KillInstance, Kind::FreezeInstance, Kind::CutOff, Kind::ColdStart] {
+        let mut record = failover(kind);
+        record.course.planned = 1;
+        let verdict = decide(&record, &Standard { is_strict: true, ..Standard::default() });
+        assert_eq!(verdict.outcome, Outcome::Passed, "{kind:?}");
+        assert_eq!(verdict.takeovers, [Some(Takeover::By(InstanceId::from_index(1), 6000))]);
+    }
+}
+
+#[test]
+fn figures_tell_a_takeover_from_a_leader_that_stays() {
+    let takeover = |record: &Record| judge(record, LIMIT).takeovers[0];
+    let mut record = no_leader();
+    assert_eq!(takeover(&record), Some(Takeover::Never));
+    leads(&mut record, 0, &[(0, Yes), (15, No), (24, Yes)]);
+    assert_eq!(takeover(&record), Some(Takeover::By(InstanceId::FIRST, 14_000)));
+    leads(&mut record, 0, &[(0, Yes), (15, Silence), (17, Yes)]);
+    assert_eq!(takeover(&record), None);
+
+    ready(&mut record, [&[(0, Yes), (10, No), (24, Yes)], &[(0, Yes), (12, No), (30, Yes)]]);
+    record.serving = vec![0..12_000, 15_000..END];
+    assert_eq!(judge(&record, LIMIT).downtimes, [Some(Downtime { own: 9000, with_cluster: 3000 })]);
+}
+
+#[test]
+fn unknown_leader_at_the_end_is_no_pass() {
+    let outcome = |turns: &[(Ms, Answer)]| {
+        let mut record = no_leader();
+        leads(&mut record, 1, turns);
+        decide(&record, &Standard::default()).outcome
+    };
+    assert_eq!(outcome(&[(0, No), (12, Silence)]), Outcome::Void);
+    assert_eq!(outcome(&[(0, No), (16, Yes), (115, No)]), Outcome::Void);
+    assert_eq!(outcome(&[(0, No), (12, Silence), (60, Yes)]), Outcome::Passed);
+    assert_eq!(outcome(&[(0, No), (16, Yes), (119, Silence)]), Outcome::Passed);
+}
+
+#[test]
+fn next_fault_waits_for_the_instance_and_a_leader_but_not_beyond_the_patience() {
+    let pending = |mut record: Record| {
+        record.faults[0].to = 17_000;
+        [20_000, 24_000, 30_000].map(|end| is_pending(&Record { end, ..record.clone() }, LIMIT))
+    };
+    assert_eq!(pending(failover(Kind::CutOff)), [true, false, false]);
+    assert_eq!(pending(no_leader()), [true, true, false]);
+}
+
+#[test]
+fn lanes_show_who_led_and_where_two_did() {
+    let mut record = two_leaders();
+    hit(&mut record, Kind::FreezeInstance);
+    leads(&mut record, 0, &[(0, Yes), (30, No)]);
+    ready(&mut record, [&[(0, Yes), (40, No), (50, Yes)], &[(0, Yes)]]);
+    record.instances[0].end_life(100_000);
+    let states = |at: usize| {
+        let periods = lanes(&record, END).remove(at).periods.into_iter();
+        periods
+            .map(|(state, time)| format!("{} {}", time.start / 1000, state.name()))
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
+    let first = "0 leads, 10 frozen, 23 leads, 24 two-leaders, 29 leads, 30 works, \
+                 40 down, 50 works, 100 stopped";
+    assert_eq!(states(0), first);
+    assert_eq!(states(1), "0 works, 16 leads, 24 two-leaders, 29 leads");
+}

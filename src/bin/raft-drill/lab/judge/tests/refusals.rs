@@ -1,0 +1,92 @@
+//! The rules for clients that wait for a dead member.
+
+use super::Level::{Clean, Fails, Warns};
+use super::{call, change, check, read, record, watch};
+use crate::lab::fault::{Kind, Ms};
+use crate::lab::finding::Rule;
+use crate::lab::judge::{Recovery, judge};
+use crate::lab::record::Record;
+use crate::lab::traffic::{Call, Ending, Method};
+
+/// Reads at the first member, but for the time in which that member is dead.
+fn reads(every: Ms) -> Vec<Call> {
+    (0..60_000 / every)
+        .map(|n| n * every)
+        .filter(|at| !(10_000..23_000).contains(at))
+        .map(read)
+        .collect()
+}
+
+fn keep_alives(record: &mut Record) {
+    for one in &mut record.calls {
+        *one = Call {
+            lease: 5,
+            ttl_s: 60,
+            ..call(Method::KeepAlive, one.sent, one.ended, one.ending)
+        };
+    }
+}
+
+#[test]
+fn regular_client_is_silent_while_its_member_is_dead() {
+    let mistake = || Record { calls: reads(500), ..record(Kind::Kill) };
+    check(
+        mistake,
+        Rule::Stalled,
+        Fails,
+        &[
+            (Fails, "the member was stopped", |r| r.faults[0].kind = Kind::Stop),
+            (Clean, "it calls another member", |r| {
+                r.calls.push(Call { member: 1, ..read(12_000) });
+            }),
+            (Clean, "the member was back within the patience", |r| r.faults[0].to = 20_000),
+            (Clean, "no member served", |r| r.serving = vec![0..10_000, 20_000..60_000]),
+            (Clean, "it polls every 7 s", |r| r.calls = reads(7000)),
+            (Clean, "it makes such pauses by itself", |r| {
+                r.calls.retain(|one| !(30_000..45_000).contains(&one.sent));
+            }),
+            (Clean, "it had fallen silent before", |r| {
+                r.calls.retain(|one| !(5000..10_000).contains(&one.sent));
+            }),
+            (Clean, "it had finished, and gets new work much later", |r| {
+                r.calls.retain(|one| !(10_000..40_000).contains(&one.sent));
+            }),
+            (Clean, "it calls only for a cause", |r| r.calls = vec![read(9900), read(23_100)]),
+            (Clean, "only keep-alives wait, and their lease lives", keep_alives),
+            (Fails, "keep-alives wait, and their lease ends", |r| {
+                keep_alives(r);
+                r.lease_ends.insert(5, 20_000);
+            }),
+        ],
+    );
+    assert_eq!(judge(&mistake(), 11_000).slowest, [Some((Recovery::After(13_001), "".into()))]);
+}
+
+#[test]
+fn watch_waits_for_its_dead_member() {
+    let watches = || {
+        vec![
+            watch(1, 9, 0, 10_001, Ending::Failed),
+            watch(10, 59, 23_000, 60_000, Ending::Cancelled),
+        ]
+    };
+    check(
+        || Record { watches: watches(), ..record(Kind::Kill) },
+        Rule::WatchStranded,
+        Fails,
+        &[
+            (Warns, "nothing changed", |r| r.changes.clear()),
+            (Warns, "the key is a leader's, which stayed", |r| r.changes = vec![change("a", 5, 1)]),
+            (Clean, "--leads judges that election", |r| {
+                (r.changes, r.course.asks_leads) = (vec![change("a", 5, 1)], true);
+            }),
+            (Clean, "it resumes at another member", |r| {
+                (r.watches[1].member, r.watches[1].requested) = (1, 11_000);
+            }),
+            (Clean, "the member was back within the patience", |r| r.faults[0].to = 20_000),
+            (Clean, "it polls meanwhile", |r| {
+                r.calls.extend((11..23).map(|s| Call { member: 1, ..read(s * 1000) }));
+            }),
+        ],
+    );
+}

@@ -1,0 +1,86 @@
+//! What the first fault waits for, and the faults that have met nothing all the same.
+
+use super::probes::answers;
+use super::{process, put, read, record, watch};
+use crate::lab::fault::{Kind, Ms};
+use crate::lab::instance::Answer::{No, Yes};
+use crate::lab::instance::{Instance, InstanceId, Life, Roster};
+use crate::lab::judge::judge;
+use crate::lab::judge::warm_up::{Awaited, awaited};
+use crate::lab::record::{Process, Record};
+use crate::lab::traffic::{Call, Ending, Watch};
+use std::ops::Range;
+
+/// The second in which the faults begin, for local processes with these `lives`.
+fn start(lives: &[Range<Ms>], calls: &[Call], watches: &[Watch]) -> Option<Ms> {
+    (0..60).find(|second| {
+        let now = second * 1000;
+        let mut record = Record { end: now, ..Record::default() };
+        for (index, life) in lives.iter().enumerate().filter(|(_, life)| life.start <= now) {
+            process(&mut record, &index.to_string(), "app", life.clone());
+            record.processes[index].pid = Some(1);
+        }
+        record.calls = calls.iter().filter(|call| call.sent <= now).cloned().collect();
+        record.watches = watches.iter().filter(|one| one.requested <= now).cloned().collect();
+        awaited(&record, now).is_none()
+    })
+}
+
+#[test]
+fn faults_wait_for_a_client_that_stays_and_shows_its_work() {
+    let service = |from: Ms| from..Ms::MAX;
+    let watching = |at: Ms| [watch(1, 0, at, 60_000, Ending::Cancelled)];
+    let jobs = |every: Ms| (0..40).map(|n| put("done/1", n, n * every)).collect::<Vec<_>>();
+    let tools: Vec<_> = (0..40).map(|s| s * 1000..s * 1000 + 1).collect();
+    for (name, found, expected) in [
+        ("a reader", start(&[service(0)], &[read(0)], &[]), 3),
+        ("a late watch", start(&[service(0)], &[read(0)], &watching(2000)), 5),
+        (
+            "a set-up call",
+            start(&[0..1, service(6000)], &[read(0), read(6000)], &watching(6000)),
+            9,
+        ),
+        ("only a set-up call", start(std::slice::from_ref(&(0..1)), &[read(0)], &[]), 30),
+        ("a quick worker", start(&[service(0)], &jobs(200), &[]), 3),
+        ("a job every 2 s", start(&[service(0)], &jobs(2000), &[]), 6),
+        ("a loop of tools", start(&tools, &jobs(1000), &[]), 6),
+    ] {
+        assert_eq!(found, Some(expected), "{name}");
+    }
+}
+
+#[test]
+fn faults_wait_for_every_instance_and_for_a_leader() {
+    let instances = vec![Instance::default(); 2];
+    let mut record = Record { instances, roster: Roster::Started, ..Record::default() };
+    (record.course.asks_ready, record.course.asks_leads) = (true, true);
+    let second = InstanceId::from_index(1);
+    let called = vec![Life { began: 0, served: Some(1), ended: None }];
+    assert_eq!(awaited(&record, 40_000), Some(Awaited::Ready));
+    record.instances[0].ready = answers(&[(0, Yes)]);
+    assert_eq!(awaited(&record, 40_000), Some(Awaited::Request));
+    (record.calls, record.processes) = (vec![read(0)], vec![Process::default()]);
+    record.instances[0].lives.clone_from(&called);
+    assert_eq!(awaited(&record, 40_000), Some(Awaited::Instance(second)));
+    record.instances[1].lives = called;
+    assert_eq!(awaited(&record, 40_000), Some(Awaited::Leader));
+    record.instances[0].leads = answers(&[(0, Yes)]);
+    record.instances[1].ready = answers(&[(0, No)]);
+    assert_eq!(awaited(&record, 40_000), Some(Awaited::AllReady(second)));
+    assert_eq!(awaited(&record, 70_000), None, "a standby may never be ready");
+}
+
+#[test]
+fn fault_that_met_nothing_is_not_tested() {
+    let notes = |kind, watch_from: Ms, member| {
+        let watches = vec![Watch { member, ..watch(1, 0, watch_from, 60_000, Ending::Cancelled) }];
+        judge(&Record { watches, ..record(kind) }, 11_000).notes.join(" ")
+    };
+    assert_eq!(
+        notes(Kind::Compact, 30_000, 0),
+        "Not tested: fault 1, compact node1: no watch was open."
+    );
+    assert!(notes(Kind::Kill, 0, 1).ends_with("no client used that member."));
+    assert!(notes(Kind::LoseReply, 0, 0).ends_with("no client wrote."));
+    assert_eq!([notes(Kind::Compact, 0, 0), notes(Kind::Kill, 0, 0)], [""; 2]);
+}

@@ -1,0 +1,139 @@
+//! Locks that are wanted, and have no acting holder. With `--leads`, the instances' own answers
+//! replace these rules.
+
+use super::holdings::{Holding, Holdings};
+use super::locks::{Tenure, locks};
+use super::times::Times;
+use super::{Case, Judgement, quoted, seconds};
+use crate::lab::finding::{Finding, Rule};
+use crate::lab::traffic::{Call, Ending, Method, directory};
+use std::collections::BTreeMap;
+
+impl Case<'_> {
+    pub(super) fn judge_vacancies(&self, holdings: &Holdings, judgement: &mut Judgement) {
+        if self.record.course.asks_leads {
+            return;
+        }
+        let mut refused: BTreeMap<&[u8], Vec<&Call>> = BTreeMap::new();
+        for call in self.calls.values().flatten().filter(|call| call.ending == Ending::Refused) {
+            if call.lease != 0 && call.write.is_some_and(|write| write.is_guarded) {
+                let is_queued = self.is_queued(&call.key, call.lease, true);
+                let lock = if is_queued { directory(&call.key) } else { &call.key };
+                refused.entry(lock).or_default().push(call);
+            }
+        }
+        for (lock, mut campaigns) in refused {
+            campaigns.sort_by_key(|call| call.sent);
+            judgement.findings.extend(self.futile_campaigns(holdings, lock, &campaigns));
+        }
+        for tenure in locks(self.record, holdings).flat_map(|(_, tenures)| tenures) {
+            let is_known =
+                |one: &Finding| one.rule == Rule::SelfDeadlock && one.key == tenure.holding.put.key;
+            if tenure.holding.is_queued
+                && tenure.holding.end.is_none_or(|end| end.at > tenure.start.at + self.limit)
+                && !judgement.findings.iter().any(is_known)
+            {
+                let found = self
+                    .unaware_holder(holdings, &tenure)
+                    .or_else(|| self.forgotten_key(holdings, &tenure));
+                judgement.findings.extend(found);
+            }
+        }
+    }
+
+    /// `no-leader`: a lock has no holder for longer than the patience, while the cluster refuses
+    /// each of its `campaigns`.
+    fn futile_campaigns(
+        &self,
+        holdings: &Holdings,
+        lock: &[u8],
+        campaigns: &[&Call],
+    ) -> Option<Finding> {
+        // A single key that only one client creates is a registration.
+        let is_contested = campaigns.iter().any(|call| call.client != campaigns[0].client);
+        if campaigns[0].key == lock && !is_contested {
+            return None;
+        }
+        let is_own = |one: &&Holding| one.put.key == lock || directory(&one.put.key) == lock;
+        let held =
+            holdings.all.iter().filter(is_own).map(|one| one.time(self.record.end)).collect();
+        let vacant = Times::from(self.first_fault()..self.record.end).without(&held);
+        vacant.spans().find_map(|vacancy| {
+            let mut own = campaigns.iter().filter(|call| vacancy.contains(&call.sent));
+            let first = own.next()?;
+            let time = self.fair.during(first.sent..own.next_back()?.sent);
+            let what = format!(
+                "For {} of service, {} had no holder, and the cluster refused each campaign, as it \
+                 does for a lease that has ended.",
+                seconds(time),
+                quoted(lock)
+            );
+            (time > self.limit).then(|| Finding::at_call(Rule::NoLeader, first, what, None))
+        })
+    }
+
+    /// The keys that queue behind `tenure`.
+    fn waiters<'h, 'r>(
+        holdings: &'h Holdings<'r>,
+        tenure: &Tenure,
+    ) -> impl Iterator<Item = &'h Holding<'r>> {
+        let (head, queue) = (tenure.holding.put, directory(&tenure.holding.put.key));
+        let is_behind = move |one: &&Holding| {
+            one.put.revision > head.revision && directory(&one.put.key) == queue
+        };
+        holdings.all.iter().filter(is_behind)
+    }
+
+    /// `no-leader`: others wait for longer than the patience behind a key whose `Lock` or
+    /// `Campaign` has failed, and whose client still renews its lease.
+    fn unaware_holder(&self, holdings: &Holdings, tenure: &Tenure) -> Option<Finding> {
+        let key = &tenure.holding.put.key;
+        let attempts: Vec<_> = tenure.lease.calls.iter().filter(|call| call.key == *key).collect();
+        let last = attempts.last()?;
+        let is_unaware =
+            attempts.iter().all(|call| call.method.queues() && call.ending != Ending::Answered);
+        let since = tenure.start.at.max(last.ended);
+        let until = tenure.holding.time(self.record.end).end.min(tenure.lease.renewed.sent);
+        let wanted: Times = Self::waiters(holdings, tenure).map(|one| one.time(until)).collect();
+        let time: u64 =
+            wanted.within(&(since..until)).spans().map(|span| self.calm.during(span)).sum();
+        let what = format!(
+            "The call failed, but left its key first in the queue. The client kept that key alive, \
+             and others waited behind it for {}.",
+            seconds(time)
+        );
+        let has_looked = self
+            .calls_of(&last.client)
+            .iter()
+            .any(|call| call.sent > since && call.reads.iter().any(|keys| keys.contains(key)));
+        let doubt = has_looked.then_some("the client may have seen that it holds the lock");
+        let finding = Finding { at: since, ..Finding::at_call(Rule::NoLeader, last, what, doubt) };
+        (is_unaware && time > self.limit).then_some(finding)
+    }
+
+    /// `no-leader`: a client waits for longer than the patience behind a key of its own, whose
+    /// lease it neither renews nor tries to revoke.
+    fn forgotten_key(&self, holdings: &Holdings, tenure: &Tenure) -> Option<Finding> {
+        let Tenure { holding, lease, start } = tenure;
+        let (renewed, end) = (lease.renewed, holding.time(self.record.end).end);
+        let is_own = |one: &&Holding| {
+            let owner = holdings.leases.get(&one.put.lease).map(|lease| &lease.renewed.client);
+            owner == Some(&renewed.client) && one.put.at > renewed.sent
+        };
+        let next = Self::waiters(holdings, tenure).find(is_own)?;
+        let is_tended =
+            lease.calls.iter().any(|call| call.method == Method::Revoke || call.sent > next.put.at);
+        let is_overdue = renewed.sent + lease.ttl() / 2 < end;
+        let time = self.calm.during(start.at.max(next.put.at)..end);
+        let what = format!(
+            "The client left this key first in the queue, and queued again as {}. The lock had no \
+             acting holder for {}.",
+            quoted(&next.put.key),
+            seconds(time)
+        );
+        let doubt = Some("the forgotten key expires with its lease");
+        let finding = Finding::at_call(Rule::NoLeader, renewed, what, doubt);
+        let (at, key) = (start.at.max(next.put.at), holding.put.key.clone());
+        (!is_tended && is_overdue && time > self.limit).then_some(Finding { at, key, ..finding })
+    }
+}

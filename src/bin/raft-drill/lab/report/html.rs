@@ -1,0 +1,208 @@
+//! The report as one HTML page, without a script or an external resource.
+
+use super::{Report, escaped};
+use crate::lab::fault::{Ms, member_name};
+use crate::lab::judge::probes::{self, State};
+use crate::lab::record::Role;
+use crate::lab::verdict::Outcome;
+use crate::shared::html::{PAGE, STYLE};
+use std::fmt::{self, Write as _};
+use std::ops::Range;
+
+/// Has the colours of the lab's page.
+const OWN_STYLE: &str = include_str!("report.css");
+/// The time axis has at most this many labels, which fit on a phone.
+const TICKS_MAX: Ms = 5;
+
+/// A bar in a lane: its class in the style sheet, and its label.
+#[derive(Clone, Copy, PartialEq)]
+struct Paint {
+    class: &'static str,
+    label: &'static str,
+}
+
+impl From<Role> for Paint {
+    fn from(role: Role) -> Self {
+        let (class, label) = match role {
+            Role::Leader => ("leader", "leader"),
+            Role::Follower => ("follower", "follower"),
+            Role::Leaderless => ("leaderless", "no leader"),
+            Role::Unreachable => ("unreachable", "unreachable"),
+        };
+        Self { class, label }
+    }
+}
+
+impl From<State> for Paint {
+    fn from(state: State) -> Self {
+        let label = if state == State::TwoLeaders { "two leaders" } else { state.name() };
+        Self { class: state.name(), label }
+    }
+}
+
+type Lane = (String, Vec<(Paint, Range<Ms>)>);
+
+impl Report<'_> {
+    pub(super) fn write_html(&self, out: &mut String) -> fmt::Result {
+        let colour = match self.verdict.outcome {
+            Outcome::Passed => "good",
+            Outcome::Failed => "bad",
+            Outcome::Void => "warn",
+        };
+        writeln!(
+            out,
+            "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
+             <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
+             <title>Lab report</title>\n<style>\n{STYLE}{PAGE}{OWN_STYLE}</style>\n</head>\n\
+             <body>\n<h1>Lab report</h1>\n<p class=\"verdict {colour}\">{}</p>\n\
+             <p class=\"faint\">{}</p>",
+            escaped(&self.conclusion()),
+            escaped(&self.title),
+        )?;
+        self.write_timeline(out)?;
+        self.write_findings(out)?;
+        self.write_table(out)?;
+        let coverage: Vec<String> = self.coverage().iter().map(|line| escaped(line)).collect();
+        writeln!(out, "<h2>Coverage</h2>\n<p>{}</p>\n</body>\n</html>", coverage.join("<br>\n"))
+    }
+
+    fn write_findings(&self, out: &mut String) -> fmt::Result {
+        writeln!(out, "<h2>Findings</h2>\n<ol>")?;
+        for (charge, (sentence, command)) in self.verdict.charges.iter().zip(&self.repeats) {
+            let [head, place, what, remedy] = self.wording(charge).map(|text| escaped(&text));
+            let colour = if charge.fails { "bad" } else { "warn" };
+            let link = self.link(charge.finding.rule);
+            let link = link.map(|url| format!(" <a href=\"{}\">More</a>", escaped(&url)));
+            writeln!(
+                out,
+                "<li><header class=\"{colour}\">{head}</header><p><code>{place}</code></p>\
+                 <p>{what}</p><p class=\"faint\">{remedy}{}</p>\n<pre>{}</pre>\n\
+                 <p class=\"faint\">{sentence}</p><pre class=\"command\">{}</pre></li>",
+                link.unwrap_or_default(),
+                escaped(&self.excerpt(charge).join("\n")),
+                escaped(command)
+            )?;
+        }
+        writeln!(
+            out,
+            "{}</ol>",
+            if self.verdict.charges.is_empty() { "<li>None.</li>" } else { "" }
+        )
+    }
+
+    fn write_table(&self, out: &mut String) -> fmt::Result {
+        write!(out, "<h2>Faults</h2>\n<figure><table><tr>")?;
+        self.head().iter().try_for_each(|cell| write!(out, "<th>{cell}</th>"))?;
+        for fault in &self.record.faults {
+            write!(out, "</tr>\n<tr title=\"{}\">", escaped(&fault.kind.help()))?;
+            self.row(fault)
+                .iter()
+                .try_for_each(|cell| write!(out, "<td>{}</td>", escaped(cell)))?;
+        }
+        writeln!(
+            out,
+            "</tr></table></figure>\n<p class=\"faint\">{}</p>",
+            self.captions().join(" ")
+        )
+    }
+
+    /// Positions are percentages, so the timeline stretches while its text keeps its size.
+    fn write_timeline(&self, out: &mut String) -> fmt::Result {
+        let (record, end) = (self.record, self.record.end.max(1));
+        let member = |at: usize| {
+            (
+                member_name(at),
+                record.periods(at, end).map(|(role, time)| (role.into(), time)).collect(),
+            )
+        };
+        let instance = |lane: probes::Lane| {
+            (
+                lane.name,
+                lane.periods.into_iter().map(|(state, time)| (state.into(), time)).collect(),
+            )
+        };
+        let members: Vec<Lane> = (0..record.lanes.len()).map(member).collect();
+        let instances: Vec<Lane> = probes::lanes(record, end).into_iter().map(instance).collect();
+
+        write!(out, "<h2>Timeline</h2>\n<figure class=\"timeline\"><div class=\"faults\">")?;
+        for fault in &record.faults {
+            let (place, number) = (place(&(fault.from..fault.to), end), fault.id + 1);
+            write!(
+                out,
+                "<span {place} title=\"{}\"><i>{number}</i></span>",
+                escaped(&fault.title())
+            )?;
+        }
+        writeln!(out, "</div>")?;
+        write_lanes(out, &members, end)?;
+        write_lanes(out, &instances, end)?;
+        write!(out, "<div class=\"axis\">")?;
+        let steps = [5, 10, 30, 60, 120, 300, 600, 1800].map(|seconds| seconds * 1000);
+        let step = steps.into_iter().find(|step| end / step < TICKS_MAX).unwrap_or(end);
+        for at in (0..end - end / 8).step_by(step as usize) {
+            write!(out, "<span {}>{} s</span>", place(&(at..at), end), at / 1000)?;
+        }
+        writeln!(out, "</div>")?;
+        write_legend(out, "Members", &members)?;
+        write_legend(out, "Instances", &instances)?;
+        writeln!(out, "</figure>")
+    }
+}
+
+fn place(time: &Range<Ms>, end: Ms) -> String {
+    let [left, right] = [time.start, time.end].map(|at| 100.0 * at.min(end) as f64 / end as f64);
+    format!("style=\"left:{left:.2}%;width:{:.2}%\"", right - left)
+}
+
+fn write_lanes(out: &mut String, lanes: &[Lane], end: Ms) -> fmt::Result {
+    write!(out, "<div class=\"group\">")?;
+    for (name, periods) in lanes {
+        write!(out, "<div class=\"lane\"><strong>{name}</strong><div>")?;
+        for (Paint { class, label }, time) in periods {
+            let title =
+                format!("{label} for {}", super::seconds(time.end.saturating_sub(time.start)));
+            let place = place(time, end);
+            write!(out, "<span class=\"{class}\" {place} title=\"{title}\"><i>{label}</i></span>")?;
+        }
+        writeln!(out, "</div></div>")?;
+    }
+    write!(out, "</div>")
+}
+
+/// Names the paints that the `lanes` use.
+fn write_legend(out: &mut String, name: &str, lanes: &[Lane]) -> fmt::Result {
+    let mut used: Vec<Paint> = Vec::new();
+    for (paint, _) in lanes.iter().flat_map(|(_, periods)| periods) {
+        used.extend((!used.contains(paint)).then_some(paint));
+    }
+    if used.is_empty() {
+        return Ok(());
+    }
+    write!(out, "<p class=\"legend\">{name}:")?;
+    for Paint { class, label } in used {
+        write!(out, " <span class=\"{class}\">{label}</span>")?;
+    }
+    writeln!(out, "</p>")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn colours_are_those_of_the_page() {
+        let page = include_str!("../../../../api/admin/console/console.css");
+        let parts = OWN_STYLE.split(['{', ';']).map(str::trim);
+        let colours: Vec<_> =
+            parts.filter(|one| one.starts_with("--") && one.contains('#')).collect();
+        assert!(colours.len() >= 8 && colours.iter().all(|colour| page.contains(colour)));
+    }
+
+    #[test]
+    fn every_state_has_a_paint_here_and_on_the_page() {
+        for class in State::ALL.map(|state| format!(".{}", state.name())) {
+            assert!(OWN_STYLE.contains(&class), "{class}");
+            assert!(include_str!("../page/lab.css").contains(&class), "{class}");
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! The report as `JUnit` XML.
+
+use super::{Report, escaped};
+use crate::lab::finding::Rule;
+use crate::lab::verdict::{Outcome, Verdict};
+use clap::ValueEnum as _;
+use std::fmt::{self, Write as _};
+
+impl Report<'_> {
+    /// A test case for each rule, and one for the user's commands.
+    pub(super) fn write_junit(&self, out: &mut String) -> fmt::Result {
+        let Verdict { outcome, reason, charges, untested, .. } = self.verdict;
+        let texts = |rule: Rule, fails: bool| {
+            let is_own =
+                |at: &usize| charges[*at].finding.rule == rule && charges[*at].fails == fails;
+            (0..charges.len()).filter(is_own).map(|at| self.text(at)).collect::<Vec<_>>().join("\n")
+        };
+        let result = |failure: String, lack: Option<&&str>| match reason {
+            Some(why) if *outcome == Outcome::Void => Some(("error", why.clone())),
+            _ if !failure.is_empty() => Some(("failure", failure)),
+            _ => lack.map(|why| ("skipped", (*why).to_owned())),
+        };
+        let case = |rule: &Rule| {
+            (rule.name(), result(texts(*rule, true), untested.get(rule)), texts(*rule, false))
+        };
+        let mut cases: Vec<_> = Rule::value_variants().iter().map(case).collect();
+        let command = result(reason.clone().unwrap_or_default(), None);
+        cases.push(("command".to_owned(), command, self.coverage().join("\n")));
+        let [failures, errors, skipped] = ["failure", "error", "skipped"].map(|tag| {
+            cases.iter().filter_map(|case| case.1.as_ref()).filter(|(own, _)| *own == tag).count()
+        });
+        writeln!(
+            out,
+            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuite name=\"{}\" tests=\"{}\" \
+             failures=\"{failures}\" errors=\"{errors}\" skipped=\"{skipped}\" time=\"{:.1}\">",
+            escaped(&self.title),
+            cases.len(),
+            self.record.end as f64 / 1000.0
+        )?;
+        for (name, result, remarks) in &cases {
+            write!(out, "<testcase classname=\"lab\" name=\"{name}\">")?;
+            if let Some((tag, text)) = result {
+                let message = escaped(text.lines().next().unwrap_or_default());
+                write!(out, "<{tag} message=\"{message}\">{}</{tag}>", escaped(text))?;
+            }
+            writeln!(out, "<system-out>{}</system-out></testcase>", escaped(remarks))?;
+        }
+        writeln!(out, "</testsuite>")
+    }
+}

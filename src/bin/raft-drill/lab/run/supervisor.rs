@@ -1,0 +1,111 @@
+//! Keeps one instance of the command running.
+
+use super::Ending;
+use crate::lab::application::command::{Application, Launcher, failure};
+use crate::lab::fault::{Fault, Kind, Ms};
+use crate::lab::instance::{InstanceId, Roster};
+use crate::lab::record::Record;
+use std::ffi::OsString;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The pause before a command that has failed is started again.
+const RESTART_AFTER: Duration = Duration::from_secs(1);
+/// The same for a command that has done its work.
+const REPEAT_AFTER: Duration = Duration::from_millis(100);
+
+pub struct Supervisor<'s> {
+    pub launcher: &'s Launcher,
+    pub command: &'s [OsString],
+    pub restarts_failures: bool,
+    /// Without a schedule, the command's success ends the run.
+    pub has_schedule: bool,
+    /// The time that a client may take to recover.
+    pub limit: Ms,
+}
+
+impl Supervisor<'_> {
+    /// Starts the command, and again whenever it has done its work, as a test suite does.
+    pub async fn keep_running(&self, id: InstanceId, slot: &mut Option<Application>) -> Ending {
+        let stage = &self.launcher.stage;
+        let is_numbered = stage.record().roster == Roster::Started;
+        let name = if is_numbered { id.to_string() } else { "the command".to_owned() };
+        loop {
+            let began = stage.now();
+            match self.launcher.start(self.command, is_numbered.then_some(id)) {
+                Ok(started) => slot.insert(started).exited().await,
+                Err(why) => return Ending::Failure(format!("{name} {why}")),
+            }
+            let exited = stage.now();
+            let failure = failure(slot.take().expect("it has just exited").end().await);
+            if is_caused_by_lab(&stage.record(), id, began, exited, self.limit) {
+                let keeps_dead =
+                    |fault: &Fault| fault.kind == Kind::KillInstance && fault.instance == Some(id);
+                drop(stage.active.subscribe().wait_for(|all| !all.iter().any(keeps_dead)).await);
+            } else if let Some(ending) = self.account(&name, exited, failure.as_deref()) {
+                return ending;
+            }
+            sleep(if failure.is_some() { RESTART_AFTER } else { REPEAT_AFTER }).await;
+        }
+    }
+
+    /// Records an exit that the command has chosen. Returns the end of the run, if this is one.
+    fn account(&self, name: &str, exited: Ms, failure: Option<&str>) -> Option<Ending> {
+        let mut record = self.launcher.stage.record();
+        record.course.crashes.extend(failure.map(|_| exited));
+        match failure {
+            Some(_) if self.restarts_failures && record.has_traffic() => {}
+            Some(how) => {
+                let hint = "; if it does so by design, give --restart";
+                let hint = if record.faults.is_empty() || !self.has_schedule { "" } else { hint };
+                return Some(Ending::Failure(format!("{name} {how}{hint}")));
+            }
+            None if !self.has_schedule => return Some(Ending::Played),
+            None if record.has_traffic() => {}
+            None => return Some(Ending::CutShort),
+        }
+        record.course.restarts.push(exited);
+        record.course.restarts.sort_unstable();
+        None
+    }
+}
+
+/// Whether the lab has killed the life that `began`, or has started it without a cluster. A program
+/// may rightly give up at its start, and leave the retries to its supervisor.
+fn is_caused_by_lab(record: &Record, id: InstanceId, began: Ms, exited: Ms, limit: Ms) -> bool {
+    let was_served = record.instances.get(id.index()).and_then(|one| one.life_at(began)?.served);
+    record.faults.iter().filter(|fault| fault.instance == Some(id)).any(|fault| {
+        let is_killed = began <= fault.from && (!fault.ended || exited <= fault.to);
+        let is_cold = (fault.from..fault.to + limit).contains(&began) && was_served.is_none();
+        match fault.kind {
+            Kind::KillInstance => is_killed,
+            Kind::ColdStart => is_killed || is_cold,
+            _ => false,
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lab::instance::{Instance, Life};
+
+    #[test]
+    fn only_a_kill_or_a_cold_start_excuses_an_exit() {
+        for (name, kind, began, served, exited, is_excused) in [
+            ("a kill", Kind::KillInstance, 0, Some(1), 10_001, true),
+            ("an exit after the restart", Kind::KillInstance, 21_000, None, 22_000, false),
+            ("an exit without a lease", Kind::CutOff, 0, Some(1), 15_000, false),
+            ("an exit without a cluster", Kind::ColdStart, 11_000, None, 21_000, true),
+            ("an exit after service", Kind::ColdStart, 11_000, Some(20_500), 21_000, false),
+            ("an exit beside a healthy cluster", Kind::ColdStart, 32_000, None, 33_000, false),
+        ] {
+            let id = InstanceId::FIRST;
+            let fault = Fault { instance: Some(id), ..Fault::sample(kind, None, 10_000, 20_000) };
+            let lives = vec![Life { began, served, ended: Some(exited) }];
+            let instances = vec![Instance { lives, ..Instance::default() }];
+            let record = Record { faults: vec![fault], instances, ..Record::default() };
+            assert_eq!(is_caused_by_lab(&record, id, began, exited, 11_000), is_excused, "{name}");
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! Gives the application its time: before the next fault, and before the verdict.
+
+use super::fault::Ms;
+use super::judge::{backoff_end, recovery};
+use super::stage::Stage;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// How much longer than the client's limit a run goes on after the last fault.
+pub const AFTERMATH: Ms = 1500;
+const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
+/// Bounds a recovery, beside some patiences. A patience runs only while the cluster serves.
+const RECOVERY_MAX: Ms = 180_000;
+
+/// Waits until the application has recovered from the latest fault, or has had `limit` for that.
+pub async fn for_recovery(stage: &Stage, limit: Ms) -> Result<(), String> {
+    let recovered = async {
+        while stage.review(move |record| recovery::is_pending(record, limit)).await {
+            sleep(REVIEW_INTERVAL).await;
+        }
+    };
+    let late = |_| "the cluster hardly served after a fault: is this host too busy?".to_owned();
+    timeout(Duration::from_millis(RECOVERY_MAX + 5 * limit), recovered).await.map_err(late)
+}
+
+/// Waits until all faults have ended, and any harm has had the time to show.
+pub async fn for_verdict(stage: &Stage, limit: Ms) -> Result<(), String> {
+    let is_early = || {
+        stage.record().faults.iter().any(|fault| {
+            let backoff = backoff_end(fault).filter(|_| fault.kind.is_outage());
+            !fault.ended || stage.now() < backoff.unwrap_or(fault.to) + limit + AFTERMATH
+        })
+    };
+    while is_early() {
+        sleep(REVIEW_INTERVAL).await;
+    }
+    for_recovery(stage, limit).await
+}

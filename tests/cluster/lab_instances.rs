@@ -1,0 +1,136 @@
+//! The lab's instances and probes from outside. `tests/clients/walk_elections.py` tests the
+//! findings on real elections.
+
+use std::process::Command;
+
+use harness::lab::{self, Lab};
+use harness::launch::Process;
+use harness::{eventually, http};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::lab::{LENIENT, judged, run};
+
+const WORK: &str = "while :; do put; sleep 0.2; done";
+
+/// Runs two instances until `--verify` has passed, and returns what the lab has printed. The
+/// verdict does not count, because a busy host voids a run of this length.
+fn verified(scenario: &str, verify: &str, script: &str) -> String {
+    let dir = TempDir::new().expect("a temporary directory");
+    let output = run(&dir, &["--instances=2", scenario, verify], script);
+    let printed = String::from_utf8(output.stdout).expect("text");
+    assert!(printed.contains("--verify passed."), "{printed}");
+    printed
+}
+
+#[test]
+fn killed_instance_loses_its_daemon_and_starts_again() {
+    let script = format!(
+        "echo $LAB_INSTANCE >> starts; (setsid sleep 600 & echo $! >> daemons$LAB_INSTANCE); {WORK}"
+    );
+    // A zombie has no command line.
+    let verify = "--verify=runs() { grep -q sleep /proc/$(head -n 1 $1)/cmdline; }; \
+                  test $(sort starts | tr -d '\\n') = 1222 && runs daemons1 && ! runs daemons2";
+    let scenario = "--scenario=kill-instance:2:1s,cold-start:2:2s";
+    verified(scenario, verify, &script);
+}
+
+#[test]
+fn frozen_instance_stands_still_and_its_daemon_goes_on() {
+    // The daemon notes the state of its instance's shell.
+    let script = format!(
+        "setsid sh -c 'while :; do grep State: /proc/$0/status >> states$LAB_INSTANCE; sleep 0.1; \
+         done' $$ & {WORK}"
+    );
+    let verify = "--verify=grep -q stopped states1 && ! grep -q stopped states2 && \
+                  ! tail -n 1 states1 | grep -q stopped";
+    let printed = verified("--scenario=freeze-instance:1:2s", verify, &script);
+    assert!(printed.contains("not frozen: "), "{printed}");
+}
+
+#[test]
+fn probes_find_two_leaders_and_give_the_downtime() {
+    let probes = ["--leads=test -n \"$LAB_INSTANCE\"", "--ready=true"];
+    let options = [&["--instances=2", LENIENT][..], &probes].concat();
+    let printed = judged(&options, WORK, 1, "FAILED two-leaders: instance 1 and instance 2");
+    assert!(printed.contains("  down  takeover"), "{printed}");
+}
+
+#[tokio::test]
+async fn probe_reaches_the_cluster_despite_the_faults_of_clients() {
+    let ready =
+        format!("--ready='{}' put k v && echo >> answers", env!("CARGO_BIN_EXE_raft-drill"));
+    let lab = Lab::start(&["--tls", &ready]).await;
+    lab.order("fault silent all --duration-ms=600000").expect("a fault");
+    grows(&lab, "answers", 3).await;
+}
+
+#[test]
+fn faults_of_instances_need_instances_that_exist() {
+    judged(&["--scenario=cut-off"], "put", 75, "need --instances");
+    judged(&["--instances=2", "--scenario=cut-off:3"], "put", 75, "and no instance 3");
+    judged(&["--instances=2"], "put; test $LAB_INSTANCE = 1", 1, "instance 2 ended with exit");
+}
+
+#[test]
+fn one_url_cannot_name_the_leader_of_two_instances() {
+    let dir = TempDir::new().expect("a temporary directory");
+    let words = ["run", "--instances=2", "--leads=http://127.0.0.1:1/", "--", "true"];
+    let output = lab::command(dir.path()).args(words).output().expect("raft-drill is built");
+    assert_eq!(output.status.code(), Some(2));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("$LAB_INSTANCE"), "{output:?}");
+}
+
+#[test]
+fn command_causes_its_own_faults_only_without_a_schedule() {
+    let fault = format!("put; '{}' lab fault reset && put", env!("CARGO_BIN_EXE_raft-drill"));
+    judged(&["--scenario=none", LENIENT], &fault, 0, "Passed (faults: 1,");
+    let printed = judged(&[], &format!("({fault}) 2>&1"), 1, "ended with exit status: 1");
+    assert!(printed.contains("give it --scenario none"), "{printed}");
+}
+
+fn lines(lab: &Lab, file: &str) -> usize {
+    std::fs::read_to_string(lab.dir.path().join(file)).map_or(0, |text| text.lines().count())
+}
+
+/// Waits until the `file` in the lab's directory has `count` more lines.
+async fn grows(lab: &Lab, file: &str, count: usize) {
+    let goal = lines(lab, file) + count;
+    eventually(file, async || (lines(lab, file) >= goal).then_some(()).ok_or_else(String::new))
+        .await;
+}
+
+/// A shell that counts its writes in the file `writes{number}`.
+fn writer(lab: &Lab, number: u8) -> Process {
+    let drill = env!("CARGO_BIN_EXE_raft-drill");
+    let script =
+        format!("while :; do '{drill}' put k v && echo >> writes{number}; sleep 0.1; done");
+    let mut command = Command::new("sh");
+    command.args(["-c", &script]).current_dir(lab.dir.path());
+    command
+        .env("ETCDCTL_ENDPOINTS", lab.endpoints.join(","))
+        .env("LAB_INSTANCE", number.to_string());
+    Process::spawn_logged(&mut command, &lab.dir.path().join("writers")).expect("a shell")
+}
+
+#[tokio::test]
+async fn lab_by_hand_cuts_one_instance_off_and_gives_its_verdict() {
+    let lab = Lab::start(&["--instances=2", "--patience-s=1", LENIENT]).await;
+    let _writers = [1, 2].map(|number| writer(&lab, number));
+    grows(&lab, "writes1", 1).await;
+    eventually("the fault", async || lab.order("fault cut-off 1 --duration-ms=600000")).await;
+    grows(&lab, "writes2", 3).await;
+    let before = lines(&lab, "writes1");
+    grows(&lab, "writes2", 5).await;
+    assert_eq!(lines(&lab, "writes1"), before);
+    assert!(lab.order("fault kill-instance 2").is_err_and(|why| why.contains("has not started")));
+    lab.order("heal").expect("no fault");
+    grows(&lab, "writes1", 1).await;
+
+    let verdict = http::get(&lab.addr, "/api/verdict").await.body;
+    let verdict: Value = serde_json::from_str(&verdict).expect("JSON");
+    let is_host_busy = verdict["reason"].as_str().is_some_and(|why| why.contains("too busy"));
+    assert!(verdict["outcome"] == "passed" || is_host_busy, "{verdict}");
+    assert_eq!(verdict["faults"][0]["title"], "cut-off instance 1");
+    assert!(http::get(&lab.addr, "/api/junit.xml").await.body.contains(r#"failures="0""#));
+}
