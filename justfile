@@ -171,9 +171,19 @@ lab-seeds SEEDS="20" AT_ONCE="8":
     cargo build --release
     python3 -m venv target/lab && target/lab/bin/pip install --quiet aetcd==1.0.0
     .ci/fetch-etcd target/etcd
-    tests/clients/build-careful-go target/lab/careful
+    tests/clients/build-go-example careful.go target/lab/careful
     DRILL=target/release/raft-drill target/lab/bin/python tests/clients/walk_lab.py \
         target/release/raft-node target/etcd/usr/bin/etcd target/lab/careful {{SEEDS}} {{AT_ONCE}}
+
+# The lab's elections, with two and three instances and on etcd; needs the same packages
+lab-elections SEEDS="10" AT_ONCE="8":
+    cargo build --release
+    .ci/fetch-etcd target/etcd
+    mkdir -p target/elections
+    tests/clients/build-go-example election/careful.go target/elections/careful
+    tests/clients/build-go-example election/careless.go target/elections/careless
+    PATH=$PWD/target/release:$PATH python3 tests/clients/walk_elections.py \
+        target/etcd/usr/bin/etcd target/elections {{SEEDS}} {{AT_ONCE}}
 
 # The table of docs/libraries.md, or some rows: `just lab-libraries aetcd etcd3:plain`
 lab-libraries *LIBRARIES:
@@ -183,8 +193,7 @@ lab-libraries *LIBRARIES:
 # Take the picture of the lab for the docs
 lab-page:
     cargo build --release
-    python3 -m venv target/lab && target/lab/bin/pip install --quiet aetcd==1.0.0
-    target/lab/bin/python .ci/lab-page
+    .ci/lab-page
 
 # Licences, advisories, duplicates and origins of the dependencies (needs cargo-deny)
 deny:

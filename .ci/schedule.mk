@@ -1,11 +1,11 @@
 # The order of the stages, for `.ci/run`: a stage starts when its prerequisites have ended.
 #
 # Compilers run beside each other, or at low priority beside tests that mostly wait. The suite
-# `serial`, the networks and the floods run alone.
+# `serial`, the lab, the networks and the floods run alone.
 
 STAGES := $(notdir $(wildcard .ci/stages/*))
 .PHONY: landing release $(STAGES)
-landing: serial
+landing: fixtures
 release: landing $(STAGES)
 
 # A failure of one of these ends the run. After any other failure the run goes on, to show them all.
@@ -28,15 +28,17 @@ image: etcdctl
 deployments: clippy
 scripts: deployments
 serial: image sweeps scripts
+fixtures: serial
 
 # ---- release
 
-instructions: serial
+instructions: fixtures
 network: instructions
 floods: network
 game-day: floods
 engines: game-day
-clients: engines
+failover: engines
+clients: failover
 chart mutants rustdoc: clients
 swap: chart
 histories: swap

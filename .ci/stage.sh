@@ -79,6 +79,15 @@ run_tests() {
     ! grep -q '^test result: ok. 0 passed' "$scratch/tests.log" || die "a suite has run no test"
 }
 
+# Puts the optimised `raft-drill` and `raft-node` of the tests on the PATH.
+need_lab() {
+    use_target tests
+    cargo test-optimised --locked --no-run --quiet --test image
+    mkdir "$scratch/bin"
+    cp "$CARGO_TARGET_DIR"/debug/raft-{drill,node} "$scratch/bin"
+    PATH=$scratch/bin:$PATH
+}
+
 # need_release VARIABLE COMMIT: exports the path of that commit's `raft-node`.
 need_release() {
     cached "releases/$2" build_release "$2"
