@@ -1,6 +1,7 @@
 //! What a run has put to the test.
 
 use super::Case;
+use super::holdings::NOTICED_WITHIN;
 use crate::lab::fault::{Fault, Kind, Ms};
 use crate::lab::finding::Rule;
 use crate::lab::traffic::Ending;
@@ -119,6 +120,16 @@ impl Case<'_> {
                 let is_used = calls.any(|one| uses(one.member, one.sent..one.ended))
                     || watches.any(|one| uses(one.member, one.requested..one.ended));
                 (is_used, "no client used that member")
+            }
+            Kind::FreezeInstance | Kind::CutOff => {
+                let is_own = |client| self.record.instance_of(client) == fault.instance;
+                let renewals = calls.filter(|one| one.ttl_s > 0 && one.sent < fault.from);
+                let ends = renewals
+                    .filter(|one| is_own(&one.client))
+                    .map(|one| self.record.lease_ends.get(&one.lease).copied().unwrap_or(Ms::MAX));
+                let first_end = ends.filter(|end| *end >= fault.from).min();
+                let is_beyond_lease = first_end.is_none_or(|end| end <= fault.to + NOTICED_WITHIN);
+                (is_beyond_lease, "the instance's lease outlasted the fault")
             }
             _ => return None,
         };

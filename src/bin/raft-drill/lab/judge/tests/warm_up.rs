@@ -84,3 +84,14 @@ fn fault_that_met_nothing_is_not_tested() {
     assert!(notes(Kind::LoseReply, 0, 0).ends_with("no client wrote."));
     assert_eq!([notes(Kind::Compact, 0, 0), notes(Kind::Kill, 0, 0)], [""; 2]);
 }
+
+#[test]
+fn fault_that_a_lease_outlasts_is_not_tested() {
+    let notes = |expiry: Ms| {
+        let calls = vec![Call { lease: 5, ttl_s: 6, ..read(9000) }];
+        let record = Record { calls, lease_ends: [(5, expiry)].into(), ..record(Kind::CutOff) };
+        judge(&record, 11_000).notes.join(" ")
+    };
+    assert!(notes(40_000).ends_with("the instance's lease outlasted the fault."));
+    assert_eq!(notes(15_000), "");
+}
