@@ -8,10 +8,10 @@ use harness::steps::browser::Browser;
 use harness::steps::console::{advised, doctor_says};
 use harness::steps::inspections::inspected;
 use harness::{Cluster, Options};
-use raft_node::kv::{Command, PutRequest};
 use serde_json::json;
 
 use super::{call, start};
+use crate::storage::corruption::{diverged, restart_with_hash_checks};
 use crate::storage::histories::{assert_fenced, backup, empty, move_away, slow_syncs};
 use crate::storage::versions::{Directory, killed};
 
@@ -53,13 +53,8 @@ async fn full_store_is_traced_to_its_prefix_and_alarms_are_cleared() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
 async fn diverged_member_is_named() {
-    let options = Options::default().env("RAFT_CORRUPT_CHECK_INTERVAL_MS", "1000");
-    let (browser, (mut cluster, cluster_id)) = tokio::join!(Browser::start(), killed(options));
-    let put = PutRequest { key: "before".into(), value: "other".into(), ..PutRequest::default() };
-    Directory::open(&cluster.member(2).data_dir, cluster_id, 2).save_altered(Command::Put(put));
-    for id in cluster.ids() {
-        cluster.restart(id);
-    }
+    let (browser, mut cluster) = tokio::join!(Browser::start(), diverged());
+    restart_with_hash_checks(&mut cluster);
     cluster.member(2).logged("differs from the majority").await;
     advised(&browser, cluster.member(1), "diverged", "etcdctl member remove 2").await;
 }

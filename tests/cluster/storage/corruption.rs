@@ -1,6 +1,6 @@
 //! A member whose data differs from the others', as after memory corruption.
 
-use harness::{self, Options, PATIENCE, eventually};
+use harness::{self, Cluster, Options, PATIENCE, eventually};
 use raft_node::kv::{Command, PutRequest};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::AlarmType;
@@ -9,17 +9,32 @@ use crate::storage::versions::{Directory, killed};
 
 const DISK: i32 = 74;
 
+/// Three killed members, of which member 2 has another value of the key `before`.
+pub(crate) async fn diverged() -> Cluster {
+    let (mut cluster, cluster_id) = killed(Options::default().patient()).await;
+    alter(&mut cluster, cluster_id);
+    cluster
+}
+
+/// Starts the members, which then compare their data every second.
+pub(crate) fn restart_with_hash_checks(cluster: &mut Cluster) {
+    for id in cluster.ids() {
+        cluster.member(id).set("RAFT_CORRUPT_CHECK_INTERVAL_MS", "1000");
+        cluster.restart(id);
+    }
+}
+
+/// Changes the key `before` in the directory of member 2, which must not run.
+fn alter(cluster: &mut Cluster, cluster_id: u64) {
+    let put = PutRequest { key: "before".into(), value: "other".into(), ..PutRequest::default() };
+    Directory::open(&cluster.member(2).data_dir, cluster_id, 2).save_altered(Command::Put(put));
+}
+
 /// The others continue without the diverged member, and report why.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn diverged_member_exits_and_majority_continues() {
-    let options = Options::default().patient().env("RAFT_CORRUPT_CHECK_INTERVAL_MS", "1000");
-    let (mut cluster, cluster_id) = killed(options).await;
-    let data_dir = cluster.member(2).data_dir.clone();
-    let put = PutRequest { key: "before".into(), value: "other".into(), ..PutRequest::default() };
-    Directory::open(&data_dir, cluster_id, 2).save_altered(Command::Put(put));
-    for id in cluster.ids() {
-        cluster.restart(id);
-    }
+    let mut cluster = diverged().await;
+    restart_with_hash_checks(&mut cluster);
     let end = cluster.member(2).exit(PATIENCE).await;
     assert_eq!(end.code(), Some(DISK), "{}", cluster.member(2).log());
     assert!(cluster.member(2).log().contains("differs from the majority"));
@@ -62,10 +77,7 @@ async fn diverged_member_exits_and_majority_continues() {
 /// If the learner counted, the two members that agree would be no majority.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn divergence_is_detected_while_a_learner_is_down() {
-    let (mut cluster, cluster_id) = killed(Options::default().patient()).await;
-    let data_dir = cluster.member(2).data_dir.clone();
-    let put = PutRequest { key: "before".into(), value: "other".into(), ..PutRequest::default() };
-    Directory::open(&data_dir, cluster_id, 2).save_altered(Command::Put(put));
+    let mut cluster = diverged().await;
     for id in cluster.ids() {
         cluster.restart(id);
     }
@@ -76,9 +88,8 @@ async fn divergence_is_detected_while_a_learner_is_down() {
     client.timely(client.members().member_add(add)).await.expect("added");
     for id in cluster.ids() {
         cluster.kill(id);
-        cluster.member(id).set("RAFT_CORRUPT_CHECK_INTERVAL_MS", "1000");
-        cluster.restart(id);
     }
+    restart_with_hash_checks(&mut cluster);
     let end = cluster.member(2).exit(PATIENCE).await;
     assert_eq!(end.code(), Some(DISK), "{}", cluster.member(2).log());
 }
@@ -86,7 +97,7 @@ async fn divergence_is_detected_while_a_learner_is_down() {
 /// A sole voter is its own majority: the replica that agrees goes on, and the other raises nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn diverged_replica_exits_without_an_alarm() {
-    let mut cluster = harness::Cluster::start(Options::single()).await;
+    let mut cluster = Cluster::start(Options::single()).await;
     cluster.client(1).surely_put("before", "it").await;
     for id in [2, 3] {
         cluster.join_replica(id, &[]).await;
@@ -94,9 +105,7 @@ async fn diverged_replica_exits_without_an_alarm() {
     cluster.client(2).surely_put("later", "it").await;
     let header = cluster.client(1).status().await.expect("a status").header.expect("a header");
     cluster.kill(2);
-    let put = PutRequest { key: "before".into(), value: "other".into(), ..PutRequest::default() };
-    Directory::open(&cluster.member(2).data_dir, header.cluster_id, 2)
-        .save_altered(Command::Put(put));
+    alter(&mut cluster, header.cluster_id);
     cluster.kill(1);
     cluster.member(1).set("RAFT_CORRUPT_CHECK_INTERVAL_MS", "3000");
     for id in [1, 2] {

@@ -2,7 +2,7 @@
 
 mod archive;
 mod backups;
-mod corruption;
+pub(crate) mod corruption;
 pub mod disks;
 pub mod histories;
 pub mod inspections;

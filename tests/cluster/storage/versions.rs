@@ -128,6 +128,9 @@ const KILLS_MAX: usize = 20;
 ///
 /// Members are killed one after the other, so the last ones may append entries that the others
 /// lack. The cluster is then restarted and killed again, until no entry was in flight.
+///
+/// `options` must not make the members write periodically. Each attempt kills at about the same
+/// time after a start, so a periodic write can be in flight at every attempt.
 pub(crate) async fn killed(options: Options) -> (Cluster, u64) {
     let mut cluster = Cluster::start(options).await;
     let lead = cluster.settled().await;
