@@ -11,10 +11,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
 
+/// A fault polls for its goal, because the record announces no change.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A fault goes on for this long after its goal, which is enough to prove two leaders.
 const AFTER_GOAL: Ms = probes::OVERLAP_MAX + 2000;
-/// The same for an instance that is dead, and so cannot lead.
+/// A kill ends sooner after its goal, because a dead instance cannot be a second leader.
 const AFTER_GOAL_IF_DEAD: Ms = 500;
 
 /// Why a lab with this `roster` cannot play `kind`, if that is so.
@@ -150,9 +151,10 @@ impl<'s> Strike<'s> {
                 break;
             }
         }
-        let has_rest = self.kind == Kind::KillInstance
+        let is_dead_and_replaced = self.kind == Kind::KillInstance
             && stage.record().numbered().any(|(_, other)| other.leads_now());
-        sleep(Duration::from_millis(if has_rest { AFTER_GOAL_IF_DEAD } else { AFTER_GOAL })).await;
+        let remaining = if is_dead_and_replaced { AFTER_GOAL_IF_DEAD } else { AFTER_GOAL };
+        sleep(Duration::from_millis(remaining)).await;
     }
 
     pub fn note(&self) -> String {

@@ -8,6 +8,7 @@ use tokio::time::{sleep, timeout};
 
 /// How much longer than the client's limit a run goes on after the last fault.
 pub const AFTERMATH: Ms = 1500;
+/// The waits poll the record, because the mere passing of time can end them.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 /// Bounds a recovery, beside some patiences. A patience runs only while the cluster serves.
 const RECOVERY_MAX: Ms = 180_000;

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 /// The pause before a command that has failed is started again.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
-/// The same for a command that has done its work.
+/// The pause before a command that has exited with 0 is started again.
 const REPEAT_AFTER: Duration = Duration::from_millis(100);
 
 pub struct Supervisor<'s> {

@@ -140,6 +140,10 @@ fn no_leader_needs_denials_after_the_lease_has_expired() {
             (Clean, "the standby takes over", |r| leads(r, 1, &[(0, No), (16, Yes)])),
             (Clean, "it polls every 10 s", |r| leads(r, 1, &[(0, No), (25, Yes)])),
             (Fails, "it takes over after the patience", |r| leads(r, 1, &[(0, No), (28, Yes)])),
+            (Clean, "its campaign waits at a frozen member", |r| {
+                hit(r, Kind::Freeze);
+                leads(r, 1, &[(0, No), (28, Yes)]);
+            }),
             (Clean, "it waits for a lease of a minute", |r| {
                 lease_until(r, 70_000);
                 leads(r, 1, &[(0, No), (71, Yes)]);
@@ -290,6 +294,18 @@ fn next_fault_waits_for_the_instance_and_a_leader_but_not_beyond_the_patience() 
     };
     assert_eq!(pending(failover(Kind::CutOff)), [true, false, false]);
     assert_eq!(pending(no_leader()), [true, true, false]);
+}
+
+#[test]
+fn next_fault_waits_until_an_overlap_of_leaders_is_proved() {
+    let pending = |old_leader: &[(Ms, Answer)]| {
+        let mut record = failover(Kind::Partition);
+        record.faults[0].to = 15_000;
+        leads(&mut record, 0, old_leader);
+        [17_500, 19_000].map(|end| is_pending(&Record { end, ..record.clone() }, LIMIT))
+    };
+    assert_eq!(pending(&[(0, Yes)]), [true, false]);
+    assert_eq!(pending(&[(0, Yes), (15, No)]), [false, false]);
 }
 
 #[test]

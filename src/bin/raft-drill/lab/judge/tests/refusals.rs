@@ -52,6 +52,12 @@ fn regular_client_is_silent_while_its_member_is_dead() {
                 r.calls.retain(|one| !(10_000..40_000).contains(&one.sent));
             }),
             (Clean, "it calls only for a cause", |r| r.calls = vec![read(9900), read(23_100)]),
+            (Clean, "it calls twice for each cause", |r| {
+                r.calls = [9800, 9900, 23_100, 23_200].map(read).into();
+            }),
+            (Clean, "its next call goes to another member", |r| {
+                r.calls.iter_mut().filter(|one| one.sent > 10_000).for_each(|one| one.member = 1);
+            }),
             (Clean, "only keep-alives wait, and their lease lives", keep_alives),
             (Fails, "keep-alives wait, and their lease ends", |r| {
                 keep_alives(r);
