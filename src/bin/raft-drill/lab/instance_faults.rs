@@ -3,7 +3,7 @@
 use super::application::procfs::{self, Status};
 use super::fault::{Fault, Kind, Ms};
 use super::instance::{Instance, InstanceId, Launch, Roster};
-use super::judge::{self, probes};
+use super::judge::{self, LockQueue, probes};
 use super::record::Record;
 use super::stage::Stage;
 use rustix::process::Signal;
@@ -31,22 +31,22 @@ pub fn obstacle(kind: Kind, roster: Roster) -> Option<&'static str> {
 
 /// The instance that `target` names.
 pub async fn resolve(stage: &Stage, target: &str, limit: Ms) -> Result<InstanceId, String> {
-    let holder = stage.review(move |record| judge::lock_holder(record, limit)).await;
-    choose(&stage.record(), target, holder, stage.is_scheduled)
+    let queue = stage.review(move |record| judge::lock_queue(record, limit)).await;
+    choose(&stage.record(), target, &queue, stage.is_scheduled)
 }
 
-/// `holder` holds a lock. A schedule `may_guess`, so that a run goes on without a leader.
+/// A schedule `may_guess`, so that a run goes on without a leader.
 fn choose(
     record: &Record,
     target: &str,
-    holder: Option<InstanceId>,
+    queue: &LockQueue,
     may_guess: bool,
 ) -> Result<InstanceId, String> {
     let running = || record.numbered().filter(|(_, one)| one.is_running());
     // Of two leaders, the newer one holds the lock.
     let term = |one: &Instance| one.leads.periods.last().map(|period| period.first.start);
     let asked = running().filter(|(_, one)| one.leads_now()).max_by_key(|(_, one)| term(one));
-    let leader = if record.course.asks_leads { asked.map(|(id, _)| id) } else { holder };
+    let leader = if record.course.asks_leads { asked.map(|(id, _)| id) } else { queue.holder };
     let leader = leader.or(running().map(|(id, _)| id).next().filter(|_| may_guess));
     let advice = if record.course.asks_leads { "" } else { "give the lab --leads, or " };
     let unknown = || format!("no instance is known to lead: {advice}name an instance's number");
@@ -54,7 +54,9 @@ fn choose(
         "leader" => leader.ok_or_else(unknown),
         "standby" => {
             let leader = leader.ok_or_else(unknown)?;
-            let standby = running().map(|(id, _)| id).find(|id| *id != leader);
+            // The standby is the next in line, because its fault also tests the waiter behind it.
+            let place = |id: &InstanceId| queue.waiters.iter().take_while(|one| *one != id).count();
+            let standby = running().map(|(id, _)| id).filter(|id| *id != leader).min_by_key(place);
             standby.ok_or_else(|| format!("only {leader} runs, so there is no standby"))
         }
         number => {
@@ -182,8 +184,9 @@ mod tests {
         record.instances[..2].iter_mut().for_each(|one| one.begin_life(0));
         let second = Some(InstanceId::from_index(1));
         let chosen = |record: &Record, holder, may_guess| {
+            let queue = LockQueue { holder, waiters: Vec::new() };
             ["leader", "standby", "2", "3", "node1"].map(|target| {
-                choose(record, target, holder, may_guess).map_or("-".to_owned(), InstanceId::number)
+                choose(record, target, &queue, may_guess).map_or("-".to_owned(), InstanceId::number)
             })
         };
         assert_eq!(chosen(&record, None, false), ["-", "-", "2", "-", "-"]);
@@ -194,5 +197,21 @@ mod tests {
         assert_eq!(chosen(&record, second, false)[..2], ["1", "2"]);
         record.instances[1].leads.add(5..6, Answer::Yes, String::new());
         assert_eq!(chosen(&record, None, false)[..2], ["2", "1"]);
+    }
+
+    #[test]
+    fn standby_is_the_next_running_instance_in_line() {
+        let mut record = Record { instances: vec![Instance::default(); 4], ..Record::default() };
+        record.instances[..3].iter_mut().for_each(|one| one.begin_life(0));
+        let [leader, second, third, dead] = [0, 1, 2, 3].map(InstanceId::from_index);
+        for (waiters, standby) in [
+            (vec![third, second], third),
+            (vec![second, third], second),
+            (vec![dead, leader, third], third),
+            (vec![], second),
+        ] {
+            let queue = LockQueue { holder: Some(leader), waiters };
+            assert_eq!(choose(&record, "standby", &queue, false), Ok(standby), "{queue:?}");
+        }
     }
 }

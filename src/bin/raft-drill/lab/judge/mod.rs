@@ -100,12 +100,22 @@ pub fn judge(record: &Record, limit: Ms) -> Judgement {
     judgement
 }
 
-/// The instance that holds a lock, as far as the traffic shows one.
-pub fn lock_holder(record: &Record, limit: Ms) -> Option<InstanceId> {
+/// The instances that contend for a lock, as far as the traffic shows one.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct LockQueue {
+    pub holder: Option<InstanceId>,
+    /// The longest waiter comes first.
+    pub waiters: Vec<InstanceId>,
+}
+
+pub fn lock_queue(record: &Record, limit: Ms) -> LockQueue {
     let case = Case::new(record, limit);
-    let holdings = Holdings::new(&case);
-    let holders = case.present_contenders(&holdings).into_iter().filter(|one| one.holds);
-    holders.into_iter().find_map(|holder| record.instance_of(holder.client))
+    let contenders = case.present_contenders(&Holdings::new(&case));
+    let (holders, waiters): (Vec<_>, Vec<_>) = contenders.iter().partition(|one| one.holds);
+    LockQueue {
+        holder: holders.iter().find_map(|one| record.instance_of(one.client)),
+        waiters: waiters.iter().filter_map(|one| record.instance_of(one.client)).collect(),
+    }
 }
 
 /// Whether the cluster served too little for the lack of findings to mean anything.

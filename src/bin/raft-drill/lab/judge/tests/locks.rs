@@ -1,9 +1,11 @@
 //! The rule for locks and elections.
 
 use super::Level::{Clean, Fails, Warns};
-use super::{call, change, check, put, record};
+use super::{call, change, check, process, put, record};
 use crate::lab::fault::{Kind, Ms};
 use crate::lab::finding::Rule;
+use crate::lab::instance::InstanceId;
+use crate::lab::judge::{LockQueue, lock_queue};
 use crate::lab::record::Record;
 use crate::lab::traffic::{Call, Ending, Keys, Method, Write};
 use std::ops::Range;
@@ -182,4 +184,18 @@ fn holder_never_renews_its_lease() {
             (Clean, "the keys are no lock", |r| r.queues.clear()),
         ],
     );
+}
+
+#[test]
+fn lock_queue_names_the_holder_and_the_waiters() {
+    let mut record = two_holders();
+    let [first, second] = [0, 1].map(InstanceId::from_index);
+    for (client, id) in [("contender 1", first), ("contender 2", second)] {
+        process(&mut record, client, "app", 0..60_000);
+        record.processes[id.index()].instance = Some(id);
+    }
+    assert_eq!(lock_queue(&record, 11_000), LockQueue { holder: Some(second), waiters: vec![] });
+    record.changes.retain(|change| !change.is_delete);
+    let both = LockQueue { holder: Some(first), waiters: vec![second] };
+    assert_eq!(lock_queue(&record, 11_000), both);
 }
