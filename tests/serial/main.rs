@@ -44,6 +44,7 @@ fn main() {
         s3::etcd_starts_from_the_second_before_a_deletion needs "weed, curl and etcd",
         stops::start_and_planned_stop_take_few_lines,
         stops::stopped_leader_hands_over_without_election_timeout,
+        stops::member_without_quorum_stops_within_grace_period,
         stops::peers_log_stop_as_info_and_crash_as_warning,
         users::token_in_use_survives_its_ttl_and_a_crash,
     ];

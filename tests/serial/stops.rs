@@ -1,13 +1,17 @@
-//! Planned stops: the hand-over, and its lines in the log.
+//! Planned stops: the hand-over, the grace period, and the lines in the log.
 
 use std::time::{Duration, Instant};
 
 use harness::steps::logs::{lines, logged};
-use harness::{Cluster, Load, Options, despite_stalls};
+use harness::{Cluster, Load, Options, PATIENCE, despite_stalls, http, in_time};
 
 /// A hand-over takes milliseconds; without one, an election timeout would pass. The limit has a
 /// margin for busy machines.
 const GAP_MAX: Duration = Duration::from_secs(2);
+
+/// Bounds a stop with a grace period of 1 s. A stop that waited for a pending write would last
+/// until the request timeout of 7 s.
+const SHORT_STOP_MAX: Duration = Duration::from_secs(4);
 
 pub async fn start_and_planned_stop_take_few_lines() {
     despite_stalls(async || {
@@ -64,6 +68,34 @@ async fn stop_three_leaders() -> Result<(), String> {
     outcome.judge(&mut cluster).await;
     hold(gap < GAP_MAX, format!("no write was acknowledged for {gap:?}"));
     cluster.with_logs(if wrong.is_empty() { Ok(()) } else { Err(wrong.join("; ")) })
+}
+
+pub async fn member_without_quorum_stops_within_grace_period() {
+    despite_stalls(async || {
+        // With these long timeouts, the member still leads when the signal arrives.
+        let options = Options::default().patient().env("RAFT_SHUTDOWN_GRACE_MS", "1000");
+        let mut cluster = Cluster::start(options).await;
+        let lead = cluster.settled().await.id;
+        for id in cluster.others(lead) {
+            cluster.kill(id);
+        }
+        let client = cluster.client(lead).clone();
+        let write = tokio::spawn(async move { client.put("k", "v").await });
+        let addr = cluster.member(lead).client_addr.clone();
+        in_time(PATIENCE, "the write to be pending", async || {
+            let pending = http::gauge(&addr, "etcd_server_proposals_pending").await;
+            (pending > 0).then_some(()).ok_or_else(String::new)
+        })
+        .await?;
+        let start = Instant::now();
+        cluster.stop(lead).await;
+        let took = start.elapsed();
+        // The code of the error is not the member's: the client derives it from the disconnection.
+        write.await.expect("no panic").expect_err("no quorum could acknowledge the write");
+        let is_timely = took < SHORT_STOP_MAX;
+        cluster.with_logs(is_timely.then_some(()).ok_or(format!("the stop took {took:?}")))
+    })
+    .await;
 }
 
 pub async fn peers_log_stop_as_info_and_crash_as_warning() {

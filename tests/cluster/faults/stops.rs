@@ -1,10 +1,9 @@
 //! SIGTERM and SIGINT: requests in progress are completed, and the exit code is 0.
 
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use harness::{Cluster, Load, Member, Options};
-use tonic::Code;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_members_stop_together_and_come_back() {
@@ -24,25 +23,6 @@ async fn all_members_stop_together_and_come_back() {
     cluster.settled().await;
     traffic.acknowledged(100).await;
     traffic.stop().await.judge(&mut cluster).await;
-}
-
-/// A stopping leader may have no member to hand over to.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn member_without_quorum_stops_within_grace_period() {
-    let mut cluster =
-        Cluster::start(Options::default().env("RAFT_SHUTDOWN_GRACE_MS", "1000")).await;
-    let lead = cluster.settled().await;
-    for id in cluster.others(lead.id) {
-        cluster.kill(id);
-    }
-    // In flight when the signal arrives, and unable to succeed.
-    let client = cluster.client(lead.id).clone();
-    let write = tokio::spawn(async move { client.put("k", "v").await });
-    let start = Instant::now();
-    cluster.stop(lead.id).await;
-    assert!(start.elapsed() < Duration::from_secs(4), "the stop took {:?}", start.elapsed());
-    let status = write.await.expect("no panic").expect_err("nobody could acknowledge it");
-    assert!(matches!(status.code(), Code::Unavailable | Code::Unknown), "{status:?}");
 }
 
 /// A lookup at an unresponsive name server blocks a thread that cannot be interrupted.
