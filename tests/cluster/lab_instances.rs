@@ -5,7 +5,7 @@ use std::process::Command;
 
 use harness::lab::{self, Lab};
 use harness::launch::Process;
-use harness::{eventually, http};
+use harness::{Client, eventually, http};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -133,4 +133,23 @@ async fn lab_by_hand_cuts_one_instance_off_and_gives_its_verdict() {
     assert!(verdict["outcome"] == "passed" || is_host_busy, "{verdict}");
     assert_eq!(verdict["faults"][0]["title"], "cut-off instance 1");
     assert!(http::get(&lab.addr, "/api/junit.xml").await.body.contains(r#"failures="0""#));
+}
+
+#[tokio::test]
+async fn lost_request_is_not_applied_and_its_retry_is() {
+    let lab = Lab::start(&["--instances=2"]).await;
+    let _writer = writer(&lab, 1);
+    eventually("the fault", async || lab.order("fault lose-request 1 --duration-ms=600000")).await;
+    let mut put = Command::new(env!("CARGO_BIN_EXE_raft-drill"));
+    put.args(["put", "job", "done", "--endpoints", &lab.endpoints[0]]).env("LAB_INSTANCE", "1");
+    let first = put.output().expect("raft-drill is built");
+    assert!(!first.status.success(), "{first:?}");
+    let reader = Client::new(1, &lab.endpoints[0], &lab.endpoints[0]);
+    assert_eq!(reader.sure_value("job").await, None);
+    eventually("the retry", async || {
+        let retry = put.output().expect("raft-drill is built");
+        retry.status.success().then_some(()).ok_or_else(|| format!("{retry:?}"))
+    })
+    .await;
+    assert_eq!(reader.sure_value("job").await, Some(b"done".to_vec()));
 }

@@ -69,6 +69,8 @@ pub enum Kind {
     CutOff,
     /// One instance of the application starts again while all members are down
     ColdStart,
+    /// Each write of one instance is lost once on its way to a member, and its connection is reset
+    LoseRequest,
 }
 
 /// Where a fault acts.
@@ -109,9 +111,11 @@ impl Kind {
             | Self::WithholdKeepAlives
             | Self::ExpireTokens
             | Self::ForgetTokens => Group::Protocol,
-            Self::KillInstance | Self::FreezeInstance | Self::CutOff | Self::ColdStart => {
-                Group::Instances
-            }
+            Self::KillInstance
+            | Self::FreezeInstance
+            | Self::CutOff
+            | Self::ColdStart
+            | Self::LoseRequest => Group::Instances,
         }
     }
 
@@ -131,7 +135,7 @@ impl Kind {
 
     /// Whether the fault ends once its instance has lost its lease, unless the user gives a time.
     pub fn has_goal(self) -> bool {
-        self.hits_instance() && !self.is_outage()
+        matches!(self, Self::KillInstance | Self::FreezeInstance | Self::CutOff)
     }
 
     pub fn ends_tokens(self) -> bool {
@@ -201,7 +205,8 @@ pub struct Request {
     /// standby or its number [default: by fault]
     #[serde(default, deserialize_with = "name_or_number")]
     pub target: Option<String>,
-    /// How long the fault lasts [default: 5000 for most faults; for an instance, beyond its lease]
+    /// How long the fault lasts [default: 5000 for most faults; for an instance, mostly beyond its
+    /// lease]
     #[arg(long, value_name = "MS")]
     pub duration_ms: Option<Ms>,
     /// For the delays: the time added in each direction [default: 100]

@@ -20,9 +20,10 @@ const AFTER_GOAL_IF_DEAD: Ms = 500;
 
 /// Why a lab with this `roster` cannot play `kind`, if that is so.
 pub fn obstacle(kind: Kind, roster: Roster) -> Option<&'static str> {
+    let is_played_by_proxy = matches!(kind, Kind::CutOff | Kind::LoseRequest);
     match roster {
         Roster::Whole => Some("faults of instances need --instances"),
-        Roster::Declared | Roster::Discovered if kind != Kind::CutOff => {
+        Roster::Declared | Roster::Discovered if !is_played_by_proxy => {
             Some("the lab has not started the instances: use `lab run --instances N -- COMMAND`")
         }
         _ => None,

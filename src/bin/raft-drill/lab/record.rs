@@ -74,6 +74,8 @@ pub struct Record {
     pub pings: BTreeSet<(Connection, Ms)>,
     /// The writes whose replies the present fault has dropped.
     pub lost_replies: BTreeSet<u64>,
+    /// The digests of the writes that never reached a member, by the id of their fault.
+    pub lost_requests: BTreeMap<usize, BTreeSet<u64>>,
     /// Why the record is incomplete, and so proves nothing.
     pub blind_spot: Option<&'static str>,
     pub bytes: usize,

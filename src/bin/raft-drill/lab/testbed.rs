@@ -382,6 +382,11 @@ impl Testbed {
                 let lost = std::mem::take(&mut self.stage.record().lost_replies);
                 Ok(format!("replies lost: {}", lost.len()))
             }
+            Kind::LoseRequest => {
+                let record = self.stage.record();
+                let lost = record.lost_requests.get(&fault.id).map_or(0, BTreeSet::len);
+                Ok(format!("requests lost: {lost}"))
+            }
             Kind::WithholdKeepAlives => {
                 let record = self.stage.record();
                 let ended = leases.iter().filter(|id| !record.ttls_s.contains_key(id));

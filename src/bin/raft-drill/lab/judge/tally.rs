@@ -108,6 +108,9 @@ impl Case<'_> {
                 calls.any(|one| one.ending == Ending::ReplyLost && window.contains(&one.ended)),
                 "no client wrote",
             ),
+            Kind::LoseRequest => {
+                (self.record.lost_requests.contains_key(&fault.id), "the instance did not write")
+            }
             Kind::WithholdKeepAlives => {
                 (self.record.lease_ends.values().any(|at| window.contains(at)), "no lease ended")
             }

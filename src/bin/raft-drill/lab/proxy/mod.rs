@@ -170,8 +170,11 @@ async fn carry(
     let (from_caller, mut to_caller) = tokio::io::split(caller);
     let (from_member, mut to_member) = member.split();
     let requests = async {
-        // However the requests end, the member may still have something to say.
-        pump(from_caller, &mut to_member, out, stage, tap).await.ok();
+        let end = pump(from_caller, &mut to_member, out, stage, tap).await;
+        if lock(tap).has_lost_request() {
+            return end;
+        }
+        // After any other end of the requests, the member may still have something to say.
         to_member.shutdown().await.ok();
         std::future::pending().await
     };
@@ -226,6 +229,9 @@ async fn pump(
         active.mark_unchanged();
         // The tap comes first, because a first request gives its client an instance.
         let fresh = if is_request { lock(tap).request(fresh) } else { fresh.to_vec() };
+        if is_request && lock(tap).has_lost_request() {
+            return Err(io::ErrorKind::ConnectionReset.into());
+        }
         let delay = stage.passage(&active.borrow(), hop, process);
         if !fresh.is_empty() {
             queued += fresh.len();

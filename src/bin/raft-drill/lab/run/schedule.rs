@@ -13,6 +13,8 @@ pub const REST: Ms = 600;
 const OVERTIME: Ms = 4000;
 /// In this time, members with etcd's timeouts give up their leader.
 const LEADER_LOST_WITHIN: Ms = 3000;
+/// In this time, an instance that locks for each job releases its lock, and keeps a usual lease.
+const LOCK_RELEASED_WITHIN: Ms = 3000;
 /// Outlasts the default session of etcd's Go client, which lives for 60 s.
 const WITHHOLDING_MIN: Ms = 66_000;
 /// To a client, these look like other faults, so the scenario `usual` saves their time.
@@ -225,6 +227,7 @@ pub fn plan(steps: &[Step], is_ordered: bool, seed: u64, limit: Ms) -> Vec<Reque
             Kind::WithholdKeepAlives => withholding,
             _ if kind.has_goal() => (withholding + limit + OVERTIME).min(*DURATIONS.end()),
             Kind::LoseReply | Kind::Compact => short + 800,
+            Kind::LoseRequest => LOCK_RELEASED_WITHIN,
             Kind::LoseQuorum | Kind::Freeze | Kind::OneWay => short + LEADER_LOST_WITHIN,
             _ => short.min(kind.default_duration()),
         };
@@ -316,7 +319,7 @@ mod tests {
     fn scenario_lists_groups_faults_targets_and_durations() {
         let count = |name: &str| name.parse::<Scenario>().map(|one| one.steps.len()).ok();
         let names = ["clients", "kill,kill:node2", "protocol,pause", "outage:all", "instances"];
-        assert_eq!(names.map(count), [3, 2, 6, 1, 6].map(Some));
+        assert_eq!(names.map(count), [3, 2, 6, 1, 7].map(Some));
         assert_eq!(count("none"), Some(0));
         let wrong = "kill,all-of-it  kill: kill:all outage:node1 usual:leader usual:5s none,kill \
                      kill:30 kill:5ms kill:61m kill:5s:node1 kill:standby cut-off:node1 cut-off:0";

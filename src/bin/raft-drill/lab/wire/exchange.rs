@@ -124,6 +124,21 @@ impl Exchange {
         }
     }
 
+    /// Decides whether a fault loses the latest request. Only the first attempt at a write is lost,
+    /// so that the client's retry gets through.
+    pub fn loses_request(&self) -> bool {
+        let Some(pending) = self.pending.back() else { return false };
+        let mut record = self.stage.record();
+        let write = record.open_calls.get(&pending.serial).and_then(|call| call.write);
+        let Some((write, instance)) = write.zip(record.instance_of(&self.client)) else {
+            return false;
+        };
+        let mut own = record.faults.iter().filter(|fault| fault.instance == Some(instance));
+        let fault = own.find(|fault| fault.kind == Kind::LoseRequest && !fault.ended);
+        let id = fault.map(|fault| fault.id);
+        id.is_some_and(|id| record.lost_requests.entry(id).or_default().insert(write.digest))
+    }
+
     pub fn request(&mut self, bytes: &[u8]) {
         for payload in self.requests.read(bytes) {
             self.stage.record().requests[self.member] += 1;

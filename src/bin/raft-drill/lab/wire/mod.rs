@@ -47,6 +47,7 @@ pub struct Tap {
     exchanges: BTreeMap<u32, Exchange>,
     /// The withheld bytes of each stream.
     withheld: BTreeMap<u32, Vec<u8>>,
+    has_lost_request: bool,
 }
 
 impl Tap {
@@ -66,6 +67,7 @@ impl Tap {
             responses: BytesMut::new(),
             exchanges: BTreeMap::new(),
             withheld: BTreeMap::new(),
+            has_lost_request: false,
         }
     }
 
@@ -75,6 +77,11 @@ impl Tap {
 
     pub fn has_watches(&self) -> bool {
         self.exchanges.values().any(Exchange::has_watches)
+    }
+
+    /// Whether the connection must break before the member gets the client's latest bytes.
+    pub fn has_lost_request(&self) -> bool {
+        self.has_lost_request
     }
 
     /// Takes `bytes` from the client, and returns what the member may get now. With no bytes, that
@@ -148,6 +155,7 @@ impl Tap {
             Part::Body(bytes) => {
                 if let Some(exchange) = self.exchanges.get_mut(&piece.stream) {
                     exchange.request(bytes);
+                    self.has_lost_request |= exchange.loses_request();
                 }
             }
             Part::Reset => {

@@ -2,6 +2,7 @@
 
 use super::Tap;
 use crate::lab::fault::{Fault, Kind};
+use crate::lab::instance::{Instance, InstanceId};
 use crate::lab::record::Process;
 use crate::lab::stage::Stage;
 use crate::lab::traffic::{Ending, Method};
@@ -83,6 +84,28 @@ fn only_the_first_reply_to_an_applied_write_is_lost() {
     assert!(passes("/v3/kv/put", r#"{ "key": "YQ==" }"#));
     let puts = [(Method::Put, Ending::ReplyLost), (Method::Put, Ending::Answered)];
     assert_eq!(endings(&stage)[2..], puts);
+}
+
+#[test]
+fn only_the_first_attempt_at_a_write_of_the_target_is_lost() {
+    let (stage, _) = tap(None);
+    let [own, other] = [0, 1].map(|index| Some(InstanceId::from_index(index)));
+    stage.record().instances = vec![Instance::default(); 2];
+    stage.record().processes[0].instance = own;
+    for (case, instance, ended, path, is_lost) in [
+        ("a read", own, false, "/v3/kv/range", false),
+        ("another instance's fault", other, false, "/v3/kv/put", false),
+        ("a fault that has ended", own, true, "/v3/kv/put", false),
+        ("a write", own, false, "/v3/kv/put", true),
+        ("the retry", own, false, "/v3/kv/put", false),
+        ("another write", own, false, "/v3/kv/deleterange", true),
+    ] {
+        let fault = Fault { instance, ended, ..Fault::sample(Kind::LoseRequest, None, 0, 1) };
+        stage.record().faults = vec![fault];
+        let mut tap = Tap::new(stage.clone(), Some(0), 0);
+        tap.request(&post(path, r#"{"key":"YQ=="}"#));
+        assert_eq!(tap.has_lost_request(), is_lost, "{case}");
+    }
 }
 
 #[test]

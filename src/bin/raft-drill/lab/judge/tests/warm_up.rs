@@ -86,6 +86,14 @@ fn fault_that_met_nothing_is_not_tested() {
 }
 
 #[test]
+fn lost_request_is_tested_only_by_a_write() {
+    let mut record = record(Kind::LoseRequest);
+    assert!(judge(&record, 11_000).notes.join(" ").ends_with("the instance did not write."));
+    record.lost_requests.insert(0, [7].into());
+    assert_eq!(judge(&record, 11_000).notes.join(" "), "");
+}
+
+#[test]
 fn fault_that_a_lease_outlasts_is_not_tested() {
     let notes = |expiry: Ms| {
         let calls = vec![Call { lease: 5, ttl_s: 6, ..read(9000) }];
