@@ -62,7 +62,7 @@ pub struct Judgement {
     pub takeovers: Vec<Option<Takeover>>,
     /// What the run has left untested or unknown, beside whole rules.
     pub notes: Vec<String>,
-    /// Why the application's state at the end of the run allows no pass.
+    /// Why the probes' answers allow no pass, even without a finding.
     pub unsettled: Option<&'static str>,
 }
 

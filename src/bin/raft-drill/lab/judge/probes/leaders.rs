@@ -93,6 +93,20 @@ impl Inquiry<'_, '_> {
         (self.length(overlap) > OVERLAP_MAX).then_some(finding)
     }
 
+    /// A note for each overlap that only a stall of the host or the cluster keeps from being
+    /// `two-leaders`. Such an overlap proves no mistake, and allows no pass.
+    pub(super) fn doubtful_overlaps(&self) -> Vec<String> {
+        let note = |overlap: &Overlap| {
+            let Overlap { pair: [one, other], time } = overlap;
+            let elapsed = time.end - time.start;
+            (elapsed > OVERLAP_MAX && self.length(overlap) <= OVERLAP_MAX).then(|| {
+                let elapsed = seconds(elapsed);
+                format!("Not known: whether only a stall let {one} and {other} lead for {elapsed}.")
+            })
+        };
+        overlaps(&self.conducts).iter().filter_map(note).collect()
+    }
+
     /// Whether two instances say that they lead, and have not yet done so for too long.
     pub(super) fn has_young_overlap(&self) -> bool {
         let record = self.case.record;

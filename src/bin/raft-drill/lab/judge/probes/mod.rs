@@ -80,11 +80,15 @@ impl<'c, 'r> Inquiry<'c, 'r> {
         let is_unsettled = |gaps: Vec<Gap>| {
             gaps.iter().any(|gap| self.is_open(gap) && gap.time.start + BLIP < gap.time.end)
         };
-        judgement.unsettled = if is_leader_unknown || is_unsettled(self.vacancies()) {
+        let doubts = self.doubtful_overlaps();
+        judgement.unsettled = if !doubts.is_empty() {
+            Some("two instances led at once while the cluster stalled: is this host too busy?")
+        } else if is_leader_unknown || is_unsettled(self.vacancies()) {
             Some("when the run ended, no instance was known to lead")
         } else {
             is_unsettled(self.downtimes()).then_some("when the run ended, --ready still failed")
         };
+        judgement.notes.extend(doubts);
     }
 
     /// Whether `gap` lasts until the end, and could still close in time.

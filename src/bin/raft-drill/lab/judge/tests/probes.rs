@@ -287,6 +287,21 @@ fn unknown_leader_at_the_end_is_no_pass() {
 }
 
 #[test]
+fn long_overlap_of_leaders_during_a_stall_is_no_pass() {
+    let verdict = |steps_down_s: Ms| {
+        let mut record = failover(Kind::CutOff);
+        record.serving = vec![0..16_500, 23_000..END];
+        leads(&mut record, 0, &[(0, Yes), (steps_down_s, No)]);
+        let verdict = decide(&record, &Standard::default());
+        let doubts = verdict.notes.iter().filter(|note| note.contains("only a stall"));
+        (verdict.outcome, doubts.count())
+    };
+    assert_eq!(verdict(18), (Outcome::Passed, 0));
+    assert_eq!(verdict(24), (Outcome::Void, 1));
+    assert_eq!(verdict(30), (Outcome::Failed, 0));
+}
+
+#[test]
 fn next_fault_waits_for_the_instance_and_a_leader_but_not_beyond_the_patience() {
     let pending = |mut record: Record| {
         record.faults[0].to = 17_000;
