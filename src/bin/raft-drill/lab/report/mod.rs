@@ -23,7 +23,8 @@ use std::time::{Duration, UNIX_EPOCH};
 const WAIT: &str = "The wait is the longest of any client for a success, while the cluster served.";
 const DOWN: &str = "Down is the time in which no instance was ready, while the cluster served. The \
                     time in which the cluster could not serve either is in brackets.";
-const TAKEOVER: &str = "A takeover lasts from the beginning of the fault until an instance leads.";
+const TAKEOVER: &str = "A takeover lasts from the beginning of the fault until an instance leads. \
+                        A dash means that the leader stayed, and \"none\" that no instance led.";
 
 type Figures = (Option<(Recovery, Arc<str>)>, Option<Downtime>, Option<Takeover>);
 

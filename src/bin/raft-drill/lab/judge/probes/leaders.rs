@@ -179,10 +179,18 @@ impl Inquiry<'_, '_> {
             let new = starts.filter(|at| window.contains(at) && self.begins_term(own, *at));
             new.map(move |at| (at, InstanceId::from_index(index)))
         });
-        let is_vacant =
-            self.case.record.course.asks_leads && !self.led.contains(window.end.max(1) - 1);
+        let is_vacant = self.case.record.course.asks_leads && !self.was_led_before(window.end);
         let first = terms.min().map(|(at, id)| Takeover::By(id, at - window.start));
         first.or(is_vacant.then_some(Takeover::Never))
+    }
+
+    /// Whether an instance led until `at`. A question that is still open then does not count,
+    /// because a fault that begins at that moment decides its answer.
+    fn was_led_before(&self, at: Ms) -> bool {
+        let periods = self.case.record.instances.iter().flat_map(|one| &one.leads.periods);
+        let open = periods.filter(|one| one.first.start < at && at <= one.first.end);
+        let mut moments = open.map(|one| one.first.start).chain([at]);
+        moments.any(|moment| self.led.contains(moment.saturating_sub(1)))
     }
 
     /// A leader that answers again after a freeze or a silence only continues its term, unless

@@ -2,7 +2,7 @@
 
 use super::Level::{Clean, Fails};
 use super::{call, change, check, read, record};
-use crate::lab::fault::{Kind, Ms};
+use crate::lab::fault::{Fault, Kind, Ms};
 use crate::lab::finding::Rule;
 use crate::lab::instance::Answer::{self, No, Silence, Yes};
 use crate::lab::instance::{Answers, Instance, InstanceId, Life, Roster};
@@ -271,6 +271,19 @@ fn figures_tell_a_takeover_from_a_leader_that_stays() {
     ready(&mut record, [&[(0, Yes), (10, No), (24, Yes)], &[(0, Yes), (12, No), (30, Yes)]]);
     record.serving = vec![0..12_000, 15_000..END];
     assert_eq!(judge(&record, LIMIT).downtimes, [Some(Downtime { own: 9000, with_cluster: 3000 })]);
+}
+
+#[test]
+fn question_that_the_next_fault_breaks_shows_no_vacancy() {
+    let takeover = |next_fault: Ms| {
+        let mut record = no_leader();
+        leads(&mut record, 0, &[(0, Yes), (30, Silence)]);
+        record.instances[0].leads.periods[1].first = 30_000..30_100;
+        let kill = Fault::sample(Kind::KillInstance, None, next_fault, 40_000);
+        record.faults.push(Fault { id: 1, ..kill });
+        judge(&record, LIMIT).takeovers[0]
+    };
+    assert_eq!([30_050, 30_150].map(takeover), [None, Some(Takeover::Never)]);
 }
 
 #[test]
