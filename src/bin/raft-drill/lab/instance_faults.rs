@@ -147,10 +147,8 @@ impl<'s> Strike<'s> {
             if self.leases.iter().all(|lease| !record.ttls_s.contains_key(lease)) {
                 expired.get_or_insert(now);
             }
-            let has_successor = self.awaits_successor
-                && record.numbered().any(|(id, other)| id != self.id && other.leads_now());
             let due = |at: Ms| if self.awaits_successor { at.max(backoffs) + limit } else { at };
-            if has_successor || expired.is_some_and(|at| now >= due(at)) {
+            if self.is_replaced(&record) || expired.is_some_and(|at| now >= due(at)) {
                 break;
             }
         }
@@ -158,6 +156,15 @@ impl<'s> Strike<'s> {
             && stage.record().numbered().any(|(_, other)| other.leads_now());
         let remaining = if is_dead_and_replaced { AFTER_GOAL_IF_DEAD } else { AFTER_GOAL };
         sleep(Duration::from_millis(remaining)).await;
+    }
+
+    /// Whether a successor leads, and the instance has lost a lease if it had any. A successor
+    /// alone is not enough, because a lock may change hands just as the fault begins.
+    fn is_replaced(&self, record: &Record) -> bool {
+        let has_ended = |lease| !record.ttls_s.contains_key(lease);
+        self.awaits_successor
+            && record.numbered().any(|(id, other)| id != self.id && other.leads_now())
+            && (self.leases.is_empty() || self.leases.iter().any(has_ended))
     }
 
     pub fn note(&self) -> String {
@@ -198,6 +205,24 @@ mod tests {
         assert_eq!(chosen(&record, second, false)[..2], ["1", "2"]);
         record.instances[1].leads.add(5..6, Answer::Yes, String::new());
         assert_eq!(chosen(&record, None, false)[..2], ["2", "1"]);
+    }
+
+    #[test]
+    fn fault_outlasts_a_lease_despite_an_early_successor() {
+        let stage = Stage::new(3, 0, true);
+        let mut leading = Instance::default();
+        leading.begin_life(0);
+        leading.leads.add(0..1, Answer::Yes, String::new());
+        let (live, ended) = (5, 6);
+        stage.record().instances = vec![leading; 2];
+        stage.record().ttls_s.insert(live, 10);
+        let instance = Some(InstanceId::FIRST);
+        let fault = Fault { instance, ..Fault::sample(Kind::CutOff, None, 0, 1) };
+        let mut strike = Strike::begin(&stage, &fault, &BTreeSet::new()).unwrap();
+        for (leases, is_replaced) in [(&[live][..], false), (&[live, ended], true), (&[], true)] {
+            strike.leases = leases.iter().copied().collect();
+            assert_eq!(strike.is_replaced(&stage.record()), is_replaced, "{leases:?}");
+        }
     }
 
     #[test]
