@@ -146,7 +146,8 @@ impl Rule {
             Self::TwoLeaders => {
                 "Lead only until a deadline: the time of the last keep-alive that succeeded, plus \
                  the time to live (Go: until `session.Done()`). After a campaign, check that your \
-                 key still exists. A daemon that outlives a frozen instance needs a watchdog."
+                 key still exists, and that no older key does. A daemon that outlives a frozen \
+                 instance needs a watchdog."
             }
             Self::NoLeader => {
                 "After any error, and when the lease has ended, revoke the lease and campaign \
