@@ -380,6 +380,18 @@ instruments! {
         RevisionsReused = "a forced cluster continues with the survivor's revision",
         EmptyEtcdAllowed = "etcd may start empty beside the data of a cluster that began empty",
         ForeignVolumeServed = "a pod starts on a volume from another namespace",
+
+        // A decision fires once.
+        ForceNotReplicated = "only the forced member knows which cluster it has left",
+        SuccessorUnasked = "a member is forced although it reaches a successor of its cluster",
+        ForceCodeReusable = "the code of a force also works on an older copy of the directory",
+        SiblingsBothServe = "two clusters that were forced from one cluster both go on",
+        AutoBumpConstant = "the bump `auto` adds a constant to the backup's revision",
+        RestoreAdvisesRestore = "a member that cannot finish a restore advises a restore",
+        IgnoredRestoreServed = "an empty cluster serves although `RAFT_RESTORE` is set",
+        RestoredMinorityStops = "a restore of a minority stops the serving majority",
+        RivalUnreported = "two clusters that serve beside each other report nothing",
+        LiveMemberReplaced = "`RAFT_REPLACES` removes a member that answers",
     }
 }
 

@@ -96,8 +96,9 @@ restore:
   # Or a backup: a volume that all members mount, and the path of the file in it.
   volume: {}
   file: ""
-  # Added to the backup's revision, so that clients reload their caches.
-  bumpRevision: 1000000000
+  # Raises the revision, so that clients reload their caches: `auto` exceeds every earlier
+  # revision, and a number is added to the backup's. Images before 0.5.0 need a number.
+  bumpRevision: auto
 
 # Like `raftNodeImage`, but with this chart's labels and values, and only on claims that have etcd's
 # data. It must stay on for the life of the release.

@@ -5,6 +5,7 @@
 use std::net::TcpListener;
 use std::sync::{Arc, RwLock};
 
+use tokio::runtime::Builder;
 use tokio::sync::{mpsc, watch};
 
 use crate::config::NodeConfig;
@@ -15,6 +16,7 @@ use crate::node::priority::Priority;
 use crate::node::survey::Verdict;
 use crate::node::workers::staging::Staging;
 use crate::node::{DiskSpace, Engine, EntryTimes, Event, Handle, Members, ReplyChannels, Status};
+use crate::os::threads::{end_runtime, runtime};
 use crate::raft::{Attributes, Configuration, NodeId};
 use crate::start::StartError;
 use crate::start::capacity::quota;
@@ -36,7 +38,7 @@ use super::workers::{Workers, WorkersParts, open_disk};
 use crate::app::tasks::replica_lag::Reach;
 use crate::app::tasks::survey::SurveyParts;
 use crate::app::tasks::{archive, memory_guard};
-use crate::start::{Bootstrap, Identity, Opened, Start};
+use crate::start::{Bootstrap, Identity, Opened, RealPlatform, Start};
 
 /// Maximum number of peer messages queued for the driver.
 pub(super) const MESSAGES_MAX: usize = 1024;
@@ -60,7 +62,7 @@ pub struct Node {
 /// The data directory, once it has been read.
 struct Loaded {
     disk: RealDisk,
-    opened: Opened,
+    opened: Opened<RealDisk>,
     /// Reports a start that outgrows the memory limit, until it is dropped.
     memory_watch: Option<std::sync::mpsc::Sender<()>>,
 }
@@ -93,14 +95,21 @@ struct Ports {
 
 impl Assembly<'_> {
     /// The disk: locks and reads the data directory, after a restore or a forced start.
-    fn load(&self, start: &mut Start) -> Result<Loaded, StartError> {
+    fn load(
+        &self,
+        start: &mut Start<RealPlatform>,
+        cluster: Bootstrap,
+    ) -> Result<Loaded, StartError> {
         let Self { config, identity, host, .. } = *self;
         let disk = open_disk(&config.data_dir)?;
         // Embedded members share the memory of their process.
         let is_process = matches!(host, Host::Process);
         let memory_watch = is_process.then(|| memory_guard::watch_loading(config)).transpose()?;
         let log_sizes = host.log_sizes(disk.total_bytes()?);
-        let opened = start.open(&disk, log_sizes)?;
+        let runtime = runtime(Builder::new_current_thread())?;
+        let opened = runtime.block_on(start.open(cluster, &disk, log_sizes));
+        end_runtime(runtime);
+        let opened = opened.map_err(|failure| failure.into_error(config))?;
         unused::warn_of(config, identity, opened.replayed.restored.membership());
         Ok(Loaded { disk, opened, memory_watch })
     }
@@ -141,7 +150,7 @@ impl Assembly<'_> {
         archive: Option<archive::Prepared>,
     ) -> Result<Node, StartError> {
         let Self { config, identity, security, host } = *self;
-        let Opened { replayed, directories, ref bootstrap, left } = opened;
+        let Opened { replayed, directories, ref bootstrap, mut survey } = opened;
         let (id, own) = (identity.node_id(), directories.own());
         let spare_listeners = Some(clients.try_clone()?);
         let attributes = Attributes {
@@ -149,8 +158,9 @@ impl Assembly<'_> {
             client_addr: config.published_client_addrs(clients.first_port().unwrap_or_default()),
         };
         let metrics = Arc::new(new_metrics(config, id));
-        let (survey, verdict) =
-            SurveyParts::new(config, identity, bootstrap, &disk, own, host.is_private())?;
+        survey.forms_at_once = host.is_private();
+        let left = survey.lineage.ancestry.forces.iter().map(|force| force.left).collect();
+        let (survey, verdict) = SurveyParts::new(config, survey, disk.clone());
 
         // These read the state before the handle takes it.
         let reach = Reach { last: replayed.wal.last().index, applied: replayed.applied.index };
@@ -255,18 +265,20 @@ impl Assembly<'_> {
 impl Node {
     pub(super) fn assemble(
         config: &NodeConfig,
-        identity: &Identity,
         security: &Security,
-        start: &mut Start,
+        start: &mut Start<RealPlatform>,
+        cluster: Bootstrap,
         host: &Host,
         clients: ClientListeners,
         early_server: EarlyServer,
     ) -> Result<Self, StartError> {
         let archive = archive::Prepared::new(config)?;
-        let peers = listen_for_peers(config, &config.more_peer_listen)?;
+        let identity = &start.identity().clone();
+        start.platform().peer_listeners = listen_for_peers(config, &config.more_peer_listen)?;
         let assembly = Assembly { config, identity, security, host };
-        let loaded = assembly.load(start)?;
-        assembly.start(loaded, Ports { peers, clients, early_server }, archive)
+        let loaded = assembly.load(start, cluster);
+        let peers = std::mem::take(&mut start.platform().peer_listeners);
+        assembly.start(loaded?, Ports { peers, clients, early_server }, archive)
     }
 
     /// Waits until this node has to end.

@@ -13,7 +13,7 @@ use crate::node::replay;
 use crate::raft::NodeId;
 use crate::start::cause::Cause;
 use crate::start::directory::Damage;
-use crate::start::remedy::{Action, Remedy};
+use crate::start::remedy::{Action, Remedy, When};
 use crate::start::{Identity, StartError};
 use crate::storage;
 
@@ -99,8 +99,7 @@ impl Remedies {
             | storage::Error::NoRoom { .. }
             | storage::Error::Poisoned { .. } => {
                 let others = self.others.iter().map(HostPort::to_string).collect();
-                let rebuild =
-                    Remedy::of("If the disk is lost", Action::rejoin(&self.config, others));
+                let rebuild = Remedy::of(When::DiskIsLost, Action::rejoin(&self.config, others));
                 format!(
                     "Once the cause is gone, start the member again with the same directory. {}",
                     rebuild.render(&self.config)

@@ -12,6 +12,7 @@ use crate::net::listener::raise_descriptor_limit;
 use crate::node::survey::Verdict;
 use crate::output::{exit, log};
 use crate::start::cause::Cause;
+use crate::start::file_system::RealFileSystem;
 use crate::start::{Identity, StartError, pod, security};
 
 use super::host::Host;
@@ -79,11 +80,11 @@ fn run_member(starter: &mut Starter, signals: &mut Signals) -> Result<(), StartE
         };
         // The wait must not be an argument of the macro, which does not evaluate arguments if the
         // log level is off.
-        match signals.wait(node.verdict_after(|| pod::record_service(config))) {
+        match signals.wait(node.verdict_after(|| pod::record_service(&RealFileSystem, config))) {
             Err(signal) => info!(signal, "stopping"),
             Ok(Verdict::Removed) => {
                 info!("{}", Cause::Removed.explain(config));
-                pod::record_removal(config, starter.identity.node_id())?;
+                pod::record_removal(&RealFileSystem, config, starter.identity.node_id())?;
             }
             Ok(Verdict::Fenced(fence)) if fence.reason.is_rebuilt() => {
                 starter.abandon(node, fence)?;

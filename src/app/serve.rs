@@ -67,7 +67,7 @@ pub(super) struct Network {
     pub(super) survey: SurveyParts,
     /// Set once there is a transport, for the threads that serve clients.
     pub(super) peer_calls: Arc<OnceLock<PeerCalls>>,
-    /// The clusters that this member has left with its data.
+    /// The predecessors of this cluster, from which it was forced.
     pub(super) left: Vec<u64>,
     pub(super) attributes: Attributes,
     pub(super) host: Host,

@@ -10,7 +10,7 @@ use crate::config::{Config, NodeConfig};
 use crate::os::threads::runtime;
 use crate::start::listeners::ClientListeners;
 use crate::start::security::Security;
-use crate::start::{Identity, Start, StartError, pod};
+use crate::start::{Identity, RealPlatform, Start, StartError, pod};
 use crate::storage::{Fence, RealDisk};
 
 use super::authentication;
@@ -60,7 +60,7 @@ pub(super) struct Starter<'a> {
     host: Host,
     /// The client port, while no node has it.
     listeners: Option<ClientListeners>,
-    start: Start<'a>,
+    start: Start<'a, RealPlatform<'a>>,
 }
 
 impl<'a> Starter<'a> {
@@ -76,8 +76,11 @@ impl<'a> Starter<'a> {
         let listeners = ClientListeners::bind(config).ok();
         let early_server =
             EarlyServer::start(config, &security, &host, listeners.as_ref(), Phase::Identify)?;
-        let identified = Start::identify(config, security.clone(), early_server.awaited());
-        let (start, identity) = waiter.wait(identified).map_err(Abort::Signalled)??;
+        let platform = RealPlatform::new(config, security.clone(), early_server.awaited().clone());
+        let identified =
+            waiter.wait(Start::identify(config, platform)).map_err(Abort::Signalled)?;
+        let start = identified.map_err(|failure| failure.into_error(config))?;
+        let identity = start.identity().clone();
         drop(early_server);
         Ok(Self { config, identity, security, host, listeners, start })
     }
@@ -101,12 +104,13 @@ impl<'a> Starter<'a> {
             |phase| EarlyServer::start(config, security, host, Some(&listeners), phase);
         loop {
             let finding = early_server(Phase::FindCluster(identity.node_id()))?;
-            let found = start.find_cluster(may_rebuild, finding.awaited());
-            waiter.wait(found).map_err(Abort::Signalled)??;
+            start.platform().awaited = finding.awaited().clone();
+            let found = waiter.wait(start.find_cluster(may_rebuild)).map_err(Abort::Signalled)?;
+            let cluster = found.map_err(|failure| failure.into_error(config))?;
             drop(finding);
             let opening = early_server(Phase::Open(identity.node_id()))?;
             let clients = listeners.try_clone().map_err(StartError::from)?;
-            match Node::assemble(config, identity, security, start, host, clients, opening) {
+            match Node::assemble(config, security, start, cluster, host, clients, opening) {
                 Err(error) => start.on_error(error)?,
                 Ok(node) => return Ok(node),
             }

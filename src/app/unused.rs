@@ -42,7 +42,8 @@ fn without_effect(
             "RAFT_PEER_ADVERTISE",
             format!(
                 "the log says that node {own} is reached at {address}, and not at {}. `member \
-                 update` changes that",
+                 update` changes that. If so many addresses have changed that there is no quorum, \
+                 first give each member its peers' new addresses in RAFT_PEER_OVERRIDES",
                 identity.address
             ),
         ));
@@ -55,7 +56,10 @@ fn without_effect(
             let told = &peer.addr;
             found.push((
                 "RAFT_PEERS",
-                format!("the log says that node {id} is reached at {address}, and not at {told}"),
+                format!(
+                    "the log says that node {id} is reached at {address}, and not at {told}. Only \
+                     RAFT_PEER_OVERRIDES takes precedence over the log"
+                ),
             ));
         }
     }

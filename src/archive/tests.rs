@@ -1,6 +1,8 @@
 //! The stored format, the choice among histories, and the age of a segment.
 //! `tests/sim/archive` drives the uploader.
 
+use std::time::Duration;
+
 use crate::config::{ArchiveAccess, ArchiveUrl};
 
 use super::catalog::Retention;
@@ -85,9 +87,12 @@ fn history_is_chosen_only_where_the_target_is_unambiguous() {
 #[test]
 fn second_restore_gets_a_higher_bump() {
     let first = history(1, [1, 100], [0, 60]);
-    assert_eq!(bump(std::slice::from_ref(&first), 50), 1_000_000_000);
+    assert_eq!(bump(std::slice::from_ref(&first), 50, Duration::ZERO), Some(1_000_000_000));
+    let hours_into_2026 = |hours: u64| Duration::from_hours(490_896 + hours);
+    let bumps = [2, 3].map(|hours| bump(std::slice::from_ref(&first), 50, hours_into_2026(hours)));
+    assert_eq!(bumps, [None, Some(1_000_000_000)], "a number does not pass the clock");
     let second = history(2, [1_000_000_050, 1_000_000_060], [61, 70]);
-    assert_eq!(bump(&[first, second], 50), 2_000_000_000);
+    assert_eq!(bump(&[first, second], 50, Duration::ZERO), Some(2_000_000_000));
 }
 
 #[test]

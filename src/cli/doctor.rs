@@ -12,6 +12,7 @@ use crate::output::{exit, log};
 use crate::start::cause::Cause;
 use crate::start::description::Description;
 use crate::start::directory::Directory;
+use crate::start::file_system::RealFileSystem;
 use crate::start::refusal;
 
 use super::client::{Access, Connection, Failure, variable};
@@ -100,7 +101,7 @@ fn ask_own(config: &NodeConfig) -> Result<Diagnosis, String> {
 
 /// A fenced member has exited, so only its directory has the reason.
 fn explain_fence(config: &NodeConfig) -> Option<String> {
-    let Directory { fence, owner, .. } = Directory::at(&config.data_dir).ok()?;
+    let Directory { fence, owner, .. } = Directory::at(&RealFileSystem, &config.data_dir).ok()?;
     let is_rebuilt = fence.as_ref()?.reason.is_rebuilt();
     let why = Cause::Fenced(owner?.node_id, fence?).explain(config);
     if is_rebuilt {
@@ -111,7 +112,7 @@ fn explain_fence(config: &NodeConfig) -> Option<String> {
 
 /// Adds to the reason `why` the member does not answer.
 fn with_refusal(config: &NodeConfig, why: &str) -> String {
-    match Description::read(config).ok().and_then(|held| refusal(config, held)) {
+    match Description::read(&RealFileSystem, config).ok().and_then(|held| refusal(config, held)) {
         Some(cause) => format!(
             "{why}\nCRITICAL  A member with these variables does not start: {}",
             cause.explain(config)

@@ -9,6 +9,7 @@ use crate::start::StartError;
 use crate::start::capacity::Capacity;
 use crate::start::decision::check_copy;
 use crate::start::description::Description;
+use crate::start::file_system::RealFileSystem;
 use crate::start::import::decision::{Decision, Found, decide};
 use crate::start::import::{EtcdCopy, load, refusal};
 
@@ -41,7 +42,7 @@ pub(super) struct Content {
 /// The error is one that would end the start before it has read etcd's files.
 pub(super) fn preview(config: &NodeConfig) -> Result<Preview, StartError> {
     let Some(directory) = &config.etcd_data_dir else { return Ok(Preview::NoData) };
-    let held = Description::read(config)?;
+    let held = Description::read(&RealFileSystem, config)?;
     let facts = held.import.facts;
     if let Some(cause) = crate::start::refusal(config, held) {
         return Err(cause.into_error(config));

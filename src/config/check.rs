@@ -22,6 +22,7 @@ const SLOW_REQUEST_MS_MAX: u64 = 60 * MINUTE_MS;
 const CORRUPT_CHECK_MS_MAX: u64 = 30 * 24 * 60 * MINUTE_MS;
 /// Leaves most of the range of revisions for later writes.
 const BUMP_REVISION_MAX: u64 = 1 << 60;
+const BUMP: &str = "RAFT_RESTORE_BUMP_REVISION";
 const LOG_CACHE_BYTES: RangeInclusive<u64> = 1 << 20..=16 << 30;
 const REQUEST_BYTES_MIN: u64 = 1 << 10;
 /// An entry with such a request must fit a frame of the transport.
@@ -50,7 +51,8 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Nod
     let allowed_hosts = reader.get("RAFT_ALLOWED_HOSTS", value::hosts);
     let data_dir = reader.raw("RAFT_DATA_DIR").map(PathBuf::from);
     let restore = reader.raw("RAFT_RESTORE").map(PathBuf::from);
-    let restore_bump_revision = bump_revision(reader);
+    let restore_bump_is_auto = reader.raw(BUMP).is_some_and(|raw| raw.eq_ignore_ascii_case("auto"));
+    let restore_bump_revision = if restore_bump_is_auto { Some(0) } else { bump_revision(reader) };
     let (etcd_data_dir, etcd_wal_dir) = etcd_directories(reader);
     let bootstrap = recovery::bootstrap(reader);
     let is_bootstrap_shared = reader.get("RAFT_BOOTSTRAP_SHARED", value::switch);
@@ -87,6 +89,7 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Nod
         is_bootstrap_shared: is_bootstrap_shared?,
         restore,
         restore_bump_revision: restore_bump_revision?,
+        restore_bump_is_auto,
         etcd_data_dir,
         etcd_wal_dir,
         force_new_cluster,
@@ -146,8 +149,9 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Nod
 }
 
 fn bump_revision(reader: &mut Reader) -> Option<u64> {
-    reader.get("RAFT_RESTORE_BUMP_REVISION", |raw| {
+    reader.get(BUMP, |raw| {
         value::integer(0..=BUMP_REVISION_MAX, "revisions", raw)
+            .map_err(|number| format!("{number}, or `auto`"))
     })
 }
 

@@ -99,6 +99,8 @@ pub struct NodeConfig {
     // Restore, import and recovery
     pub(crate) restore: Option<PathBuf>,
     pub(crate) restore_bump_revision: u64,
+    /// The initial members choose the bump by their clocks.
+    pub(crate) restore_bump_is_auto: bool,
     pub(crate) etcd_data_dir: Option<PathBuf>,
     pub(crate) etcd_wal_dir: Option<PathBuf>,
     pub(crate) force_new_cluster: Option<ForceNewCluster>,

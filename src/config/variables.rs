@@ -176,8 +176,8 @@ pub static VARIABLES: [Variable; 104] = [
     fixed(
         "RAFT_RESTORE_BUMP_REVISION",
         "0",
-        "with RAFT_RESTORE: added to the backup's revision; all earlier revisions count as \
-         compacted",
+        "with RAFT_RESTORE: `auto` continues above every earlier revision, and a number is added \
+         to the backup's revision; all earlier revisions then count as compacted",
     ),
     path(
         "RAFT_ETCD_DATA_DIR",

@@ -4,6 +4,7 @@ use crate::config::NodeConfig;
 
 use super::directory::Directory;
 use super::error::StartError;
+use super::file_system::FileSystem;
 use super::import::ImportFiles;
 use super::known_members::KnownMembers;
 use super::pod::ChosenMember;
@@ -26,14 +27,15 @@ pub struct Description {
 
 impl Description {
     /// Writes nothing.
-    pub(crate) fn read(config: &NodeConfig) -> Result<Self, StartError> {
-        let own = Directory::at(&config.data_dir)?;
-        let seat = config.pod.as_ref().map(|pod| ChosenMember::read(config, pod)).transpose()?;
+    pub fn read(fs: &impl FileSystem, config: &NodeConfig) -> Result<Self, StartError> {
+        let own = Directory::at(fs, &config.data_dir)?;
+        let seat =
+            config.pod.as_ref().map(|pod| ChosenMember::read(fs, config, pod)).transpose()?;
         let import = match own.removed.filter(|_| config.pod.is_some()) {
             Some(_) => ImportFiles::default(),
-            None => ImportFiles::read(config, &own)?,
+            None => ImportFiles::read(fs, config, &own)?,
         };
-        let (stray, known) = (stray::find(config), KnownMembers::read(config));
+        let (stray, known) = (stray::find(fs, config), KnownMembers::read(fs, config));
         Ok(Self { own, import, stray, seat: seat.flatten(), known })
     }
 }

@@ -1,15 +1,24 @@
 //! What the member's own data directory holds, before and after its log is replayed.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use crate::config::NodeConfig;
 use crate::node::replay::Replayed;
+use crate::node::survey::Lineage;
 use crate::raft::{Configuration, EntryId, NodeId};
-use crate::storage::{self, Disk, Fence, NewCluster, RealDisk};
+use crate::storage::{self, Ancestry, Disk, Fence, NewCluster};
+
+use super::file_system::FileSystem;
+use super::identity::{Bootstrap, Identity};
 
 /// The backup that a restore from the archive makes. It stays until the directory has the data, so
 /// that an interrupted start can continue, and is empty during the replay.
 pub(super) const STAGED_BACKUP: &str = "restore-from-archive.db";
+
+/// A code expires, because a snapshot of the volume from between the printing and the force may
+/// return at any time.
+const CODE_LIFETIME: Duration = Duration::from_hours(6);
 
 /// The small files of a data directory. The default is a directory that does not exist.
 #[derive(Clone, Debug, Default)]
@@ -33,6 +42,8 @@ pub struct Directory {
     pub restored_from: Option<u64>,
     /// Whether a replay of the archive has begun.
     pub has_staged_backup: bool,
+    /// Whether a code for `RAFT_FORCE_NEW_CLUSTER` was ever printed for it.
+    pub has_force_nonce: bool,
     /// In a pod: the member, once its own history has removed it.
     pub removed: Option<NodeId>,
     /// In a pod: the pod in which the member last had a leader.
@@ -64,8 +75,8 @@ impl From<Damage> for storage::Error {
 
 impl Directory {
     /// Like [`read`](Self::read), and does not create the directory.
-    pub(crate) fn at(path: &Path) -> Result<Self, storage::Error> {
-        if path.is_dir() { Self::read(&RealDisk::open(path)?) } else { Ok(Self::default()) }
+    pub(crate) fn at(fs: &impl FileSystem, path: &Path) -> Result<Self, storage::Error> {
+        if fs.is_dir(path) { Self::read(&fs.open_disk(path)?) } else { Ok(Self::default()) }
     }
 
     /// Reads the directory without locking or changing it.
@@ -88,6 +99,7 @@ impl Directory {
             is_used: has("identity") || has("instances"),
             has_history: storage::has_data(disk),
             has_staged_backup: has(STAGED_BACKUP),
+            has_force_nonce: has(storage::FORCE_NONCE.name),
             fence,
             ..Self::default()
         };
@@ -116,25 +128,44 @@ pub struct Log {
     pub forced: Option<NewCluster>,
     /// How many confirmations to force one were refused since then.
     pub refusals: u64,
+    /// See [`storage::FORCE_NONCE`]. Zero unless a code was printed, and has not expired.
+    pub nonce: u64,
+    /// The present cluster, which differs from the directory's first one after a force.
+    pub cluster_id: u64,
+    pub lineage: Lineage,
 }
 
 impl Log {
-    pub fn read<D: Disk>(
+    pub(super) fn read<D: Disk>(
         config: &NodeConfig,
+        identity: &Identity,
+        cluster: &Bootstrap,
         disk: &D,
         replayed: &Replayed<D>,
+        now: Duration,
     ) -> Result<Self, storage::Error> {
+        let forced = storage::new_cluster(disk)?;
+        let ancestry = match &forced {
+            Some(new) => Ancestry::of_forced(disk, new, identity.node_id(), 0)?,
+            None => Ancestry::read(disk, cluster.cluster_id)?,
+        };
+        let learned = Some(storage::FAMILY.read(disk)?).filter(|family| *family != 0);
+        let family = (!identity.peers.is_empty()).then_some(identity.plain_cluster_id).or(learned);
         let mut log = Self {
             is_blank: replayed.is_blank(),
             last: replayed.wal.last(),
             revision: replayed.machine.store().revision(),
             members: replayed.restored.membership().clone(),
-            forced: storage::new_cluster(disk)?,
+            cluster_id: forced.as_ref().map_or(cluster.cluster_id, |new| new.cluster_id),
+            lineage: Lineage { founded_ms: storage::FOUNDED.read(disk)?, family, ancestry },
+            forced,
             refusals: 0,
+            nonce: 0,
         };
         // A damaged count must not stop a start that does not depend on it.
         if config.force_new_cluster.is_some() && !log.is_half_forced() {
             log.refusals = storage::FORCE_REFUSALS.read(disk)?;
+            log.nonce = unless_expired(storage::FORCE_NONCE.read(disk)?, now);
         }
         Ok(log)
     }
@@ -142,5 +173,21 @@ impl Log {
     /// Whether a forced cluster is recorded, and its first entry is not in the log.
     pub(super) fn is_half_forced(&self) -> bool {
         self.forced.as_ref().is_some_and(|new| self.last.index < new.first.index)
+    }
+}
+
+fn unless_expired(printed_ms: u64, now: Duration) -> u64 {
+    if now.abs_diff(Duration::from_millis(printed_ms)) < CODE_LIFETIME { printed_ms } else { 0 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn code_expires_after_six_hours() {
+        let after =
+            |hours| unless_expired(1000, Duration::from_secs(1) + Duration::from_hours(hours));
+        assert_eq!([0, 5, 6].map(after), [1000, 1000, 0]);
     }
 }

@@ -11,36 +11,42 @@ use tracing::warn;
 
 use crate::node::replay::Replayed;
 use crate::raft::{DirectoryId, NodeId};
-use crate::storage::{self, Disk, NewCluster, PeerDirectories};
+use crate::storage::{self, Ancestry, Disk, NewCluster, PeerDirectories};
 
 use super::directory::Log;
 use super::error::list;
 
 /// Makes the member `own` a new cluster, or completes an attempt that was interrupted. `now` is the
 /// time since 1970. The directory is to be replayed again afterwards.
-pub fn continue_alone<D: Disk>(
+pub(super) fn continue_alone<D: Disk>(
     disk: &D,
     replayed: &mut Replayed<D>,
     log: &Log,
-    own: storage::Identity,
+    own: NodeId,
     random: u64,
     now: Duration,
 ) -> Result<(), storage::Error> {
     let new = match &log.forced {
         Some(new) if log.is_half_forced() => new.clone(),
         earlier => {
-            let left = earlier.as_ref().map_or(own.cluster_id, |new| new.cluster_id);
-            let new =
-                NewCluster::after(earlier.as_ref(), left, random.max(1), replayed.next_alone());
+            let new = NewCluster::after(
+                earlier.as_ref(),
+                log.cluster_id,
+                random.max(1),
+                replayed.next_alone(),
+            );
             storage::record_new_cluster(disk, &new)?;
             new
         }
     };
+    Ancestry::of_forced(disk, &new, own, now.as_millis() as u64)?.write(disk, new.cluster_id)?;
+    for spent in [storage::FORCE_NONCE, storage::FORCE_REFUSALS] {
+        spent.write(disk, 0)?;
+    }
     let commit = replayed.wal.hard_state().commit;
     let directory = PeerDirectories::open(disk, DirectoryId::new(0, random))?.own();
-    replayed.continue_alone_at(own.node_id, directory, now)?;
-    let left: Vec<NodeId> =
-        log.members.members().into_iter().filter(|id| *id != own.node_id).collect();
+    replayed.continue_alone_at(own, directory, now)?;
+    let left: Vec<NodeId> = log.members.members().into_iter().filter(|id| *id != own).collect();
     warn!(
         cluster = format!("{:016x}", new.cluster_id),
         left_members = list(&left),
@@ -50,10 +56,10 @@ pub fn continue_alone<D: Disk>(
          so the revision jumps ahead, and clients read anew. Start the others, and follow the last \
          line of their logs"
     );
-    if log.refusals > 0 { storage::FORCE_REFUSALS.write(disk, 0) } else { Ok(()) }
+    Ok(())
 }
 
 /// Otherwise a refused confirmation would take effect later, while the others are briefly down.
-pub fn void_confirmation<D: Disk>(disk: &D) -> Result<(), storage::Error> {
+pub(super) fn void_confirmation<D: Disk>(disk: &D) -> Result<(), storage::Error> {
     storage::FORCE_REFUSALS.write(disk, storage::FORCE_REFUSALS.read(disk)? + 1)
 }

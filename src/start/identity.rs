@@ -6,7 +6,7 @@ use std::num::NonZeroU64;
 use crate::config::{NodeConfig, Peer};
 use crate::etcd::data_dir::Outcome;
 use crate::net::address::HostPort;
-use crate::node::survey::Formation;
+use crate::node::survey::{Formation, Report};
 use crate::raft::{Configuration, NodeId};
 
 /// Takes the place of `node_id`, `peer_advertise`, `peers` and `join` in [`NodeConfig`],
@@ -32,7 +32,7 @@ pub struct Identity {
 
 impl Identity {
     /// As the settings have it. With `RAFT_NODE_ID=auto`, the id is the one of the member's name.
-    pub(crate) fn configured(config: &NodeConfig) -> Self {
+    pub fn configured(config: &NodeConfig) -> Self {
         Self::initial(config, config.node_id.into())
     }
 
@@ -92,6 +92,11 @@ impl Identity {
 
     pub fn node_id(&self) -> NodeId {
         NodeId::from(self.id)
+    }
+
+    /// The request for another member's report.
+    pub(super) fn inquiry(&self) -> Report {
+        Report::inquiry(self.node_id(), self.address.to_string())
     }
 
     /// The addresses of the initial members.

@@ -8,36 +8,14 @@
 //! of a new directory (`raft::rejoin`). The old data are removed only after the cluster has agreed.
 //! A cluster does not agree if they do not belong to it, or if it has begun again without them.
 
-use std::num::NonZeroU64;
-use std::time::Duration;
-
-use tonic::metadata::{MetadataMap, MetadataValue};
-use tonic::{Code, Extensions, Request, Status};
 use tracing::info;
 
-use crate::config::NodeConfig;
 use crate::net::address::HostPort;
 use crate::proto::raft as wire;
-use crate::proto::raft::membership_client::MembershipClient;
-use crate::proto::raft::replicas_client::ReplicasClient;
-use crate::proto::{CAPACITY_KEY, ID_TO_USE_KEY, ONLY_COPY_KEY};
 use crate::raft::{DirectoryId, NodeId, Term};
-use crate::storage::{self, PeerDirectories, RealDisk, Rejoined};
-use crate::transport::{CallTimeouts, Callee, PeerClient};
+use crate::storage::{self, Disk, PeerDirectories, Rejoined};
 
-use super::capacity::Capacity;
-use super::error::StartError;
 use super::identity::{Bootstrap, Identity};
-use super::listeners::listen_for_peers;
-
-const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// A response needs a leader and a quorum.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// For a member that can start without a response.
-const REPEAT_TIMEOUT: Duration = Duration::from_secs(2);
-
-const TOO_OLD: &str = "its release knows no replicas. Upgrade that member, or name a member of \
-                       release 0.3.0 or later in RAFT_JOIN";
 
 /// What a node asks to be accepted as. A member that returns keeps its role.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,91 +52,66 @@ pub enum Why {
     IdSpent(NodeId),
     /// A member at another address has the id.
     IdInUse,
+    /// The cluster has this member, which asks to be rebuilt, at another address.
+    OtherAddress(NodeId),
     /// This member has the address.
     AddressInUse(NodeId),
     /// A lasting reason, whose remedy is in the text.
     Other,
 }
 
-impl Declined {
-    fn of(status: &Status, applicant: &Applicant) -> Self {
-        let id = status.metadata().get(ID_TO_USE_KEY);
-        let why =
-            match (status.code(), id.and_then(|id| NodeId::new(id.to_str().ok()?.parse().ok()?))) {
-                (Code::Unimplemented, _) if *applicant == Applicant::Replica => {
-                    return Self { why: Why::TooOld, text: TOO_OLD.to_owned() };
-                }
-                (Code::NotFound, _) => Why::NoMember,
-                (Code::FailedPrecondition, Some(id)) => Why::IdSpent(id),
-                (Code::AlreadyExists, Some(id)) => Why::AddressInUse(id),
-                (Code::AlreadyExists, None) => Why::IdInUse,
-                (Code::InvalidArgument | Code::FailedPrecondition, _) => Why::Other,
-                _ if status.metadata().contains_key(ONLY_COPY_KEY) => Why::OnlyCopy,
-                _ => Why::NotNow,
-            };
-        Self { why, text: status.message().to_owned() }
-    }
-}
-
-/// A node that joined and could not write or listen would be a member that never starts. The peer
-/// port is closed again, since nothing is served there yet.
-pub(super) fn check_machine(config: &NodeConfig) -> Result<(), StartError> {
-    RealDisk::open(&config.data_dir)?;
-    listen_for_peers(config, &[]).map(drop)
-}
-
-/// Sends one request. A member that has lost its directory asks for the `offered` one.
-pub(super) async fn join(
-    config: &NodeConfig,
+/// A member that has lost its directory asks for the `offered` one.
+pub(super) fn request<D: Disk>(
+    disk: &D,
     identity: &Identity,
-    client: &PeerClient,
     applicant: &Applicant,
-    sponsor: &HostPort,
+    replaces: Option<NodeId>,
     offered: DirectoryId,
-) -> Result<Result<Bootstrap, Declined>, StartError> {
-    let disk = RealDisk::open(&config.data_dir)?;
+) -> Result<wire::JoinRequest, storage::Error> {
     let offered = match applicant {
         Applicant::Voter | Applicant::Replica => None,
         Applicant::Lost { .. } => Some(offered),
-        Applicant::Rejoined => Some(PeerDirectories::open(&disk, offered)?.own()),
+        Applicant::Rejoined => Some(PeerDirectories::open(disk, offered)?.own()),
     };
     let mut request = wire::JoinRequest {
         id: identity.id.get(),
         address: identity.address.to_string(),
-        replaces: config.replaces.map_or(0, NonZeroU64::get),
+        replaces: replaces.map_or(0, NodeId::get),
         directory_id: offered.unwrap_or_default().0,
         ..wire::JoinRequest::default()
     };
     if let Applicant::Lost { is_empty: false, .. } = applicant {
-        request.cluster = storage::cluster(&disk)?.unwrap_or_default();
-        request.met.extend(storage::recorded_directories(&disk).into_iter().map(|(id, known)| {
+        request.cluster = storage::cluster(disk)?.unwrap_or_default();
+        request.met.extend(storage::recorded_directories(disk).into_iter().map(|(id, known)| {
             wire::Directory { id: id.get(), directory_id: known.fingerprint().0 }
         }));
     }
-    let reply = match send(config, client, applicant, sponsor, request).await {
-        Ok(reply) => reply,
-        Err(status) => return Ok(Err(Declined::of(&status, applicant))),
-    };
+    Ok(request)
+}
+
+/// Acts on the `reply` with which the `sponsor` has accepted the `request`.
+pub(super) fn on_acceptance<D: Disk>(
+    disk: &D,
+    request: &wire::JoinRequest,
+    sponsor: &HostPort,
+    reply: wire::JoinReply,
+) -> Result<Result<Bootstrap, Declined>, storage::Error> {
+    let offered = (request.directory_id != 0).then_some(DirectoryId(request.directory_id));
     let mut cluster_id = reply.cluster;
     match new_directory(offered, &reply) {
         Err(text) => return Ok(Err(Declined { why: Why::Other, text: text.to_owned() })),
         Ok(Some(directory)) => {
-            storage::begin_again(
-                &disk,
-                directory,
-                Rejoined { cluster_id, term: Term(reply.term) },
-            )?;
+            storage::begin_again(disk, directory, Rejoined { cluster_id, term: Term(reply.term) })?;
             let term = reply.term;
             info!(by = %sponsor, term, "this member begins again with an empty directory");
         }
         // The directory may have been made before the cluster got another id. The members then
         // tell this one that it has to begin again.
-        Ok(None) => cluster_id = storage::identity(&disk)?.map_or(cluster_id, |own| own.cluster_id),
+        Ok(None) => cluster_id = storage::identity(disk)?.map_or(cluster_id, |own| own.cluster_id),
     }
     let peers =
         reply.members.into_iter().filter_map(|one| Some((NodeId::new(one.id)?, one.address)));
-    let peers: Vec<_> =
-        peers.filter(|(id, at)| *id != identity.node_id() && !at.is_empty()).collect();
+    let peers: Vec<_> = peers.filter(|(id, at)| id.get() != request.id && !at.is_empty()).collect();
     let cluster = format!("{:016x}", reply.cluster);
     info!(by = %sponsor, cluster, members = peers.len(), "joined");
     Ok(Ok(Bootstrap::joined(cluster_id, peers)))
@@ -180,28 +133,6 @@ fn new_directory(
         // If the cluster has accepted this directory before, its votes count already.
         Some(offered) => Ok((offered != accepted).then_some(accepted)),
     }
-}
-
-async fn send(
-    config: &NodeConfig,
-    client: &PeerClient,
-    applicant: &Applicant,
-    sponsor: &HostPort,
-    request: wire::JoinRequest,
-) -> Result<wire::JoinReply, Status> {
-    let call = async |channel, mut metadata: MetadataMap| {
-        let capacity = serde_json::to_vec(&Capacity::of(config)).expect("numbers");
-        metadata.insert_bin(CAPACITY_KEY, MetadataValue::from_bytes(&capacity));
-        let request = Request::from_parts(metadata, Extensions::new(), request);
-        match applicant {
-            Applicant::Replica => ReplicasClient::new(channel).join(request).await,
-            _ => MembershipClient::new(channel).join(request).await,
-        }
-    };
-    let response =
-        if *applicant == Applicant::Rejoined { REPEAT_TIMEOUT } else { RESPONSE_TIMEOUT };
-    let timeouts = CallTimeouts { dial: DIAL_TIMEOUT, response };
-    Ok(client.call_peer(Callee::Address(sponsor), timeouts, call).await?.into_inner())
 }
 
 #[cfg(test)]

@@ -1,17 +1,19 @@
 //! Small JSON files that outlive a rebuild of the data directory.
 
-use std::fs;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::os::durable;
+use super::file_system::FileSystem;
 
 /// None if there is no such file.
-pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
-    match fs::read(path) {
+pub(crate) fn read<T: DeserializeOwned>(
+    fs: &impl FileSystem,
+    path: &Path,
+) -> io::Result<Option<T>> {
+    match fs.read(path) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             Ok(None)
         }
@@ -20,13 +22,13 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
 }
 
 /// Replaces the file atomically and durably, unless it has this content already.
-pub(crate) fn write<T>(path: &Path, content: &T) -> io::Result<()>
+pub(crate) fn write<T>(fs: &impl FileSystem, path: &Path, content: &T) -> io::Result<()>
 where
     T: Serialize + DeserializeOwned + PartialEq,
 {
-    if read::<T>(path).is_ok_and(|found| found.as_ref() == Some(content)) {
+    if read::<T>(fs, path).is_ok_and(|found| found.as_ref() == Some(content)) {
         return Ok(());
     }
     let text = serde_json::to_string_pretty(content)?;
-    durable::replace(path, "tmp", 0o666, |file| writeln!(file, "{text}"))
+    fs.replace(path, 0o666, (text + "\n").as_bytes())
 }

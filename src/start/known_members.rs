@@ -14,6 +14,7 @@ use tracing::warn;
 use crate::config::{NodeConfig, Peer};
 use crate::raft::{Configuration, NodeId};
 
+use super::file_system::FileSystem;
 use super::identity::{Bootstrap, Identity, is_launched, non_zero};
 use super::json_file;
 
@@ -34,7 +35,7 @@ fn path(config: &NodeConfig) -> PathBuf {
 
 impl KnownMembers {
     /// The members of an opened directory. `membership` is empty in a node that has just joined.
-    pub fn of(
+    pub(super) fn of(
         identity: &Identity,
         cluster: &Bootstrap,
         membership: &Configuration,
@@ -50,16 +51,16 @@ impl KnownMembers {
         })
     }
 
-    pub(crate) fn read(config: &NodeConfig) -> Option<Self> {
-        let read = is_launched(config).then(|| json_file::read::<Self>(&path(config)))?;
+    pub(crate) fn read(fs: &impl FileSystem, config: &NodeConfig) -> Option<Self> {
+        let read = is_launched(config).then(|| json_file::read::<Self>(fs, &path(config)))?;
         let known = read.inspect_err(|error| {
             warn!(file = %path(config).display(), %error, "not read; the flags name the members");
         });
         known.ok()?.filter(|known| known.version == VERSION)
     }
 
-    pub(super) fn write(&self, config: &NodeConfig) {
-        if let Err(error) = json_file::write(&path(config), self) {
+    pub(super) fn write(&self, fs: &impl FileSystem, config: &NodeConfig) {
+        if let Err(error) = json_file::write(fs, &path(config), self) {
             warn!(file = %path(config).display(), %error, "not written; keep --initial-cluster");
         }
     }

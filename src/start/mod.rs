@@ -6,27 +6,29 @@
 //! | [`round`] | what the other members answer |
 //! | [`decision`] | the next step, from the settings and those two. Read this first |
 //! | [`cause`], [`remedy`] | why a start stops or waits, and what the operator does about it |
-//! | `driver` | carries the steps out, with `ask`, [`import`], [`pod`], [`join`], `restore` and [`force`] |
+//! | `driver` | carries the steps out, with [`import`], [`pod`], [`join`], `restore` and `force` |
+//! | [`platform`], [`file_system`] | the files, the clock and the peers that the driver uses |
 //!
-//! `tests/sim/starts` has a driver of its own, and an operator who obeys every remedy. Whether the
-//! opened member takes part in Raft is decided by [`node::survey`](crate::node::survey).
+//! `tests/sim/starts` runs all of this on a simulated platform, with an operator who obeys every
+//! remedy. [`node::survey`](crate::node::survey) decides whether the opened member takes part in
+//! Raft.
 
-mod ask;
 pub(crate) mod capacity;
 pub mod cause;
-pub mod decision;
+pub(crate) mod decision;
 pub mod description;
 pub mod directory;
 mod driver;
-mod early_port;
 mod error;
-pub mod force;
+pub mod file_system;
+mod force;
 mod identity;
 pub mod import;
 pub mod join;
 pub(crate) mod json_file;
 pub mod known_members;
 pub(crate) mod listeners;
+pub mod platform;
 pub mod pod;
 pub mod remedy;
 mod restore;
@@ -34,6 +36,8 @@ pub mod round;
 pub(crate) mod security;
 mod stray;
 
-pub(crate) use driver::{Awaited, Opened, Start, refusal};
+pub(crate) use decision::refusal;
+pub use driver::{Failure, Opened, Start};
 pub use error::{NewClusterError, RestoreError, StartError};
 pub use identity::{Bootstrap, Identity};
+pub(crate) use platform::{Awaited, RealPlatform};

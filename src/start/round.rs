@@ -13,6 +13,7 @@ use crate::raft::NodeId;
 use crate::testpoints::mutate;
 
 use super::identity::Identity;
+use super::import::Witness;
 use super::join::Declined;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,13 +21,44 @@ pub enum Question {
     /// What does this pod hold? A pod that `is_vacant` tells the others so meanwhile.
     Pods { is_vacant: bool },
     /// Which copy of etcd's data does this member have? One that `offers` shows its own meanwhile.
-    Copies { offers: bool },
+    Copies { own: Box<Witness>, offers: bool },
     /// Which members does this cluster have? Every release answers that.
     Members(Candidate),
     /// Does an etcd run here that has seen the member at this address start?
     Etcd(HostPort),
-    /// Does a member run here?
-    Liveness,
+    /// What does the member here report to this `inquiry`? An asker that `listens` answers surveys
+    /// with the inquiry meanwhile, and the report of each caller counts as an answer.
+    Reports { inquiry: Box<Report>, listens: bool },
+}
+
+/// What a start serves at its peer port, before there is a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Shown {
+    Vacancy,
+    Offer(Box<Witness>),
+    Inquiry(Box<Report>),
+}
+
+impl Shown {
+    /// The response to the survey of `caller`, if there is one.
+    pub fn answer(&self, caller: &Report) -> Option<Report> {
+        match self {
+            Self::Vacancy => None,
+            Self::Offer(witness) => witness.answer(caller),
+            Self::Inquiry(own) => Some(Report::clone(own)),
+        }
+    }
+}
+
+impl Question {
+    pub(super) fn shown(&self) -> Option<Shown> {
+        match self {
+            Self::Pods { is_vacant: true } => Some(Shown::Vacancy),
+            Self::Copies { own, offers: true } => Some(Shown::Offer(own.clone())),
+            Self::Reports { inquiry, listens: true } => Some(Shown::Inquiry(inquiry.clone())),
+            _ => None,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,25 +72,33 @@ pub enum Answer {
     /// A member of a cluster that has imported etcd's data.
     Imported(Outcome, Option<Box<Report>>),
     Members(Listing),
-    /// To [`Question::Etcd`] and [`Question::Liveness`].
+    /// To [`Question::Etcd`]; or to [`Question::Reports`], from a member that gives no report.
     Yes,
 }
 
+impl Answer {
+    pub(super) fn report(&self) -> Option<&Report> {
+        if let Self::Report(report) = self { Some(report) } else { None }
+    }
+}
+
 #[derive(Clone, Debug, Default)]
-pub struct Round {
-    pub(super) question: Option<Question>,
-    pub(super) answers: BTreeMap<HostPort, Answer>,
+pub(super) struct Round {
+    asked: Vec<(Question, BTreeMap<HostPort, Answer>)>,
     /// The members that have declined a request to join.
-    pub declined: BTreeMap<HostPort, Declined>,
+    pub(super) declined: BTreeMap<HostPort, Declined>,
 }
 
 impl Round {
-    /// Another question begins another round.
-    pub fn record(&mut self, question: Question, answers: Vec<(HostPort, Answer)>) {
-        if self.question.as_ref() != Some(&question) {
-            *self = Self { question: Some(question), ..Self::default() };
+    pub(super) fn answers(&self, question: &Question) -> Option<&BTreeMap<HostPort, Answer>> {
+        self.asked.iter().find(|(asked, _)| asked == question).map(|(_, answers)| answers)
+    }
+
+    pub(super) fn record(&mut self, question: Question, answers: Vec<(HostPort, Answer)>) {
+        match self.asked.iter_mut().find(|(asked, _)| *asked == question) {
+            Some((_, known)) => known.extend(answers),
+            None => self.asked.push((question, answers.into_iter().collect())),
         }
-        self.answers.extend(answers);
     }
 }
 

@@ -1,11 +1,11 @@
 //! Finds etcd's files where the settings do not expect them, as after an operator has changed the
 //! program and kept the volume.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::config::NodeConfig;
 
+use super::file_system::FileSystem;
 use super::import::{began_empty, note_in};
 
 const DATABASE: &str = "member/snap/db";
@@ -35,46 +35,49 @@ impl Stray {
     }
 }
 
-pub(super) fn find(config: &NodeConfig) -> Option<Stray> {
+pub(super) fn find(fs: &impl FileSystem, config: &NodeConfig) -> Option<Stray> {
     let own = &config.data_dir;
-    let in_own = database_in(own).map(Stray::DatabaseInOwn);
-    in_own.or_else(|| note_in(own).map(Stray::NoteInOwn)).or_else(|| {
+    let in_own = database_in(fs, own).map(Stray::DatabaseInOwn);
+    in_own.or_else(|| note_in(fs, own).map(Stray::NoteInOwn)).or_else(|| {
         let named = config.etcd_data_dir.as_deref()?;
         // Some of etcd's images work in `/`, so a relative path meant another place there.
         let in_root = Path::new("/").join(named).join(DATABASE);
-        let in_root = Some(in_root).filter(|path| named.is_relative() && path.is_file());
-        let note = note_in(named).filter(|_| !began_empty(named)).map(Stray::NoteInNamed);
-        note.or_else(|| database_in(named).or(in_root).map(Stray::DatabaseNearNamed))
+        let in_root = Some(in_root).filter(|path| named.is_relative() && fs.is_file(path));
+        let note = note_in(fs, named).filter(|_| !began_empty(fs, named)).map(Stray::NoteInNamed);
+        note.or_else(|| database_in(fs, named).or(in_root).map(Stray::DatabaseNearNamed))
     })
 }
 
 /// etcd's database, if `directory` is etcd's data directory, a part of it, or its parent, as with
 /// etcd's default `NAME.etcd`.
-fn database_in(directory: &Path) -> Option<PathBuf> {
-    let children = fs::read_dir(directory).ok()?.filter_map(Result::ok);
-    let is_snap = directory.canonicalize().is_ok_and(|path| path.ends_with("member/snap"));
+fn database_in(fs: &impl FileSystem, directory: &Path) -> Option<PathBuf> {
+    let children = fs.read_dir(directory).ok()?.into_iter();
+    let is_snap = fs.canonicalize(directory).is_ok_and(|path| path.ends_with("member/snap"));
     [DATABASE, "snap/db"]
         .into_iter()
         .chain(is_snap.then_some("db"))
         .map(|path| directory.join(path))
-        .chain(children.map(|child| child.path().join(DATABASE)))
-        .find(|path| path.is_file() || is_closed_database(path))
+        .chain(children.map(|child| child.join(DATABASE)))
+        .find(|path| fs.is_file(path) || is_closed_database(fs, path))
 }
 
 /// etcd's directories have mode 0700, and the member may run as another user.
-fn is_closed_database(path: &Path) -> bool {
+fn is_closed_database(fs: &impl FileSystem, path: &Path) -> bool {
     let is_of_etcd = |directory: &Path| {
         let is_named = directory.ends_with("member")
             || directory.extension().is_some_and(|extension| extension == "etcd");
-        is_named && directory.is_dir()
+        is_named && fs.is_dir(directory)
     };
-    path.metadata().is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
+    fs.metadata(path).is_err_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
         && path.ancestors().skip(2).take(2).any(is_of_etcd)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
+    use crate::start::file_system::RealFileSystem;
 
     #[test]
     fn files_of_etcd_are_found_in_and_near_both_directories() {
@@ -87,7 +90,7 @@ mod tests {
         fs::write(swapped.join("member/snap"), "").unwrap();
         let is_found = |named: &Path, own: &Path| {
             let directories = [("RAFT_ETCD_DATA_DIR", named), ("RAFT_DATA_DIR", own)];
-            find(&NodeConfig::from_pairs(directories).unwrap()).is_some()
+            find(&RealFileSystem, &NodeConfig::from_pairs(directories).unwrap()).is_some()
         };
         let (own, sibling) = (root.path().join("own"), volume.join("other"));
         for named in [volume.as_path(), data.strip_prefix("/").unwrap(), swapped.as_path()] {

@@ -57,8 +57,7 @@ pub fn open<D: Disk>(
 ) -> Result<OpenedDataDir<D>, Error> {
     options.check();
     let directory = || disk.path("");
-    let lock = disk.lock(LOCK).context("lock", || disk.path(LOCK))?;
-    let lock = Arc::new(lock.ok_or_else(|| Error::Locked { path: directory() })?);
+    let lock = Arc::new(lock(disk)?);
     let found = identity_file::read(disk)?;
     if let Some(found) = found {
         // The directory of another member may be healthy.
@@ -184,18 +183,36 @@ fn has_second_entry<D: Disk>(disk: &D, number: u64) -> Result<bool, Error> {
 /// data. If this is interrupted, the next start finds an empty directory, a damaged one, or a valid
 /// prefix of the log, which is harmless (see `raft::rejoin`).
 pub fn begin_again<D: Disk>(disk: &D, own: DirectoryId, rejoined: Rejoined) -> Result<(), Error> {
-    let directory = || disk.path("");
-    let lock = disk.lock(LOCK).context("lock", || disk.path(LOCK))?;
-    let _lock = lock.ok_or_else(|| Error::Locked { path: directory() })?;
+    let _lock = lock(disk)?;
     // Without the new id nothing may be removed.
     with_reserve(disk, || PeerDirectories::begin_again(disk, own, rejoined))?;
-    let mut names = disk.list().context("list", directory)?;
-    names.retain(|name| is_data(name));
-    let (owner, data): (Vec<String>, Vec<String>) = names
-        .into_iter()
-        .partition(|name| [identity_file::FILE, new_cluster::FILE].contains(&&**name));
-    for names in [owner, data] {
-        for name in &names {
+    remove_data(disk)
+}
+
+/// Makes a directory that holds no client's write as good as new. A caller that was interrupted
+/// has to repeat the call.
+pub(crate) fn clear<D: Disk>(disk: &D) -> Result<(), Error> {
+    let _lock = lock(disk)?;
+    remove_data(disk)
+}
+
+fn lock<D: Disk>(disk: &D) -> Result<D::Lock, Error> {
+    let lock = disk.lock(LOCK).context("lock", || disk.path(LOCK))?;
+    lock.ok_or_else(|| Error::Locked { path: disk.path("") })
+}
+
+/// The fence goes last, because it says why the rest may be removed.
+fn remove_data<D: Disk>(disk: &D) -> Result<(), Error> {
+    let directory = || disk.path("");
+    let mut data = disk.list().context("list", directory)?;
+    data.retain(|name| is_data(name));
+    let mut take = |names: [&str; 2]| -> Vec<String> {
+        data.extract_if(.., |name| names.contains(&name.as_str())).collect()
+    };
+    let owner = take([identity_file::FILE, new_cluster::FILE]);
+    let fence = take([fence::FILE, fence::WITNESS_FILE]);
+    for names in [owner, data, fence].iter().filter(|names| !names.is_empty()) {
+        for name in names {
             disk.remove(name).context("remove", || disk.path(name))?;
         }
         disk.sync_dir().context("sync the directory", directory)?;
@@ -216,7 +233,7 @@ fn is_data(name: &str) -> bool {
         || TEXTS.contains(&name)
         || name == super::meta::replica_progress::FILE
         || [fence::FILE, fence::WITNESS_FILE].contains(&name)
-        || [numbers::FOUNDED, numbers::FAMILY, numbers::FORCE_REFUSALS]
+        || [numbers::FOUNDED, numbers::FAMILY, numbers::FORCE_REFUSALS, numbers::FORCE_NONCE]
             .iter()
             .any(|file| file.name == name)
 }

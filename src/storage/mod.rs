@@ -34,15 +34,17 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use data_dir::clear;
 pub use data_dir::{DataDir, OpenedDataDir, begin_again, cluster, has_data, open};
 pub use disk::{Disk, DiskFile, RealDisk};
 pub use error::Error;
 pub use identity::Identity;
+pub use meta::ancestry::{Ancestry, Force, RestorePoint};
 pub use meta::fence::{Fence, FenceReason, Newer, Witness};
 pub use meta::identity_file::read as identity;
 pub use meta::new_cluster::{NewCluster, read as new_cluster, write as record_new_cluster};
-pub(crate) use meta::numbers::LEADER_FAULTS;
 pub use meta::numbers::{FAMILY, FORCE_REFUSALS, FOUNDED, NumberFile, REMOVED, SERVED_IN};
+pub(crate) use meta::numbers::{FORCE_NONCE, LEADER_FAULTS};
 pub use meta::peer_directories::{
     DirectoriesFile, PeerDirectories, Rejoined, recorded_directories, rejoined,
 };

@@ -203,7 +203,11 @@ async fn learner_becomes_a_replica_only_with_the_variable() {
     let client = cluster.client(2).clone();
     eventually("a write", async || client.put("key", "value").await.map_err(|why| why.to_string()))
         .await;
-    assert_eq!(cluster.status_page(2).await["members"][1]["replica"], true);
+    eventually("the role in the status", async || {
+        let member = cluster.status_page(2).await["members"][1].clone();
+        if member["replica"] == true { Ok(()) } else { Err(member.to_string()) }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

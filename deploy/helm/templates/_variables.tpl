@@ -70,7 +70,7 @@ RAFT_RESTORE: {{ printf "%s?revision=%d%s%s" .url (int64 .revision) $history $in
 RAFT_RESTORE: {{ printf "/restore/%s" .file | quote }}
 {{- end }}
 {{- if or .url .file }}
-RAFT_RESTORE_BUMP_REVISION: {{ .bumpRevision | int64 | quote }}
+RAFT_RESTORE_BUMP_REVISION: {{ eq (toString .bumpRevision) "auto" | ternary "auto" (int64 .bumpRevision) | quote }}
 {{- end }}
 {{- end }}
 {{- end }}

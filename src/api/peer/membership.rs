@@ -106,10 +106,14 @@ fn status_of(error: NotRegistered) -> Status {
 /// temporary here: a quorum of the others may return, or an operator may correct an address.
 fn refusal_to_rejoin(error: NotRegistered) -> Status {
     match error {
-        NotRegistered::IdInUse { id, address } => Status::unavailable(format!(
-            "node {id} is the member at {address}: set RAFT_PEER_ADVERTISE to that if this is its \
-             machine, and otherwise give this one an id that was never used"
-        )),
+        NotRegistered::IdInUse { id, address } => {
+            let mut status = Status::unavailable(format!(
+                "node {id} is the member at {address}: set RAFT_PEER_ADVERTISE to that if this is \
+                 its machine, and otherwise give this one an id that was never used"
+            ));
+            status.metadata_mut().insert(ID_TO_USE_KEY, id.get().into());
+            status
+        }
         NotRegistered::Request(RequestError::Change(ChangeError::NoQuorum)) => Status::unavailable(
             "the other members have no quorum: this member may have held the only copy",
         ),

@@ -9,7 +9,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Extensions, Request, Response, Status};
 
 use crate::net::address::HostPort;
-use crate::node::survey::{Answers, Probe, Report};
+use crate::node::survey::{Ancestry, Answers, Force, Probe, Report, RestorePoint};
 use crate::proto::raft as wire;
 use crate::proto::raft::survey_client::SurveyClient;
 use crate::proto::raft::survey_server::{Survey, SurveyServer};
@@ -26,6 +26,15 @@ const ADDRESSES_MAX: usize = 128;
 const DETAILS: &str = "details-bin";
 /// In base64 it has to fit into the headers. A larger one goes without its members.
 const DETAILS_BYTES_MAX: usize = 8 << 10;
+
+/// The metadata with a [`wire::ReportAncestry`].
+const ANCESTRY: &str = "ancestry-bin";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Direction {
+    Request,
+    Response,
+}
 
 /// The outcome of a survey of one address.
 pub(crate) enum Answer {
@@ -61,7 +70,7 @@ impl Survey for SurveyService {
         self.0.try_send((report, reply)).map_err(|_| Status::unavailable("too many surveys"))?;
         let own = own.await.map_err(|_| Status::unavailable("stopping"))?;
         let mut metadata = MetadataMap::new();
-        let own = encode(own, &mut metadata);
+        let own = encode(own, Direction::Response, &mut metadata);
         Ok(Response::from_parts(metadata, own, Extensions::new()))
     }
 }
@@ -83,19 +92,71 @@ pub(crate) async fn exchange(
     own: Report,
 ) -> Result<Report, Status> {
     let mut client = SurveyClient::new(channel).max_decoding_message_size(BYTES_MAX);
-    let own = encode(own, &mut metadata);
+    let own = encode(own, Direction::Request, &mut metadata);
     let request = Request::from_parts(metadata, Extensions::new(), own);
     let (metadata, report, _) = client.exchange(request).await?.into_parts();
     decode(report, &metadata)
 }
 
-fn encode(report: Report, metadata: &mut MetadataMap) -> wire::DirectoryReport {
-    let entry = |id: EntryId| wire::EntryId { term: id.term.0, index: id.index.0 };
+fn encode_entry(id: EntryId) -> wire::EntryId {
+    wire::EntryId { term: id.term.0, index: id.index.0 }
+}
+
+fn decode_entry(id: wire::EntryId) -> EntryId {
+    EntryId { term: Term(id.term), index: Index(id.index) }
+}
+
+fn encode_ancestry(report: &Report) -> wire::ReportAncestry {
+    let force = |&Force { left, by, first, at_ms }| wire::ClusterForce {
+        left,
+        by: by.get(),
+        first: Some(encode_entry(first)),
+        at_ms,
+    };
+    let restore = |RestorePoint { hash, revision }| wire::RestorePoint { hash, revision };
+    wire::ReportAncestry {
+        forces: report.ancestry.forces.iter().map(force).collect(),
+        restore: report.ancestry.restore.map(restore),
+        names_backup: report.names_backup,
+        revision: report.revision,
+        voters: report.voters.iter().copied().map(NodeId::get).collect(),
+        reached: report.reached.iter().copied().map(NodeId::get).collect(),
+    }
+}
+
+fn decode_ancestry(ancestry: &wire::ReportAncestry) -> Ancestry {
+    let force = |&wire::ClusterForce { left, by, first, at_ms }| {
+        let first = first.map(decode_entry).unwrap_or_default();
+        Some(Force { left, by: NodeId::new(by)?, first, at_ms })
+    };
+    let restore = |wire::RestorePoint { hash, revision }| RestorePoint { hash, revision };
+    let forgotten = ancestry.forces.len().saturating_sub(Ancestry::FORCES_MAX);
+    Ancestry {
+        restore: ancestry.restore.map(restore),
+        forces: ancestry.forces[forgotten..].iter().filter_map(force).collect(),
+    }
+}
+
+fn attachment<M: Message + Default>(metadata: &MetadataMap, key: &str) -> Option<M> {
+    M::decode(metadata.get_bin(key)?.to_bytes().ok()?).ok()
+}
+
+fn encode(
+    report: Report,
+    direction: Direction,
+    metadata: &mut MetadataMap,
+) -> wire::DirectoryReport {
+    let ancestry = encode_ancestry(&report).encode_to_vec();
+    metadata.insert_bin(ANCESTRY, BinaryMetadataValue::from_bytes(&ancestry));
+    // Release 0.4.0 takes a caller with `left` for the forced member, and stops unless the original
+    // of that caller answers. So a request names only the caller's own forces there.
+    let mut forces = report.ancestry.forces;
+    forces.retain(|force| direction == Direction::Response || force.by == report.id);
     let member = |(id, address): (NodeId, String)| wire::Address { id: id.get(), address };
     let mut details = wire::ReportDetails {
         targets: report.targets.into_iter().map(NodeId::get).collect(),
         founder: report.is_founder,
-        forced_at: report.forced_at.map(entry),
+        forced_at: forces.last().map(|force| encode_entry(force.first)),
         has_leader: report.has_leader == Some(true),
         starting: report.is_starting,
         members: report.members.into_iter().map(member).collect(),
@@ -109,7 +170,7 @@ fn encode(report: Report, metadata: &mut MetadataMap) -> wire::DirectoryReport {
         wire::KnownPeer {
             id: id.get(),
             directory: directory.0,
-            acknowledged: report.acknowledged.get(id).copied().map(entry),
+            acknowledged: report.acknowledged.get(id).copied().map(encode_entry),
             process: answers.map_or(0, |answers| answers.process),
             answers: answers.map_or(0, |answers| answers.count),
         }
@@ -120,7 +181,7 @@ fn encode(report: Report, metadata: &mut MetadataMap) -> wire::DirectoryReport {
         address: report.address,
         cluster: report.cluster_id,
         family: report.family,
-        left: report.left,
+        left: forces.iter().map(|force| force.left).collect(),
         directory: report.directory.0,
         process: report.process,
         origin_ms: report.founded_ms,
@@ -128,9 +189,9 @@ fn encode(report: Report, metadata: &mut MetadataMap) -> wire::DirectoryReport {
         rolled_back: report.is_rolled_back,
         unused: report.is_unused,
         leads: report.leads,
-        last: Some(entry(report.last)),
-        committed: Some(entry(report.committed)),
-        probe: report.probe.map(|probe| entry(probe.id)),
+        last: Some(encode_entry(report.last)),
+        committed: Some(encode_entry(report.committed)),
+        probe: report.probe.map(|probe| encode_entry(probe.id)),
         probe_checksum: report.probe.map_or(0, |probe| probe.checksum),
         addresses: report.addresses.into_iter().collect(),
         started: report.started.into_iter().map(NodeId::get).collect(),
@@ -139,16 +200,20 @@ fn encode(report: Report, metadata: &mut MetadataMap) -> wire::DirectoryReport {
 }
 
 fn decode(report: wire::DirectoryReport, metadata: &MetadataMap) -> Result<Report, Status> {
-    let entry = |id: wire::EntryId| EntryId { term: Term(id.term), index: Index(id.index) };
     let ids = |ids: Vec<u64>| ids.into_iter().filter_map(NodeId::new).collect();
     let is_address = |address: &String| address.parse::<HostPort>().is_ok();
     parse_address(&report.address)?;
-    let details = metadata.get_bin(DETAILS).and_then(|value| value.to_bytes().ok());
-    let details = details.and_then(|bytes| wire::ReportDetails::decode(bytes).ok());
+    let details: Option<wire::ReportDetails> = attachment(metadata, DETAILS);
     let has_leader = details.as_ref().map(|details| details.has_leader);
     // In earlier releases only founders have a family.
     let founder = report.family.is_some();
     let details = details.unwrap_or(wire::ReportDetails { founder, ..Default::default() });
+    // In earlier releases only the forced member knows of a force.
+    let ancestry = attachment(metadata, ANCESTRY).unwrap_or_else(|| {
+        let force =
+            |&left| wire::ClusterForce { left, by: report.id, first: details.forced_at, at_ms: 0 };
+        wire::ReportAncestry { forces: report.left.iter().map(force).collect(), ..<_>::default() }
+    });
     let members = details.members.into_iter().filter(|member| is_address(&member.address));
     let members = members.filter_map(|member| Some((NodeId::new(member.id)?, member.address)));
     let (mut directories, mut acknowledged, mut answers) =
@@ -156,7 +221,7 @@ fn decode(report: wire::DirectoryReport, metadata: &MetadataMap) -> Result<Repor
     for peer in report.peers {
         let Some(id) = NodeId::new(peer.id) else { continue };
         directories.insert(id, DirectoryId(peer.directory));
-        acknowledged.extend(peer.acknowledged.map(|held| (id, entry(held))));
+        acknowledged.extend(peer.acknowledged.map(|held| (id, decode_entry(held))));
         if peer.answers > 0 {
             answers.insert(id, Answers { process: peer.process, count: peer.answers });
         }
@@ -168,11 +233,14 @@ fn decode(report: wire::DirectoryReport, metadata: &MetadataMap) -> Result<Repor
         targets: ids(details.targets),
         family: report.family,
         is_founder: details.founder,
-        forced_at: details.forced_at.map(entry),
+        ancestry: decode_ancestry(&ancestry),
+        names_backup: ancestry.names_backup,
+        revision: ancestry.revision,
+        voters: ids(ancestry.voters),
+        reached: ids(ancestry.reached),
         has_leader,
         is_starting: details.starting,
         members: members.take(ADDRESSES_MAX).collect(),
-        left: report.left,
         directory: DirectoryId(report.directory),
         process: report.process,
         founded_ms: report.origin_ms,
@@ -180,9 +248,11 @@ fn decode(report: wire::DirectoryReport, metadata: &MetadataMap) -> Result<Repor
         is_rolled_back: report.rolled_back,
         is_unused: report.unused,
         leads: report.leads,
-        last: report.last.map(entry).unwrap_or_default(),
-        committed: report.committed.map(entry).unwrap_or_default(),
-        probe: report.probe.map(|id| Probe { id: entry(id), checksum: report.probe_checksum }),
+        last: report.last.map(decode_entry).unwrap_or_default(),
+        committed: report.committed.map(decode_entry).unwrap_or_default(),
+        probe: report
+            .probe
+            .map(|id| Probe { id: decode_entry(id), checksum: report.probe_checksum }),
         addresses: report.addresses.into_iter().filter(is_address).take(ADDRESSES_MAX).collect(),
         directories,
         started: ids(report.started),
@@ -206,11 +276,20 @@ mod tests {
             targets: [three].into(),
             family: Some(8),
             is_founder: false,
-            forced_at: Some(entry(4)),
+            ancestry: Ancestry {
+                restore: Some(RestorePoint { hash: 21, revision: 22 }),
+                forces: vec![
+                    Force { left: 6, by: two, first: entry(3), at_ms: 23 },
+                    Force { left: 9, by: one, first: entry(4), at_ms: 24 },
+                ],
+            },
+            names_backup: true,
+            revision: 25,
+            voters: [one, two].into(),
+            reached: [two].into(),
             has_leader: Some(true),
             is_starting: true,
             members: [(two, "node2:5001".to_owned())].into(),
-            left: vec![9],
             directory: DirectoryId(10),
             process: 11,
             founded_ms: 12,
@@ -233,16 +312,27 @@ mod tests {
     #[test]
     fn report_round_trips() {
         let mut metadata = MetadataMap::new();
-        let sent = encode(report(), &mut metadata);
+        let sent = encode(report(), Direction::Request, &mut metadata);
         assert_eq!(decode(sent, &metadata).expect("valid"), report());
     }
 
     #[test]
     fn report_of_earlier_release_has_no_details() {
-        let sent = encode(report(), &mut MetadataMap::new());
+        let sent = encode(report(), Direction::Request, &mut MetadataMap::new());
         let read = decode(sent, &MetadataMap::new()).expect("valid");
         assert_eq!((read.has_leader, read.is_founder, read.is_starting), (None, true, false));
         assert!(read.targets.is_empty() && read.members.is_empty());
+    }
+
+    #[test]
+    fn earlier_release_learns_of_an_inherited_force_only_in_a_response() {
+        for (direction, expected) in
+            [(Direction::Request, &[9][..]), (Direction::Response, &[6, 9])]
+        {
+            let sent = encode(report(), direction, &mut MetadataMap::new());
+            let forces = decode(sent, &MetadataMap::new()).expect("valid").ancestry.forces;
+            assert_eq!(forces.iter().map(|force| force.left).collect::<Vec<_>>(), expected);
+        }
     }
 
     #[test]
@@ -251,7 +341,7 @@ mod tests {
         let malformed = "node3:5001\nemptied".to_owned();
         own.addresses.insert(malformed.clone());
         own.members.insert(own.id, malformed);
-        let mut sent = encode(own, &mut metadata);
+        let mut sent = encode(own, Direction::Request, &mut metadata);
         assert_eq!(decode(sent.clone(), &metadata).expect("valid"), report());
         sent.address = "no address".to_owned();
         decode(sent, &metadata).expect_err("it names no sender");

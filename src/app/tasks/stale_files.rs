@@ -8,11 +8,11 @@ use tokio::time::timeout;
 use tracing::warn;
 
 use crate::config::NodeConfig;
-use crate::etcd::data_dir::Outcome;
 use crate::net::tls::PeerIdentity;
 use crate::node::Handle;
 use crate::os::threads::off_loop;
-use crate::start::import::stale::{EtcdFiles, is_stale};
+use crate::start::file_system::RealFileSystem;
+use crate::start::import::stale::EtcdFiles;
 use crate::start::import::way_back::{self, Record};
 use crate::start::{Identity, json_file};
 
@@ -29,11 +29,9 @@ pub(crate) fn start(runtime: &Runtime, config: &NodeConfig, identity: &Identity,
             identity.id
         );
     }
-    if let Some(mut files) = EtcdFiles::find(config, identity.is_launched) {
-        files.began_empty =
-            identity.imported.is_none() && handle.status().cluster_id == identity.plain_cluster_id;
-        let imported = identity.imported.clone().filter(|_| !files.are_stale());
-        runtime.spawn(run(files, imported, handle.clone()));
+    let cluster_id = handle.status().cluster_id;
+    if let Some(files) = EtcdFiles::to_retire(&RealFileSystem, config, identity, cluster_id) {
+        runtime.spawn(run(files, handle.clone()));
     }
 }
 
@@ -41,7 +39,7 @@ pub(crate) fn start(runtime: &Runtime, config: &NodeConfig, identity: &Identity,
 fn record_settings(config: &NodeConfig) {
     let [record, outdated] =
         [way_back::FILE, way_back::WAL_FLAG].map(|name| config.data_dir.join(name));
-    match json_file::write(&record, &Record::of(config)) {
+    match json_file::write(&RealFileSystem, &record, &Record::of(config)) {
         Ok(()) => drop(fs::remove_file(outdated)),
         Err(error) => {
             drop(fs::remove_file(record));
@@ -50,11 +48,11 @@ fn record_settings(config: &NodeConfig) {
     }
 }
 
-async fn run(files: EtcdFiles, imported: Option<Outcome>, handle: Handle) {
+async fn run(files: EtcdFiles<RealFileSystem>, handle: Handle) {
     let mut revisions = handle.revisions();
     let are_stale = || {
         let members = handle.membership();
-        handle.with_store(|store| is_stale(imported.as_ref(), files.began_empty, store, &members))
+        handle.with_store(|store| files.are_stale(store, &members))
     };
     while handle.status().lacks_data || !are_stale() {
         if let Ok(Err(_)) = timeout(LOOK_EVERY, revisions.changed()).await {

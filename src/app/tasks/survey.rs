@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
@@ -15,7 +15,6 @@ use tracing::{error, warn};
 
 use crate::api::peer::survey::{self, Answer, Call, SurveyService};
 use crate::config::NodeConfig;
-use crate::net::address::HostPort;
 use crate::node::survey::{
     Finding, Lineage, Local, Participation, Report, SURVEY_RETRY_MS, Settings, Source, Stall,
     Survey, Verdict,
@@ -25,10 +24,9 @@ use crate::os::sync::MutexExt;
 use crate::os::threads::off_loop;
 use crate::proto::raft::survey_server::SurveyServer;
 use crate::raft::peer_claim::PeerRejection;
-use crate::raft::{DirectoryId, EntryId, Index, NodeId, Term};
+use crate::raft::{EntryId, Index, NodeId};
 use crate::start::cause::Cause;
-use crate::start::{Bootstrap, Identity};
-use crate::storage::{self, PeerDirectories, RealDisk};
+use crate::storage::{PeerDirectories, RealDisk};
 use crate::telemetry::log_detail::detail;
 use crate::transport::{self, CallTimeouts, Callee, PeerClient};
 
@@ -60,43 +58,14 @@ pub(crate) struct SurveyParts {
 }
 
 impl SurveyParts {
-    /// The parts for the member in `disk`, and where its verdict will arrive. A directory without a
-    /// history gets its founding time now.
+    /// The parts for the member in `disk`, and where its verdict will arrive.
     pub(crate) fn new(
         config: &NodeConfig,
-        identity: &Identity,
-        bootstrap: &Bootstrap,
-        disk: &RealDisk,
-        directory: DirectoryId,
-        forms_at_once: bool,
-    ) -> Result<(Self, watch::Receiver<Option<Verdict>>), storage::Error> {
-        let (disk, (verdict, decided)) = (disk.clone(), watch::channel(None));
-        if !storage::has_data(&disk) {
-            let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-            storage::FOUNDED.write(&disk, now.as_millis() as u64)?;
-        }
-        let learned = Some(storage::FAMILY.read(&disk)?).filter(|family| *family != 0);
-        let family = (!identity.peers.is_empty()).then_some(identity.plain_cluster_id).or(learned);
-        let settings = Settings {
-            id: identity.node_id(),
-            address: identity.address.to_string(),
-            cluster_id: bootstrap.cluster_id,
-            is_founder: !identity.peers.is_empty() || !bootstrap.first.voters.is_empty(),
-            is_launched: identity.is_launched,
-            forced: storage::new_cluster(&disk)?,
-            imported: identity
-                .imported
-                .as_ref()
-                .map(|one| EntryId { term: Term(one.last.term), index: Index(one.last.index) }),
-            directory,
-            process: rand::random(),
-            lineage: Lineage { founded_ms: storage::FOUNDED.read(&disk)?, family },
-            initial: bootstrap.first.voters.clone(),
-            configured: identity.others.iter().map(HostPort::to_string).collect(),
-            formation: bootstrap.formation,
-            forms_at_once,
-        };
-        Ok((Self { config: config.clone(), settings, disk, verdict }, decided))
+        settings: Settings,
+        disk: RealDisk,
+    ) -> (Self, watch::Receiver<Option<Verdict>>) {
+        let (verdict, decided) = watch::channel(None);
+        (Self { config: config.clone(), settings, disk, verdict }, decided)
     }
 }
 
@@ -119,7 +88,13 @@ impl Member {
         let log = log.await.ok()?;
         let met = self.directories.locked().met().clone();
         let (now_ms, figures) = (began.elapsed().as_millis() as u64, self.handle.figures());
-        Some(Local { now_ms, log, met, is_store_unused: figures.is_unused() })
+        Some(Local {
+            now_ms,
+            log,
+            met,
+            is_store_unused: figures.is_unused(),
+            revision: figures.revision(),
+        })
     }
 }
 
@@ -137,6 +112,7 @@ struct Target {
 type Exchanged = (String, Instant, Answer);
 
 struct Task {
+    config: NodeConfig,
     survey: Survey,
     member: Member,
     disk: RealDisk,
@@ -172,8 +148,9 @@ async fn run(
     mut rejections: mpsc::Receiver<Rejection>,
 ) -> Option<()> {
     let SurveyParts { config, settings, disk, verdict } = parts;
-    let (stored, began) = (settings.lineage, Instant::now());
+    let (stored, began) = (settings.lineage.clone(), Instant::now());
     let mut task = Task {
+        config,
         survey: Survey::new(settings, &member.local(began, LATEST).await?.log),
         member,
         disk,
@@ -201,7 +178,8 @@ async fn run(
             Some((by, why)) = rejections.recv() => task.on_rejection(by, why).await?,
         };
         task.follow(&local).await?;
-        task.report_stall(&config, &local);
+        task.report_conditions();
+        task.report_stall(&local);
     }
     drop((calls, rejections));
     verdict.send_replace(task.end().await);
@@ -306,7 +284,12 @@ impl Task {
         let is_apart = theirs.superseded_by.is_some()
             || matches!(
                 finding,
-                Some(Finding::OtherHistory | Finding::Contradicts | Finding::Stranger)
+                Some(
+                    Finding::OtherHistory
+                        | Finding::Contradicts
+                        | Finding::Stranger
+                        | Finding::Rival
+                )
             );
         let config = handle.membership();
         let fenced = &mut handle.conditions().fenced_peers;
@@ -328,7 +311,7 @@ impl Task {
         if (self.logged.len() < LOGGED_MAX || self.logged.contains_key(&key))
             && self.logged.insert(key, theirs.process) != Some(theirs.process)
         {
-            log_finding(finding, theirs);
+            log_finding(&self.config, finding, theirs);
         }
     }
 
@@ -361,22 +344,27 @@ impl Task {
         if !is_removed && (is_change || campaigns) {
             self.member.events.send(Event::Participate { extent, floor, newcomers }).await.ok()?;
         }
-        let lineage = self.survey.lineage();
-        if std::mem::replace(&mut self.stored, lineage) != lineage {
-            let disk = self.disk.clone();
-            let store = move || {
-                storage::FOUNDED.write(&disk, lineage.founded_ms)?;
-                storage::FAMILY.write(&disk, lineage.family.unwrap_or_default())
-            };
+        if self.stored != *self.survey.lineage() {
+            self.stored.clone_from(self.survey.lineage());
+            let (lineage, disk) = (self.stored.clone(), self.disk.clone());
+            let cluster_id = self.member.handle.status().cluster_id;
+            let store = move || lineage.write(&disk, cluster_id);
             // If this fails, the next start learns the lineage again.
             drop(off_loop(move || Ok(store())).await);
         }
         Some(())
     }
 
+    fn report_conditions(&self) {
+        let mut conditions = self.member.handle.conditions();
+        conditions.rivals = self.survey.rivals();
+        conditions.is_rolled_back = self.survey.is_rolled_back();
+        conditions.is_restore_ignored = self.survey.is_restore_ignored();
+    }
+
     /// Logs a lasting stall with its remedy. The advice for a member of a cluster knows more than
     /// the survey, so it shows only the stall of an empty member.
-    fn report_stall(&mut self, config: &NodeConfig, local: &Local) {
+    fn report_stall(&mut self, local: &Local) {
         let Some(stall) = self.survey.stall(local) else {
             if self.stalled.take().is_some() {
                 self.member.handle.conditions().survey_awaits = None;
@@ -387,7 +375,7 @@ impl Task {
         let (since, reported) = self.stalled.get_or_insert((Instant::now(), None));
         let is_lasting = since.elapsed() > if is_empty { EMPTY_NOTICE } else { LEADERLESS_NOTICE };
         if is_lasting && reported.replace(stall.clone()).as_ref() != Some(&stall) {
-            let text = Cause::Stalled(stall).explain(config);
+            let text = Cause::Stalled(stall).explain(&self.config);
             warn!("this member {text}");
             self.member.handle.conditions().survey_awaits = is_empty.then_some(text);
         }
@@ -417,16 +405,18 @@ impl Task {
     }
 }
 
-fn log_finding(finding: Finding, theirs: &Report) {
+fn log_finding(config: &NodeConfig, finding: Finding, theirs: &Report) {
     let what = match finding {
         Finding::Stranger => {
             "a member of another cluster was met: check the addresses in RAFT_PEERS, RAFT_JOIN and \
              `member list` of both. See \"Another cluster\" in docs/recovery.md"
         }
+        Finding::Rival => &Cause::Rival(theirs.address.clone()).explain(config),
         Finding::Clone => "a second process runs on a clone of this data directory, and is refused",
         Finding::Forced => {
-            "a process that is not at this peer's address has forced a new cluster with its data. \
-             It is a copy and has to stop, unless the peer stays away"
+            "a process at no member's address has forced a new cluster with a member's data, or \
+             has joined such a cluster. That cluster is a copy and has to stop, unless the forced \
+             member stays away from this one"
         }
         Finding::OtherHistory => {
             "a peer has another data directory than this history knows, and has to stop. The data \

@@ -1,8 +1,11 @@
 //! The choice of the history that a target means. No I/O.
 
+use std::time::Duration;
+
 use crate::archive::catalog::{Catalog, Range};
 use crate::archive::error::{Error, Failure};
 use crate::archive::format::name::{History, Name};
+use crate::kv::is_ahead_of_clock;
 
 use super::target::Target;
 
@@ -130,10 +133,15 @@ pub(crate) fn overlapping(catalogs: &[Catalog], catalog: &Catalog) -> Vec<Histor
 }
 
 /// A bump that takes `revision` beyond every revision that a client of any history has seen.
-pub(crate) fn bump(catalogs: &[Catalog], revision: i64) -> u64 {
+/// `None` stands for `auto`, if the number would pass the clock: a later `auto` would then be
+/// lower.
+pub(crate) fn bump(catalogs: &[Catalog], revision: i64, now: Duration) -> Option<u64> {
     let highest = catalogs.iter().filter_map(Catalog::end).map(|label| label.end.revision).max();
-    let behind = highest.unwrap_or(revision).abs_diff(revision);
-    (behind + BUMP_STEP / 2).next_multiple_of(BUMP_STEP)
+    let highest = highest.unwrap_or(revision);
+    let bump = (highest.abs_diff(revision) + BUMP_STEP / 2).next_multiple_of(BUMP_STEP);
+    let passes_clock = is_ahead_of_clock(revision.saturating_add_unsigned(bump), now)
+        && !is_ahead_of_clock(highest, now);
+    (!passes_clock).then_some(bump)
 }
 
 #[cfg(test)]

@@ -125,13 +125,18 @@ pub(super) async fn restore(
     }
     // Users and leases may change later, within the same revision.
     let index = restored.end.index;
+    let bump = archive::bump(
+        &listed.catalogs,
+        revision,
+        SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default(),
+    );
     let url = listed.url.absolute();
     let url = format!("{url}?revision={revision}&history={history}&index={index}");
     say(&format!(
         "Start the members of a new cluster with the file in RAFT_RESTORE, and with\n  \
          RAFT_RESTORE_BUMP_REVISION={}\nInstead of the file, they can read the archive:\n  \
          RAFT_RESTORE='{}'",
-        archive::bump(&listed.catalogs, revision),
+        bump.map_or_else(|| "auto".to_owned(), |number| number.to_string()),
         url.replace('\'', r"'\''")
     ));
     Ok(())

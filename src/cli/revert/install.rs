@@ -16,6 +16,7 @@ use crate::config::NodeConfig;
 use crate::etcd::data_dir::{DataDir, Paths};
 use crate::os::durable::sync_directory;
 use crate::start::capacity::Capacity;
+use crate::start::file_system::RealFileSystem;
 use crate::start::import::marker_path;
 use crate::start::import::stale::{
     EtcdFiles, MEMBER, NOTE, RETIRED, note_in, segments_in, unused_name,
@@ -52,7 +53,7 @@ pub(super) fn wal_dir(config: &NodeConfig, directory: &Path) -> PathBuf {
 
 pub(super) fn has_log(folder: &Path) -> Result<bool, Error> {
     let unreadable = |why| Error::refused(format!("{}: {why}. Run as its owner", folder.display()));
-    Ok(!segments_in(folder).map_err(unreadable)?.is_empty())
+    Ok(!segments_in(&RealFileSystem, folder).map_err(unreadable)?.is_empty())
 }
 
 /// Refuses if an earlier run had another `--wal-dir`. An etcd that misses its log forms a new
@@ -84,7 +85,7 @@ pub(super) fn check_wal_flag(config: &NodeConfig, directory: &Path) -> Result<()
     if config.etcd_wal_dir.is_some() {
         return Ok(());
     }
-    let evidence = match note_in(directory).and(last_named(directory, RETIRED)) {
+    let evidence = match note_in(&RealFileSystem, directory).and(last_named(directory, RETIRED)) {
         _ if config.data_dir.join(WAL_FLAG).exists() => "this member ran with --wal-dir".to_owned(),
         Some(retired) if retired.join("snap/db").exists() && !has_log(&retired.join("wal"))? => {
             format!("{} has no log, so etcd ran with --wal-dir", retired.display())
@@ -134,7 +135,8 @@ pub(super) fn install(
     let footprint = staged.inspect_err(|_| drop(clean()));
     let footprint = footprint.map_err(failed("etcd's files cannot be written"))?;
     let retired = earlier.map_or(Ok(()), |earlier| take_back(config, directory, earlier));
-    let retired = retired.and_then(|()| EtcdFiles::of(config, directory).replace_by_note());
+    let retired =
+        retired.and_then(|()| EtcdFiles::of(&RealFileSystem, config, directory).replace_by_note());
     retired.map_err(failed("etcd's old files cannot be moved away"))?;
     let placed = place(directory, &staging, &staged_log, &wal_dir).and_then(|()| clean());
     placed.map_err(failed("etcd's new files cannot be moved into place"))?;
@@ -149,7 +151,7 @@ pub(super) fn install(
 fn take_back(config: &NodeConfig, directory: &Path, earlier: Earlier<'_>) -> io::Result<()> {
     // A start of raft-node since then has left a directory without data.
     if config.data_dir.exists() {
-        fs::rename(&config.data_dir, unused_name(earlier.kept, "empty"))?;
+        fs::rename(&config.data_dir, unused_name(&RealFileSystem, earlier.kept, "empty"))?;
     }
     fs::rename(earlier.kept, &config.data_dir)?;
     let marker = marker_path(directory);
@@ -159,7 +161,7 @@ fn take_back(config: &NodeConfig, directory: &Path, earlier: Earlier<'_>) -> io:
     }
     sync_directory(directory)?;
     let config = NodeConfig { etcd_wal_dir: Some(earlier.log.to_owned()), ..config.clone() };
-    EtcdFiles::of(&config, directory).replace_by_note()
+    EtcdFiles::of(&RealFileSystem, &config, directory).replace_by_note()
 }
 
 fn remove_staging(path: &Path) -> io::Result<()> {
@@ -194,7 +196,7 @@ fn place(directory: &Path, staging: &Path, staged_log: &Path, wal_dir: &Path) ->
     for file in fs::read_dir(&snap)? {
         created.push(file?.path());
     }
-    let segments = segments_in(staged_log)?;
+    let segments = segments_in(&RealFileSystem, staged_log)?;
     created.extend(segments.iter().map(|name| staged_log.join(name)));
     // If root runs this for etcd's user, that user must own the files.
     let owner = directory.metadata()?;
@@ -216,7 +218,7 @@ fn place(directory: &Path, staging: &Path, staged_log: &Path, wal_dir: &Path) ->
 
 /// Afterwards, a second swap imports etcd's files like the first.
 fn set_aside(config: &NodeConfig, directory: &Path, used: &Record) -> io::Result<Option<PathBuf>> {
-    let (kept, marker) = (unused_name(directory, KEPT), marker_path(directory));
+    let (kept, marker) = (unused_name(&RealFileSystem, directory, KEPT), marker_path(directory));
     let has_own = is_of_member(&config.data_dir);
     if config.data_dir.exists() && config.data_dir != directory {
         fs::rename(&config.data_dir, &kept)?;
@@ -233,7 +235,7 @@ fn set_aside(config: &NodeConfig, directory: &Path, used: &Record) -> io::Result
             fs::rename(&path, kept.join(path.file_name().unwrap_or_default()))?;
         }
     }
-    json_file::write(&kept.join(OF_REVERT), used)?;
+    json_file::write(&RealFileSystem, &kept.join(OF_REVERT), used)?;
     if let Some(name) = marker.file_name().filter(|_| marker.exists()) {
         fs::rename(&marker, kept.join(name))?;
     }

@@ -28,6 +28,7 @@ use crate::etcd::launcher::RevertFlags;
 use crate::start::StartError;
 use crate::start::cause::Cause;
 use crate::start::directory::Directory;
+use crate::start::file_system::RealFileSystem;
 use crate::start::import::ImportFiles;
 use crate::start::import::decision::decide as decide_import;
 use crate::start::import::stale::MEMBER;
@@ -96,7 +97,8 @@ pub(crate) fn revert(config: &NodeConfig, flags: &RevertFlags) -> Result<Outcome
         check_is_not_inner(directory)?;
         directory.clone_into(&mut config.data_dir);
     }
-    let own = Directory::at(&config.data_dir).map_err(|error| source::unreadable(&error))?;
+    let own = Directory::at(&RealFileSystem, &config.data_dir)
+        .map_err(|error| source::unreadable(&error))?;
     let has_own_data = own.has_history || own.owner.is_some() || own.damage.is_some();
     let (recorded, kept) =
         (Recorded::of_start(&config.data_dir), install::last_named(directory, KEPT));
@@ -108,7 +110,8 @@ pub(crate) fn revert(config: &NodeConfig, flags: &RevertFlags) -> Result<Outcome
     config.etcd_wal_dir = config.etcd_wal_dir.take().or(recalled);
 
     let (config, wal_dir) = (&config, config.etcd_wal_dir.as_deref());
-    let (etcd, files) = (Paths::new(directory, wal_dir), ImportFiles::read(config, &own)?);
+    let (etcd, files) =
+        (Paths::new(directory, wal_dir), ImportFiles::read(&RealFileSystem, config, &own)?);
     let facts = Facts {
         is_etcd_running: etcd.is_in_use(),
         import: decide_import(files.facts),

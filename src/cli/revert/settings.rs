@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::backup::cluster::Peer;
 use crate::config::member_id;
+use crate::start::file_system::RealFileSystem;
 use crate::start::import::way_back::{FILE, Record, WAL_FLAG};
 use crate::start::json_file;
 
@@ -28,7 +29,9 @@ impl Recorded {
 
     /// An unreadable record counts as none, so the flags are demanded.
     pub(super) fn read(path: PathBuf) -> Option<Self> {
-        let record = json_file::read::<Record>(&path).ok()?.filter(|one| one.version == 1)?;
+        let record = json_file::read::<Record>(&RealFileSystem, &path)
+            .ok()?
+            .filter(|one| one.version == 1)?;
         Some(Self { record, path })
     }
 

@@ -15,6 +15,7 @@ use crate::kv::{Envelope, LogPosition, Machine};
 use crate::node::replay::{Replayed, replay};
 use crate::raft::{Configuration, DirectoryId, Entry, EntryId, NodeId, Payload};
 use crate::start::cause::Cause;
+use crate::start::file_system::RealFileSystem;
 use crate::start::import::{crossed, store_checksum};
 use crate::start::known_members::KnownMembers;
 use crate::storage::{self, Disk, Fence, Options, PeerDirectories, RealDisk};
@@ -327,7 +328,8 @@ fn cluster(config: &NodeConfig, id: u64, members: &Configuration) -> Result<Clus
     let recorded =
         Recorded::of_start(&config.data_dir).into_iter().flat_map(|one| one.record.peers);
     addresses.extend(recorded.filter_map(|(id, at)| Some((NodeId::new(id)?, at))));
-    let known = KnownMembers::read(config).into_iter().flat_map(|known| known.members);
+    let known =
+        KnownMembers::read(&RealFileSystem, config).into_iter().flat_map(|known| known.members);
     addresses.extend(known.map(|(id, at)| (id.into(), at)));
     addresses.extend(members.addresses.clone());
     let peer = |id: &NodeId| {

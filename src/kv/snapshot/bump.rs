@@ -11,13 +11,12 @@ use super::foreign::{ForeignVersions, Placeholder};
 use super::live::LiveSnapshot;
 use super::sections;
 
-/// More writes than a survivor lacks in practice: 1000 per second for 11 days.
-const FORCED_BUMP: i64 = 1_000_000_000;
-
-/// The bump grows by this for each millisecond since [`EPOCH`]. A forced cluster may be lost too,
-/// and one that is forced later from another survivor must not repeat its revisions. The result
-/// stays below 10^14, which Lua and JavaScript print exactly.
-const BUMP_PER_MS: i64 = 10;
+/// A raised revision is this many for each millisecond since [`EPOCH`]. No cluster takes as many
+/// writes on average, and release 0.4.0 added a tenth of it with each force. The result stays below
+/// 10^14, which Lua prints exactly, until 2057.
+const REVISIONS_PER_MS: i64 = 100;
+/// For a revision that is ahead of the clock: 1000 writes per second for 11 days.
+const FALLBACK_BUMP: i64 = 1_000_000_000;
 /// The start of 2026.
 const EPOCH: Duration = Duration::from_hours(490_896);
 /// Against a clock that is far ahead.
@@ -25,15 +24,34 @@ const AGE_MAX: Duration = Duration::from_hours(100 * 365 * 24);
 
 const CHUNK_BYTES: usize = 64 << 10;
 
+fn age_ms(now: Duration) -> i64 {
+    now.saturating_sub(EPOCH).min(AGE_MAX).as_millis() as i64
+}
+
+/// Whether the Unix time `now` gives no revision above `revision`, as with a clock that is behind.
+pub(crate) fn is_ahead_of_clock(revision: i64, now: Duration) -> bool {
+    revision >= REVISIONS_PER_MS * age_ms(now)
+}
+
+/// The revision at which a force or a restore continues from `revision`, at the Unix time `now`.
+/// It depends on the time alone, so it exceeds the revisions of every earlier force and restore,
+/// even of those that left no trace in these data.
+pub(crate) fn raised_revision(revision: i64, now: Duration) -> i64 {
+    if is_ahead_of_clock(revision, now) {
+        revision.saturating_add(FALLBACK_BUMP + age_ms(now))
+    } else {
+        REVISIONS_PER_MS * age_ms(now)
+    }
+}
+
 impl Machine {
     /// The same keys at a far higher revision, with all earlier revisions compacted. `now` is the
     /// time since 1970.
     #[must_use]
     pub fn bumped(self, now: Duration) -> Self {
         mutate!(RevisionsReused => return self);
-        let age_ms = now.saturating_sub(EPOCH).min(AGE_MAX).as_millis() as i64;
         let (store, applied) = (self.store(), self.applied());
-        let revision = store.revision() + FORCED_BUMP + BUMP_PER_MS * age_ms;
+        let revision = raised_revision(store.revision(), now);
         let mut keys = ForeignVersions::present_in(store);
         keys.insert_placeholder(revision, Placeholder::Bump);
         let keys = keys.retained(revision, store.leases().map(|lease| lease.id).collect());
@@ -65,14 +83,21 @@ mod tests {
         let before = machine.store().current(b"a").unwrap().to_key_value();
 
         let mut machine = machine.bumped(Duration::ZERO);
-        let (store, bumped) = (machine.store(), 3 + FORCED_BUMP);
+        let (store, bumped) = (machine.store(), 3 + FALLBACK_BUMP);
         assert_eq!((store.revision(), store.compacted_revision()), (bumped, bumped));
         assert_eq!(store.current(b"a").unwrap().to_key_value(), before);
         assert_eq!((store.live_keys(), store.lease_count()), (1, 1));
         assert_eq!(store.readable(23), Err(Error::Compacted));
         let next = machine.apply(LogPosition { term: 2, index: 4 }, put("b", 0));
         assert_eq!(next, Ok(bumped + 1));
-        let later = Machine::new().bumped(EPOCH + Duration::from_secs(1));
-        assert_eq!(later.store().revision(), 1 + FORCED_BUMP + 10_000);
+    }
+
+    #[test]
+    fn later_bump_of_old_data_exceeds_all_earlier_ones() {
+        let at = |seconds| EPOCH + Duration::from_hours(365 * 24) + Duration::from_secs(seconds);
+        let forced_twice = raised_revision(raised_revision(7, at(0)) + 5000, at(1)) + 5000;
+        let forced_by_0_4 = 7 + 9 * (1_000_000_000 + 10 * age_ms(at(1)));
+        assert!(raised_revision(7, at(2)) > forced_twice.max(forced_by_0_4));
+        assert!(raised_revision(forced_twice, at(0)) > forced_twice + FALLBACK_BUMP);
     }
 }

@@ -17,7 +17,7 @@
 //! Files, transfers and their checksums, and the log index to which the state belongs, are handled
 //! by `storage` and `transport`.
 
-mod bump;
+pub(super) mod bump;
 pub(crate) mod error;
 pub(crate) mod foreign;
 pub(crate) mod live;

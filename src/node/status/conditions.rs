@@ -41,6 +41,12 @@ pub struct Conditions {
     pub(crate) archive: Option<ArchiveReport>,
     /// The members that were last met with the data of another history, each with that process.
     pub(crate) fenced_peers: BTreeMap<u64, u64>,
+    /// The peer addresses at which it meets a second cluster that serves.
+    pub(crate) rivals: Vec<String>,
+    /// It lacks entries that it acknowledged, and refuses clients until it is rebuilt.
+    pub(crate) is_rolled_back: bool,
+    /// It runs with `RAFT_RESTORE` in a cluster that began empty.
+    pub(crate) is_restore_ignored: bool,
     /// The members that ask to be rebuilt, each with the time of its last request.
     pub(crate) rejoining_peers: BTreeMap<u64, u64>,
     /// None unless it is a replica.

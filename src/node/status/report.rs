@@ -279,7 +279,8 @@ impl Reporter {
                 target: RAFT,
                 leaderless_ms,
                 term = term.0,
-                "no leader: a majority of the voters must be up and reach each other"
+                "no leader: a majority of the voters must be up and reach each other. \
+                 `raft-node doctor` names the steps"
             );
         }
     }

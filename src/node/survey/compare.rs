@@ -4,11 +4,12 @@
 //! cluster rebuilds the member. So two directories of one generation prove two histories.
 //! [`reason_to_stop`] is antisymmetric: it never stops both sides.
 
-use crate::raft::{DirectoryId, NodeId};
-use crate::storage::{FenceReason, Newer};
+use crate::raft::{DirectoryId, EntryId, NodeId};
+use crate::storage::{FenceReason, Force, Newer};
 use crate::testpoints::mutate;
 
 use super::report::Report;
+use super::succession;
 
 /// Why `member` has to stop, given the report of `witness`.
 pub(super) fn reason_to_stop(member: &Report, witness: &Report) -> Option<FenceReason> {
@@ -22,9 +23,11 @@ pub(super) fn reason_to_stop(member: &Report, witness: &Report) -> Option<FenceR
     if witness.has_left(member) {
         (!has_removed(member, witness)).then_some(FenceReason::ClusterLeft)
     } else if member.has_left(witness) {
-        (has_removed(witness, member) && has_quorum(witness)).then_some(FenceReason::Cloned)
+        (has_removed(witness, member) && witness.has_quorum()).then_some(FenceReason::Cloned)
     } else if member.cluster_id == witness.cluster_id {
         is_superseded(member, witness).then_some(FenceReason::Superseded)
+    } else if let Some(yields) = succession::yields_to_sibling(member, witness) {
+        yields.then_some(FenceReason::ClusterLeft)
     } else {
         across_a_restore(member, witness)
     }
@@ -33,13 +36,10 @@ pub(super) fn reason_to_stop(member: &Report, witness: &Report) -> Option<FenceR
 /// A removed member decides nothing for its cluster, so a cluster forced from it is a copy.
 fn has_removed(member: &Report, forced: &Report) -> bool {
     mutate!(RemovedCopyObeyed => return false);
-    member.removed.contains(&forced.id)
-}
-
-/// A cluster without a quorum displaces nobody.
-pub(super) fn has_quorum(witness: &Report) -> bool {
-    mutate!(MinorityDisplaces => return witness.has_history());
-    witness.has_leader == Some(true) || witness.leads
+    forced
+        .ancestry
+        .force_from(member.cluster_id)
+        .is_some_and(|one| member.removed.contains(&one.by))
 }
 
 /// Between two histories with the same cluster id, the later one is an accident.
@@ -70,7 +70,9 @@ fn across_a_restore(member: &Report, witness: &Report) -> Option<FenceReason> {
     if !is_family {
         // Members of earlier releases that joined do not know their family.
         let is_possible = witness.family.is_none() && member.is_founder && !member.has_history();
-        return (is_possible && contests(witness, member)).then_some(FenceReason::Emptied);
+        return ((is_possible && contests(witness, member))
+            || is_left_out_of_restore(member, witness))
+        .then_some(FenceReason::Emptied);
     }
     let is_later = member.founded_ms > witness.founded_ms;
     mutate!(RestoreYields if is_later && witness.has_history() => {
@@ -80,10 +82,13 @@ fn across_a_restore(member: &Report, witness: &Report) -> Option<FenceReason> {
         mutate!(AccidentStands => return None);
         return Some(FenceReason::Superseded);
     }
-    if !has_quorum(witness) {
+    if succession::is_repeated_restore(member, witness) {
+        Some(FenceReason::Superseded)
+    } else if !witness.has_quorum() || succession::is_repeated_restore(witness, member) {
         None
     } else if member.has_history() {
-        (!witness_is_plain && member.founded_ms < witness.founded_ms)
+        let is_restored = !witness_is_plain && member.founded_ms < witness.founded_ms;
+        (is_restored && succession::is_majority_restored(member, witness))
             .then_some(FenceReason::Replaced)
     } else {
         // One member that begins with a backup beside its running cluster has lost its disk.
@@ -91,10 +96,18 @@ fn across_a_restore(member: &Report, witness: &Report) -> Option<FenceReason> {
     }
 }
 
+/// Whether the empty `member` lists an initial member that serves in a restored cluster. A restore
+/// onto other machines changes the list of initial members, and so the family.
+fn is_left_out_of_restore(member: &Report, witness: &Report) -> bool {
+    let is_empty = member.began_empty() && !member.has_history();
+    let is_restored = witness.family.is_some() && !witness.began_empty() && witness.has_quorum();
+    is_empty && is_restored && member.targets.contains(&witness.id)
+}
+
 /// Whether `member` has begun a cluster of one in place of the disk that `witness` knows. Its
 /// flags name it alone, as kubeadm leaves them on the first member, so its family shows nothing.
 pub(super) fn is_emptied_founder(member: &Report, witness: &Report) -> bool {
-    let is_alone = member.members.len() == 1 && member.family == Some(member.cluster_id);
+    let is_alone = member.members.len() == 1 && member.began_empty();
     is_alone && member.is_unused && contests(witness, member)
 }
 
@@ -132,9 +145,12 @@ pub(super) fn newer(reason: FenceReason, member: &Report, witness: &Report) -> N
         FenceReason::Superseded if is_outdated(member, witness) => Newer::There,
         // The logs of two histories cannot be compared, and each may have later writes.
         FenceReason::Superseded | FenceReason::Replaced => Newer::Unknown,
-        FenceReason::ClusterLeft => witness.forced_at.map_or(Newer::Unknown, |first| {
-            here_if(member.last.index >= first.index || member.last.term >= first.term)
-        }),
+        FenceReason::ClusterLeft => match witness.ancestry.force_from(member.cluster_id) {
+            Some(Force { first, .. }) if *first != EntryId::default() => {
+                here_if(member.last.index >= first.index || member.last.term >= first.term)
+            }
+            Some(_) | None => Newer::Unknown,
+        },
         FenceReason::Cloned if member.has_left(witness) || member.last == witness.last => {
             Newer::Unknown
         }
@@ -146,11 +162,10 @@ pub(super) fn newer(reason: FenceReason, member: &Report, witness: &Report) -> N
 /// Whether `member` has an earlier directory of the history of `witness`. After all disks were
 /// replaced the two share no directory, but a history keeps its founding time.
 fn is_outdated(member: &Report, witness: &Report) -> bool {
-    let were_founded_together = member.founded_ms != 0 && member.founded_ms == witness.founded_ms;
     let known = witness.directories.get(&member.id);
     let was_rebuilt = known.is_some_and(|known| known.lost() > member.directory.lost());
     member.cluster_id == witness.cluster_id
-        && (were_founded_together || member.shares_a_directory(witness))
+        && (member.was_founded_with(witness) || member.shares_a_directory(witness))
         && was_rebuilt
         && member.last <= witness.last
 }

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use crate::storage::{Fence, FenceReason, Witness};
+use crate::raft::NodeId;
+use crate::storage::{Ancestry, Fence, FenceReason, Witness};
 use crate::testpoints::mutate;
 
 use super::report::Report;
 use super::types::{Finding, Local, Source, Verdict};
-use super::{Rollback, SETTLE_MS, Survey, Suspicion, compare, witness};
+use super::{Rollback, SETTLE_MS, Survey, Suspicion, compare, succession, witness};
 
 impl Survey {
     /// Another process has sent its report. `local` was taken after that, with its probe.
@@ -17,22 +18,42 @@ impl Survey {
             Source::Called => None,
         };
         if let Some(address) = asked {
-            self.on_silence(address);
+            self.forget_answer(address);
         }
-        if self.verdict.is_some() || theirs.process == self.settings.process || theirs.is_inquiry()
-        {
+        if self.verdict.is_some() || theirs.process == self.settings.process {
             return None;
         }
         let own = asked.map_or_else(|| self.report(local), |address| self.request(local, address));
-        let (caller, receiver) = if asked.is_some() { (&own, theirs) } else { (theirs, &own) };
+        if theirs.is_inquiry() {
+            if awaits_restore(&own, theirs) {
+                self.fence(FenceReason::Emptied, &own, theirs);
+            }
+            return None;
+        }
+        let is_rival = self.rivals.on_report(&own, theirs, local.now_ms);
+        match self.on_member(local, asked, &own, theirs) {
+            Some(Finding::Stranger) if is_rival => Some(Finding::Rival),
+            finding => finding,
+        }
+    }
+
+    /// The sender is a member of some cluster, and has answered at the `asked` address or called.
+    fn on_member(
+        &mut self,
+        local: &Local,
+        asked: Option<&str>,
+        own: &Report,
+        theirs: &Report,
+    ) -> Option<Finding> {
+        let (caller, receiver) = if asked.is_some() { (own, theirs) } else { (theirs, own) };
         let is_listed = caller.targets.contains(&receiver.id);
-        let stranger = witness::are_apart(&own, theirs).then_some(Finding::Stranger);
+        let stranger = witness::are_apart(own, theirs).then_some(Finding::Stranger);
         if theirs.id == own.id {
-            return self.on_own_id(&own, theirs, asked.is_some() && is_listed).or(stranger);
+            return self.on_own_id(own, theirs, asked.is_some() && is_listed).or(stranger);
         }
         // The way back keeps terms and indexes, so a member from before it shows nothing newer.
         let is_older = self.settings.imported.is_some_and(|end| theirs.last <= end);
-        if is_older && stranger.is_some() && theirs.has_history() && !compare::has_quorum(theirs) {
+        if is_older && stranger.is_some() && theirs.has_history() && !theirs.has_quorum() {
             return stranger;
         }
         // An empty member has nothing to lose. Before it forms a cluster, any place that it asks
@@ -42,48 +63,68 @@ impl Survey {
         // A forced or restored successor of its cluster has removed it, and so lists it no longer.
         let is_of_family = theirs.family == Some(own.cluster_id) && theirs.has_history();
         let is_successor =
-            theirs.has_left(&own) || (is_of_family && theirs.cluster_id != own.cluster_id);
+            theirs.has_left(own) || (is_of_family && theirs.cluster_id != own.cluster_id);
         let is_succeeded = may_form && own.is_unused && is_successor;
         mutate!(SuccessorUnheard => let is_succeeded = false);
         let is_heeded = is_asked || is_succeeded;
         if is_listed && stranger.is_some() {
             self.displaced_ms = Some(local.now_ms);
         }
-        let is_served = theirs.cluster_id == own.cluster_id && theirs.has_leader == Some(true);
-        if let Some(address) = asked.filter(|_| is_served && !theirs.may_list(own.id)) {
+        if let Some(address) = asked.filter(|_| self.is_left_out(own, theirs)) {
             self.left_out_at = Some(address.to_owned());
         }
+        if !own.targets.is_empty() && succession::is_unrecorded_successor(own, theirs) {
+            return self.on_reason(FenceReason::ClusterLeft, own, theirs, local.now_ms);
+        }
         if !is_heeded && !witness::are_compared(caller, receiver) {
-            return stranger;
+            let reason = FenceReason::ClusterLeft;
+            let is_left = succession::are_parted_by_force(own, theirs)
+                && compare::reason_to_stop(own, theirs) == Some(reason);
+            return if is_left {
+                self.on_reason(reason, own, theirs, local.now_ms)
+            } else {
+                stranger
+            };
         }
         // From here on `asked` is the address that this member has for the sender.
         let asked = asked.filter(|_| is_listed);
-        if asked.is_some() && self.clones.on_answer(&own, theirs) {
-            self.fence(FenceReason::Cloned, &own, theirs);
+        if asked.is_some() && self.clones.on_answer(own, theirs) {
+            self.fence(FenceReason::Cloned, own, theirs);
             return None;
         }
-        if self.is_removed(&own, theirs, is_listed) {
+        if self.is_removed(own, theirs, is_listed) {
             self.verdict = Some(Verdict::Removed);
             return None;
         }
-        if let Some(reason) = compare::reason_to_stop(&own, theirs) {
-            return self.on_reason(reason, &own, theirs, asked.is_some(), local.now_ms);
+        if let Some(reason) = compare::reason_to_stop(own, theirs) {
+            return self.on_reason(reason, own, theirs, local.now_ms);
         }
-        if self.settings.is_launched && compare::is_emptied_founder(&own, theirs) {
-            self.fence(FenceReason::Emptied, &own, theirs);
+        if self.settings.is_launched && compare::is_emptied_founder(own, theirs) {
+            self.fence(FenceReason::Emptied, own, theirs);
             return None;
         }
-        if own.cluster_id == theirs.cluster_id && compare::reason_to_stop(theirs, &own).is_some() {
+        if own.cluster_id == theirs.cluster_id && compare::reason_to_stop(theirs, own).is_some() {
             return theirs.has_history().then_some(Finding::OtherHistory);
         }
         if stranger.is_some() || theirs.superseded_by.is_some() {
             return stranger;
         }
-        if self.led_ms.is_none() && is_newcomer(local, &own, theirs) {
+        if self.led_ms.is_none() && is_newcomer(local, own, theirs) {
             self.peers.on_newcomer(theirs, local.now_ms);
         }
-        let recreated = asked.and_then(|address| self.on_peer(address, &own, theirs));
-        self.on_same_history(local, &own, theirs).or(recreated)
+        let recreated = asked.and_then(|address| self.on_peer(address, own, theirs));
+        self.on_same_history(local, own, theirs).or(recreated)
+    }
+
+    /// Whether the sender serves a cluster that does not expect this member. Only an empty member
+    /// that knows no cluster of its own may be meant for one with another id.
+    fn is_left_out(&self, own: &Report, theirs: &Report) -> bool {
+        let is_unexpected = if theirs.cluster_id == own.cluster_id {
+            !theirs.may_list(own.id)
+        } else {
+            !own.has_history() && !self.cluster_exists
+        };
+        theirs.has_leader == Some(true) && is_unexpected
     }
 
     /// `is_at_own_address`: the sender answers where this member should be.
@@ -116,23 +157,22 @@ impl Survey {
             && (is_peer && is_own_history)
     }
 
-    /// `is_at_its_address`: the witness has answered where this member expects it.
     fn on_reason(
         &mut self,
         reason: FenceReason,
         own: &Report,
         theirs: &Report,
-        is_at_its_address: bool,
         now_ms: u64,
     ) -> Option<Finding> {
         let stop = if own.is_unused { FenceReason::Emptied } else { reason };
-        let may_be_copy = reason == FenceReason::ClusterLeft && own.has_history();
+        // A successor that answers at the address of a member is no copy.
+        let may_be_copy = own.has_history() && own.targets.is_empty();
         mutate!(ForcedCopyObeyed => let may_be_copy = false);
-        if may_be_copy && !is_at_its_address {
-            if self.peers.get(theirs.id).is_none() {
+        if let Some(force) = theirs.ancestry.force_from(own.cluster_id).filter(|_| may_be_copy) {
+            if !self.is_original_here(force.by, theirs) {
                 let since_ms = self.forced.as_ref().map_or(now_ms, |known| known.since_ms);
-                let fence = fence(stop, own, theirs);
-                self.forced = Some(Suspicion { fence, since_ms, latest_ms: now_ms });
+                let (original, fence) = (force.by, fence(stop, own, theirs));
+                self.forced = Some(Suspicion { original, fence, since_ms, latest_ms: now_ms });
             }
             return Some(Finding::Forced);
         }
@@ -141,6 +181,30 @@ impl Survey {
         }
         self.fence(stop, own, theirs);
         None
+    }
+
+    /// Whether the `original` of a forced member takes part in this cluster. A forced copy that
+    /// lists this member stops itself while its original runs. Any other sender may stay for long,
+    /// so one answer of the original counts for the life of this process.
+    fn is_original_here(&self, original: NodeId, theirs: &Report) -> bool {
+        if original == self.settings.id {
+            self.led_ms.is_some()
+        } else if original == theirs.id && theirs.may_list(self.settings.id) {
+            self.peers.get(original).is_some()
+        } else {
+            self.clones.answers().contains_key(&original)
+        }
+    }
+
+    /// All members of a cluster have one ancestry, so a member copies any record that says more.
+    fn learn_ancestry(&mut self, theirs: &Ancestry) {
+        mutate!(ForceNotReplicated => return);
+        let own = &mut self.settings.lineage.ancestry;
+        own.restore = own.restore.or(theirs.restore);
+        let detail = |one: &Ancestry| (one.forces.len(), one.forces.last().map(|last| last.at_ms));
+        if detail(theirs) > detail(own) {
+            own.forces.clone_from(&theirs.forces);
+        }
     }
 
     /// A member of this history has answered at its address.
@@ -162,6 +226,7 @@ impl Survey {
 
     fn on_same_history(&mut self, local: &Local, own: &Report, theirs: &Report) -> Option<Finding> {
         self.cluster_exists |= theirs.has_history();
+        self.learn_ancestry(&theirs.ancestry);
         if !own.has_history() && theirs.has_history() && self.must_ask_again(local, own, theirs) {
             self.fence(FenceReason::Emptied, own, theirs);
             return None;
@@ -214,6 +279,12 @@ impl Survey {
     fn fence(&mut self, reason: FenceReason, own: &Report, witness: &Report) {
         self.verdict = Some(Verdict::Fenced(fence(reason, own, witness)));
     }
+}
+
+/// Whether the sender is an initial member that waits to restore a backup with this unused one.
+fn awaits_restore(own: &Report, theirs: &Report) -> bool {
+    let is_listed = own.members.get(&theirs.id) == Some(&theirs.address);
+    theirs.names_backup && theirs.family == Some(own.cluster_id) && is_listed && own.is_unused
 }
 
 /// Whether the sender has joined this history after the end of this member's log.

@@ -9,10 +9,12 @@
 //!
 //! | file | rule |
 //! |---|---|
-//! | `evidence` | what follows from one report, by the next three rules |
+//! | `evidence` | what follows from one report, by the next four rules |
 //! | `witness` | strangers stop nobody |
 //! | `compare` | decisions stand, accidents yield |
+//! | `succession` | a decision fires once |
 //! | `clones` | the process at the member's address is the member |
+//! | `rivals` | two clusters never both serve unnoticed |
 //! | `bootstrap` | when empty members form a cluster |
 //! | `participation` | when the member takes part, and votes |
 //! | `peers` | whole data means service |
@@ -26,6 +28,8 @@ mod participation;
 mod peers;
 mod rejections;
 mod report;
+mod rivals;
+mod succession;
 #[cfg(test)]
 mod tests;
 mod types;
@@ -40,7 +44,9 @@ use crate::testpoints::mutate;
 
 use clones::Clones;
 use peers::Peers;
+use rivals::Rivals;
 
+pub(crate) use crate::storage::{Ancestry, Force, RestorePoint};
 pub use bootstrap::Formation;
 pub(crate) use report::FIRST_INDEX;
 pub use report::{Answers, LogView, Probe, Report};
@@ -58,7 +64,7 @@ const REPLICA_INTERVAL_MS: u64 = 5000;
 /// that know its address survey it within this time, even if it knows none of them.
 const LISTEN_MS: u64 = SURVEY_INTERVAL_MS + SURVEY_RETRY_MS;
 /// After this time, every member that runs and can be reached has been heard.
-const SETTLE_MS: u64 = 4 * SURVEY_INTERVAL_MS;
+pub(crate) const SETTLE_MS: u64 = 4 * SURVEY_INTERVAL_MS;
 /// How long a member waits for the original of a forced member, which may be restarting.
 const ORIGINAL_WAIT_MS: u64 = 5000;
 
@@ -74,6 +80,7 @@ pub struct Survey {
     cluster_exists: bool,
     peers: Peers,
     clones: Clones,
+    rivals: Rivals,
     rejections: BTreeMap<NodeId, PeerRejection>,
     /// When this member last had a leader.
     led_ms: Option<u64>,
@@ -82,7 +89,7 @@ pub struct Survey {
     /// See [`Stall::LeftOut`].
     left_out_at: Option<String>,
     rollback: Option<Rollback>,
-    /// A member that has forced a new cluster calls from elsewhere than its address.
+    /// A forced successor of this cluster was met elsewhere than at the address of a member.
     forced: Option<Suspicion>,
     /// The founding time of the history to which this member has yielded.
     superseded_by: Option<u64>,
@@ -92,6 +99,8 @@ pub struct Survey {
 /// A fence that waits for more evidence.
 #[derive(Debug)]
 struct Suspicion {
+    /// The member that was forced. If its original answers, the successor is a copy.
+    original: NodeId,
     fence: Fence,
     since_ms: u64,
     latest_ms: u64,
@@ -117,6 +126,7 @@ impl Survey {
             cluster_exists: false,
             peers: Peers::default(),
             clones: Clones::default(),
+            rivals: Rivals::default(),
             rejections: BTreeMap::new(),
             led_ms: None,
             displaced_ms: None,
@@ -157,8 +167,23 @@ impl Survey {
     }
 
     /// To be stored when it changes.
-    pub fn lineage(&self) -> Lineage {
-        self.settings.lineage
+    pub fn lineage(&self) -> &Lineage {
+        &self.settings.lineage
+    }
+
+    /// The addresses at which another cluster serves that may get the clients of this one.
+    pub fn rivals(&self) -> Vec<String> {
+        self.rivals.addresses()
+    }
+
+    /// Whether `RAFT_RESTORE` is set in a cluster that began without a backup.
+    pub fn is_restore_ignored(&self) -> bool {
+        self.settings.names_backup && self.settings.lineage.family == Some(self.settings.cluster_id)
+    }
+
+    /// Whether the member is known to lack entries that it acknowledged.
+    pub(crate) fn is_rolled_back(&self) -> bool {
+        self.rollback.as_ref().is_some_and(|one| one.confirmed_ms.is_some())
     }
 
     /// Why the member exits, once that is decided.
@@ -168,6 +193,11 @@ impl Survey {
 
     /// `address` did not answer.
     pub fn on_silence(&mut self, address: &str) {
+        self.rivals.forget(address);
+        self.forget_answer(address);
+    }
+
+    fn forget_answer(&mut self, address: &str) {
         self.pending.remove(address);
         self.left_out_at.take_if(|at| at == address);
         self.peers.forget(address);
@@ -191,13 +221,13 @@ impl Survey {
     pub fn check(&mut self, local: &Local) {
         let Local { now_ms, log, .. } = local;
         self.peers.retain(log, *now_ms);
+        self.rivals.expire(*now_ms);
         if log.has_leader {
             self.led_ms = Some(*now_ms);
         }
         let peers = &self.peers;
-        self.forced.take_if(|Suspicion { fence, latest_ms, .. }| {
-            let original = fence.witness.as_ref().and_then(|witness| peers.get(witness.id));
-            original.is_some() || now_ms - *latest_ms > SETTLE_MS
+        self.forced.take_if(|Suspicion { original, latest_ms, .. }| {
+            peers.get(*original).is_some() || now_ms - *latest_ms > SETTLE_MS
         });
         if self.verdict.is_none() {
             self.verdict =
@@ -262,13 +292,16 @@ impl Survey {
             targets: BTreeSet::new(),
             family: settings.lineage.family,
             is_founder: settings.is_founder,
-            left: settings.forced.iter().flat_map(|forced| &forced.left).copied().collect(),
-            forced_at: settings.forced.as_ref().map(|forced| forced.first),
+            ancestry: settings.lineage.ancestry.clone(),
+            names_backup: settings.names_backup,
+            revision: local.revision,
+            voters: log.config.voters.clone(),
+            reached: self.peers.ids(),
             directory: settings.directory.digest(),
             process: settings.process,
             founded_ms: settings.lineage.founded_ms,
             superseded_by: self.superseded_by,
-            is_rolled_back: self.rollback.as_ref().is_some_and(|one| one.confirmed_ms.is_some()),
+            is_rolled_back: self.is_rolled_back(),
             is_unused: local.is_unused(),
             leads: log.leads,
             has_leader: Some(log.has_leader && log.is_counted),

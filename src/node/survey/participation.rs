@@ -53,7 +53,14 @@ impl Survey {
         let name = |id| log.peers.get(id).cloned().unwrap_or_else(|| format!("member {id}"));
         let silent: Vec<_> = log.config.voters.iter().filter(is_silent).map(name).collect();
         let has_data = log.has_history();
+        let own = self.settings.id;
+        let is_stuck = self.is_rolled_back()
+            && !is_quorum(&log.config, |voter| self.peers.get(voter).is_some());
         Some(match (&self.left_out_at, self.settings.formation) {
+            _ if log.has_leader && is_stuck => Stall::RolledBack {
+                own,
+                silent: log.config.voters.iter().filter(is_silent).copied().collect(),
+            },
             _ if log.has_leader || self.verdict.is_some() => return None,
             (Some(address), _) => Stall::LeftOut(address.clone()),
             _ if self.is_displaced(log) => Stall::Displaced,

@@ -75,6 +75,10 @@ impl Peers {
         self.reports.values().find(|report| report.id == id)
     }
 
+    pub(super) fn ids(&self) -> BTreeSet<NodeId> {
+        self.reports.values().map(|report| report.id).collect()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.reports.is_empty() && self.unsurveyed.is_empty()
     }

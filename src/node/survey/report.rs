@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::raft::{Configuration, DirectoryId, EntryId, Index, NodeId};
+use crate::storage::Ancestry;
+use crate::testpoints::mutate;
 
 /// The index of the first leader's entry, or of the backup with which a cluster begins. Empty
 /// directories can reach this index by themselves.
@@ -87,10 +89,16 @@ pub struct Report {
     pub family: Option<u64>,
     /// Whether its settings list it as an initial member.
     pub is_founder: bool,
-    /// The clusters that it has left by forcing a new one.
-    pub left: Vec<u64>,
-    /// The first entry of the cluster that it forced.
-    pub forced_at: Option<EntryId>,
+    /// The forces and the restore that led to its cluster.
+    pub ancestry: Ancestry,
+    /// Whether it runs with `RAFT_RESTORE`.
+    pub names_backup: bool,
+    /// The revision of its store. Zero from a release before 0.5.0.
+    pub revision: i64,
+    /// The voters of its configuration. Releases before 0.5.0 list none.
+    pub voters: BTreeSet<NodeId>,
+    /// The peers that answer its surveys. Releases before 0.5.0 list none.
+    pub reached: BTreeSet<NodeId>,
     /// Its data directory.
     pub directory: DirectoryId,
     /// The random number of this process.
@@ -141,8 +149,11 @@ impl Report {
             targets: BTreeSet::new(),
             family: None,
             is_founder: false,
-            left: Vec::new(),
-            forced_at: None,
+            ancestry: Ancestry::default(),
+            names_backup: false,
+            revision: 0,
+            voters: BTreeSet::new(),
+            reached: BTreeSet::new(),
             directory: DirectoryId::default(),
             process: 0,
             founded_ms: 0,
@@ -165,7 +176,7 @@ impl Report {
         }
     }
 
-    pub(super) fn is_inquiry(&self) -> bool {
+    pub(crate) fn is_inquiry(&self) -> bool {
         self.cluster_id == NO_CLUSTER
     }
 
@@ -193,9 +204,35 @@ impl Report {
         known.any(|(id, one)| other.directory_of(id) == Some(one) && is_real(id, one))
     }
 
-    /// Whether this member forced its cluster from that of `other`.
+    /// Whether the cluster of this member was forced from that of `other`.
     pub(super) fn has_left(&self, other: &Self) -> bool {
-        self.left.contains(&other.cluster_id)
+        self.ancestry.force_from(other.cluster_id).is_some()
+    }
+
+    /// Whether the two histories began together. Many clusters have the same id, but a history
+    /// keeps its founding time through every force and rebuild.
+    pub(super) fn was_founded_with(&self, other: &Self) -> bool {
+        // Release 0.1.0 recorded no time.
+        self.founded_ms == other.founded_ms
+            && (self.founded_ms != 0 || self.shares_a_directory(other))
+    }
+
+    /// Whether its cluster began without data, and so was neither restored, imported nor forced.
+    pub(crate) fn began_empty(&self) -> bool {
+        self.family == Some(self.cluster_id)
+    }
+
+    /// Whether the member `id` has run in its cluster.
+    pub(crate) fn has_met(&self, id: NodeId) -> bool {
+        self.directories.contains_key(&id)
+            || self.started.contains(&id)
+            || self.removed.contains(&id)
+    }
+
+    /// A cluster without a quorum displaces nobody.
+    pub(crate) fn has_quorum(&self) -> bool {
+        mutate!(MinorityDisplaces => return self.has_history());
+        self.has_leader == Some(true) || self.leads
     }
 
     /// False if `id` is certainly not in its configuration.

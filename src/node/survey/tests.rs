@@ -24,24 +24,33 @@ fn survey(member: u64, founded_ms: u64, directories: [u64; 3]) -> (Survey, Local
     let config = Configuration::of_voters([1, 2, 3].map(id));
     let last = EntryId { term: Term(1), index: Index(9) };
     let members = (1..=3).map(|at| (id(at), address(at))).collect();
-    let log = LogView { last, members, committed_config: config, ..LogView::default() };
+    let log = LogView {
+        last,
+        members,
+        config: config.clone(),
+        committed_config: config,
+        ..LogView::default()
+    };
     let settings = Settings {
         id: id(member),
         address: address(member),
         cluster_id: 7,
         is_founder: true,
         is_launched: false,
-        forced: None,
+        names_backup: false,
         imported: None,
         directory: met[&id(member)],
         process: member,
-        lineage: Lineage { founded_ms, family: Some(7) },
+        lineage: Lineage { founded_ms, family: Some(7), ..Lineage::default() },
         initial: BTreeSet::new(),
         configured: (1..=3).map(address).collect(),
         formation: Formation::Majority,
         forms_at_once: false,
     };
-    (Survey::new(settings, &log), Local { now_ms: 0, log, met, is_store_unused: false })
+    (
+        Survey::new(settings, &log),
+        Local { now_ms: 0, log, met, is_store_unused: false, revision: 9 },
+    )
 }
 
 /// The reasons of both to stop.
@@ -115,8 +124,8 @@ fn members_are_compared_only_at_their_listed_address() {
 fn left_member_knows_whether_it_has_entries_beyond_the_fork() {
     let left = report(3, 100, [11, 12, 13]);
     for (index, newer) in [(9, Newer::Here), (10, Newer::There)] {
-        let forced_at = Some(EntryId { term: Term(2), index: Index(index) });
-        let forced = Report { forced_at, ..report(1, 100, [11, 0, 0]) };
+        let mut forced = forced(1, 500, 1);
+        forced.ancestry.forces[0].first = EntryId { term: Term(2), index: Index(index) };
         assert_eq!(compare::newer(FenceReason::ClusterLeft, &left, &forced), newer);
     }
 }
@@ -137,4 +146,73 @@ fn newer_side_is_named_only_within_one_history() {
     ] {
         assert_eq!(compare::newer(FenceReason::Superseded, &old, &witness), newer, "{case}");
     }
+}
+
+/// The leader of a cluster that the member `by` has forced from cluster 7.
+fn forced(by: u64, at_ms: u64, voters: u64) -> Report {
+    let forces = vec![Force { left: 7, by: id(by), first: EntryId::default(), at_ms }];
+    Report {
+        cluster_id: at_ms,
+        ancestry: Ancestry { restore: None, forces },
+        voters: (1..=voters).map(id).collect(),
+        leads: true,
+        ..report(by, 100, [11, 12, 13])
+    }
+}
+
+#[test]
+fn exactly_one_of_two_forced_clusters_yields() {
+    for (yields, stands, case) in [
+        (forced(1, 500, 1), forced(2, 600, 1), "the later decision stands"),
+        (forced(1, 500, 3), forced(2, 600, 3), "also between grown clusters"),
+        (forced(2, 600, 1), forced(1, 500, 3), "a sole voter yields"),
+        (forced(1, 600, 1), forced(1, 500, 1), "a repeated force yields"),
+        (forced(1, 600, 1), Report { leads: false, ..forced(1, 500, 2) }, "even to a remnant"),
+    ] {
+        assert_eq!(stops(&yields, &stands), [Some(FenceReason::ClusterLeft), None], "{case}");
+    }
+    let remnant = Report { leads: false, ..forced(1, 500, 3) };
+    assert_eq!(stops(&forced(2, 600, 1), &remnant), [None, None]);
+}
+
+#[test]
+fn successor_without_a_record_counts_only_with_the_same_founding_time() {
+    for (founded_ms, is_left) in [(100, true), (50, false)] {
+        let (mut survey, mut local) = survey(2, 100, [11, 12, 13]);
+        local.log.peers = local.log.members.clone();
+        let rebuilt = Report { cluster_id: 8, ..report(1, founded_ms, [21, 0, 0]) };
+        let rebuilt = Report { is_founder: false, ..rebuilt };
+        survey.on_report(&local, Source::Asked("node1:5001"), &rebuilt);
+        assert_eq!(survey.verdict().is_some(), is_left);
+    }
+}
+
+#[test]
+fn only_a_restore_of_most_voters_stops_the_old_cluster() {
+    let old = report(3, 100, [11, 12, 13]);
+    let restored =
+        |directories| Report { cluster_id: 8, leads: true, ..report(1, 200, directories) };
+    assert_eq!(stops(&old, &restored([21, 0, 0])), [None, None]);
+    assert_eq!(stops(&old, &restored([21, 22, 0])), [Some(FenceReason::Replaced), None]);
+}
+
+#[test]
+fn second_restore_of_a_file_yields_only_with_fewer_writes_and_beside_a_leftover_variable() {
+    let restored = |revision: i64, writes, report| {
+        let ancestry =
+            Ancestry { restore: Some(RestorePoint { hash: 1, revision }), forces: Vec::new() };
+        Report {
+            cluster_id: revision.cast_unsigned(),
+            revision: revision + writes,
+            ancestry,
+            ..report
+        }
+    };
+    let first =
+        |names_backup| Report { names_backup, ..restored(50, 5, report(3, 100, [11, 12, 13])) };
+    let second =
+        |writes| Report { leads: true, ..restored(90, writes, report(1, 200, [21, 22, 0])) };
+    assert_eq!(stops(&second(4), &first(true)), FIRST_YIELDS);
+    assert_eq!(stops(&second(5), &first(true)), [None, Some(FenceReason::Replaced)]);
+    assert_eq!(stops(&second(0), &first(false)), [None, Some(FenceReason::Replaced)]);
 }

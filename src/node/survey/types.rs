@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::raft::{DirectoryId, EntryId, NodeId};
-use crate::storage::{Fence, NewCluster};
+use crate::storage::{self, Ancestry, Disk, Fence};
 
 use super::bootstrap::Formation;
 use super::report::LogView;
@@ -19,14 +19,20 @@ pub enum Stall {
         silent: Vec<String>,
         has_data: bool,
     },
-    /// The member at this address has a leader in the same cluster, and does not list it.
+    /// The member at this address has a leader, and its cluster does not expect this member.
     LeftOut(String),
     /// It has no leader, and another cluster has taken the place of its own.
     Displaced,
+    /// This member was rolled back, and the other voters that answer are too few to rebuild it.
+    RolledBack {
+        own: NodeId,
+        silent: Vec<NodeId>,
+    },
 }
 
 /// The settings of this process, fixed at its start.
 #[derive(Clone, Debug)]
+#[allow(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Settings {
     /// This member.
     pub id: NodeId,
@@ -39,8 +45,8 @@ pub struct Settings {
     /// It runs with etcd's flags: its id stands for its name, and its list of initial members may
     /// be as old as the cluster.
     pub is_launched: bool,
-    /// The cluster that it has forced, if any.
-    pub forced: Option<NewCluster>,
+    /// See [`Report::names_backup`](super::Report::names_backup).
+    pub names_backup: bool,
     /// The end of etcd's log, if its history began with an import.
     pub imported: Option<EntryId>,
     /// Its data directory.
@@ -61,12 +67,23 @@ pub struct Settings {
 }
 
 /// Where a history comes from. Members that have met copy it from each other, and store it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lineage {
     /// See [`Report::founded_ms`](super::Report::founded_ms).
     pub founded_ms: u64,
     /// See [`Report::family`](super::Report::family).
     pub family: Option<u64>,
+    /// See [`Report::ancestry`](super::Report::ancestry).
+    pub ancestry: Ancestry,
+}
+
+impl Lineage {
+    /// Stores the lineage of the cluster `cluster_id`, durably.
+    pub fn write<D: Disk>(&self, disk: &D, cluster_id: u64) -> Result<(), storage::Error> {
+        self.ancestry.write(disk, cluster_id)?;
+        storage::FOUNDED.write(disk, self.founded_ms)?;
+        storage::FAMILY.write(disk, self.family.unwrap_or_default())
+    }
 }
 
 /// The state of a member at one moment.
@@ -80,6 +97,8 @@ pub struct Local {
     pub met: BTreeMap<NodeId, DirectoryId>,
     /// Whether no client has ever changed its store.
     pub is_store_unused: bool,
+    /// The revision of its store.
+    pub revision: i64,
 }
 
 impl Local {
@@ -129,6 +148,8 @@ pub enum Verdict {
 pub enum Finding {
     /// It belongs to another cluster.
     Stranger,
+    /// It serves a second cluster that has a common past with this one.
+    Rival,
     /// It serves a copy of this member's directory.
     Clone,
     /// It has forced a new cluster, and is not at its member's address.

@@ -36,6 +36,8 @@ pub enum Cause {
     /// The directory was set up for the backup with this fingerprint, and `RAFT_RESTORE` is unset.
     HalfRestored(u64),
     HalfReplayed,
+    /// `RAFT_RESTORE` is set, and the directory belongs to a cluster that began empty.
+    RestoreIgnored,
 
     // The cluster.
     /// Empty members would form a cluster without asking this member for its data.
@@ -53,6 +55,16 @@ pub enum Cause {
         wait: Wait,
         failures: Vec<String>,
     },
+    /// The member at this address is in a cluster that was forced from the same history.
+    AlreadyForced(String),
+    /// Too few initial members have agreed on the revision of a restore.
+    Restoring {
+        failures: Vec<String>,
+    },
+    /// The cluster still hears from the member in `RAFT_REPLACES`, and this node does not.
+    ReplacedMemberRuns(NodeId),
+    /// A second cluster serves at this address.
+    Rival(String),
     /// The member runs, and does not serve.
     Stalled(Stall),
     Removed,
@@ -127,7 +139,7 @@ impl Cause {
         }
     }
 
-    pub(crate) fn into_error(self, config: &NodeConfig) -> StartError {
+    pub fn into_error(self, config: &NodeConfig) -> StartError {
         let why = self.explain(config);
         let variable = match self {
             Self::Fenced(_, fence) => return StartError::Fenced(fence),
@@ -139,11 +151,11 @@ impl Cause {
             Self::RemovedFromEtcd => return StartError::RemovedFromEtcd,
             Self::Reverted { .. } => return super::import::refusal(format!("this member {why}")),
             Self::ForeignVolume(_) => "RAFT_POD_VOLUME",
-            Self::HalfReplayed => "RAFT_RESTORE",
+            Self::HalfReplayed | Self::RestoreIgnored => "RAFT_RESTORE",
             Self::Unawaited if config.pod.is_some() => "RAFT_JOIN",
             Self::Unawaited => "RAFT_BOOTSTRAP",
             Self::Stray(stray) if stray.is_in_own_directory() => "RAFT_DATA_DIR",
-            Self::UnconfirmedImport { .. } => "RAFT_FORCE_NEW_CLUSTER",
+            Self::UnconfirmedImport { .. } | Self::AlreadyForced(_) => "RAFT_FORCE_NEW_CLUSTER",
             _ => "RAFT_ETCD_DATA_DIR",
         };
         StartError::File { variable, why }

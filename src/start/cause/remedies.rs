@@ -1,7 +1,7 @@
 //! The remedy for each cause. None deletes data, and none lets an empty member form a cluster while
 //! there may be data.
 
-use crate::config::NodeConfig;
+use crate::config::{BootstrapPolicy, NodeConfig};
 use crate::net::address::HostPort;
 use crate::node::survey::Stall;
 use crate::raft::NodeId;
@@ -9,195 +9,248 @@ use crate::start::error::NewClusterError;
 use crate::start::join::{Declined, Why};
 use crate::start::pod::Wait;
 use crate::start::remedy::Action::{
-    self, AddMember, Confirm, Correct, DeleteFence, EmptyEtcdDirectory, Force, JoinNewMembers,
-    JoinOnly, MoveDataAway, MoveEtcdFilesAway, MoveImportAway, NameMembersWithData, OnAllMembers,
-    RemoveMembers, RestoreBackup, Revert, RunEtcd, Set, StartAgain, StartOthers, Stop, Swap,
-    TakeId, Unset,
+    self, AddMember, AlignRestore, AllowBootstrap, Confirm, Correct, DeleteFence,
+    EmptyEtcdDirectory, ForbidBootstrap, Force, ImportStaleFiles, JoinNewMembers, JoinOnly,
+    ListPresentMembers, MoveDataAway, MoveEtcdFilesAway, MoveImportAway, NameMembersWithData,
+    OnAllMembers, OverrideAddresses, RemoveMembers, RequestCode, RestoreBackup, RestoreDatabase,
+    Revert, RevertAll, RunEtcd, StartAgain, StartAll, StartOthers, Stop, StopAll, Swap, TakeId,
+    Unset, UpdateAddress,
 };
-use crate::start::remedy::{Deployment, Remedy};
+use crate::start::remedy::{Correction, Deployment, Party, Remedy, Variable, When};
 use crate::start::stray::Stray;
 use crate::storage::{Fence, FenceReason};
+use crate::testpoints::mutate;
 
 use super::Cause;
 use super::text::is_outdated;
 
-const FORCE: &str = "RAFT_FORCE_NEW_CLUSTER";
-const IF_MAJORITY_IS_LOST: &str = "If a majority is lost for good";
-const IF_NEWEST_SURVIVOR: &str = "If a majority is lost for good or was rolled back, and no other \
-    member has a later entry (the higher term counts, then the higher index)";
-const IF_NO_DATA: &str = "If no member has the data";
-const IF_ELSEWHERE: &str = "If members with data run at other addresses";
-const IF_IMPORT_IS_LOST: &str =
-    "If the member that imported etcd's data was lost before it sent them";
 const FROM_ETCD: &str = "docs/from-etcd.md";
 
 impl Cause {
-    #[allow(clippy::too_many_lines, reason = "a table")]
+    /// A member that has `RAFT_RESTORE` never advises a restore: it names what that restore lacks.
     pub fn remedy(&self, config: &NodeConfig) -> Remedy {
+        let mut remedy = self.usual_remedy(config);
+        mutate!(RestoreAdvisesRestore => return remedy);
+        let restore = remedy.choices.iter().position(|choice| choice.actions == [RestoreBackup]);
+        if let Some(at) = restore.filter(|_| config.restore.is_some()) {
+            remedy.choices.splice(at..=at, self.missing_restore_steps(config).choices);
+        }
+        remedy
+    }
+
+    fn missing_restore_steps(&self, config: &NodeConfig) -> Remedy {
+        let mut steps = Vec::new();
+        steps.extend(config.force_new_cluster.map(|_| Unset(Variable::Force)));
+        steps.extend((config.bootstrap == BootstrapPolicy::Never).then_some(AllowBootstrap));
+        steps.extend(
+            (config.peers.is_empty() && config.pod.is_none()).then_some(ListPresentMembers),
+        );
+        let anew = on_all(vec![MoveDataAway, AlignRestore]);
+        match self {
+            _ if !steps.is_empty() => Remedy::of(When::ToFinishRestore, on_all(steps)),
+            Self::Restoring { .. } | Self::Stalled(Stall::Founders(_)) if config.pod.is_none() => {
+                Remedy::of(When::InitialMemberIsGone, on_all(vec![ListPresentMembers]))
+                    .or(When::RestoreSettingsDiffer, anew)
+            }
+            _ => Remedy::of(When::ToFinishRestore, anew),
+        }
+    }
+
+    #[allow(clippy::too_many_lines, reason = "a table")]
+    fn usual_remedy(&self, config: &NodeConfig) -> Remedy {
         let configured = || config.other_members().iter().map(ToString::to_string).collect();
         let or_lost = |remedy: Remedy| {
-            remedy.or(IF_MAJORITY_IS_LOST, [Force]).or(IF_NO_DATA, [RestoreBackup])
+            remedy.or(When::MajorityIsLost, [Force]).or(When::NoMemberHasData, [RestoreBackup])
         };
         match self {
             Self::Fenced(_, fence) => after_fence(config, fence),
-            Self::Damaged(_) => Remedy::of("If other members have the data", [NameMembersWithData])
-                .or("If you have a whole copy of the directory", [Correct("bring it back")])
-                .or(IF_NO_DATA, [RestoreBackup]),
+            Self::Damaged(_) => Remedy::of(When::OthersHaveData, [NameMembersWithData])
+                .or(When::CopyExists, [Correct(Correction::WholeCopy)])
+                .or(When::NoMemberHasData, [RestoreBackup]),
             Self::Foreign { .. } => {
-                let undo = Correct(
-                    "put RAFT_NODE_ID, RAFT_CLUSTER_TOKEN and the ids in RAFT_PEERS back to what \
-                     they were when the directory was formed",
-                );
-                Remedy::of("", [undo, JoinNewMembers])
-                    .or(
-                        "If this member is to do without its data",
-                        Action::rejoin(config, configured()),
-                    )
+                let undo = Correct(Correction::IdentitySettings);
+                Remedy::of(When::Always, [undo, JoinNewMembers])
+                    .or(When::ToDropData, Action::rejoin(config, configured()))
                     .see("docs/membership.md")
             }
-            Self::ForeignVolume(_) => {
-                Remedy::of("", [Correct("move the claims back to that namespace and release")])
-                    .or("To move or copy a cluster", [RestoreBackup])
-            }
+            Self::ForeignVolume(_) => Remedy::of(When::Always, [Correct(Correction::ClaimsPlace)])
+                .or(When::ToMoveCluster, [RestoreBackup]),
             Self::Force(NewClusterError::NoData { .. }) => {
-                Remedy::of("To start a new member", [Unset(FORCE)])
-                    .or("Otherwise", [Correct("correct RAFT_DATA_DIR")])
+                Remedy::of(When::ToStartNewMember, [Unset(Variable::Force)])
+                    .or(When::Otherwise, [Correct(Correction::DataDir)])
             }
             Self::Force(NewClusterError::Emptied { .. }) => {
-                Remedy::of("If it does not know the members that have data", [NameMembersWithData])
+                Remedy::of(When::DataIsUnlisted, [NameMembersWithData])
             }
             Self::Force(NewClusterError::Unconfirmed { confirmed, state, .. }) => {
                 confirm(format!("{confirmed}-{state:08x}"))
             }
             Self::UnconfirmedImport { code, .. } => confirm(code.clone()),
-            Self::Force(NewClusterError::Quorum { .. }) => Remedy::of("", [StartAgain]).or(
-                "To continue without them all the same",
-                [Stop("stop them for good"), Set(FORCE, "true".into())],
-            ),
-            Self::HalfRestored(_) | Self::HalfReplayed => Remedy::of(
-                "",
-                [Correct("set RAFT_RESTORE and any RAFT_RESTORE_BUMP_REVISION as they were")],
-            )
-            .or("To give the restore up", [MoveDataAway]),
-            Self::Unawaited if config.pod.is_some() => Remedy::of(
-                "",
-                [Correct("scale with the chart's value `replicas`, and not with `kubectl scale`")],
-            ),
-            Self::Unawaited => {
-                Remedy::of("", [OnAllMembers(vec![Set("RAFT_BOOTSTRAP", "never".into())])])
-                    .see("\"Scaling\" in deploy/README.md")
+            Self::Force(NewClusterError::Quorum { .. }) => Remedy::of(When::Always, [StartAgain])
+                .or(When::ToForceAnyway, [Stop(Party::OtherVoters), RequestCode]),
+            Self::AlreadyForced(at) => {
+                Remedy::of(When::ToJoinOtherCluster, Action::rejoin(config, vec![at.clone()]))
+                    .or(When::ToKeepThisCopy, [Stop(Party::OtherCluster), RequestCode])
             }
-            Self::Unlisted => Remedy::of("", [AddMember]),
+            Self::RestoreIgnored => {
+                Remedy::of(When::ToFinishRestore, on_all(vec![MoveDataAway, AlignRestore]))
+                    .or(When::ToKeepThisCluster, [Unset(Variable::Restore), StartAgain])
+            }
+            Self::Restoring { .. } => Remedy::of(When::Always, [StartOthers])
+                .or(When::DataIsElsewhere, [NameMembersWithData])
+                .or(When::NoMemberHasData, [RestoreBackup]),
+            Self::ReplacedMemberRuns(_) => {
+                Remedy::of(When::ToReplace, [Stop(Party::ReplacedMember)])
+                    .or(When::Otherwise, [Unset(Variable::Replaces), StartAgain])
+            }
+            Self::Rival(at) => Remedy::of(When::ToKeepThisCluster, [Stop(Party::OtherCluster)])
+                .or(When::ToJoinOtherCluster, Action::rejoin(config, vec![at.clone()]))
+                .see("\"Two clusters\" in docs/recovery.md"),
+            Self::Stalled(Stall::RolledBack { own, silent }) if silent.is_empty() => {
+                Remedy::of(When::Always, [RemoveMembers(vec![own.get()])])
+                    .see("\"A rolled-back volume\" in docs/recovery.md")
+            }
+            Self::Stalled(Stall::RolledBack { silent, .. }) => {
+                let remove = RemoveMembers(silent.iter().copied().map(NodeId::get).collect());
+                Remedy::of(When::Always, [StartOthers]).or(When::MissingDataIsLost, [remove])
+            }
+            Self::HalfRestored(_) | Self::HalfReplayed => {
+                Remedy::of(When::Always, [Correct(Correction::RestoreSettings)])
+                    .or(When::ToAbandonRestore, [MoveDataAway])
+            }
+            Self::Unawaited if config.pod.is_some() => {
+                Remedy::of(When::Always, [Correct(Correction::Scaling)])
+            }
+            Self::Unawaited => Remedy::of(When::Always, [OnAllMembers(vec![ForbidBootstrap])])
+                .see("\"Scaling\" in deploy/README.md"),
+            Self::Unlisted => Remedy::of(When::Always, [AddMember]),
+            Self::NotAccepted { refused: Some((by, Why::OtherAddress(id))), .. } => {
+                Remedy::of(When::HasMoved, [UpdateAddress(*id)])
+                    .or(When::ForNewMember, as_new_member(config, None, vec![by.to_string()]))
+            }
             Self::NotAccepted { refused: Some((by, why)), .. } => {
-                Remedy::of("If that is the cluster to join", after_refusal(config, by, *why))
-                    .or("Otherwise", [StartOthers])
+                Remedy::of(When::IsClusterToJoin, after_refusal(config, by, *why))
+                    .or(When::Otherwise, [StartOthers])
             }
-            Self::NotAccepted { .. } => {
-                or_lost(Remedy::of("", [StartOthers]).or(IF_ELSEWHERE, [NameMembersWithData]))
-            }
+            Self::NotAccepted { .. } => or_lost(
+                Remedy::of(When::Always, [StartOthers])
+                    .or(When::DataIsElsewhere, [NameMembersWithData]),
+            ),
             Self::Declined(by, Declined { why: why @ Why::AddressInUse(_), .. }) => {
-                Remedy::of("To have that member rebuilt here", after_refusal(config, by, *why))
-                    .or("Otherwise", [Correct("choose another address")])
+                Remedy::of(When::ToRebuildHere, after_refusal(config, by, *why))
+                    .or(When::Otherwise, [Correct(Correction::OwnAddress)])
             }
             Self::Declined(_, Declined { why: Why::TooOld | Why::Other, .. }) => Remedy::default(),
-            Self::Declined(by, declined) => Remedy::of("", after_refusal(config, by, declined.why)),
-            Self::Stalled(Stall::NoLeader { has_data: true, .. }) => {
-                Remedy::of("", [StartOthers]).or(IF_MAJORITY_IS_LOST, [Force])
+            Self::Declined(by, declined) => {
+                Remedy::of(When::Always, after_refusal(config, by, declined.why))
             }
-            Self::Stalled(Stall::LeftOut(at)) => Remedy::of(
-                "If that is the cluster to join",
-                as_new_member(config, None, vec![at.clone()]),
-            )
-            .or("Otherwise", [Correct("correct the address")]),
+            Self::Stalled(Stall::NoLeader { has_data: true, .. }) => {
+                let mut remedy = Remedy::of(When::Always, [StartOthers]);
+                if config.pod.is_none() {
+                    remedy = remedy.or(When::AddressesHaveChanged, on_all(vec![OverrideAddresses]));
+                }
+                remedy.or(When::MajorityIsLost, [Force])
+            }
+            Self::Stalled(Stall::LeftOut(at)) => {
+                Remedy::of(When::IsClusterToJoin, as_new_member(config, None, vec![at.clone()]))
+                    .or(When::AddressIsWrong, [Correct(Correction::PeerAddress)])
+                    .or(When::Otherwise, [StartOthers])
+            }
             Self::Stalled(Stall::NoData | Stall::Founders(_) | Stall::NoLeader { .. }) => {
-                let remedy = Remedy::of("", [StartOthers]).or(IF_ELSEWHERE, [NameMembersWithData]);
+                let remedy = Remedy::of(When::Always, [StartOthers])
+                    .or(When::DataIsElsewhere, [NameMembersWithData]);
                 if config.etcd_data_dir.is_none()
                     || matches!(self, Self::Stalled(Stall::Founders(_)))
                 {
                     return or_lost(remedy);
                 }
-                or_lost(remedy.or(IF_IMPORT_IS_LOST, [OnAllMembers(vec![MoveImportAway])]))
+                or_lost(remedy.or(When::ImportIsLost, [OnAllMembers(vec![MoveImportAway])]))
             }
-            Self::Pod { wait: Wait::Deletion, .. } => Remedy::of(
-                "The pod joins as a new member in two minutes. For that to happen now",
-                [StartAgain],
-            ),
+            Self::Pod { wait: Wait::Deletion, .. } => Remedy::of(When::ToJoinNow, [StartAgain]),
             Self::Pod { wait: Wait::Answers(_) | Wait::Cluster, .. } if config.awaits_import() => {
-                Remedy::of("", [StartOthers]).or(
-                    "If no pod has any",
-                    [Correct("set fullnameOverride to the name of Bitnami's StatefulSet")],
-                )
+                Remedy::of(When::Always, [StartOthers])
+                    .or(When::NoPodHasEtcdData, [Correct(Correction::StatefulSetName)])
+                    .or(When::NoMemberHasData, [RestoreBackup])
             }
-            Self::Pod { .. } => or_lost(Remedy::of("", [StartOthers])),
-            Self::Importer { .. } => Remedy::of("If that member is down", [StartOthers]),
+            Self::Pod { .. } => or_lost(Remedy::of(When::Always, [StartOthers])),
+            Self::Importer { .. } => Remedy::of(When::ImporterIsDown, [StartOthers]),
             Self::Stalled(Stall::Displaced) => {
-                Remedy::of("If an address is wrong", [Correct("correct it")])
-                    .or("To join the other cluster", Action::rejoin(config, configured()))
+                Remedy::of(When::AddressIsWrong, [Correct(Correction::PeerAddress)])
+                    .or(When::ToJoinOtherCluster, Action::rejoin(config, configured()))
+                    .or(When::ToKeepThisCluster, [StartOthers])
+                    .or(When::MajorityIsLost, [Force])
                     .see("\"Another cluster\" in docs/recovery.md")
             }
             // The next start of the pod names the step.
             Self::Removed if config.pod.is_some() => Remedy::default(),
             Self::Removed | Self::RemovedFromEtcd => {
-                Remedy::of("To use this machine again", as_new_member(config, None, configured()))
+                Remedy::of(When::ToReuseMachine, as_new_member(config, None, configured()))
             }
             Self::Stray(stray) => beside_stray_data(config, stray).see(FROM_ETCD),
-            Self::EtcdHasData(at) => Remedy::of("", [Correct("mount the member's volume"), Swap])
-                .or("If the volume is lost", [JoinOnly(vec![at.to_string()]), StartAgain])
-                .see(FROM_ETCD),
-            Self::EtcdRuns => Remedy::of("", [Stop("stop etcd")]),
-            Self::EtcdRanAgain => Remedy::of(
-                "To serve what is in etcd's directory",
-                [OnAllMembers(vec![MoveImportAway])],
-            )
-            .or("To continue without it", [OnAllMembers(vec![MoveEtcdFilesAway])]),
-            Self::TwoSources => {
-                let other =
-                    if config.restore.is_some() { Unset("RAFT_RESTORE") } else { MoveImportAway };
-                Remedy::of("To import them", [other]).or("Otherwise", [MoveEtcdFilesAway])
+            Self::EtcdHasData(at) => {
+                Remedy::of(When::Always, [Correct(Correction::MissingVolume), Swap])
+                    .or(When::VolumeIsLost, [JoinOnly(vec![at.to_string()]), StartAgain])
+                    .see(FROM_ETCD)
             }
-            Self::UnreadableRecord(_) => Remedy::of(
-                "If this user may not read the file",
-                [Correct("give the directory to this user with `chown -R`")],
-            )
-            .see(FROM_ETCD),
-            Self::Crossed(_) => Remedy::of("", [Correct("mount each member's own volume")]),
+            Self::EtcdRuns => Remedy::of(When::Always, [Stop(Party::Etcd)]),
+            Self::EtcdRanAgain => {
+                Remedy::of(When::ToServeEtcdData, [OnAllMembers(vec![MoveImportAway])])
+                    .or(When::ToDropEtcdData, [OnAllMembers(vec![MoveEtcdFilesAway])])
+            }
+            Self::TwoSources => {
+                let other = if config.restore.is_some() {
+                    Unset(Variable::Restore)
+                } else {
+                    MoveImportAway
+                };
+                Remedy::of(When::ToImport, [other]).or(When::Otherwise, [MoveEtcdFilesAway])
+            }
+            Self::UnreadableRecord(_) => {
+                Remedy::of(When::FileIsUnreadable, [Correct(Correction::Ownership)]).see(FROM_ETCD)
+            }
+            Self::Crossed(_) => Remedy::of(When::Always, [Correct(Correction::CrossedVolumes)]),
             Self::Unswapped { missing, has_rival, .. } => {
                 let remove = RemoveMembers(missing.iter().map(|member| member.id).collect());
-                let mut remedy = Remedy::of("", [Swap]).or("Otherwise", [StartOthers]);
+                let mut remedy =
+                    Remedy::of(When::Always, [Swap]).or(When::Otherwise, [StartOthers]);
                 if *has_rival {
                     let rejoin = Action::rejoin(config, configured());
-                    remedy = remedy.or("If this copy is not the cluster's data", rejoin);
+                    remedy = remedy.or(When::CopyIsForeign, rejoin);
                 }
                 remedy
-                    .or("If the missing members' data are lost for good", [RunEtcd, remove, Swap])
-                    .or(IF_MAJORITY_IS_LOST, [Force])
+                    .or(When::MissingDataIsLost, [RunEtcd, remove, Swap])
+                    .or(When::MajorityIsLost, [Force])
                     .see(FROM_ETCD)
             }
-            Self::Outvoted => Remedy::of(
-                "To keep their data",
-                [Correct("put the same backup or volume snapshot here")],
-            )
-            .or("To keep this copy", [Set(FORCE, "true".into())])
-            .see(FROM_ETCD),
+            Self::Outvoted => {
+                Remedy::of(When::ToKeepOtherCopies, [Correct(Correction::SameSnapshot)])
+                    .or(When::ToKeepThisCopy, [RequestCode])
+                    .see(FROM_ETCD)
+            }
             Self::Reverted { at, is_outdated: true } => {
                 let actions = [EmptyEtcdDirectory, JoinOnly(vec![at.to_string()]), StartAgain];
-                Remedy::of("To return to that cluster", actions)
-                    .or("To go back to etcd", [Correct("stop and revert all members")])
-                    .see(FROM_ETCD)
+                Remedy::of(When::ToReturn, actions).or(When::ToRevert, [RevertAll]).see(FROM_ETCD)
             }
             Self::Reverted { at, is_outdated: false } => {
                 let actions = [Revert(at.to_string()), StartAgain];
-                Remedy::of("", [StartOthers]).or("If this message stays", actions).see(FROM_ETCD)
+                Remedy::of(When::Always, [StartOthers])
+                    .or(When::MessageStays, actions)
+                    .see(FROM_ETCD)
             }
-            Self::ImportLost => Remedy::of(IF_NO_DATA, [RestoreBackup])
-                .or("To import the stale files instead", [Correct("see docs/from-etcd.md")]),
+            Self::ImportLost => Remedy::of(When::NoMemberHasData, [RestoreBackup])
+                .or(When::ToImportStaleFiles, [ImportStaleFiles]),
         }
     }
 }
 
+/// All members are stopped for the `steps`, so that none acts on half of the change.
+fn on_all(steps: Vec<Action>) -> [Action; 3] {
+    [StopAll, OnAllMembers(steps), StartAll]
+}
+
 fn confirm(code: String) -> Remedy {
-    Remedy::of(IF_NEWEST_SURVIVOR, [OnAllMembers(vec![Confirm(code)]), StartAgain])
-        .or("Otherwise", [Unset(FORCE)])
+    Remedy::of(When::IsNewestSurvivor, [OnAllMembers(vec![Confirm(code)]), StartAgain])
+        .or(When::Otherwise, [Unset(Variable::Force)])
 }
 
 fn after_refusal(config: &NodeConfig, by: &HostPort, why: Why) -> Vec<Action> {
@@ -229,76 +282,51 @@ fn after_fence(config: &NodeConfig, fence: &Fence) -> Remedy {
     let contacts =
         if fence.contacts.is_empty() { witness.collect() } else { fence.contacts.clone() };
     let rejoin = Action::rejoin(config, contacts.clone());
-    let keep = |what| [Stop(what), DeleteFence];
+    let keep = |party| [Stop(party), DeleteFence];
     match fence.reason {
-        FenceReason::Emptied => Remedy::of(
-            "If that member belongs to another cluster",
-            [Correct("correct RAFT_PEERS"), MoveDataAway],
-        ),
+        FenceReason::Emptied => {
+            Remedy::of(When::WitnessIsStranger, [Correct(Correction::InitialMembers), MoveDataAway])
+        }
         FenceReason::RolledBack => Remedy::default(),
-        FenceReason::Superseded if is_outdated(fence) => Remedy::of(
-            "If the member's present directory still exists",
-            [Correct("start it with that")],
-        )
-        .or("Otherwise", rejoin)
-        .see("\"Two histories\" in docs/recovery.md"),
-        FenceReason::Superseded => Remedy::of("To keep the other history", rejoin)
-            .or("To keep this one", keep("stop the members of the other for good"))
+        FenceReason::Superseded if is_outdated(fence) => {
+            Remedy::of(When::PresentDirectoryExists, [Correct(Correction::PresentDirectory)])
+                .or(When::Otherwise, rejoin)
+                .see("\"Two histories\" in docs/recovery.md")
+        }
+        FenceReason::Superseded => Remedy::of(When::ToKeepOtherHistory, rejoin)
+            .or(When::ToKeepThisHistory, keep(Party::OtherCluster))
             .see("\"Two histories\" in docs/recovery.md"),
-        FenceReason::Contradicted => Remedy::of("", rejoin)
+        FenceReason::Contradicted => Remedy::of(When::Always, rejoin)
             .see("\"A rolled-back volume\" in docs/recovery.md for how to read those writes"),
         FenceReason::Cloned => {
-            Remedy::of("For a new member", as_new_member(config, None, contacts))
-                .or(
-                    "To use this copy",
-                    keep("stop the original for good or cut the copy off from the cluster"),
-                )
+            Remedy::of(When::ForNewMember, as_new_member(config, None, contacts))
+                .or(When::ToKeepThisCopy, keep(Party::Original))
                 .see("\"A cloned directory\" in docs/recovery.md")
         }
-        FenceReason::ClusterLeft => Remedy::of("To join it", rejoin)
-            .or(
-                "To keep the old cluster, and lose the writes of the new one",
-                keep("stop the new one for good"),
-            )
+        FenceReason::ClusterLeft => Remedy::of(When::ToJoinOtherCluster, rejoin)
+            .or(When::ToKeepOldCluster, keep(Party::OtherCluster))
             .see("\"Loss of a majority\" in docs/recovery.md"),
-        FenceReason::Replaced => Remedy::of("To join the restored cluster", rejoin)
-            .or(
-                "To undo the restore, and lose the writes since",
-                keep("stop that cluster for good"),
-            )
+        FenceReason::Replaced => Remedy::of(When::ToJoinRestoredCluster, rejoin)
+            .or(When::ToUndoRestore, keep(Party::OtherCluster))
             .see("\"An old machine after a restore\" in docs/recovery.md"),
-        FenceReason::Unknown => Remedy::of("", rejoin),
+        FenceReason::Unknown => Remedy::of(When::Always, rejoin),
     }
 }
 
 fn beside_stray_data(config: &NodeConfig, stray: &Stray) -> Remedy {
     match stray {
-        Stray::DatabaseInOwn(_) => Remedy::of(
-            "To import it",
-            [OnAllMembers(vec![Correct("name etcd's data directory in RAFT_ETCD_DATA_DIR")])],
-        )
-        .or(
-            "To begin with that file, or with one of `etcdctl snapshot save`",
-            [Correct(
-                "give every initial member an empty RAFT_DATA_DIR and the file in RAFT_RESTORE",
-            )],
-        ),
-        Stray::NoteInOwn(_) => Remedy::of(
-            "",
-            [Correct("name it in RAFT_ETCD_DATA_DIR, and the imported data in this variable")],
-        ),
+        Stray::DatabaseInOwn(_) => {
+            Remedy::of(When::ToImport, [OnAllMembers(vec![Correct(Correction::EtcdDataDir)])])
+                .or(When::ToRestoreDatabase, [RestoreDatabase])
+        }
+        Stray::NoteInOwn(_) => Remedy::of(When::Always, [Correct(Correction::BothDataDirs)]),
         Stray::NoteInNamed(_) => {
             let contacts = config.other_members().iter().map(ToString::to_string).collect();
-            Remedy::of("If other members have the data", [JoinOnly(contacts), StartAgain])
-                .or(IF_NO_DATA, [RestoreBackup])
-                .or("To begin with an empty store", [EmptyEtcdDirectory])
+            Remedy::of(When::OthersHaveData, [JoinOnly(contacts), StartAgain])
+                .or(When::NoMemberHasData, [RestoreBackup])
+                .or(When::ToBeginEmpty, [EmptyEtcdDirectory])
         }
-        Stray::DatabaseNearNamed(_) => Remedy::of(
-            "",
-            [Correct(
-                "set --data-dir to the absolute path of the directory that holds its `member`",
-            )],
-        )
-        .or("To begin with an empty store", [Correct("name an empty directory")]),
+        Stray::DatabaseNearNamed(_) => Remedy::of(When::Always, [Correct(Correction::DataDirFlag)])
+            .or(When::ToBeginEmpty, [Correct(Correction::EmptyDataDir)]),
     }
 }

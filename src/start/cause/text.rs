@@ -29,6 +29,31 @@ impl Cause {
             Self::Force(error) => error.to_string(),
             Self::HalfRestored(hash) => RestoreError::Unfinished { hash: *hash }.to_string(),
             Self::HalfReplayed => "a restore from the archive was interrupted".into(),
+            Self::RestoreIgnored => format!(
+                "the backup was not restored, because {directory} belongs to a cluster that began \
+                 empty"
+            ),
+            Self::AlreadyForced(at) => format!(
+                "this cluster was forced already, and its successor runs at {at}. A second force \
+                 would make two clusters, so this confirmation is void"
+            ),
+            Self::Restoring { failures } => {
+                format!(
+                    "waits for the initial members to restore the same backup{}",
+                    details(failures)
+                )
+            }
+            Self::ReplacedMemberRuns(id) => format!(
+                "is to replace member {id} (RAFT_REPLACES), and waits because that member still \
+                 answers the cluster"
+            ),
+            Self::Rival(at) => format!(
+                "a second cluster serves at {at}, and a restore or a force has parted it from this \
+                 one. Each cluster lacks the other's writes"
+            ),
+            Self::Stalled(Stall::RolledBack { .. }) => "was rolled back, and refuses clients. Too \
+                few of the other voters run to rebuild it"
+                .into(),
             Self::Unawaited if config.pod.is_some() => "the list of pods lacks this pod, so empty \
                 pods could form a new cluster without asking this pod for its data"
                 .into(),
@@ -238,9 +263,9 @@ fn fenced(config: &NodeConfig, id: NodeId, fence: &Fence) -> String {
              original. {newer}"
         ),
         FenceReason::ClusterLeft => format!(
-            "{witness} has declared the majority of this cluster lost, and continues alone as a \
-             new cluster (RAFT_FORCE_NEW_CLUSTER). {newer}. Writes that only {directory} holds are \
-             not part of the new cluster"
+            "{witness} shows that the majority was declared lost, and that a survivor continues \
+             alone as a new cluster (RAFT_FORCE_NEW_CLUSTER). {newer}. Writes that only \
+             {directory} holds are not part of the new cluster"
         ),
         FenceReason::Replaced => format!(
             "{witness} is in a cluster that was restored from a backup, and has replaced the one \

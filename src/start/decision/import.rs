@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow::{Break, Continue};
+use std::time::Duration;
 
 use crate::config::{ForceNewCluster, LastMember, NodeConfig};
 use crate::etcd::data_dir::{Outcome, Position, Turn, is_outvoted};
@@ -9,24 +10,28 @@ use crate::net::address::HostPort;
 use crate::node::survey::Report;
 use crate::start::cause::Cause;
 use crate::start::import::decision::{Decision, Found, decide};
-use crate::start::import::{EtcdCopy, ImportRecord, Source};
+use crate::start::import::{EtcdCopy, ImportRecord, Witness};
 use crate::start::round::{Answer, Question};
 
-use super::step::{Rule, Rules, Step};
+use super::step::{IdentifyAct, ImportAct, Rule, Rules, Step, act};
+
+/// How long a reverted member waits for its cluster to elect a leader, as after a reboot of all.
+const ELECTION_WAIT: Duration = Duration::from_secs(15);
 
 impl Rules<'_> {
     /// The record of a member that succeeds an etcd member, and `None` for any other.
-    pub(super) fn import(&mut self) -> Rule<Option<ImportRecord>> {
+    pub(super) fn import(&mut self) -> Rule<IdentifyAct, Option<ImportRecord>> {
+        let directory = || self.config.etcd_data_dir.clone().unwrap_or_default();
         let files = &self.held.import;
         match decide(files.facts) {
             Decision::Skip => Continue(None),
             Decision::Forget if files.facts.own == Found::Nothing => Continue(None),
-            Decision::Forget => Break(Step::ForgetImport),
-            Decision::Import => self.agree().map_continue(Some),
+            Decision::Forget => act(IdentifyAct::ForgetImport),
+            Decision::Import => act(IdentifyAct::Import(directory())),
             Decision::Repeat => {
                 self.warnings
                     .push("an import of etcd's data was interrupted, and is repeated".into());
-                self.agree().map_continue(Some)
+                act(IdentifyAct::Import(directory()))
             }
             Decision::Resume => Continue(files.record.clone()),
             Decision::ResumeEmpty => {
@@ -38,12 +43,8 @@ impl Rules<'_> {
     }
 
     /// Compares this member's copy with the others', until one member has imported its own.
-    fn agree(&self) -> Rule<ImportRecord> {
-        let copy = match &self.held.import.source {
-            Source::Unread => return Break(Step::ReadEtcd),
-            Source::InUse => return Break(Step::Wait(Cause::EtcdRuns)),
-            Source::Read(copy) => copy,
-        };
+    pub(super) fn agree(&self, witness: &Witness) -> Rule<ImportAct, ImportAct> {
+        let copy = &witness.copy;
         let is_alone = match check_copy(self.config, copy) {
             Ok(is_alone) => is_alone,
             Err(cause) => return Break(Step::Refuse(*cause)),
@@ -54,12 +55,21 @@ impl Rules<'_> {
         let known = copy.members.iter().chain(&copy.voters).filter(|one| one.id != own.member_id);
         addresses.extend(known.filter_map(|member| member.address().parse().ok()));
         // An offer of a member that continues alone could complete the import of another.
-        let question = Question::Copies { offers: !is_alone };
+        let question = Question::Copies { own: Box::new(witness.clone()), offers: !is_alone };
         let (mut offers, mut failures, mut left) = (Vec::new(), Vec::new(), Vec::new());
         let (mut is_ahead, mut has_rival) = (false, false);
         for (address, answer) in self.ask(question, &Vec::from_iter(addresses))? {
             match answer {
-                Answer::Offer(offer) if offer.cluster_id == own.cluster_id => offers.push(*offer),
+                Answer::Offer(offer) if offer.cluster_id == own.cluster_id => {
+                    // The way back gives members other ids than they had before the import.
+                    let mut expected =
+                        copy.voters.iter().filter(|one| one.address() == address.as_str());
+                    if expected.any(|voter| voter.id != offer.member_id) {
+                        has_rival = true;
+                        failures.push(format!("{address}: it has the data of another member"));
+                    }
+                    offers.push(*offer);
+                }
                 Answer::Imported(outcome, theirs) if outcome.cluster_id == own.cluster_id => {
                     if !copy.is_after(outcome) {
                         return self.succeed(copy, outcome);
@@ -87,12 +97,17 @@ impl Rules<'_> {
         let reverted =
             reverted.map(|(is_outdated, at)| Cause::Reverted { at: at.clone(), is_outdated });
         Break(match (own.turn(&copy.voters, &offers), reverted) {
+            (_, Some(cause @ Cause::Reverted { is_outdated: false, .. }))
+                if is_ahead && self.facts.waited < ELECTION_WAIT =>
+            {
+                Step::Wait(cause)
+            }
             (_, Some(cause)) if is_ahead || is_alone => Step::Refuse(cause),
-            _ if is_alone => Step::Import { is_alone },
+            _ if is_alone => Step::Act(ImportAct::Install { is_alone }),
             (Turn::Own, _) if is_outvoted(copy.committed, &copy.voters, &offers) => {
                 Step::Refuse(Cause::Outvoted)
             }
-            (Turn::Own, _) => Step::Import { is_alone },
+            (Turn::Own, _) => Step::Act(ImportAct::Install { is_alone }),
             (Turn::Other, _) => Step::Wait(Cause::Importer { failures }),
             (Turn::Missing(_), Some(cause)) => Step::Wait(cause),
             (Turn::Missing(missing), None) => {
@@ -103,10 +118,10 @@ impl Rules<'_> {
     }
 
     /// Another member has imported its copy, and sends the data to this one.
-    fn succeed(&self, copy: &EtcdCopy, outcome: &Outcome) -> Rule<ImportRecord> {
+    fn succeed(&self, copy: &EtcdCopy, outcome: &Outcome) -> Rule<ImportAct, ImportAct> {
         match copy.record(outcome.clone()) {
-            Some(record) => Continue(record),
-            None if self.config.pod.is_some() => Break(Step::Leave),
+            Some(record) => Continue(ImportAct::Follow(record)),
+            None if self.config.pod.is_some() => Continue(ImportAct::Leave),
             None => Break(Step::Refuse(Cause::RemovedFromEtcd)),
         }
     }

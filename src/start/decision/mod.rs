@@ -1,12 +1,13 @@
 //! The next step of a start, from the settings, the directories and the answers. No I/O.
 //!
-//! The rules are tried in the order of this file. A rule that applies ends the decision with its
-//! step, by `?`. The driver carries the step out, adds the result to the [`Facts`], and decides
-//! again.
+//! Each phase has one function, which tries its rules in order. A rule that applies ends the
+//! decision with its step, by `?`. The driver carries the step out, adds the result to the
+//! [`Facts`], and decides again.
 
 mod force;
 mod import;
 mod pod;
+mod restore;
 mod sponsors;
 mod step;
 #[cfg(test)]
@@ -21,37 +22,88 @@ use crate::storage::{self, Fence, FenceReason};
 use crate::testpoints::mutate;
 
 use super::cause::Cause;
+use super::description::Description;
 use super::directory::Log;
 use super::error::NewClusterError;
 use super::identity::{Bootstrap, Identity};
+use super::import::Witness;
 use super::join::Applicant;
-use super::restore;
 use super::round::{Answer, Question};
 use super::stray::Stray;
 
 use step::{Rule, Rules};
 
 pub(crate) use import::check_copy;
-pub use step::{Decision, Facts, Record, Step};
+pub(super) use step::{
+    ClusterAct, Decision, Facts, IdentifyAct, ImportAct, OpenAct, Record, Search, Step,
+};
 
-pub fn decide(config: &NodeConfig, facts: &Facts) -> Decision {
-    let mut rules = Rules { config, facts, held: &facts.held, warnings: Vec::new() };
-    let (Break(step) | Continue(step)) = match (&facts.identity, &facts.cluster, &facts.log) {
-        (None, ..) => rules.identify(),
-        (Some(identity), None, _) => rules.find_cluster(identity),
-        (Some(identity), Some(joined), None) => rules.open(identity, joined.clone()),
-        (Some(identity), Some(cluster), Some(log)) => rules.serve(identity, cluster, log),
+pub(super) fn identify(config: &NodeConfig, facts: &Facts) -> Decision<IdentifyAct> {
+    Rules::decide(config, facts, Rules::identify)
+}
+
+/// For a member that has its `own` copy of etcd's data open.
+pub(super) fn import(config: &NodeConfig, facts: &Facts, own: &Witness) -> Decision<ImportAct> {
+    Rules::decide(config, facts, |rules| rules.agree(own))
+}
+
+pub(super) fn find_cluster(
+    config: &NodeConfig,
+    facts: &Facts,
+    identity: &Identity,
+    search: &Search,
+) -> Decision<ClusterAct> {
+    Rules::decide(config, facts, |rules| {
+        let cluster = match &search.joined {
+            Some(joined) => joined.clone(),
+            None => rules.find_cluster(identity, search)?,
+        };
+        rules.check_owner(identity, &cluster)?;
+        Continue(ClusterAct::Open(cluster))
+    })
+}
+
+/// `has_forced`: this start has forced the cluster of the `log`.
+pub(super) fn open(
+    config: &NodeConfig,
+    facts: &Facts,
+    identity: &Identity,
+    cluster: &Bootstrap,
+    log: &Log,
+    has_forced: bool,
+) -> Decision<OpenAct> {
+    Rules::decide(config, facts, |rules| {
+        rules.restore(cluster, log)?;
+        if !has_forced {
+            rules.force(identity, log)?;
+        }
+        rules.check_set(identity, cluster, log)?;
+        Continue(OpenAct::Serve)
+    })
+}
+
+/// Why a start would be refused, as far as the directories alone show that.
+pub(crate) fn refusal(config: &NodeConfig, held: Description) -> Option<Cause> {
+    let facts = Facts { held, ..Facts::default() };
+    let identity = match identify(config, &facts).step {
+        Step::Act(IdentifyAct::Become(identity, _)) => identity,
+        Step::Refuse(cause) => return Some(cause),
+        _ => return None,
     };
-    Decision { step, warnings: rules.warnings }
+    let search = Search { may_rebuild: true, ..Search::default() };
+    match find_cluster(config, &facts, &identity, &search).step {
+        Step::Refuse(cause) => Some(cause),
+        _ => None,
+    }
 }
 
 impl Rules<'_> {
-    /// 1. Which member is this?
-    fn identify(&mut self) -> Rule<Step> {
+    /// Which member is this?
+    fn identify(&mut self) -> Rule<IdentifyAct, IdentifyAct> {
         let config = self.config;
         if let Some(record) = self.import()? {
             let identity = Identity::imported(config, record.own.id, record.outcome.clone());
-            return Continue(Step::Identify(self.recall(identity), Record::Import(record)));
+            return Continue(IdentifyAct::Become(self.recall(identity), Record::Import(record)));
         }
         if let Some(pod) = &config.pod {
             return self.take_seat(pod);
@@ -68,14 +120,19 @@ impl Rules<'_> {
             None if config.join.is_empty() => Identity::configured(config),
             None => Identity::added(config, self.look_up_id()?),
         };
-        Continue(Step::Identify(self.recall(identity), Record::Nothing))
+        Continue(IdentifyAct::Become(self.recall(identity), Record::Nothing))
     }
 
-    /// 2. In which cluster does the member start?
-    fn find_cluster(&mut self, identity: &Identity) -> Rule<Step> {
+    /// In which cluster does the member start?
+    fn find_cluster(
+        &mut self,
+        identity: &Identity,
+        search: &Search,
+    ) -> Rule<ClusterAct, Bootstrap> {
         let (config, own) = (self.config, &self.held.own);
         self.check_stray_data(identity)?;
-        self.rebuild_if_lost(identity)?;
+        self.lift_fence_for_restore(identity)?;
+        self.rebuild_if_lost(identity, search)?;
         self.check_growth(identity)?;
         // Without data it knows only the configured members, which may have been replaced.
         let asks_again = !own.has_history
@@ -89,7 +146,9 @@ impl Rules<'_> {
         let cluster = match (own.rejoined, &identity.imported, own.owner) {
             (Some(cluster_id), ..) => Bootstrap::joined(cluster_id, identity.peer_addresses()),
             (None, Some(outcome), _) => Bootstrap::imported(outcome),
-            (None, None, _) if !identity.peers.is_empty() => self.initial_cluster(identity)?,
+            (None, None, _) if !identity.peers.is_empty() => {
+                self.initial_cluster(identity, search)?
+            }
             (None, None, Some(owner)) if !asks_again => {
                 Bootstrap::joined(owner.cluster_id, identity.peer_addresses())
             }
@@ -97,41 +156,21 @@ impl Rules<'_> {
                 let is_replica = config.role.joins_as_replica;
                 let applicant = if is_replica { Applicant::Replica } else { Applicant::Voter };
                 let cause = self.ask_to_join(identity, &applicant, &identity.join)?;
-                return Continue(Step::Wait(cause));
+                return Break(Step::Wait(cause));
             }
         };
-        self.open(identity, cluster)
+        Continue(cluster)
     }
 
-    /// 3. Is the directory this member's?
-    fn open(&self, identity: &Identity, cluster: Bootstrap) -> Rule<Step> {
+    fn check_owner(&self, identity: &Identity, cluster: &Bootstrap) -> Rule<ClusterAct> {
         let expected =
             storage::Identity { cluster_id: cluster.cluster_id, node_id: identity.node_id() };
-        Continue(match self.held.own.owner {
-            Some(found) if found != expected => Step::Refuse(Cause::Foreign { found, expected }),
-            _ if cluster.formation == Formation::Never => Step::Open(cluster),
-            _ => Step::Form(cluster),
-        })
-    }
-
-    /// 4. Is the replayed log the one to serve?
-    fn serve(&mut self, identity: &Identity, cluster: &Bootstrap, log: &Log) -> Rule<Step> {
-        let names_backup = self.config.restore.is_some();
-        match cluster.restore.filter(|_| log.is_blank) {
-            Some(fingerprint) if names_backup => return Continue(Step::Restore(fingerprint)),
-            Some(fingerprint) => return Continue(Step::Refuse(Cause::HalfRestored(fingerprint))),
-            None if names_backup && self.facts.backup.is_none() && self.held.own.is_used => {
-                self.warnings.push(format!(
-                    "RAFT_RESTORE has no effect: {} already has a member's data. To restore, move \
-                     that directory away on all members",
-                    self.config.data_dir.display()
-                ));
+        match self.held.own.owner {
+            Some(found) if found != expected => {
+                Break(Step::Refuse(Cause::Foreign { found, expected }))
             }
-            None => {}
+            Some(_) | None => Continue(()),
         }
-        self.force(identity, cluster, log)?;
-        self.check_set(identity, cluster, log)?;
-        Continue(Step::Serve)
     }
 
     /// May empty members form a cluster? The pods and the survey apply the result to the answers
@@ -158,7 +197,7 @@ impl Rules<'_> {
     }
 
     /// An operator who changes the program and keeps the volume must not get an empty store.
-    fn check_stray_data(&mut self, identity: &Identity) -> Rule {
+    fn check_stray_data(&mut self, identity: &Identity) -> Rule<ClusterAct> {
         let has_source = self.config.restore.is_some() || identity.imported.is_some();
         let counts = |stray: &&Stray| {
             !has_source && (stray.is_in_own_directory() || self.may_begin_empty(identity))
@@ -174,7 +213,7 @@ impl Rules<'_> {
 
     /// A directory is given up only if the cluster has all that it holds, and only once the cluster
     /// has agreed.
-    fn rebuild_if_lost(&mut self, identity: &Identity) -> Rule {
+    fn rebuild_if_lost(&mut self, identity: &Identity, search: &Search) -> Rule<ClusterAct> {
         let (own, directory) = (&self.held.own, self.config.data_dir.clone());
         let fenced = |fence: &Fence| Cause::Fenced(identity.node_id(), fence.clone());
         let fence = own.fence.as_ref();
@@ -203,7 +242,7 @@ impl Rules<'_> {
         let contacts: Vec<_> = contacts.filter_map(|text| text.parse().ok()).collect();
         let configured = identity.others.iter().filter(|other| !contacts.contains(*other));
         let addresses: Vec<_> = contacts.iter().chain(configured).cloned().collect();
-        if addresses.is_empty() || !self.facts.may_rebuild {
+        if addresses.is_empty() || !search.may_rebuild {
             return Break(Step::Refuse(cause));
         }
         let is_damage = matches!(cause, Cause::Damaged(_));
@@ -217,7 +256,7 @@ impl Rules<'_> {
 
     /// Empty initial members wait only for each other, so they would form a cluster while the data
     /// are on added members that are down. With `RAFT_BOOTSTRAP_SHARED`, an added member sees that.
-    fn check_growth(&mut self, identity: &Identity) -> Rule {
+    fn check_growth(&mut self, identity: &Identity) -> Rule<ClusterAct> {
         let config = self.config;
         let is_added = identity.peers.is_empty() && identity.imported.is_none();
         let is_shared = config.is_bootstrap_shared && config.pod.is_none();
@@ -232,7 +271,7 @@ impl Rules<'_> {
     }
 
     /// The cluster of an initial member, which may begin with a backup.
-    fn initial_cluster(&self, identity: &Identity) -> Rule<Bootstrap> {
+    fn initial_cluster(&self, identity: &Identity, search: &Search) -> Rule<ClusterAct, Bootstrap> {
         let (config, own) = (self.config, &self.held.own);
         if identity.is_launched && self.may_begin_empty(identity) && !own.has_history {
             let answers = self.ask(Question::Etcd(identity.address.clone()), &identity.others)?;
@@ -240,18 +279,13 @@ impl Rules<'_> {
                 return Break(Step::Refuse(Cause::EtcdHasData(address.clone())));
             }
         }
-        let restore = match (own.owner, &config.restore, self.facts.backup) {
-            (None, Some(_), None) => return Break(Step::ReadBackup),
-            (None, Some(_), named) => named,
-            (None, None, _) if own.has_staged_backup => {
-                return Break(Step::Refuse(Cause::HalfReplayed));
-            }
-            _ => own.restored_from,
-        };
+        let restore = self.plan_restore(identity, search)?;
         let cluster_id = match (own.owner, restore) {
             // etcd ignores its list of initial members once it has data, so operators change it.
             (Some(owner), _) if config.node_id_is_auto => owner.cluster_id,
-            (_, Some(fingerprint)) => restore::cluster_id(identity.plain_cluster_id, fingerprint),
+            (_, Some(fingerprint)) => {
+                super::restore::cluster_id(identity.plain_cluster_id, fingerprint)
+            }
             (_, None) => identity.plain_cluster_id,
         };
         let peers = identity.peer_addresses();

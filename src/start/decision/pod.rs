@@ -17,13 +17,13 @@ use crate::start::round::{Answer, Question};
 use crate::storage::{Fence, FenceReason};
 use crate::testpoints::mutate;
 
-use super::step::{Record, Rule, Rules, Step};
+use super::step::{IdentifyAct, OpenAct, Record, Rule, Rules, Step};
 
 /// A pod that outlives its member's removal by this long is to stay, and joins again.
 const DELETION_WAIT: Duration = Duration::from_mins(2);
 
 impl Rules<'_> {
-    pub(super) fn take_seat(&mut self, pod: &Pod) -> Rule<Step> {
+    pub(super) fn take_seat(&mut self, pod: &Pod) -> Rule<IdentifyAct, IdentifyAct> {
         let (config, own, record) = (self.config, &self.held.own, self.held.seat.as_ref());
         let uid = (self.facts.waited < DELETION_WAIT).then_some(pod.uid);
         let Some(volume) = Volume::of(own, record.and_then(ChosenMember::seat), uid) else {
@@ -70,11 +70,11 @@ impl Rules<'_> {
         let further = answering.filter_map(|(other, _)| pod.address.sibling(*other));
         let further = further.filter(|addr| !config.join.contains(addr));
         let join = config.join.iter().cloned().chain(further).collect();
-        Continue(match decide(&answers) {
+        Break(match decide(&answers) {
             Decision::Resume(seat) => {
                 let founders = record.map(|record| record.founders.clone()).unwrap_or_default();
                 let identity = Identity::new(config, seat.id, founders, join);
-                Step::Identify(self.recall(identity), Record::Nothing)
+                Step::Act(IdentifyAct::Become(self.recall(identity), Record::Nothing))
             }
             Decision::Begin(seat) => {
                 let founder = |id| {
@@ -86,7 +86,7 @@ impl Rules<'_> {
                 let founders: Vec<Peer> = (1..=seat.founders).filter_map(founder).collect();
                 let identity = Identity::new(config, seat.id, founders.clone(), join);
                 let chosen = ChosenMember { id: Some(identity.id), founders };
-                Step::Identify(identity, Record::Seat(volume, chosen))
+                Step::Act(IdentifyAct::Become(identity, Record::Seat(volume, chosen)))
             }
             // If the data vanish before they have a leader, this pod must not start empty.
             Decision::Wait(Wait::Leader(_)) if volume.is_new() && formation != Formation::Never => {
@@ -103,7 +103,7 @@ impl Rules<'_> {
         pod: &Pod,
         volume: Volume,
         ordinals: impl Iterator<Item = u64>,
-    ) -> Rule<(BTreeMap<u64, pod::Answer>, Vec<String>)> {
+    ) -> Rule<IdentifyAct, (BTreeMap<u64, pod::Answer>, Vec<String>)> {
         let ordinal_of = |address: &str| pod.address.ordinal_of(address);
         let (ordinals, addresses): (Vec<_>, Vec<_>) =
             ordinals.filter_map(|one| Some((one, pod.address.sibling(one)?))).unzip();
@@ -131,7 +131,12 @@ impl Rules<'_> {
 
     /// Refuses a volume that was moved or copied from another namespace or release. Its member
     /// would wait for pods that are gone, or take the seat of the original in a cluster that runs.
-    pub(super) fn check_set(&self, identity: &Identity, cluster: &Bootstrap, log: &Log) -> Rule {
+    pub(super) fn check_set(
+        &self,
+        identity: &Identity,
+        cluster: &Bootstrap,
+        log: &Log,
+    ) -> Rule<OpenAct> {
         mutate!(ForeignVolumeServed => return Continue(()));
         let Some(pod) = &self.config.pod else { return Continue(()) };
         // A sole voter dials nobody, and overrides are the operator's own way to the others.

@@ -14,14 +14,14 @@ use crate::start::join::{Applicant, Declined, Why};
 use crate::start::round::{Answer, Candidate, Question, Token};
 use crate::testpoints::mutate;
 
-use super::step::{Rule, Rules, Step};
+use super::step::{ClusterAct, IdentifyAct, Rule, Rules, Step, act};
 
 const FOREIGN: &str = "it belongs to a cluster with another RAFT_CLUSTER_TOKEN. Correct the \
                        address in RAFT_JOIN or RAFT_PEERS, or set that cluster's token to join it";
 
 impl Rules<'_> {
     /// `etcdctl member add` chooses an id, and the new member finds it by its peer address.
-    pub(super) fn look_up_id(&self) -> Rule<NodeId> {
+    pub(super) fn look_up_id(&self) -> Rule<IdentifyAct, NodeId> {
         let config = self.config;
         let candidate = Candidate { id: None, address: config.peer_advertise.clone(), token: None };
         let (mut has_answer, mut failures) = (false, Vec::new());
@@ -47,11 +47,11 @@ impl Rules<'_> {
 
     /// Sends the request to one sponsor after the other. Returns why none has accepted it yet.
     pub(super) fn ask_to_join(
-        &self,
+        &mut self,
         identity: &Identity,
         applicant: &Applicant,
         addresses: &[HostPort],
-    ) -> Rule<Cause> {
+    ) -> Rule<ClusterAct, Cause> {
         // A cluster id is better evidence than a token. And etcd ignores the token of a member that
         // joins, so its flags often lack it.
         let names_cluster = matches!(applicant, Applicant::Lost { is_empty: false, .. })
@@ -75,7 +75,13 @@ impl Rules<'_> {
                 (Answer::Members(cluster), _) if own.is_foreign(cluster) => FOREIGN,
                 (Answer::Members(_), _) if has_home && !is_home(answer) => continue,
                 (Answer::Members(_), None) => {
-                    return Break(Step::Join(applicant.clone(), address.clone()));
+                    let is_new_voter = *applicant == Applicant::Voter && !has_home;
+                    let replaces = match self.config.replaces.filter(|_| is_new_voter) {
+                        Some(old) => self.member_to_replace(identity, address, old.into())?,
+                        None => None,
+                    };
+                    let (sponsor, applicant) = (address.clone(), applicant.clone());
+                    return act(ClusterAct::Join { sponsor, applicant, replaces });
                 }
                 (_, Some(one)) if are_too_old || is_final(one, address, applicant) => {
                     return Break(Step::Refuse(Cause::Declined(address.clone(), one.clone())));
@@ -91,6 +97,45 @@ impl Rules<'_> {
             refusals.find(|(_, why)| !matches!(why, Why::NotNow | Why::TooOld | Why::Other));
         Continue(Cause::NotAccepted { is_lost, failures, refused })
     }
+
+    /// Only a member that does not answer is replaced. Otherwise the node joins beside the `old`
+    /// member: a node that waited or exited would replace it during its next restart.
+    fn member_to_replace(
+        &mut self,
+        identity: &Identity,
+        sponsor: &HostPort,
+        old: NodeId,
+    ) -> Rule<ClusterAct, Option<NodeId>> {
+        mutate!(LiveMemberReplaced => return Continue(Some(old)));
+        let Some(cluster) = self.inquire(identity, sponsor)?.report() else {
+            self.warn_of_kept_member(old, "is not known to be down");
+            return Continue(None);
+        };
+        // The cluster itself answers for an id that is no member.
+        let Some(address) = cluster.members.get(&old).and_then(|at| at.parse().ok()) else {
+            return Continue(Some(old));
+        };
+        let answers = match self.inquire(identity, &address)? {
+            Answer::Report(theirs) => theirs.id == old && theirs.cluster_id == cluster.cluster_id,
+            answer => *answer == Answer::Yes,
+        };
+        if answers || cluster.id == old {
+            self.warn_of_kept_member(old, "answers");
+            Continue(None)
+        } else if cluster.reached.contains(&old) {
+            Break(Step::Wait(Cause::ReplacedMemberRuns(old)))
+        } else {
+            Continue(Some(old))
+        }
+    }
+
+    fn warn_of_kept_member(&mut self, old: NodeId, predicate: &str) {
+        self.warnings.push(format!(
+            "RAFT_REPLACES has no effect: member {old} {predicate}, so this node joins beside it. \
+             To remove that member all the same, run `etcdctl member remove {:x}`",
+            old.get()
+        ));
+    }
 }
 
 /// Whether no member would accept the request, now or later. A member that returns has `contacts`.
@@ -102,7 +147,7 @@ fn is_final(declined: &Declined, by: &HostPort, applicant: &Applicant) -> bool {
         Applicant::Rejoined => Some(&[][..]),
     };
     match declined.why {
-        Why::NotNow | Why::TooOld | Why::OnlyCopy => false,
+        Why::NotNow | Why::TooOld | Why::OnlyCopy | Why::OtherAddress(_) => false,
         Why::NoMember => contacts.is_none_or(|contacts| contacts.contains(by)),
         Why::IdSpent(_) | Why::IdInUse | Why::AddressInUse(_) | Why::Other => {
             contacts.is_none_or(|contacts| contacts.is_empty() || contacts.contains(by))

@@ -13,7 +13,7 @@ use crate::testpoints::mutate;
 
 use super::record::ImportRecord;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EtcdCopy {
     pub offer: Offer,
     /// The last entry that is known to be committed.
@@ -74,14 +74,14 @@ impl EtcdCopy {
     }
 
     /// This member's record of `outcome`. None if it is not in that cluster.
-    pub fn record(&self, outcome: Outcome) -> Option<ImportRecord> {
+    pub(crate) fn record(&self, outcome: Outcome) -> Option<ImportRecord> {
         let Self { last_entry, database_checksum, .. } = *self;
         let record = ImportRecord::new(self.offer.member_id, outcome)?;
         Some(ImportRecord { last_entry, database_checksum, ..record })
     }
 
     /// The cluster that continues with this copy, with all members or with this one alone.
-    pub fn outcome(&self, config: &NodeConfig, is_alone: bool) -> Result<Outcome, String> {
+    pub(crate) fn outcome(&self, config: &NodeConfig, is_alone: bool) -> Result<Outcome, String> {
         let mut members = self.members.clone();
         if is_alone {
             members.retain(|member| member.id == self.offer.member_id);
@@ -99,7 +99,7 @@ impl EtcdCopy {
     }
 
     /// Whether the members that `outcome` leaves behind may have acknowledged further revisions.
-    pub fn may_lack_writes(&self, outcome: &Outcome) -> bool {
+    pub(super) fn may_lack_writes(&self, outcome: &Outcome) -> bool {
         let is_sole_voter = self.voters.iter().all(|voter| voter.id == self.offer.member_id);
         outcome.members.len() < self.members.len() && !is_sole_voter
     }
@@ -112,9 +112,7 @@ pub(super) fn id_of(member: &Member) -> NodeId {
 /// Whether `id` has run in the cluster of `theirs`.
 pub(super) fn has_met(theirs: &Report, id: NodeId) -> bool {
     mutate!(RevertedCopyDisplaces => return false);
-    theirs.directories.contains_key(&id)
-        || theirs.started.contains(&id)
-        || theirs.removed.contains(&id)
+    theirs.has_met(id)
 }
 
 fn successors(config: &NodeConfig, members: &[Member]) -> Result<Vec<Successor>, String> {

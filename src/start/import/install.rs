@@ -1,6 +1,7 @@
 //! Reads this member's copy of etcd's data, and turns it into the first snapshot of the cluster.
 
-use std::time::{Instant, SystemTime};
+use std::path::Path;
+use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
 
@@ -11,89 +12,87 @@ use crate::etcd::data_dir::{self, DataDir, History, Paths};
 use crate::kv::Machine;
 use crate::node::replay::{self, Replayed};
 use crate::node::survey::FIRST_INDEX;
-use crate::os::threads::off_loop;
 use crate::raft::types::NUMBER_MAX;
 use crate::raft::{EntryId, Index, Term};
 use crate::start::capacity::Capacity;
 use crate::start::error::StartError;
+use crate::start::file_system::FileSystem;
 use crate::start::identity::Bootstrap;
-use crate::storage::{self, Disk, Identity, Options, RealDisk};
+use crate::storage::{self, Disk, Identity};
 
 use super::copy::EtcdCopy;
 use super::record::ImportRecord;
 use super::stale::store_checksum;
-use super::witness::Witness;
 use super::{refusal, write_own};
 
 /// etcd's directory, on which no etcd starts while it is open.
-pub(in crate::start) struct OpenCopy {
-    pub(in crate::start) copy: EtcdCopy,
+pub trait EtcdDirectory: Send + 'static {
+    fn copy(&self) -> &EtcdCopy;
+    /// The latest term that this member of etcd has seen.
+    fn term(&self) -> u64;
+    /// The store at the end of the log.
+    fn load(&self, config: &NodeConfig) -> Result<Machine, StartError>;
+}
+
+/// A directory in etcd's own format.
+pub(crate) struct OpenCopy {
+    copy: EtcdCopy,
     directory: DataDir,
     /// Damage counts only in the copy that is chosen.
     measured: Result<(Footprint, History), data_dir::Error>,
-    process: u64,
 }
 
 impl OpenCopy {
     /// None while etcd runs on the directory. Every member has to hold the data, so each measures
     /// its own copy.
-    pub(in crate::start) async fn open(config: &NodeConfig) -> Result<Option<Self>, StartError> {
-        let named = config.etcd_data_dir.as_deref().expect("it has data");
+    pub(in crate::start) fn open(
+        config: &NodeConfig,
+        named: &Path,
+    ) -> Result<Option<Self>, StartError> {
         let (paths, capacity) =
             (Paths::new(named, config.etcd_wal_dir.as_deref()), Capacity::of(config));
-        blocking(move || {
-            let directory = match DataDir::open(&paths) {
-                Err(data_dir::Error::InUse) => return Ok(None),
-                opened => opened.map_err(refusal)?,
-            };
-            let mut copy = EtcdCopy::of(&directory);
-            info!(
-                etcd_cluster = format!("{:x}", copy.offer.cluster_id),
-                etcd_member = format!("{:x}", copy.offer.member_id),
-                term = copy.offer.last.term,
-                index = copy.offer.last.index,
-                voters = copy.voters.len(),
-                "found etcd's data; comparing this copy with those of the other members"
-            );
-            let measured = match directory.footprint(capacity.keys_max()) {
-                Ok(footprint) => Ok((footprint, capacity.decide(&footprint).map_err(refusal)?)),
-                Err(error) => Err(error),
-            };
-            // Only a leader appends in a later term. A restored directory begins in the first too.
-            let is_unused =
-                |(size, _): &(Footprint, _)| size.revision <= 1 && size.users + size.leases == 0;
-            copy.has_data = copy.offer.last.term > 1 || !measured.as_ref().is_ok_and(is_unused);
-            copy.last_entry = paths.last_entry().map_err(refusal)?;
-            copy.database_checksum =
-                measured.as_ref().ok().map(|(footprint, _)| footprint.checksum);
-            Ok(Some(Self { copy, directory, measured, process: rand::random() }))
-        })
-        .await
+        let directory = match DataDir::open(&paths) {
+            Err(data_dir::Error::InUse) => return Ok(None),
+            opened => opened.map_err(refusal)?,
+        };
+        let mut copy = EtcdCopy::of(&directory);
+        info!(
+            etcd_cluster = format!("{:x}", copy.offer.cluster_id),
+            etcd_member = format!("{:x}", copy.offer.member_id),
+            term = copy.offer.last.term,
+            index = copy.offer.last.index,
+            voters = copy.voters.len(),
+            "found etcd's data; comparing this copy with those of the other members"
+        );
+        let measured = match directory.footprint(capacity.keys_max()) {
+            Ok(footprint) => Ok((footprint, capacity.decide(&footprint).map_err(refusal)?)),
+            Err(error) => Err(error),
+        };
+        // Only a leader appends in a later term. A restored directory begins in the first too.
+        let is_unused =
+            |(size, _): &(Footprint, _)| size.revision <= 1 && size.users + size.leases == 0;
+        copy.has_data = copy.offer.last.term > 1 || !measured.as_ref().is_ok_and(is_unused);
+        copy.last_entry = paths.last_entry().map_err(refusal)?;
+        copy.database_checksum = measured.as_ref().ok().map(|(footprint, _)| footprint.checksum);
+        Ok(Some(Self { copy, directory, measured }))
+    }
+}
+
+impl EtcdDirectory for OpenCopy {
+    fn copy(&self) -> &EtcdCopy {
+        &self.copy
     }
 
-    pub(in crate::start) fn witness(&self) -> Witness {
-        Witness { copy: self.copy.clone(), process: self.process }
+    fn term(&self) -> u64 {
+        self.directory.term()
     }
 
-    /// Writes nothing before the whole store is read. The marker is not written, so until it is,
-    /// the next start repeats this.
-    pub(in crate::start) async fn import(
-        self,
-        config: &NodeConfig,
-        is_alone: bool,
-    ) -> Result<ImportRecord, StartError> {
-        let config = config.clone();
-        blocking(move || self.import_here(&config, is_alone)).await
-    }
-
-    fn import_here(self, config: &NodeConfig, is_alone: bool) -> Result<ImportRecord, StartError> {
-        let (Self { copy, directory: etcd, measured, .. }, began) = (self, Instant::now());
-        let outcome = copy.outcome(config, is_alone).map_err(refusal)?;
-        let mut record = copy.record(outcome).ok_or(StartError::RemovedFromEtcd)?;
-        let (footprint, history) = measured.map_err(refusal)?;
+    fn load(&self, config: &NodeConfig) -> Result<Machine, StartError> {
+        let etcd = &self.directory;
+        let (footprint, history) = self.measured.as_ref().map_err(refusal)?;
         let (database_bytes, unapplied_entries) = (etcd.database_bytes(), etcd.unapplied());
         info!(database_bytes, unapplied_entries, "importing this member's copy of etcd's data");
-        if history == History::Compacted {
+        if *history == History::Compacted {
             warn!(
                 bytes_with_history = footprint.history.bytes,
                 quota_bytes = config.quota_bytes,
@@ -103,43 +102,46 @@ impl OpenCopy {
         if etcd.v2_keys() > 0 {
             warn!(keys = etcd.v2_keys(), "the keys of etcd's v2 store are not imported");
         }
-        if etcd.term().max(copy.offer.last.index) > NUMBER_MAX / 2 {
-            return Err(refusal("the term or the index of etcd's log is impossibly high"));
-        }
-        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        let mut machine = load(&etcd, history)?;
-        if copy.may_lack_writes(&record.outcome) {
-            machine = machine.bumped(now);
-        }
-        let store = machine.store();
-        info!(
-            revision = store.revision(),
-            keys = store.live_keys(),
-            "etcd's data are read; saving"
-        );
-        record.outcome.store_checksum = Some(store_checksum(store));
-        write_own(config, &record)?;
-        let disk = RealDisk::open(&config.data_dir)?;
-        storage::FOUNDED.write(&disk, now.as_millis() as u64)?;
-        install(&mut replay(config, &disk, &record)?, &machine, etcd.term(), &record)?;
-        info!(
-            revision = store.revision(),
-            keys = store.live_keys(),
-            leases = store.lease_count(),
-            users = store.auth().users().count(),
-            authentication = store.auth().is_enabled(),
-            took_ms = began.elapsed().as_millis() as u64,
-            "etcd's data are imported"
-        );
-        Ok(record)
+        load(etcd, *history)
     }
 }
 
-/// Runs `work` on another thread, so that a signal ends the process at once.
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, StartError> + Send + 'static,
-) -> Result<T, StartError> {
-    off_loop(move || Ok(work())).await.map_err(refusal)?
+/// Writes nothing before the whole store is read. The marker is not written, so until it is, the
+/// next start repeats the import. `now` is the time since 1970.
+pub(in crate::start) fn install(
+    fs: &impl FileSystem,
+    config: &NodeConfig,
+    etcd: &impl EtcdDirectory,
+    is_alone: bool,
+    now: Duration,
+) -> Result<ImportRecord, StartError> {
+    let (copy, began) = (etcd.copy(), Instant::now());
+    let outcome = copy.outcome(config, is_alone).map_err(refusal)?;
+    let mut record = copy.record(outcome).ok_or(StartError::RemovedFromEtcd)?;
+    if etcd.term().max(copy.offer.last.index) > NUMBER_MAX / 2 {
+        return Err(refusal("the term or the index of etcd's log is impossibly high"));
+    }
+    let mut machine = etcd.load(config)?;
+    if copy.may_lack_writes(&record.outcome) {
+        machine = machine.bumped(now);
+    }
+    let store = machine.store();
+    info!(revision = store.revision(), keys = store.live_keys(), "etcd's data are read; saving");
+    record.outcome.store_checksum = Some(store_checksum(store));
+    write_own(fs, config, &record)?;
+    let disk = fs.open_disk(&config.data_dir)?;
+    storage::FOUNDED.write(&disk, now.as_millis() as u64)?;
+    write_snapshot(&mut replay(fs, config, &disk, &record)?, &machine, etcd.term(), &record)?;
+    info!(
+        revision = store.revision(),
+        keys = store.live_keys(),
+        leases = store.lease_count(),
+        users = store.auth().users().count(),
+        authentication = store.auth().is_enabled(),
+        took_ms = began.elapsed().as_millis() as u64,
+        "etcd's data are imported"
+    );
+    Ok(record)
 }
 
 /// The store at the end of etcd's log.
@@ -148,7 +150,7 @@ pub(crate) fn load(etcd: &DataDir, history: History) -> Result<Machine, StartErr
 }
 
 /// Writes the snapshot into a blank directory. `term` is etcd's.
-pub fn install<D: Disk>(
+fn write_snapshot<D: Disk>(
     blank: &mut Replayed<D>,
     machine: &Machine,
     term: u64,
@@ -163,13 +165,14 @@ pub fn install<D: Disk>(
     blank.restart_with(EntryId { term: Term(term.max(1)), index }, machine)
 }
 
-pub(super) fn replay(
+pub(super) fn replay<F: FileSystem>(
+    fs: &F,
     config: &NodeConfig,
-    disk: &RealDisk,
+    disk: &F::Disk,
     record: &ImportRecord,
-) -> Result<Replayed<RealDisk>, StartError> {
+) -> Result<Replayed<F::Disk>, StartError> {
     let Bootstrap { cluster_id, first, .. } = Bootstrap::imported(&record.outcome);
     let identity = Identity { cluster_id, node_id: record.own.id.into() };
-    let options = Options::for_disk(disk.total_bytes()?);
+    let options = fs.log_sizes(disk)?;
     Ok(replay::replay(disk, options, identity, &first, config.log_cache_bytes)?)
 }

@@ -20,26 +20,21 @@ pub(crate) mod way_back;
 mod witness;
 
 use std::fmt::Display;
-use std::fs;
 use std::io::ErrorKind;
+use std::path::Path;
 
-use tokio::sync::mpsc;
 use tracing::warn;
 
 use crate::api::peer::import::{ImportService, ImportState};
-use crate::api::peer::survey::SurveyService;
 use crate::config::NodeConfig;
-use crate::etcd::data_dir::{self, Paths};
 use crate::proto::raft::import_server::ImportServer;
-use crate::storage::{self, RealDisk};
-use crate::transport;
+use crate::storage;
 
 use super::capacity::Capacity;
 use super::directory::Directory;
-use super::early_port::EarlyPort;
 use super::error::StartError;
+use super::file_system::FileSystem;
 use super::identity::Identity;
-use super::security::Security;
 
 use decision::{Facts, Found};
 use record::own_path;
@@ -47,17 +42,15 @@ use record::own_path;
 pub use crate::etcd::data_dir::{Member, Offer, Outcome, Position};
 pub use copy::EtcdCopy;
 pub(crate) use copy::crossed;
-pub(super) use install::OpenCopy;
-pub use install::install;
-pub(crate) use install::load;
+pub use install::EtcdDirectory;
+pub(super) use install::install;
+pub(crate) use install::{OpenCopy, load};
 pub use record::ImportRecord;
 pub(crate) use record::marker_path;
+pub use stale::EtcdFiles;
+pub(crate) use stale::store_checksum;
 pub(super) use stale::{began_empty, note_in};
-pub use stale::{is_stale, store_checksum};
 pub use witness::Witness;
-
-/// Maximum number of surveys that wait for the witness.
-const SURVEYS_MAX: usize = 16;
 
 /// etcd's directory, and the records of an import.
 #[derive(Clone, Debug, Default)]
@@ -67,32 +60,25 @@ pub struct ImportFiles {
     pub record: Option<ImportRecord>,
     /// Why a record cannot be read.
     pub unreadable: Option<String>,
-    pub source: Source,
-}
-
-/// etcd's files are read only if an import is due.
-#[derive(Clone, Debug, Default)]
-pub enum Source {
-    #[default]
-    Unread,
-    /// etcd runs on them.
-    InUse,
-    Read(EtcdCopy),
 }
 
 impl ImportFiles {
     /// After the import that has written `record`.
-    pub fn of(record: ImportRecord) -> Self {
+    pub(super) fn of(record: ImportRecord) -> Self {
         let cluster = Found::Cluster(record.outcome.cluster_id);
         let facts = Facts { own: cluster, directory: cluster, ..Facts::default() };
         Self { facts, record: Some(record), ..Self::default() }
     }
 
     /// Writes nothing.
-    pub(crate) fn read(config: &NodeConfig, own: &Directory) -> Result<Self, StartError> {
+    pub(crate) fn read(
+        fs: &impl FileSystem,
+        config: &NodeConfig,
+        own: &Directory,
+    ) -> Result<Self, StartError> {
         let (mut files, named) = (Self::default(), config.etcd_data_dir.as_deref());
         let [marker, recorded] = [named.map(marker_path), Some(own_path(config))].map(|path| {
-            match path.as_ref().map(|path| (path, ImportRecord::read(path))) {
+            match path.as_ref().map(|path| (path, ImportRecord::read(fs, path))) {
                 None | Some((_, Ok(None))) => Found::Nothing,
                 Some((_, Ok(Some(record)))) => {
                     Found::Cluster(files.record.insert(record).outcome.cluster_id)
@@ -112,55 +98,68 @@ impl ImportFiles {
             (None, None) => Found::Nothing,
         };
         let Some(named) = named else { return Ok(files) };
-        let etcd = Paths::new(named, config.etcd_wal_dir.as_deref());
+        let wal_dir = config.etcd_wal_dir.as_deref();
         // Once there is a marker, etcd's files are not needed, so they may be gone or damaged.
         let is_unmarked = recorded != Found::Unreadable && marker == Found::Nothing;
-        facts.has_unmarked_data = is_unmarked && etcd.has_data().map_err(refusal)?;
+        facts.has_unmarked_data =
+            is_unmarked && fs.has_etcd_data(named, wal_dir).map_err(refusal)?;
         if let Some(record) = &files.record {
-            // A log in a directory of its own stays when `member` is retired.
-            (facts.has_etcd_run_again, facts.is_replaced) =
-                compare(config, record, &etcd, &Paths::new(named, None))
-                    .map_err(|error| unreadable(&error, config))?;
+            let unreadable = |cause: String| unreadable(&cause, config);
+            facts.has_etcd_run_again =
+                has_run_again(fs, config, named, record).map_err(unreadable)?;
+            facts.is_replaced = is_replaced(fs, config, named, record).map_err(unreadable)?;
         }
         Ok(files)
     }
 
     /// Finds out whether the recorded import was interrupted before its snapshot took effect. That
     /// opens the member's directory. Damage is left to the replay, which can have it rebuilt.
-    pub(super) fn check_unfinished(&mut self, config: &NodeConfig) -> Result<(), StartError> {
+    pub(super) fn check_unfinished(
+        &mut self,
+        fs: &impl FileSystem,
+        config: &NodeConfig,
+    ) -> Result<(), StartError> {
         if let Some(record) = self.record.as_ref().filter(|_| self.facts.has_unmarked_data) {
-            let disk = RealDisk::open(&config.data_dir)?;
+            let disk = fs.open_disk(&config.data_dir)?;
             self.facts.is_unfinished = !storage::has_data(&disk)
-                || install::replay(config, &disk, record).is_ok_and(|found| found.is_blank());
+                || install::replay(fs, config, &disk, record).is_ok_and(|found| found.is_blank());
         }
         Ok(())
     }
 }
 
-/// Whether etcd's log, and whether the rest of `member`, differs from the `record`. Files that are
-/// gone do not; files that cannot be read may.
-fn compare(
+/// Whether etcd's log differs from the `record`. A log that is gone does not; one that cannot be
+/// read may.
+fn has_run_again(
+    fs: &impl FileSystem,
     config: &NodeConfig,
+    named: &Path,
     record: &ImportRecord,
-    etcd: &Paths,
-    member: &Paths,
-) -> Result<(bool, bool), data_dir::Error> {
-    let has_run_again = match etcd.last_entry() {
-        Err(data_dir::Error::NoLog(_)) => false,
+) -> Result<bool, String> {
+    match fs.last_etcd_entry(named, config.etcd_wal_dir.as_deref()) {
         // Without its database, etcd cannot have run.
-        Err(_) if record.is_retired => false,
-        last => last? != record.last_entry,
-    };
-    // The logs of all restored directories end alike.
-    let is_replaced = match record.database_checksum {
-        _ if record.is_retired => member.has_data()?,
-        Some(recorded) => match member.footprint(Capacity::of(config).keys_max()) {
-            Err(data_dir::Error::NoDatabase(_)) => false,
-            found => found?.checksum != recorded,
-        },
-        None => false,
-    };
-    Ok((has_run_again, is_replaced))
+        Err(_) if record.is_retired => Ok(false),
+        last => Ok(last?.is_some_and(|last| last != record.last_entry)),
+    }
+}
+
+/// Whether the rest of `member` differs from the `record`. The log does not show that, because the
+/// logs of all restored directories end alike.
+fn is_replaced(
+    fs: &impl FileSystem,
+    config: &NodeConfig,
+    named: &Path,
+    record: &ImportRecord,
+) -> Result<bool, String> {
+    match record.database_checksum {
+        // A log in a directory of its own stays when `member` is retired.
+        _ if record.is_retired => fs.has_etcd_data(named, None),
+        Some(recorded) => {
+            let found = fs.etcd_checksum(named, Capacity::of(config).keys_max())?;
+            Ok(found.is_some_and(|found| found != recorded))
+        }
+        None => Ok(false),
+    }
 }
 
 /// The service that reports the import to members that start later.
@@ -168,51 +167,38 @@ pub(crate) fn service(identity: &Identity) -> ImportServer<ImportService> {
     ImportService::server(identity.imported.clone().map(ImportState::Done))
 }
 
-/// Serves the offer of the `witness`, and its answers to surveys.
-pub(super) fn serve_offer(
-    config: &NodeConfig,
-    security: &Security,
-    witness: Witness,
-) -> Result<EarlyPort, StartError> {
-    let (surveys, mut calls) = mpsc::channel(SURVEYS_MAX);
-    let routes = ImportService::waiting(witness.copy.offer, SurveyService::server(surveys));
-    let routes = match security.client.secret.clone() {
-        Some(secret) => transport::guard(routes, secret),
-        None => routes,
-    };
-    EarlyPort::open(config, security, routes, async move {
-        while let Some((caller, reply)) = calls.recv().await {
-            if let Some(report) = witness.answer(&caller) {
-                drop(reply.send(report));
-            }
-        }
-    })
+pub(super) fn forget(fs: &impl FileSystem, config: &NodeConfig) -> Result<(), StartError> {
+    let path = own_path(config);
+    Ok(fs.remove_file(&path).map_err(|source| storage::Error::Io { path, op: "remove", source })?)
 }
 
-pub(super) fn forget(config: &NodeConfig) -> Result<(), StartError> {
+fn write_own(
+    fs: &impl FileSystem,
+    config: &NodeConfig,
+    record: &ImportRecord,
+) -> Result<(), StartError> {
+    // This creates the directory.
+    fs.open_disk(&config.data_dir)?;
     let path = own_path(config);
-    Ok(fs::remove_file(&path).map_err(|source| storage::Error::Io {
+    Ok(record.write(fs, &path).map_err(|source| storage::Error::Io {
         path,
-        op: "remove",
+        op: "write",
         source,
     })?)
 }
 
-fn write_own(config: &NodeConfig, record: &ImportRecord) -> Result<(), StartError> {
-    // This creates the directory.
-    RealDisk::open(&config.data_dir)?;
-    let path = own_path(config);
-    Ok(record.write(&path).map_err(|source| storage::Error::Io { path, op: "write", source })?)
-}
-
 /// Writes the copies of the `record` that are missing.
-pub(super) fn write_records(config: &NodeConfig, record: &ImportRecord) -> Result<(), StartError> {
-    write_own(config, record)?;
-    let Some(named) = config.etcd_data_dir.as_deref().filter(|named| named.is_dir()) else {
+pub(super) fn write_records(
+    fs: &impl FileSystem,
+    config: &NodeConfig,
+    record: &ImportRecord,
+) -> Result<(), StartError> {
+    write_own(fs, config, record)?;
+    let Some(named) = config.etcd_data_dir.as_deref().filter(|named| fs.is_dir(named)) else {
         return Ok(());
     };
     let path = marker_path(named);
-    match record.write(&path) {
+    match record.write(fs, &path) {
         Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => {
             warn!(
                 directory = %named.display(),
@@ -231,12 +217,11 @@ pub(crate) fn refusal(why: impl Display) -> StartError {
     StartError::File { variable: "RAFT_ETCD_DATA_DIR", why: why.to_string() }
 }
 
-fn unreadable(error: &data_dir::Error, config: &NodeConfig) -> StartError {
+fn unreadable(cause: &str, config: &NodeConfig) -> StartError {
     refusal(format!(
         "etcd's files cannot be read, so it is unknown whether etcd has run again since the \
-         import: {}. If it has not, move `member` and the logs in any --wal-dir away: this \
+         import: {cause}. If it has not, move `member` and the logs in any --wal-dir away: this \
          member's data are in {}. If this user may not read the files, use `chown -R`",
-        error.cause(),
         config.data_dir.display()
     ))
 }

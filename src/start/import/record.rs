@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::NodeConfig;
 use crate::etcd::data_dir::{Outcome, Position, Successor};
+use crate::start::file_system::FileSystem;
 use crate::start::json_file;
 
 /// Version 1 has no checksums, and its files are never retired.
@@ -50,8 +51,8 @@ impl ImportRecord {
         Self { version: VERSION, is_retired: true, ..self }
     }
 
-    pub(super) fn read(path: &Path) -> io::Result<Option<Self>> {
-        let record: Option<Self> = json_file::read(path)?;
+    pub(super) fn read(fs: &impl FileSystem, path: &Path) -> io::Result<Option<Self>> {
+        let record: Option<Self> = json_file::read(fs, path)?;
         if record.as_ref().is_some_and(|record| !(1..=VERSION).contains(&record.version)) {
             return Err(io::Error::other("a later release has written it"));
         }
@@ -59,8 +60,8 @@ impl ImportRecord {
     }
 
     /// Writes the record to `path`, atomically and durably.
-    pub(super) fn write(&self, path: &Path) -> io::Result<()> {
-        json_file::write(path, self)
+    pub(super) fn write(&self, fs: &impl FileSystem, path: &Path) -> io::Result<()> {
+        json_file::write(fs, path, self)
     }
 }
 
@@ -69,6 +70,7 @@ mod tests {
     use std::fs;
 
     use super::*;
+    use crate::start::file_system::RealFileSystem;
 
     #[test]
     fn version_1_is_read_and_an_unknown_one_refused() {
@@ -81,12 +83,12 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let (path, copy) = (directory.path().join("first"), marker_path(directory.path()));
         fs::write(&path, &text).expect("writes");
-        let record = ImportRecord::read(&path).expect("reads").expect("exists");
+        let record = ImportRecord::read(&RealFileSystem, &path).expect("reads").expect("exists");
         assert_eq!((record.own.id.get(), record.outcome.cluster_id), (4, 7));
-        record.write(&copy).expect("writes");
-        assert_eq!(ImportRecord::read(&copy).expect("reads"), Some(record));
+        record.write(&RealFileSystem, &copy).expect("writes");
+        assert_eq!(ImportRecord::read(&RealFileSystem, &copy).expect("reads"), Some(record));
         fs::write(&path, text.replace(r#""version": 1"#, r#""version": 3"#)).expect("writes");
-        ImportRecord::read(&path).expect_err("that format is unknown");
+        ImportRecord::read(&RealFileSystem, &path).expect_err("that format is unknown");
     }
 
     #[test]
@@ -100,7 +102,8 @@ mod tests {
         );
         let file = tempfile::NamedTempFile::new().expect("a file");
         fs::write(&file, text).expect("writes");
-        let record = ImportRecord::read(file.path()).expect("reads").expect("exists");
+        let record =
+            ImportRecord::read(&RealFileSystem, file.path()).expect("reads").expect("exists");
         assert_eq!((record.database_checksum, record.outcome.store_checksum), (Some(5), Some(6)));
         assert!(record.is_retired);
     }

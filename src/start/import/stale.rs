@@ -2,20 +2,17 @@
 //! would go on succeeding, and an etcd that is started again would serve the old data.
 
 use std::ffi::OsString;
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::MetadataExt;
+use std::io;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
 use tracing::{info, warn};
 
 use crate::config::NodeConfig;
 use crate::etcd::data_dir::Outcome;
 use crate::kv::Store;
-use crate::os::durable::sync_directory;
 use crate::raft::Configuration;
-use crate::start::identity::Bootstrap;
+use crate::start::file_system::{FileSystem, Metadata};
+use crate::start::identity::{Bootstrap, Identity};
 use crate::testpoints::mutate;
 
 use super::record::{ImportRecord, marker_path, own_path};
@@ -38,7 +35,7 @@ etcd, use `raft-node etcd --revert`. See docs/from-etcd.md.
 ";
 
 /// Changes with every write of a client that a return to etcd's files would lose.
-pub fn store_checksum(store: &Store) -> u32 {
+pub(crate) fn store_checksum(store: &Store) -> u32 {
     let auth = store.auth();
     let numbers = [
         store.revision().cast_unsigned(),
@@ -49,24 +46,6 @@ pub fn store_checksum(store: &Store) -> u32 {
     crc32c::crc32c(numbers.map(u64::to_le_bytes).as_flattened())
 }
 
-/// Whether etcd would serve other data than `store` on this directory, or have other `members`.
-/// Without the checksum of an `imported` store, any store counts as changed. If the cluster
-/// `began_empty`, etcd would form the same one, and may do so until the first write.
-pub fn is_stale(
-    imported: Option<&Outcome>,
-    began_empty: bool,
-    store: &Store,
-    members: &Configuration,
-) -> bool {
-    mutate!(EmptyEtcdAllowed if imported.is_none() => return false);
-    match imported {
-        Some(one) => {
-            one.store_checksum != Some(store_checksum(store)) || has_other_members(one, members)
-        }
-        None => !(began_empty && store.is_unused()),
-    }
-}
-
 fn has_other_members(imported: &Outcome, now: &Configuration) -> bool {
     let first = Bootstrap::imported(imported).first;
     let has_moved = |(id, address)| now.addresses.get(id).is_some_and(|now| now != address);
@@ -75,69 +54,98 @@ fn has_other_members(imported: &Outcome, now: &Configuration) -> bool {
 }
 
 /// The note in place of retired files, if etcd's `directory` has one.
-pub(crate) fn note_in(directory: &Path) -> Option<PathBuf> {
-    Some(directory.join(MEMBER).join(NOTE)).filter(|note| note.is_file())
+pub(crate) fn note_in(fs: &impl FileSystem, directory: &Path) -> Option<PathBuf> {
+    Some(directory.join(MEMBER).join(NOTE)).filter(|note| fs.is_file(note))
 }
 
 /// Whether the note in `directory` is of a cluster that the member's flags formed without data.
-pub(crate) fn began_empty(directory: &Path) -> bool {
-    directory.join(MEMBER).join(BEGAN_EMPTY).exists()
+pub(crate) fn began_empty(fs: &impl FileSystem, directory: &Path) -> bool {
+    fs.exists(&directory.join(MEMBER).join(BEGAN_EMPTY))
 }
 
 /// For an empty member that has heard of data: etcd would form an empty cluster in its directory.
-pub(crate) fn keep_etcd_out(config: &NodeConfig, is_launched: bool) {
-    if let Some(files) = EtcdFiles::find(config, is_launched).filter(|one| one.records.is_empty()) {
+pub(crate) fn keep_etcd_out(fs: &impl FileSystem, config: &NodeConfig, is_launched: bool) {
+    if let Some(files) =
+        EtcdFiles::find(fs, config, is_launched).filter(|one| one.records.is_empty())
+    {
         EtcdFiles { began_empty: true, ..files }.retire();
     }
 }
 
 /// The files of an import that are not retired yet.
 #[derive(Debug)]
-pub(crate) struct EtcdFiles {
+pub struct EtcdFiles<F> {
+    fs: F,
     directory: PathBuf,
     wal_dir: Option<PathBuf>,
     records: Vec<(PathBuf, ImportRecord)>,
     /// The database at the start, which has compared it with the records.
-    database: Option<(u64, SystemTime)>,
+    database: Option<Metadata>,
     /// See [`began_empty`].
-    pub(crate) began_empty: bool,
+    began_empty: bool,
+    imported: Option<Outcome>,
 }
 
-impl EtcdFiles {
+impl<F: FileSystem> EtcdFiles<F> {
     /// `is_launched`: the member runs in etcd's place. If it has imported nothing, it needs the
     /// note all the same, or etcd would form an empty cluster here.
-    pub(crate) fn find(config: &NodeConfig, is_launched: bool) -> Option<Self> {
-        let directory = config.etcd_data_dir.as_deref().filter(|directory| directory.is_dir())?;
-        let files = Self::of(config, directory);
+    fn find(fs: &F, config: &NodeConfig, is_launched: bool) -> Option<Self> {
+        let directory = config.etcd_data_dir.as_deref().filter(|directory| fs.is_dir(directory))?;
+        let files = Self::of(fs, config, directory);
         let is_done = match files.records.first() {
             Some((_, record)) => {
                 let has_log = !files.segments().is_ok_and(|segments| segments.is_empty());
-                record.is_retired && note_in(directory).is_some() && !has_log
+                record.is_retired && note_in(fs, directory).is_some() && !has_log
             }
-            None => !is_launched || directory.join(MEMBER).exists(),
+            None => !is_launched || fs.exists(&directory.join(MEMBER)),
         };
         (!is_done).then_some(files)
     }
 
-    pub(crate) fn of(config: &NodeConfig, directory: &Path) -> Self {
-        let read = |path: PathBuf| ImportRecord::read(&path).ok()?.map(|record| (path, record));
+    pub(crate) fn of(fs: &F, config: &NodeConfig, directory: &Path) -> Self {
+        let read = |path: PathBuf| ImportRecord::read(fs, &path).ok()?.map(|record| (path, record));
         let records = [own_path(config), marker_path(directory)].into_iter().filter_map(read);
         Self {
+            fs: fs.clone(),
+            imported: None,
             directory: directory.to_owned(),
             wal_dir: config.etcd_wal_dir.clone(),
             records: records.collect(),
-            database: database_in(directory),
+            database: database_in(fs, directory),
             began_empty: false,
         }
     }
 
-    /// Whether a change has made the files stale before this start.
-    pub(crate) fn are_stale(&self) -> bool {
-        note_in(&self.directory).is_some()
+    /// The files that the member has to retire while it runs in the cluster `cluster_id`.
+    pub fn to_retire(
+        fs: &F,
+        config: &NodeConfig,
+        identity: &Identity,
+        cluster_id: u64,
+    ) -> Option<Self> {
+        let files = Self::find(fs, config, identity.is_launched)?;
+        let began_empty = identity.imported.is_none() && cluster_id == identity.plain_cluster_id;
+        // With a note, a change has made the files stale before this start.
+        let imported =
+            identity.imported.clone().filter(|_| note_in(fs, &files.directory).is_none());
+        Some(Self { began_empty, imported, ..files })
+    }
+
+    /// Whether etcd would serve other data than `store` on this directory, or have other `members`.
+    /// Without the checksum of an imported store, any store counts as changed. If the cluster began
+    /// empty, etcd would form the same one, and may do so until the first write.
+    pub fn are_stale(&self, store: &Store, members: &Configuration) -> bool {
+        mutate!(EmptyEtcdAllowed if self.imported.is_none() => return false);
+        match &self.imported {
+            Some(one) => {
+                one.store_checksum != Some(store_checksum(store)) || has_other_members(one, members)
+            }
+            None => !(self.began_empty && store.is_unused()),
+        }
     }
 
     /// Moves the files away. A failure is logged, and the next start tries again.
-    pub(crate) fn retire(self) {
+    pub fn retire(self) {
         let member = self.directory.join(MEMBER);
         let has_files = self.database.is_some();
         match self.replace_by_note() {
@@ -155,77 +163,73 @@ impl EtcdFiles {
     }
 
     pub(crate) fn replace_by_note(self) -> io::Result<()> {
-        let (directory, member) = (&self.directory, self.directory.join(MEMBER));
-        if database_in(directory).is_some_and(|found| Some(found) != self.database) {
+        let (fs, directory, member) = (&self.fs, &self.directory, self.directory.join(MEMBER));
+        if database_in(fs, directory).is_some_and(|found| Some(found) != self.database) {
             return Err(io::Error::other("they have changed since this member started"));
         }
-        if note_in(directory).is_none() {
+        if note_in(fs, directory).is_none() {
             // Prepared first: without `member`, etcd would start empty.
             let prepared = directory.join("member.tmp");
-            fs::create_dir_all(&prepared)?;
-            let mut note = File::create(prepared.join(NOTE))?;
-            note.write_all(NOTE_TEXT.as_bytes())?;
-            note.sync_data()?;
+            fs.create_dir_all(&prepared)?;
+            fs.replace(&prepared.join(NOTE), 0o666, NOTE_TEXT.as_bytes())?;
             if self.began_empty {
-                File::create(prepared.join(BEGAN_EMPTY))?;
+                fs.replace(&prepared.join(BEGAN_EMPTY), 0o666, &[])?;
             }
-            sync_directory(&prepared)?;
-            if member.exists() {
-                fs::rename(&member, unused_name(directory, RETIRED))?;
+            if fs.exists(&member) {
+                fs.rename(&member, &unused_name(fs, directory, RETIRED))?;
             }
-            fs::rename(prepared, member)?;
-            sync_directory(directory)?;
+            fs.rename(&prepared, &member)?;
+            fs.sync_dir(directory)?;
         }
         self.retire_log()?;
         for (path, record) in self.records {
-            record.retired().write(&path)?;
+            record.retired().write(fs, &path)?;
         }
         Ok(())
     }
 
     /// etcd would replay a log in a directory of its own over any database that it finds later.
     fn retire_log(&self) -> io::Result<()> {
-        let segments = self.segments()?;
+        let (fs, segments) = (&self.fs, self.segments()?);
         let Some(wal_dir) = self.wal_dir.as_deref().filter(|_| !segments.is_empty()) else {
             return Ok(());
         };
-        let retired = unused_name(wal_dir, RETIRED_LOG);
-        fs::create_dir(&retired)?;
+        let retired = unused_name(fs, wal_dir, RETIRED_LOG);
+        fs.create_dir_all(&retired)?;
         // Oldest first, so that the log ends as recorded after an interruption.
         for name in segments {
-            fs::rename(wal_dir.join(&name), retired.join(&name))?;
+            fs.rename(&wal_dir.join(&name), &retired.join(&name))?;
         }
-        sync_directory(retired)?;
-        sync_directory(wal_dir)
+        fs.sync_dir(&retired)?;
+        fs.sync_dir(wal_dir)
     }
 
     fn segments(&self) -> io::Result<Vec<OsString>> {
-        self.wal_dir.as_deref().map_or(Ok(Vec::new()), segments_in)
+        self.wal_dir.as_deref().map_or(Ok(Vec::new()), |path| segments_in(&self.fs, path))
     }
 }
 
 /// The names of the segments of etcd's log, oldest first.
-pub(crate) fn segments_in(directory: &Path) -> io::Result<Vec<OsString>> {
-    if !directory.is_dir() {
+pub(crate) fn segments_in(fs: &impl FileSystem, directory: &Path) -> io::Result<Vec<OsString>> {
+    if !fs.is_dir(directory) {
         return Ok(Vec::new());
     }
-    let names = fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name()));
-    let mut names = names.collect::<io::Result<Vec<_>>>()?;
+    let names =
+        fs.read_dir(directory)?.into_iter().filter_map(|path| Some(path.file_name()?.into()));
+    let mut names: Vec<OsString> = names.collect();
     names.retain(|name| Path::new(name).extension().is_some_and(|ending| ending == "wal"));
     names.sort();
     Ok(names)
 }
 
-/// The inode of etcd's database, and when it was written.
-fn database_in(directory: &Path) -> Option<(u64, SystemTime)> {
-    let metadata = directory.join("member/snap/db").metadata().ok()?;
-    Some((metadata.ino(), metadata.modified().ok()?))
+fn database_in(fs: &impl FileSystem, directory: &Path) -> Option<Metadata> {
+    fs.metadata(&directory.join("member/snap/db")).ok()
 }
 
 /// The files of earlier imports are kept.
-pub(crate) fn unused_name(directory: &Path, name: &str) -> PathBuf {
+pub(crate) fn unused_name(fs: &impl FileSystem, directory: &Path, name: &str) -> PathBuf {
     let (mut path, mut number) = (directory.join(name), 1);
-    while path.exists() {
+    while fs.exists(&path) {
         number += 1;
         path = directory.join(format!("{name}.{number}"));
     }
@@ -234,9 +238,12 @@ pub(crate) fn unused_name(directory: &Path, name: &str) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::etcd::data_dir::Successor;
     use crate::raft::NodeId;
+    use crate::start::file_system::RealFileSystem;
 
     fn put_database(directory: &Path, content: &str) {
         fs::create_dir_all(directory.join("new/snap")).unwrap();
@@ -245,9 +252,12 @@ mod tests {
         fs::rename(directory.join("new"), directory.join(MEMBER)).unwrap();
     }
 
-    fn files(directory: &Path) -> EtcdFiles {
-        let (wal_dir, database) = (Some(directory.join("wal")), database_in(directory));
+    fn files(directory: &Path) -> EtcdFiles<RealFileSystem> {
+        let (wal_dir, database) =
+            (Some(directory.join("wal")), database_in(&RealFileSystem, directory));
         EtcdFiles {
+            fs: RealFileSystem,
+            imported: None,
             directory: directory.into(),
             wal_dir,
             records: vec![],
@@ -265,7 +275,7 @@ mod tests {
         for retired in ["imported", "imported.2"] {
             fs::write(wal.join("0-0.wal"), retired).unwrap();
             files(root.path()).replace_by_note().unwrap();
-            assert!(segments_in(&wal).unwrap().is_empty());
+            assert!(segments_in(&RealFileSystem, &wal).unwrap().is_empty());
             assert_eq!(fs::read_to_string(wal.join(retired).join("0-0.wal")).unwrap(), retired);
         }
         assert!(wal.join("lost+found").is_dir());
@@ -302,7 +312,7 @@ mod tests {
             files(root.path()).replace_by_note().unwrap();
             files(root.path()).replace_by_note().unwrap();
             assert_eq!(fs::read_to_string(root.path().join(name).join("snap/db")).unwrap(), name);
-            assert!(note_in(root.path()).is_some());
+            assert!(note_in(&RealFileSystem, root.path()).is_some());
         }
         assert_eq!(root.path().read_dir().unwrap().count(), 3);
     }
@@ -314,6 +324,6 @@ mod tests {
         let imported = files(root.path());
         put_database(root.path(), "restored");
         imported.replace_by_note().unwrap_err();
-        assert!(database_in(root.path()).is_some());
+        assert!(database_in(&RealFileSystem, root.path()).is_some());
     }
 }

@@ -14,7 +14,7 @@ use crate::raft::{DirectoryId, EntryId, Index, NodeId, Term};
 use super::copy::{EtcdCopy, has_met, id_of};
 
 /// A member that has etcd's data.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Witness {
     pub copy: EtcdCopy,
     /// A random number for this process.
@@ -27,8 +27,7 @@ impl Witness {
         let id = *caller.targets.first()?;
         let mut others = self.copy.members.iter().filter(|one| one.id != self.copy.offer.member_id);
         let is_listed = others.any(|other| other.address().eq_ignore_ascii_case(&caller.address));
-        let began_empty = caller.family == Some(caller.cluster_id);
-        if !self.copy.has_data || !is_listed || !began_empty || has_met(caller, id) {
+        if !self.copy.has_data || !is_listed || !caller.began_empty() || has_met(caller, id) {
             return None;
         }
         let address = caller.members.get(&id)?.clone();

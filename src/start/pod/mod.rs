@@ -10,9 +10,10 @@ use tracing::warn;
 
 use crate::config::NodeConfig;
 use crate::raft::NodeId;
-use crate::storage::{self, RealDisk};
+use crate::storage;
 
 use super::error::StartError;
+use super::file_system::FileSystem;
 
 pub use decision::{Answer, Decision, Facts, Roster, Seat, Volume, Wait, decide};
 pub use volume::ChosenMember;
@@ -27,14 +28,9 @@ pub(crate) fn prepare(config: &NodeConfig) -> Result<(), StartError> {
     derive_secret(config).map(drop)
 }
 
-/// The hash of the pod's UID.
-#[cfg(feature = "sim")]
-pub fn uid(config: &NodeConfig) -> Option<u64> {
-    config.pod.as_ref().map(|pod| pod.uid)
-}
-
 /// Makes the `volume` that of the `chosen` member.
 pub(super) fn begin(
+    fs: &impl FileSystem,
     config: &NodeConfig,
     volume: Volume,
     chosen: &ChosenMember,
@@ -42,33 +38,37 @@ pub(super) fn begin(
     let pod = config.pod.as_ref().expect("only a pod chooses");
     match volume {
         Volume::Removed { id, .. } => {
-            if let Some(path) = volume::set_aside(config, pod, "removed")? {
+            if let Some(path) = volume::set_aside(fs, config, pod, "removed")? {
                 warn!("member {id} was removed; its data is now in {}", path.display());
             }
         }
         Volume::Informed | Volume::Unused(_) | Volume::Rebuilding(_) => {
-            volume::set_aside(config, pod, "unused")?;
+            volume::set_aside(fs, config, pod, "unused")?;
         }
         Volume::Empty => {}
         Volume::Data(_) => unreachable!("a pod with data resumes"),
     }
-    chosen.write(config)
+    chosen.write(fs, config)
 }
 
 /// Records that the member has been removed, so that a later pod may set its data aside.
-pub(crate) fn record_removal(config: &NodeConfig, id: NodeId) -> Result<(), StartError> {
+pub fn record_removal(
+    fs: &impl FileSystem,
+    config: &NodeConfig,
+    id: NodeId,
+) -> Result<(), StartError> {
     match config.pod {
-        Some(_) => Ok(storage::REMOVED.write(&RealDisk::open(&config.data_dir)?, id.get())?),
+        Some(_) => Ok(storage::REMOVED.write(&fs.open_disk(&config.data_dir)?, id.get())?),
         None => Ok(()),
     }
 }
 
 /// Records that the member has had a leader in this pod, so that after its removal the pod waits
 /// for its deletion.
-pub(crate) fn record_service(config: &NodeConfig) {
+pub fn record_service(fs: &impl FileSystem, config: &NodeConfig) {
     let Some(pod) = &config.pod else { return };
     let written =
-        RealDisk::open(&config.data_dir).and_then(|disk| storage::SERVED_IN.write(&disk, pod.uid));
+        fs.open_disk(&config.data_dir).and_then(|disk| storage::SERVED_IN.write(&disk, pod.uid));
     if let Err(error) = written {
         warn!(%error, "the pod is not recorded: if its member is removed, the pod joins again");
     }

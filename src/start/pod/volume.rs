@@ -2,8 +2,7 @@
 //! ones, so that an upgrade and a rollback keep the member's id and the peers' secret.
 
 use std::fmt::Write as _;
-use std::fs;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::num::NonZeroU64;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -12,8 +11,8 @@ use sha2::{Digest, Sha256};
 use tracing::warn;
 
 use crate::config::{NodeConfig, Peer, Pod, RootPassword};
-use crate::os::durable;
 use crate::start::error::StartError;
+use crate::start::file_system::{FileSystem, RealFileSystem};
 use crate::storage;
 
 use super::decision::Seat;
@@ -46,11 +45,12 @@ impl ChosenMember {
     }
 
     pub(in crate::start) fn read(
+        fs: &impl FileSystem,
         config: &NodeConfig,
         pod: &Pod,
     ) -> Result<Option<Self>, StartError> {
         let path = Self::path(config, pod);
-        let Some(text) = read(&path)? else { return Ok(None) };
+        let Some(text) = read(fs, &path)? else { return Ok(None) };
         let why = "is damaged. Delete it: the data directory has the member's id too";
         Self::parse(&text).map(Some).ok_or_else(|| refusal(format!("{} {why}", path.display())))
     }
@@ -75,9 +75,13 @@ impl ChosenMember {
     }
 
     /// Does nothing outside a pod.
-    pub(in crate::start) fn write(&self, config: &NodeConfig) -> Result<(), StartError> {
+    pub(in crate::start) fn write(
+        &self,
+        fs: &impl FileSystem,
+        config: &NodeConfig,
+    ) -> Result<(), StartError> {
         let Some(pod) = &config.pod else { return Ok(()) };
-        replace(&Self::path(config, pod), &self.render(), 0o644)
+        replace(fs, &Self::path(config, pod), &self.render(), 0o644)
     }
 }
 
@@ -92,7 +96,7 @@ pub(super) fn check_layout(config: &NodeConfig, pod: &Pod) -> Result<(), StartEr
         ));
     }
     let directory = config.etcd_data_dir.clone().unwrap_or_else(|| pod.volume.join(BITNAMI));
-    let Ok(found) = fs::metadata(&directory) else { return Ok(()) };
+    let Ok(found) = std::fs::metadata(&directory) else { return Ok(()) };
     let shown = directory.display();
     if config.etcd_data_dir.is_some() {
         return rustix::fs::access(&directory, rustix::fs::Access::WRITE_OK).map_err(|_| {
@@ -119,21 +123,22 @@ pub(super) fn check_layout(config: &NodeConfig, pod: &Pod) -> Result<(), StartEr
 /// Moves the member's directory to `name` on the volume, in place of an earlier one. Returns the
 /// new path, if there was a directory.
 pub(super) fn set_aside(
+    fs: &impl FileSystem,
     config: &NodeConfig,
     pod: &Pod,
     name: &str,
 ) -> Result<Option<PathBuf>, StartError> {
     let holds_own = |etcd: &&PathBuf| config.data_dir.starts_with(etcd);
     let own = config.etcd_data_dir.as_ref().filter(holds_own).unwrap_or(&config.data_dir);
-    if !own.is_dir() {
+    if !fs.is_dir(own) {
         return Ok(None);
     }
     let aside = pod.volume.join(name);
-    if aside.exists() {
-        fs::remove_dir_all(&aside).map_err(failed("remove", &aside))?;
+    if fs.exists(&aside) {
+        fs.remove_dir_all(&aside).map_err(failed("remove", &aside))?;
     }
-    fs::rename(own, &aside).map_err(failed("move", own))?;
-    durable::sync_parent(&aside).map_err(failed("sync", &pod.volume))?;
+    fs.rename(own, &aside).map_err(failed("move", own))?;
+    fs.sync_dir(&pod.volume).map_err(failed("sync", &pod.volume))?;
     Ok(Some(aside))
 }
 
@@ -151,18 +156,18 @@ pub(in crate::start) fn derive_secret(config: &NodeConfig) -> Result<bool, Start
     let password = match &config.root_password {
         None => return Ok(false),
         Some(RootPassword::Text(text)) => text.clone(),
-        Some(RootPassword::File(file)) => fs::read_to_string(file).map_err(|error| {
+        Some(RootPassword::File(file)) => std::fs::read_to_string(file).map_err(|error| {
             let why = format!("{} cannot be read: {error}", file.display());
             StartError::File { variable: crate::config::ROOT_PASSWORD_FILE, why }
         })?,
     };
-    let earlier = read(&path)?.unwrap_or_default();
+    let earlier = read(&RealFileSystem, &path)?.unwrap_or_default();
     let secrets = with_secret(&earlier, &pod.address.domain, &password);
     // A member must start on a full disk too.
     if secrets.lines().next() == earlier.lines().next() {
         Ok(false)
     } else {
-        replace(&path, &secrets, 0o600).map(|()| true)
+        replace(&RealFileSystem, &path, &secrets, 0o600).map(|()| true)
     }
 }
 
@@ -181,16 +186,15 @@ fn with_secret(earlier: &str, domain: &str, password: &str) -> String {
         .collect()
 }
 
-fn read(path: &Path) -> Result<Option<String>, StartError> {
-    match fs::read(path) {
+fn read(fs: &impl FileSystem, path: &Path) -> Result<Option<String>, StartError> {
+    match fs.read(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         bytes => Ok(Some(String::from_utf8_lossy(&bytes.map_err(failed("read", path))?).into())),
     }
 }
 
-fn replace(path: &Path, text: &str, mode: u32) -> Result<(), StartError> {
-    let written = durable::replace(path, "new", mode, |file| file.write_all(text.as_bytes()));
-    written.map_err(failed("write", path))
+fn replace(fs: &impl FileSystem, path: &Path, text: &str, mode: u32) -> Result<(), StartError> {
+    fs.replace(path, mode, text.as_bytes()).map_err(failed("write", path))
 }
 
 pub(super) fn failed(op: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StartError {

@@ -12,6 +12,7 @@ use crate::archive::{self, Archive, BackupFile, Error, Failure, Limits, Target, 
 use crate::config::{ArchiveUrl, ArchivedState, NodeConfig};
 use crate::start::directory::STAGED_BACKUP;
 use crate::start::error::StartError;
+use crate::start::file_system::{FileSystem, RealFileSystem};
 use crate::storage;
 
 /// The backup that `RAFT_RESTORE` stands for.
@@ -20,18 +21,20 @@ pub(super) fn file(config: &NodeConfig) -> PathBuf {
     if ArchivedState::parse(&named).is_some() { config.data_dir.join(STAGED_BACKUP) } else { named }
 }
 
-pub(super) fn remove_staged(config: &NodeConfig) {
+pub(in crate::start) fn remove_staged(fs: &impl FileSystem, config: &NodeConfig) {
     // Usually there is none, and a leftover only takes space.
-    drop(std::fs::remove_file(config.data_dir.join(STAGED_BACKUP)));
+    drop(fs.remove_file(&config.data_dir.join(STAGED_BACKUP)));
 }
 
 /// Writes the backup, if `RAFT_RESTORE` names an archive.
-pub(super) async fn stage(config: &NodeConfig) -> Result<(), StartError> {
+pub(in crate::start) async fn stage(config: &NodeConfig) -> Result<(), StartError> {
     let Some(state) = config.restore.as_deref().and_then(ArchivedState::parse) else {
         return Ok(());
     };
     let state = state.map_err(|expected| wrong(format!("expected {expected}")))?;
-    replay(config, state, &file(config)).await.inspect_err(|_| remove_staged(config))
+    replay(config, state, &file(config))
+        .await
+        .inspect_err(|_| remove_staged(&RealFileSystem, config))
 }
 
 fn wrong(why: String) -> StartError {

@@ -10,17 +10,21 @@ mod archive;
 
 use std::fs::TryLockError;
 use std::path::Path;
+use std::time::Duration;
 
 use tracing::{info, warn};
 
 use crate::backup::{self, Backup, Footprint, OnDisk};
 use crate::config::NodeConfig;
-use crate::kv::SnapshotError;
+use crate::kv::{SnapshotError, is_ahead_of_clock, raised_revision};
 use crate::node::replay::Replayed;
-use crate::storage::{self, RealDisk};
+use crate::storage::{self, Ancestry, Disk, RestorePoint};
+use crate::testpoints::mutate;
 
 use super::capacity::Capacity;
 use super::error::{RestoreError, StartError};
+
+pub(super) use archive::{remove_staged, stage};
 
 /// Odd, so that different numbers have different products.
 const MIXER: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -33,26 +37,82 @@ pub(super) fn cluster_id(plain: u64, fingerprint: u64) -> u64 {
     (mixed ^ (mixed >> 29)).max(1)
 }
 
-/// Reads the backup in `RAFT_RESTORE`, and records its fingerprint in the directory.
-pub(super) async fn record(config: &NodeConfig) -> Result<u64, StartError> {
-    let disk = RealDisk::open(&config.data_dir)?;
-    archive::stage(config).await?;
-    let named = fingerprint(&read(&archive::file(config), config)?, config);
-    if storage::restored_from(&disk)? != Some(named) {
-        storage::restore_from(&disk, named)?;
-    }
-    Ok(named)
+/// A backup, and the revision with which this member would restore it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Plan {
+    /// The revision in the file.
+    pub(super) saved_revision: i64,
+    pub(super) point: RestorePoint,
 }
 
-/// Writes the backup in `RAFT_RESTORE` into the blank directory that has `recorded` it.
-pub(super) fn write(
+impl Plan {
+    /// `now` is the time since 1970.
+    pub(super) fn new(
+        config: &NodeConfig,
+        backup: Backup,
+        now: Duration,
+    ) -> Result<Self, StartError> {
+        let saved_revision = backup.revision();
+        let raised = raised_revision(saved_revision, now);
+        mutate!(AutoBumpConstant => let raised = saved_revision + 1_000_000_000);
+        if config.restore_bump_is_auto && is_ahead_of_clock(saved_revision, now) {
+            warn!(
+                "the backup's revision is ahead of this machine's clock, so the bump `auto` may be \
+                 too low. Check the clock, and restart all clients after the restore"
+            );
+        }
+        Ok(Self::of_bumped(saved_revision, &bump(config, backup, Some(raised))?))
+    }
+
+    fn of_bumped(saved_revision: i64, bumped: &Backup) -> Self {
+        Self {
+            saved_revision,
+            point: RestorePoint { hash: bumped.hash(), revision: bumped.revision() },
+        }
+    }
+
+    /// Identifies the state with which a cluster begins. Without a bump it is the file's hash.
+    pub(super) fn fingerprint(self) -> u64 {
+        self.point.hash ^ self.point.revision.abs_diff(self.saved_revision).wrapping_mul(MIXER)
+    }
+
+    /// Removes what an earlier attempt has left in the directory, and records this plan. `plain` is
+    /// the id that the cluster would have without a backup.
+    pub(super) fn record<D: Disk>(
+        self,
+        config: &NodeConfig,
+        disk: &D,
+        plain: u64,
+    ) -> Result<(), storage::Error> {
+        storage::clear(disk)?;
+        let restore = config.restore_bump_is_auto.then_some(self.point);
+        Ancestry { restore, forces: Vec::new() }
+            .write(disk, cluster_id(plain, self.fingerprint()))?;
+        storage::restore_from(disk, self.fingerprint())
+    }
+}
+
+/// With the bump `auto`, the result has the `chosen` revision.
+fn bump(config: &NodeConfig, backup: Backup, chosen: Option<i64>) -> Result<Backup, RestoreError> {
+    let chosen = chosen.filter(|_| config.restore_bump_is_auto);
+    let revisions =
+        chosen.map_or(config.restore_bump_revision, |one| one.abs_diff(backup.revision()));
+    backup
+        .bump(revisions)
+        .map_err(|source| RestoreError::File { path: archive::file(config), source })
+}
+
+/// Writes the `backup` into the blank directory that has `recorded` its fingerprint and `ancestry`.
+pub(super) fn write<D: Disk>(
     config: &NodeConfig,
+    backup: Backup,
     recorded: u64,
-    replayed: &mut Replayed<RealDisk>,
+    ancestry: &Ancestry,
+    replayed: &mut Replayed<D>,
 ) -> Result<(), StartError> {
-    let path = &archive::file(config);
-    let backup = read(path, config)?;
-    if fingerprint(&backup, config) != recorded {
+    let (path, saved_revision) = (&archive::file(config), backup.revision());
+    let backup = bump(config, backup, ancestry.restore.map(|point| point.revision))?;
+    if Plan::of_bumped(saved_revision, &backup).fingerprint() != recorded {
         return Err(RestoreError::Unfinished { hash: recorded }.into());
     }
     info!(
@@ -69,13 +129,12 @@ pub(super) fn write(
             Written::Content(source) => {
                 RestoreError::Content { path: path.to_owned(), source }.into()
             }
-        })?;
-    archive::remove_staged(config);
-    Ok(())
+        })
 }
 
-/// The content of the file at `path`, with the configured bump.
-fn read(path: &Path, config: &NodeConfig) -> Result<Backup, StartError> {
+/// The content of the backup in `RAFT_RESTORE`. An archive has to be [staged](stage) first.
+pub(super) fn read(config: &NodeConfig) -> Result<Backup, StartError> {
+    let path = &archive::file(config);
     check_capacity(path, config)?;
     let open = || {
         if path.is_dir() {
@@ -91,7 +150,7 @@ fn read(path: &Path, config: &NodeConfig) -> Result<Backup, StartError> {
             let why = "etcd is using it; stop etcd, or use a file of `etcdctl snapshot save`";
             return Err(std::io::Error::other(why).into());
         }
-        Backup::read(&source)?.bump(config.restore_bump_revision)
+        Backup::read(&source)
     };
     Ok(open().map_err(|source| RestoreError::File { path: path.to_owned(), source })?)
 }
@@ -109,11 +168,6 @@ fn check_capacity(path: &Path, config: &NodeConfig) -> Result<(), StartError> {
     checked.map_err(|why| StartError::File { variable: "RAFT_RESTORE", why: why.to_string() })
 }
 
-/// Identifies the state with which a cluster begins. Without a bump it is the file's hash.
-fn fingerprint(backup: &Backup, config: &NodeConfig) -> u64 {
-    backup.hash() ^ config.restore_bump_revision.wrapping_mul(MIXER)
-}
-
 fn warn_of_risks(path: &Path, config: &NodeConfig, backup: &Backup) {
     if OnDisk::open(path).is_ok_and(|source| !backup::has_hash(&source)) {
         warn!(
@@ -122,12 +176,12 @@ fn warn_of_risks(path: &Path, config: &NodeConfig, backup: &Backup) {
              cleanly, the file may lack the last writes"
         );
     }
-    if config.restore_bump_revision == 0 {
+    if config.restore_bump_revision == 0 && !config.restore_bump_is_auto {
         warn!(
             revision = backup.revision(),
             "revisions continue from the backup's. A client that has seen a later one, such as \
              Kubernetes, keeps a wrong cache without an error: restart all clients, or restore \
-             again with RAFT_RESTORE_BUMP_REVISION=1000000000"
+             again with RAFT_RESTORE_BUMP_REVISION=auto"
         );
     }
 }

@@ -1,5 +1,6 @@
 //! The small text files of a data directory. Each is read and replaced as a whole.
 
+pub(crate) mod ancestry;
 pub(crate) mod fence;
 pub(crate) mod identity_file;
 pub(crate) mod new_cluster;

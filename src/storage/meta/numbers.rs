@@ -25,6 +25,10 @@ pub const FAMILY: NumberFile = NumberFile { name: "family", if_damaged: 0 };
 /// How often a confirmed `RAFT_FORCE_NEW_CLUSTER` was refused since the last one that took effect.
 pub const FORCE_REFUSALS: NumberFile = NumberFile { name: "force-refusals", if_damaged: 1 };
 
+/// When the code for `RAFT_FORCE_NEW_CLUSTER` was printed, in milliseconds since 1970. The number
+/// is part of the code, so the code does not force an earlier copy of the directory.
+pub(crate) const FORCE_NONCE: NumberFile = NumberFile { name: "force-nonce", if_damaged: 0 };
+
 /// How often a preferred leader has lost leadership by a fault, if its process ends by one now.
 pub(crate) const LEADER_FAULTS: NumberFile = NumberFile { name: "leader-faults", if_damaged: 0 };
 

@@ -79,7 +79,7 @@ async fn sole_survivor_keeps_acknowledged_writes_and_regrows() {
         let log = cluster.member(id).log();
         assert_eq!(status.code(), Some(DISK), "{log}");
         assert!(log.contains("continues alone as a new cluster"), "it says why: {log}");
-        assert!(log.contains("To join it, move"), "it says what to do: {log}");
+        assert!(log.contains("To join the other cluster, move"), "it says what to do: {log}");
     }
     cluster.settled_among(&[1, 4, 5]).await;
 

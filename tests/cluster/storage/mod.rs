@@ -10,5 +10,6 @@ mod joins;
 pub mod lost_disks;
 pub mod lost_majority;
 mod outsiders;
+mod single_acts;
 pub mod snapshots;
 pub mod versions;

@@ -11,8 +11,8 @@ use raft_node::start::pod::size::{PodMember, PodState, surplus};
 
 use crate::member::process::CallId;
 
+use super::machine::process::{LATEST, TICK_MS};
 use super::pods::{Set, address};
-use super::process::{LATEST, TICK_MS};
 use super::random::with_seeds;
 use super::scenarios::ensure;
 

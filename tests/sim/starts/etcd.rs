@@ -1,34 +1,21 @@
 //! A model of etcd on the same volumes, and the way back to it. Members that are a majority elect
 //! the longest log at once, and copy it.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use raft_node::cli::revert::decision::{self as revert, Decision};
 use raft_node::kv::Machine;
 use raft_node::node::survey::Formation;
 use raft_node::raft::{EntryId, NodeId};
-use raft_node::start::import::{self, EtcdCopy, Member, Offer, Position, is_stale};
-use raft_node::storage::{self, FenceReason, PeerDirectories};
+use raft_node::start::import::{self, EtcdCopy, Member, Offer, Position};
+use raft_node::storage::{self, PeerDirectories};
 
-use super::env::{Deployment, name};
+use super::machine::env::name;
+use super::machine::process::Process;
+use super::machine::volume::{DATA_DIR, ETCD_FILES, MARKER};
 use super::store::{self, SOUND, Write, Writes};
 use super::world::World;
-
-#[derive(Clone, Default)]
-pub enum EtcdFiles {
-    #[default]
-    Absent,
-    Data(EtcdData),
-    /// In place of stale files. etcd does not start on it.
-    Note {
-        began_empty: bool,
-    },
-}
-
-impl EtcdFiles {
-    pub fn data(&self) -> Option<&EtcdData> {
-        if let Self::Data(data) = self { Some(data) } else { None }
-    }
-}
 
 #[derive(Clone)]
 pub struct EtcdData {
@@ -43,6 +30,7 @@ pub struct EtcdData {
     later: Vec<Write>,
     revision: i64,
     pub writes: Writes,
+    pub is_reverted: bool,
 }
 
 impl EtcdData {
@@ -61,11 +49,16 @@ impl EtcdData {
             later,
             revision,
             writes,
+            is_reverted: false,
         }
     }
 
     pub fn machine(&self) -> Machine {
         store::load(&self.snapshot, &self.later)
+    }
+
+    pub fn checksum(&self) -> u32 {
+        (self.cluster_id ^ self.revision.cast_unsigned()) as u32
     }
 
     pub fn voters(&self) -> Vec<Member> {
@@ -85,7 +78,7 @@ impl EtcdData {
             voters,
             has_data,
             last_entry: last,
-            database_checksum: None,
+            database_checksum: Some(self.checksum()),
         }
     }
 
@@ -96,9 +89,9 @@ impl EtcdData {
 }
 
 impl World {
-    fn running_etcd(&self, at: usize) -> Option<&EtcdData> {
+    fn running_etcd(&self, at: usize) -> Option<Arc<EtcdData>> {
         let host = &self.hosts[at];
-        host.files.etcd.data().filter(|_| host.is_wanted && host.runs_etcd)
+        host.volume.etcd().filter(|_| host.is_wanted && host.runs_etcd)
     }
 
     /// Whether an etcd at `address` has a member at `own` that has run.
@@ -114,7 +107,7 @@ impl World {
         let own = self.running_etcd(at)?;
         let peer = |to: usize| {
             let is_member =
-                |data: &&EtcdData| own.members.iter().any(|one| one.id == data.member_id);
+                |data: &Arc<EtcdData>| own.members.iter().any(|one| one.id == data.member_id);
             let data = self.running_etcd(to).filter(is_member);
             data.filter(|data| data.cluster_id == own.cluster_id && !self.is_cut(at, to))
         };
@@ -129,9 +122,7 @@ impl World {
 
     pub(super) fn step_etcd(&mut self, at: usize) {
         let env = &self.hosts[at].env;
-        if matches!(self.hosts[at].files.etcd, EtcdFiles::Absent)
-            && env.formation != Some(Formation::Never)
-        {
+        if !self.hosts[at].volume.has(ETCD_FILES) && env.formation != Some(Formation::Never) {
             let listed = env.listed();
             // etcd asks its peers whether it "has already been bootstrapped".
             if !listed.values().any(|other| self.etcd_lists(at, other, &env.advertise)) {
@@ -142,11 +133,11 @@ impl World {
                     members.iter().find(|one| one.address() == env.advertise).expect("listed").id;
                 let cluster_id = members.iter().fold(env.token, |hash, one| hash ^ one.id);
                 let data = EtcdData::new(cluster_id, own, members, &Machine::new());
-                self.hosts[at].files.etcd = EtcdFiles::Data(data);
+                self.hosts[at].volume.set_etcd(data);
             }
         }
         let Some(quorum) = self.etcd_quorum(at) else { return };
-        let mut data = self.running_etcd(at).expect("it leads").clone();
+        let mut data = Arc::unwrap_or_clone(self.running_etcd(at).expect("it leads"));
         if quorum.iter().any(|other| std::mem::take(&mut self.hosts[*other].is_new_to_etcd)) {
             let terms =
                 quorum.iter().filter_map(|other| self.running_etcd(*other)).map(|one| one.term);
@@ -172,12 +163,12 @@ impl World {
     fn replicate(&mut self, quorum: &[usize], data: &EtcdData) {
         for other in quorum {
             let EtcdData { member_id, writes, .. } =
-                self.running_etcd(*other).expect("it runs").clone();
+                Arc::unwrap_or_clone(self.running_etcd(*other).expect("it runs"));
             // etcd itself has formed a second history after the loss of disks, and notices nothing.
             if writes.first() != data.writes.first() {
                 self.ledger.lost.extend(writes);
             }
-            self.hosts[*other].files.etcd = EtcdFiles::Data(EtcdData { member_id, ..data.clone() });
+            self.hosts[*other].volume.set_etcd(EtcdData { member_id, ..data.clone() });
             self.hear(*other, *other);
         }
     }
@@ -186,72 +177,59 @@ impl World {
     pub(super) fn remove_from_etcd(&mut self, id: u64) {
         let led = (0..self.hosts.len()).find_map(|at| Some((at, self.etcd_quorum(at)?)));
         let Some((at, quorum)) = led else { return };
-        let mut data = self.running_etcd(at).expect("it leads").clone();
+        let mut data = Arc::unwrap_or_clone(self.running_etcd(at).expect("it leads"));
         data.members.retain(|member| member.id != id);
         data.append();
         self.replicate(&quorum, &data);
     }
 
-    /// What `tasks::stale_files` does.
-    pub(super) fn retire_stale_files(&mut self, at: usize) {
-        let (host, process) = (&self.hosts[at], self.process(at));
-        if host.env.deployment != Deployment::Flags
-            || matches!(host.files.etcd, EtcdFiles::Note { .. })
-            || process.engine.lacks_data()
-        {
-            return;
-        }
-        let imported = process.role.imported.as_ref();
-        let began_empty =
-            imported.is_none() && process.role.plain == Some(process.settings.cluster_id);
-        if is_stale(
-            imported,
-            began_empty,
-            process.machine.store(),
-            process.engine.raft().membership(),
-        ) {
-            let files = &mut self.hosts[at].files;
-            let retired = std::mem::replace(&mut files.etcd, EtcdFiles::Note { began_empty });
-            self.ledger.kept.extend(retired.data().into_iter().flat_map(|data| &data.writes));
-            files.record.iter_mut().chain(&mut files.marker).for_each(|one| one.is_retired = true);
-        }
+    /// `etcdutl snapshot restore` at a stopped host, with a list of that host alone.
+    pub(super) fn restore_alone(&mut self, at: usize, backup: u64) {
+        let (address, id) = (&self.hosts[at].env.advertise, self.rng.next());
+        let members = vec![Member::new(id, name(address), address, false)];
+        let machine = store::restore(&self.backups[&backup]);
+        self.hosts[at].volume.set_etcd(EtcdData::new(!id, id, members, &machine));
     }
 
-    /// What `Start::on_fence` does.
-    pub(super) fn keep_etcd_out(&mut self, at: usize, reason: FenceReason) {
-        let host = &mut self.hosts[at];
-        let is_bare = matches!(host.files.etcd, EtcdFiles::Absent) && host.files.marker.is_none();
-        if host.env.deployment == Deployment::Flags && reason.is_rebuilt() && is_bare {
-            host.files.etcd = EtcdFiles::Note { began_empty: true };
+    pub(super) fn retire_stale_files(&mut self, at: usize) {
+        let Process { role, engine, machine, .. } = self.process_mut(at);
+        let stale = role.etcd_files.take_if(|files| {
+            !engine.lacks_data() && files.are_stale(machine.store(), engine.raft().membership())
+        });
+        if let Some(files) = stale {
+            self.ledger
+                .kept
+                .extend(self.hosts[at].volume.etcd().iter().flat_map(|data| &data.writes));
+            self.risk_power_cut(at, || files.retire());
         }
     }
 
     /// `raft-node etcd --revert` at a stopped member. Returns whether etcd may be started.
     pub(super) fn revert(&mut self, at: usize) -> bool {
-        let (held, files) = (self.describe(at), &self.hosts[at].files);
+        let (held, volume) = (self.describe(at), self.hosts[at].volume.clone());
         let decision = revert::decide(revert::Facts {
             is_etcd_running: false,
             import: import::decision::decide(held.import.facts),
-            has_etcds_data: files.etcd.data().is_some(),
+            has_etcds_data: volume.etcd().is_some(),
             has_own_data: held.own.owner.is_some(),
-            was_reverted: files.was_reverted,
+            was_reverted: volume.etcd().is_some_and(|data| data.is_reverted),
             names_backup: false,
         });
-        let is_fit = decision == Decision::Revert && held.own.fence.is_none() && !files.is_damaged;
+        let is_fit = decision == Decision::Revert && held.own.fence.is_none();
         let Some(data) = is_fit.then(|| self.as_etcd(at)).flatten() else {
             return decision == Decision::Done;
         };
         self.tell(|| format!("{at} is reverted at {:?}", data.last));
         self.keep_data(at);
-        self.replace_directory(at);
-        let files = &mut self.hosts[at].files;
-        (files.etcd, files.marker, files.was_reverted) = (EtcdFiles::Data(data), None, true);
+        volume.delete(DATA_DIR);
+        volume.delete(MARKER);
+        volume.set_etcd(EtcdData { is_reverted: true, ..data });
         true
     }
 
     /// None if the member has not received its data, was removed, or is a replica.
     fn as_etcd(&self, at: usize) -> Option<EtcdData> {
-        let disk = self.hosts[at].disk.fork();
+        let disk = self.hosts[at].volume.disk().fork();
         let replayed = store::inspect(&disk, self.options())?;
         let (own, config) =
             (storage::identity(&disk).expect(SOUND)?.node_id, replayed.restored.membership());

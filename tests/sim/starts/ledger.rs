@@ -1,10 +1,13 @@
 //! The invariants of the simulated operator, and the accounts that they need.
 //!
-//! 1. A serving majority is never stopped by a member that has nothing newer than it.
+//! 1. A serving majority is never stopped by a member that has nothing newer than it, nor by a
+//!    restore of a minority.
 //! 2. No empty cluster serves once any of its members has heard of data.
 //! 3. Every acknowledged write is in the cluster that serves in the end, or in a directory that was
 //!    kept, or was on lost disks only.
-//! 4. No revision has two meanings.
+//! 4. No revision has two meanings, and a force or the bump `auto` exceeds every earlier revision.
+//!
+//! [`splits`](super::splits) has the invariants 5 to 7.
 //!
 //! A *lineage* is all histories that begin with the same write.
 
@@ -13,7 +16,7 @@ use std::collections::BTreeMap;
 use raft_node::start::cause::Cause;
 use raft_node::storage::FenceReason;
 
-use super::process::TICK_MS;
+use super::machine::process::TICK_MS;
 use super::store::{self, Write, Writes};
 use super::world::World;
 
@@ -31,6 +34,10 @@ pub struct Ledger {
     pub lost: Writes,
     /// A cluster was forced or restored, or an empty one has formed before it could hear of data.
     pub may_diverge: bool,
+    /// A volume was rolled back, or a backup was restored without the bump `auto`.
+    pub may_repeat_revisions: bool,
+    /// When a revision above all earlier ones was acknowledged, by that revision.
+    pub(super) highest_revisions: BTreeMap<i64, u64>,
     lineages: Writes,
     revisions: BTreeMap<(Write, i64), Write>,
 }
@@ -39,22 +46,15 @@ impl Ledger {
     pub fn violate(&mut self, what: String) {
         self.violation.get_or_insert(what);
     }
-
-    /// A restore hands out old revisions again, unless the operator asks for a bump.
-    pub fn on_restore(&mut self) {
-        self.revisions.clear();
-        self.may_diverge = true;
-    }
 }
 
 impl World {
     /// The writes on the volume of a host, committed or not.
     pub(super) fn held(&self, at: usize) -> Writes {
         let host = &self.hosts[at];
-        let replayed =
-            store::inspect(&host.disk, self.options()).filter(|_| !host.files.is_damaged);
+        let replayed = store::inspect(&host.volume.disk(), self.options());
         let mut writes = replayed.map(|one| store::writes_in(&one.machine)).unwrap_or_default();
-        writes.extend(host.files.etcd.data().into_iter().flat_map(|data| &data.writes));
+        writes.extend(host.volume.etcd().iter().flat_map(|data| &data.writes));
         writes
     }
 
@@ -94,8 +94,8 @@ impl World {
 
     fn lineage(&self, at: usize) -> Option<Write> {
         let host = &self.hosts[at];
-        let of_etcd = || host.files.etcd.data()?.writes.first();
-        host.process.as_ref().map_or_else(of_etcd, |process| process.commands.first()).copied()
+        let of_etcd = || host.volume.etcd()?.writes.first().copied();
+        host.process.as_ref().map_or_else(of_etcd, |process| process.commands.first().copied())
     }
 
     /// The host `at` learns what `other` has.
@@ -133,7 +133,11 @@ impl World {
         if members.iter().any(|member| self.hosts[*member].color != self.hosts[at].color) {
             self.ledger.violate(format!("the write of host {at} lands in another deployment"));
         }
+        if self.ledger.highest_revisions.range(revision..).next().is_none() {
+            self.ledger.highest_revisions.insert(revision, self.now);
+        }
         if !self.hosts[at].is_copy
+            && !self.ledger.may_repeat_revisions
             && let Some(other) = self.ledger.revisions.insert((lineage, revision), write)
         {
             self.ledger
@@ -144,30 +148,32 @@ impl World {
     /// The survey of a running host has decided to stop it.
     pub(super) fn check_stop(&mut self, at: usize, reason: FenceReason) {
         let process = self.process(at);
-        // A force and a restore are the operator's decisions.
-        let is_accident = matches!(reason, FenceReason::Superseded | FenceReason::Contradicted);
-        if let Some((witness, true)) =
-            process.witness.filter(|_| self.ledger.is_kept && is_accident)
-            && self.held(witness).is_subset(&self.held(at))
-        {
-            self.ledger.violate(format!(
-                "1: host {witness} has nothing newer, and stops the serving host {at}"
-            ));
+        let Some((witness, true)) = process.witness.filter(|_| self.ledger.is_kept) else { return };
+        let is_wrong = match reason {
+            FenceReason::Superseded | FenceReason::Contradicted => {
+                self.held(witness).is_subset(&self.held(at))
+            }
+            FenceReason::Replaced => {
+                2 * self.cluster_size(witness) <= process.engine.raft().membership().voters.len()
+            }
+            _ => false,
+        };
+        if is_wrong {
+            self.ledger
+                .violate(format!("1: host {witness} stops the serving host {at} ({reason:?})"));
         }
     }
 
     /// An operator may obey a message as soon as it appears.
     pub(super) fn check_notice(&mut self, at: usize, cause: &Cause) {
-        if let Cause::Reverted { at: address, is_outdated: true } = cause
-            && let Some(other) =
-                self.reach(at, address.as_str()).filter(|_| !self.ledger.may_diverge)
-            && let Some(write) = (&self.held(at) - &self.held(other))
-                .iter()
-                .find(|one| self.writes(at).contains(one))
-        {
-            self.ledger.violate(format!(
-                "3: host {at} is called outdated, and host {other} lacks write {write}"
-            ));
+        if !matches!(cause, Cause::Reverted { is_outdated: true, .. }) || self.ledger.may_diverge {
+            return;
+        }
+        let others = (0..self.hosts.len()).filter(|other| *other != at);
+        let lacking = others.fold(self.held(at), |writes, other| &writes - &self.held(other));
+        if let Some(write) = lacking.iter().find(|one| self.writes(at).contains(one)) {
+            self.ledger
+                .violate(format!("3: host {at} is called outdated, and alone has write {write}"));
         }
     }
 

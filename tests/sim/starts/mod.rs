@@ -1,8 +1,8 @@
 //! Starts on empty, rolled-back and cloned data directories.
 //!
 //! The main simulator checks the invariants of one history after every step, so it cannot let two
-//! of them arise. This smaller one runs the production engine, log, directory ids and start-up
-//! decision, lets histories split, and checks what remains when they meet.
+//! of them arise. This smaller one runs the production start, survey, engine and log on each
+//! [`machine`], lets histories split, and checks what remains when they meet.
 //!
 //! [`world`] is the simulation. [`scenarios`], [`outsiders`] and [`snapshots`] have one story for
 //! each rule. [`random`] combines the faults of one cluster, and [`neighbours`] those of two.
@@ -11,19 +11,18 @@
 
 mod answers;
 pub mod declared_size;
-mod env;
 mod etcd;
 mod ledger;
+mod machine;
 mod neighbours;
 mod network;
 pub mod operator;
 pub mod outsiders;
 pub mod pods;
-mod process;
 mod random;
 pub mod scenarios;
 pub mod snapshots;
-mod start;
+mod splits;
 mod store;
 mod world;
 
@@ -91,6 +90,8 @@ pub fn trials() -> impl Iterator<Item = Trial> {
         declared_size::removed_pod_that_stays_joins_again,
         random::a_minority_of_bad_directories_loses_nothing,
         random::diverged_histories_never_both_serve_after_contact,
+        operator::procedures_have_the_steps_of_the_manual,
+        operator::start_survives_a_power_cut_at_every_operation,
         operator::obeying_the_remedies_ends_with_one_cluster,
     ];
     let long = trials![

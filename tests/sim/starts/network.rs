@@ -5,8 +5,7 @@ use raft_node::node::survey::{Finding, Report, Source, Survey};
 use raft_node::raft::peer_claim::{Claim, ClaimCheck, PeerRejection};
 use raft_node::raft::{Body, Message, NodeId};
 
-use super::process::{LATEST, TICK_MS};
-use super::start::Shown;
+use super::machine::process::{LATEST, TICK_MS};
 use super::store::{self, SOUND};
 use super::world::World;
 
@@ -30,8 +29,7 @@ impl World {
                 (self.process(at).settings.cluster_id, self.hosts[at].listens.clone());
             let target = &self.process(to).settings;
             if target.cluster_id != cluster_id {
-                let has_left =
-                    target.forced.as_ref().is_some_and(|new| new.left.contains(&cluster_id));
+                let has_left = target.lineage.ancestry.force_from(cluster_id).is_some();
                 let why = has_left.then_some(PeerRejection::ClusterLeft);
                 let is_plain = self.process(to).role.plain == Some(cluster_id);
                 if let Some(why) = why.or(is_plain.then_some(PeerRejection::ClusterHasData)) {
@@ -132,17 +130,15 @@ impl World {
                 Some(to) if self.answers_surveys => {
                     let theirs = self.receive(to, at, Source::Called, &own);
                     self.receive(at, to, Source::Asked(&address), &theirs);
+                    self.check_meeting(at, to, !own.targets.is_empty());
                 }
                 Some(_) => self.process_mut(at).survey.on_unsupported(&address),
-                None => {
-                    let start = self.reach_start(at, &address, Shown::Offer);
-                    match start.and_then(|(to, start)| Some((to, start.witness()?.answer(&own)?))) {
-                        Some((to, theirs)) => {
-                            self.receive(at, to, Source::Asked(&address), &theirs);
-                        }
-                        None => self.process_mut(at).survey.on_silence(&address),
+                None => match self.survey_start(at, &address, &own) {
+                    Some((to, theirs)) => {
+                        self.receive(at, to, Source::Asked(&address), &theirs);
                     }
-                }
+                    None => self.process_mut(at).survey.on_silence(&address),
+                },
             }
             let pause_ms = Survey::pause_ms(&log, &address, to.is_some());
             let next = (now + pause_ms / TICK_MS, log.committed.index);
@@ -159,7 +155,13 @@ impl World {
         theirs: &Report,
     ) -> Report {
         let now = self.now;
-        if theirs.has_history() {
+        // A cluster with other initial members cannot be told from a stranger, unless it was
+        // restored, and answers at a listed address.
+        let is_restored = theirs.family != Some(theirs.cluster_id);
+        let families = theirs.family.zip(self.process(at).settings.lineage.family);
+        let is_stranger = (from == Source::Called || !is_restored)
+            && families.is_some_and(|(one, other)| one != other);
+        if theirs.has_history() && !is_stranger {
             self.hear(at, sender);
         }
         let process = self.process_mut(at);

@@ -53,12 +53,12 @@ pub(super) fn empty_a_replacement(
 ) -> Result<usize, Failed> {
     own.retain(|at| *at != old);
     let (id, freed) = (world.hosts[old].id, world.hosts[old].listens.clone());
+    world.kill(old);
     let new = world.join(&[&[old], &own[..]].concat(), None);
     world.hosts[new].env.replaces = Some(id);
     own.push(new);
     world.settle(own)?;
     ensure(world.process(new).engine.raft().membership().was_removed(id), "nobody was replaced")?;
-    world.kill(old);
     // With another id, so that the other cluster could accept the replacement.
     let heir = world.join(other, Some(freed));
     world.hosts[heir].id = NodeId::new(100 + heir as u64).expect("positive");
@@ -116,7 +116,7 @@ pub fn staging_copy_stops_nobody() -> Result<(), Failed> {
         let mut world = World::formed(seed, 3)?;
         let green = world.found(Color::Green, TOKEN, 3);
         for (original, copy) in green.iter().enumerate() {
-            world.hosts[*copy].disk = world.copy(original);
+            world.hosts[*copy].volume = world.copy(original);
             world.hosts[*copy].env.join = vec![world.hosts[(original + 1) % 3].listens.clone()];
         }
         assert_unharmed(&mut world, [&BLUE, &green])

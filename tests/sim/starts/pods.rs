@@ -8,8 +8,8 @@ use raft_node::raft::Change;
 use raft_node::storage::FenceReason;
 
 use super::declared_size::Declaration;
-use super::env::{Deployment, Env, id_of};
-use super::process::LATEST;
+use super::machine::env::{Deployment, Env, id_of};
+use super::machine::process::LATEST;
 use super::random::{assert_nothing_lost, assert_one_history, seeds, with_seeds};
 use super::scenarios::{SEEDS, ensure};
 use super::world::{Color, TOKEN, World};

@@ -4,7 +4,7 @@
 use harness::sweep;
 use libtest_mimic::Failed;
 
-use super::process::LATEST;
+use super::machine::process::LATEST;
 use super::world::{Color, World};
 
 /// Seeds of each test in a whole sweep. `START_SEEDS` sets another number.

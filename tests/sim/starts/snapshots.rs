@@ -4,11 +4,11 @@
 use libtest_mimic::Failed;
 use raft_node::node::Event;
 use raft_node::raft::{Change, NodeId, Role, TargetRole};
-use raft_node::storage::testing::SimDisk;
 
 use crate::member::process::CallId;
 
-use super::process::LATEST;
+use super::machine::process::LATEST;
+use super::machine::volume::Volume;
 use super::random::{assert_recovers, with_seeds};
 use super::scenarios::{SEEDS, ensure};
 use super::world::World;
@@ -36,12 +36,12 @@ fn add(
     Ok(learner)
 }
 
-fn copies(world: &World, hosts: &[usize]) -> Vec<(usize, SimDisk)> {
+fn copies(world: &World, hosts: &[usize]) -> Vec<(usize, Volume)> {
     hosts.iter().map(|at| (*at, world.copy(*at))).collect()
 }
 
 /// Takes the snapshot of `newest`, and puts all volumes back. `newest` starts `lead_ms` earlier.
-fn roll_back(world: &mut World, older: Vec<(usize, SimDisk)>, newest: usize, lead_ms: u64) {
+fn roll_back(world: &mut World, older: Vec<(usize, Volume)>, newest: usize, lead_ms: u64) {
     world.run_ms(500);
     let (volume, kept) = (world.copy(newest), world.process(newest).commands.clone());
     world.run_ms(300);

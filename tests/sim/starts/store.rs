@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use raft_node::backup::{Backup, Export};
 use raft_node::kv::{
     Command, Envelope, LogPosition, Machine, Principal, PutRequest, RangeRequest, SnapshotCursor,
+    SnapshotError,
 };
 use raft_node::node::replay::{self, Replayed};
 use raft_node::node::workers::snapshot_stream::{self, Loader};
@@ -41,7 +43,7 @@ pub fn writes_in(machine: &Machine) -> Writes {
     found.iter().filter_map(|one| std::str::from_utf8(&one.key).ok()?.parse().ok()).collect()
 }
 
-pub fn chunks(machine: &Machine) -> Vec<Bytes> {
+fn chunks(machine: &Machine) -> Vec<Bytes> {
     let mut cursor = SnapshotCursor::new(machine.store());
     std::iter::from_fn(|| cursor.next_chunk(machine.store(), 64 << 10).expect("it is borrowed"))
         .collect()
@@ -49,8 +51,31 @@ pub fn chunks(machine: &Machine) -> Vec<Bytes> {
 
 /// The content of a snapshot.
 pub fn save(machine: &Machine) -> Bytes {
+    frame(chunks(machine))
+}
+
+fn frame(chunks: Vec<Bytes>) -> Bytes {
     let framed = |chunk: Bytes| snapshot_stream::head(&chunk).into_iter().chain(chunk);
-    chunks(machine).into_iter().flat_map(framed).collect()
+    chunks.into_iter().flat_map(framed).collect()
+}
+
+/// The file of `etcdctl snapshot save`. Files with different numbers have different hashes.
+pub fn backup(machine: &Machine, number: u64) -> Bytes {
+    let mut export = Export::new(machine.store(), number, 1);
+    std::iter::from_fn(|| export.step(machine.store(), 1000).expect("it is borrowed"))
+        .flatten()
+        .collect()
+}
+
+/// The store in such a file.
+pub fn restore(file: &[u8]) -> Machine {
+    let mut chunks = Vec::new();
+    let keep = |chunk| {
+        chunks.push(chunk);
+        Ok::<_, SnapshotError>(())
+    };
+    Backup::read(file).expect("a sound backup").write(keep).expect("a valid store");
+    load(&frame(chunks), &[])
 }
 
 /// The store of the snapshot `content`, after the `later` writes.
@@ -64,12 +89,12 @@ pub fn load(content: &[u8], later: &[Write]) -> Machine {
     machine
 }
 
-/// Reads a copy of a directory, and applies its whole log. `None` if no member has opened it.
+/// Reads a copy of a directory, and applies its whole log. `None` if it is unused or damaged.
 pub fn inspect(disk: &SimDisk, options: Options) -> Option<Replayed<SimDisk>> {
     let disk = disk.fork();
-    let owner = storage::identity(&disk).expect(SOUND)?;
+    let owner = storage::identity(&disk).ok()??;
     let first = Configuration::default();
-    let mut replayed = replay::replay(&disk, options, owner, &first, 1 << 30).expect(SOUND);
+    let mut replayed = replay::replay(&disk, options, owner, &first, 1 << 30).ok()?;
     let applied = replayed.applied.index;
     for entry in replayed.restored.entries.iter().filter(|entry| entry.id.index > applied) {
         apply(&mut replayed.machine, entry);

@@ -8,10 +8,9 @@ use libtest_mimic::Failed;
 use raft_node::node::Event;
 use raft_node::node::survey::{Finding, Formation, Verdict};
 use raft_node::raft::{Attributes, Change, Message, NodeId, Role};
-use raft_node::start::NewClusterError;
 use raft_node::start::cause::Cause;
-use raft_node::storage::testing::SimDisk;
-use raft_node::storage::{self, Fence, FenceReason, Options};
+use raft_node::start::{NewClusterError, pod};
+use raft_node::storage::{Fence, FenceReason, Options};
 
 use crate::hosts;
 use crate::member::process::CallId;
@@ -19,10 +18,12 @@ use crate::plan::Plan;
 use crate::rng::Rng;
 use crate::simulator::Simulator;
 
-use super::env::Env;
 use super::ledger::Ledger;
-use super::process::{LATEST, Process, TICK_MS};
-use super::start::{Files, Starting};
+use super::machine::env::Env;
+use super::machine::life::{Life, Rebuild};
+use super::machine::process::{LATEST, Process, TICK_MS};
+use super::machine::volume::Volume;
+use super::splits::Splits;
 use super::store::{self, SOUND, Write, Writes};
 
 /// Longer than any recovery takes.
@@ -43,9 +44,8 @@ pub struct Host {
     pub id: NodeId,
     /// Where it is reached. A clone listens elsewhere than its member's address.
     pub listens: String,
-    pub disk: SimDisk,
-    pub files: Files,
-    pub starting: Option<Starting>,
+    pub volume: Volume,
+    pub life: Option<Life>,
     pub process: Option<Process>,
     /// Why its last start waits or has ended.
     pub notice: Option<Cause>,
@@ -77,6 +77,9 @@ pub struct World {
     /// Whether the run is printed.
     pub is_told: bool,
     pub ledger: Ledger,
+    pub splits: Splits,
+    /// After this many file operations of starts, the host of the next one loses power.
+    pub power_cut_in: Option<u64>,
     /// The content of backups, by number.
     pub backups: BTreeMap<u64, Bytes>,
     /// Every fence that was written, and its host.
@@ -121,6 +124,8 @@ impl World {
             write_odds: 1,
             is_told: false,
             ledger: Ledger::default(),
+            splits: Splits::default(),
+            power_cut_in: None,
             backups: BTreeMap::new(),
             stops: Vec::new(),
             acknowledged: Default::default(),
@@ -157,9 +162,8 @@ impl World {
             id,
             listens: env.advertise.clone(),
             env,
-            disk: SimDisk::new(self.rng.next()),
-            files: Files::default(),
-            starting: None,
+            volume: Volume::new(self.rng.next(), self.plan.sizes.options),
+            life: None,
             process: None,
             notice: None,
             runs_etcd: false,
@@ -179,7 +183,7 @@ impl World {
         let ids = self.hosts.iter().filter(|host| host.color == color).map(|host| host.id.get());
         // An id that a name stands for is no number to count on from.
         let last = ids.filter(|id| *id < 1 << 20).max().unwrap_or_default() as usize;
-        let is_named = self.hosts[via[0]].env.deployment == super::env::Deployment::Flags;
+        let is_named = self.hosts[via[0]].env.deployment == super::machine::env::Deployment::Flags;
         let id = Simulator::id(if is_named { self.hosts.len() } else { last });
         let join = via.iter().map(|at| self.hosts[*at].listens.clone()).collect();
         let advertise = reused.unwrap_or_else(|| address(color, id));
@@ -221,8 +225,8 @@ impl World {
     }
 
     /// A snapshot of the volume.
-    pub fn copy(&self, at: usize) -> SimDisk {
-        self.hosts[at].disk.fork()
+    pub fn copy(&self, at: usize) -> Volume {
+        self.hosts[at].volume.fork()
     }
 
     /// Starts a second machine on a copy of the volume.
@@ -230,14 +234,15 @@ impl World {
         let Host { color, id, ref env, .. } = self.hosts[at];
         let clone = self.add_host(color, id, env.clone());
         self.hosts[clone].listens = format!("clone{clone}:5001");
-        self.hosts[clone].disk = self.copy(at);
+        self.hosts[clone].volume = self.copy(at);
         clone
     }
 
     /// Ends the process, and keeps it down.
     pub fn kill(&mut self, at: usize) {
         let host = &mut self.hosts[at];
-        (host.is_wanted, host.starting, host.process) = (false, None, None);
+        host.notice.take_if(|_| host.is_wanted);
+        (host.is_wanted, host.life, host.process) = (false, None, None);
         self.disconnect(|end, _| end == at);
     }
 
@@ -265,29 +270,23 @@ impl World {
         };
         self.hosts[at].env.force = Some(confirmed.to_string());
         self.start(at);
-        self.try_start(at);
+        while self.hosts[at].process.is_none() && self.hosts[at].is_wanted {
+            self.step();
+        }
         self.hosts[at].env.force = None;
     }
 
-    /// Restarts the host on `disk`.
-    pub fn put_back(&mut self, at: usize, disk: SimDisk) {
+    /// Restarts the host on `volume`.
+    pub fn put_back(&mut self, at: usize, volume: Volume) {
         self.kill(at);
-        self.hosts[at].disk = disk;
+        self.hosts[at].volume = volume;
         self.start(at);
     }
 
-    /// Restarts the host on an empty disk.
+    /// Restarts the host on an empty volume.
     pub fn wipe(&mut self, at: usize) {
-        let disk = SimDisk::new(self.rng.next());
-        self.put_back(at, disk);
-        self.hosts[at].files = Files::default();
-    }
-
-    /// Gives a stopped host an empty data directory. The rest of its volume stays.
-    pub(super) fn replace_directory(&mut self, at: usize) {
-        let host = &mut self.hosts[at];
-        host.disk = SimDisk::new(self.rng.next());
-        (host.files.record, host.files.known, host.files.is_damaged) = (None, None, false);
+        let volume = Volume::new(self.rng.next(), self.options());
+        self.put_back(at, volume);
     }
 
     pub(super) fn options(&self) -> Options {
@@ -341,7 +340,7 @@ impl World {
     }
 
     pub fn fence(&self, at: usize) -> Option<FenceReason> {
-        Fence::read(&self.copy(at)).expect("a sound disk").map(|fence| fence.reason)
+        Fence::read(&self.hosts[at].volume.disk()).expect("a sound disk").map(|fence| fence.reason)
     }
 
     /// How often the cluster has rebuilt the member, which is running.
@@ -410,7 +409,6 @@ impl World {
             self.use_member(at);
         }
         let output = self.process_mut(at).step(now, sync_ticks);
-        self.retire_stale_files(at);
         for write in output.acknowledged {
             let is_connected =
                 |other: &usize| *other == at || self.connections.contains(&(at, *other));
@@ -426,42 +424,53 @@ impl World {
         output.lagging.into_iter().for_each(|peer| self.send_snapshot(at, peer));
         match self.process(at).survey.verdict().cloned() {
             Some(Verdict::Fenced(fence)) => {
-                fence.write(&self.hosts[at].disk).expect("a sound disk");
+                fence.write(&self.hosts[at].volume.disk()).expect("a sound disk");
                 self.tell(|| format!("{at} stops: {fence:?}"));
                 self.stops.push((at, fence.reason));
                 self.check_stop(at, fence.reason);
                 self.survey(at, true);
-                self.keep_etcd_out(at, fence.reason);
+                let Process { engine, machine, .. } = self.process(at);
+                let has_writes = engine.view(LATEST).has_history() && !machine.store().is_unused();
+                let life = self.hosts[at].life.take().filter(|_| fence.reason.is_rebuilt());
                 self.kill(at);
                 self.start(at);
+                self.hosts[at].life =
+                    life.inspect(|life| life.rebuild.set(Some(Rebuild { fence, has_writes })));
             }
             Some(Verdict::Removed) => self.end_removed(at),
             None if output.is_removed => self.end_removed(at),
-            None => {}
+            None => self.retire_stale_files(at),
         }
     }
 
     /// The exit code is 0, after which only a pod is started again.
     fn end_removed(&mut self, at: usize) {
+        let Host { volume, id, .. } = &self.hosts[at];
+        pod::record_removal(volume, &self.process(at).role.config, *id).expect(SOUND);
         self.kill(at);
         self.notify(at, Cause::Removed);
         if self.hosts[at].env.is_pod() {
-            storage::REMOVED.write(&self.hosts[at].disk, self.hosts[at].id.get()).expect(SOUND);
+            self.keep_data(at);
             self.start(at);
         }
     }
 
     /// What the process and its clients do regularly.
     fn use_member(&mut self, at: usize) {
-        let (id, process) = (self.hosts[at].id, self.process(at));
-        let (lineage, disk) = (process.survey.lineage(), &self.hosts[at].disk);
-        let family = lineage.family.unwrap_or_default();
-        let pod = process.role.pod.filter(|_| process.engine.seen().leader.is_some());
-        let files = [(storage::FOUNDED, lineage.founded_ms), (storage::FAMILY, family)];
-        for (file, number) in files.into_iter().chain(pod.map(|uid| (storage::SERVED_IN, uid))) {
-            if file.read(disk).expect("a sound disk") != number {
-                file.write(disk, number).expect("a sound disk");
-            }
+        let (id, volume) = (self.hosts[at].id, self.hosts[at].volume.clone());
+        let process = self.process_mut(at);
+        if process.settings.lineage != *process.survey.lineage() {
+            process.settings.lineage.clone_from(process.survey.lineage());
+            process
+                .settings
+                .lineage
+                .write(&volume.disk(), process.settings.cluster_id)
+                .expect(SOUND);
+        }
+        if process.engine.seen().leader.is_some()
+            && !std::mem::replace(&mut process.has_had_leader, true)
+        {
+            pod::record_service(&volume, &process.role.config);
         }
         if !process.serves() {
             return;

@@ -25,8 +25,9 @@ pub(super) const NO_QUORUM: Card = Card {
     effect: "Writes and linearizable reads fail at this member. If the others run and reach each \
              other, they still serve their own clients.",
     remedy: "Start the members that are down, with their own data directories. If they run, read \
-             their logs, and check the network. Only if a majority has lost its data for good, \
-             force a new cluster or restore a backup.",
+             their logs, and check the network. If their addresses have changed, give each member \
+             its peers' new addresses in RAFT_PEER_OVERRIDES. Only if a majority has lost its data \
+             for good, force a new cluster or restore a backup.",
     command: Some("raft-node health --cluster"),
     manual: "docs/runbooks.md#raftquorumlost",
 };
@@ -130,7 +131,57 @@ pub(super) const FENCED: Card = Card {
     remedy: "Do not empty its data directory, which may hold the only copy of some writes. Its \
              last log line gives the steps, and so does `raft-node doctor` on its machine.",
     command: None,
-    manual: "docs/recovery.md#two-histories",
+    manual: "docs/recovery.md#when-a-member-stops-itself",
+};
+
+pub(super) const SECOND_CLUSTER: Card = Card {
+    kind: "second-cluster",
+    severity: Severity::Critical,
+    title: "A second cluster serves beside this one",
+    effect: "A client that reaches both clusters sees two different stores, and each store lacks \
+             the other's writes.",
+    remedy: "After a restore or a force, choose the cluster to keep. Stop the members of the other \
+             cluster, move their data directories away, and let them join. If the clusters are \
+             unrelated, correct the address, or remove the member that had it.",
+    command: None,
+    manual: "docs/recovery.md#two-clusters",
+};
+
+pub(super) const LEFT_BEHIND: Card = Card {
+    kind: "left-behind",
+    severity: Severity::Warning,
+    title: "A member has not joined the forced cluster",
+    effect: "That member does not serve, and does not count for the quorum.",
+    remedy: "Move its data directory away, and start it with an empty one. Keep the old directory, \
+             which may hold writes that this cluster lacks. If its machine is lost, remove the \
+             member.",
+    command: None,
+    manual: "docs/recovery.md#loss-of-a-majority",
+};
+
+pub(super) const ROLLED_BACK: Card = Card {
+    kind: "rolled-back",
+    severity: Severity::Critical,
+    title: "A member's volume was rolled back",
+    effect: "That member refuses its clients until it is rebuilt.",
+    remedy: "The other voters rebuild the member once they are a quorum without it, so start those \
+             that are down, or replace them. One voter of two is no quorum: add a third voter, or \
+             remove the rolled-back member while it runs, and let its machine join as a new \
+             member.",
+    command: None,
+    manual: "docs/recovery.md#a-rolled-back-volume",
+};
+
+pub(super) const RESTORE_IGNORED: Card = Card {
+    kind: "restore-ignored",
+    severity: Severity::Critical,
+    title: "The backup in RAFT_RESTORE was not restored",
+    effect: "Clients see this cluster's own data, and not the backup's.",
+    remedy: "To finish the restore, stop all members, move their data directories away, and start \
+             them with RAFT_RESTORE. To keep the present data, restart the member without the \
+             variable.",
+    command: None,
+    manual: "docs/backup.md#restore",
 };
 
 pub(super) const HALTED: Card = Card {

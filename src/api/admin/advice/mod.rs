@@ -79,7 +79,10 @@ fn facts<'a>(admin: &Admin, view: &'a ClusterView) -> rules::Facts<'a> {
     let reached = admin.overview.contacts().into_iter().filter(|peer| peer.reached);
     let (revision, compacted) =
         handle.with_store(|store| (store.revision(), store.compacted_revision()));
+    let membership = handle.membership();
+    let vacant = membership.directories.iter().filter(|(_, directory)| directory.is_vacant());
     rules::Facts {
+        left_behind: vacant.map(|(id, _)| *id).collect(),
         view,
         reached: reached.map(|peer| peer.id).collect(),
         has_leader: handle.status().leader.is_some(),

@@ -34,6 +34,8 @@ pub(super) struct Facts<'a> {
     pub(super) view: &'a ClusterView,
     /// The members that it hears. Their reports may still be late.
     pub(super) reached: Vec<NodeId>,
+    /// The members that a force has left behind, and that have not rejoined.
+    pub(super) left_behind: Vec<NodeId>,
     pub(super) has_leader: bool,
     /// Each with whether a member raised it.
     pub(super) alarms: Vec<(Alarm, bool)>,
@@ -81,6 +83,7 @@ pub(super) fn advise(facts: &Facts<'_>) -> Vec<Advice> {
         advisor.replica(view);
     }
     for (view, report) in facts.reports() {
+        advisor.history(view.member.id.get(), report);
         advisor.progress(view, report);
         advisor.disk(view, report);
         advisor.upkeep(view.member.id.get(), report);
@@ -150,7 +153,18 @@ impl Advisor<'_> {
         for view in members.iter().filter(|view| facts.is_away(view)) {
             let id = view.member.id.get();
             let mut serving = facts.reports().filter(|(_, report)| report.ready);
-            if serving.any(|(_, report)| report.conditions.fenced_peers.contains_key(&id)) {
+            let address = &view.member.peer_addr;
+            if facts.reports().any(|(_, report)| report.conditions.rivals.contains(address)) {
+                self.find(
+                    &cards::SECOND_CLUSTER,
+                    id,
+                    "has a member of that cluster at its address",
+                );
+            } else if facts.left_behind.contains(&view.member.id)
+                && !facts.view.awaits_rebuild(view)
+            {
+                self.find(&cards::LEFT_BEHIND, id, "was left behind by RAFT_FORCE_NEW_CLUSTER");
+            } else if serving.any(|(_, report)| report.conditions.fenced_peers.contains_key(&id)) {
                 self.find(&cards::FENCED, id, "came up with the data of another history");
             } else if facts.view.awaits_rebuild(view) {
                 self.find(&cards::REBUILDING, id, "runs without its data, and asks to be rebuilt");
@@ -264,6 +278,18 @@ impl Advisor<'_> {
                  same memory limit and RAFT_QUOTA_BYTES, or remove the small member"
             );
             self.find(card, id.get(), &predicate);
+        }
+    }
+
+    fn history(&mut self, id: u64, MemberReport { conditions, .. }: &MemberReport) {
+        for address in &conditions.rivals {
+            self.find(&cards::SECOND_CLUSTER, id, &format!("meets a second cluster at {address}"));
+        }
+        if conditions.is_rolled_back {
+            self.find(&cards::ROLLED_BACK, id, "came up without writes that it had acknowledged");
+        }
+        if conditions.is_restore_ignored {
+            self.find(&cards::RESTORE_IGNORED, id, "has RAFT_RESTORE, but its cluster began empty");
         }
     }
 

@@ -69,6 +69,7 @@ fn with_facts<T>(
     let mut facts = Facts {
         view: &view,
         reached,
+        left_behind: Vec::new(),
         has_leader: view.members[0].report.as_ref().is_some_and(|own| own.leader_confirmed),
         alarms: Vec::new(),
         revision: 1,
@@ -109,6 +110,19 @@ fn follower_reports_a_leader_that_does_not_archive() {
     };
     assert_eq!([24_000, 24_001].map(|lag_ms| with_lag(lag_ms, true)), ["", "archive"]);
     assert_eq!(with_lag(24_001, false), "", "a member that catches up cannot judge the archive");
+}
+
+#[test]
+fn findings_of_the_survey_have_cards() {
+    assert_eq!(with_report(|report| report.conditions.is_rolled_back = true), "rolled-back");
+    assert_eq!(
+        with_report(|report| report.conditions.is_restore_ignored = true),
+        "restore-ignored"
+    );
+    assert_eq!(
+        with_report(|report| report.conditions.rivals = vec!["x:1".into()]),
+        "second-cluster"
+    );
 }
 
 #[test]

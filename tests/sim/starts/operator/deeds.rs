@@ -6,13 +6,14 @@ use raft_node::node::survey::Formation;
 use raft_node::raft::{Change, NodeId, TargetRole};
 
 use crate::starts::answers::next_id;
-use crate::starts::env::{Addresses, Deployment, Env, id_of};
+use crate::starts::machine::env::{Addresses, Deployment, Env, id_of};
 use crate::starts::pods::address;
 use crate::starts::world::{Color, TOKEN};
 
-use super::Operator;
+use super::manual::{NEW_ADDRESSES, Notes, REPLACEMENT, VOLUME_SNAPSHOTS};
+use super::{Operator, REMEDIES_MAX};
 
-const HOSTS_MAX: usize = 7;
+const HOSTS_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug)]
 enum Deed {
@@ -22,12 +23,29 @@ enum Deed {
     LoseDisks,
     LoseMachine,
     Damage,
-    Add { is_replica: bool },
+    Add {
+        is_replica: bool,
+    },
     Remove,
     LoseSite,
+    /// Old machines boot, with their disks or erased.
+    ReturnMachines,
+    /// Somebody at the lost site forces a survivor too.
+    ForceElsewhere,
+    /// The oldest machine, often a forced one, loses its disk, and the operator sees to it at once.
+    RebuildOldest,
     Replace,
+    SaveBackup,
+    Restore,
+    /// One member is "repaired" with `etcdutl`.
+    RestoreOne,
+    TakeSnapshots,
+    RollBackOne,
+    RollBackAll,
+    ChangeAddresses,
     GrowByPeers,
     Swap,
+    RemoveFromEtcd,
     RollImageBack,
     Revert,
     MoveClaims,
@@ -35,24 +53,77 @@ enum Deed {
 }
 
 use Deed::{
-    Add, CopyClaims, Damage, GrowByPeers, Idle, LoseDisks, LoseMachine, LoseSite, MoveClaims,
-    Remove, Replace, Restart, Revert, RollImageBack, Stop, Swap,
+    Add, ChangeAddresses, CopyClaims, Damage, ForceElsewhere, GrowByPeers, Idle, LoseDisks,
+    LoseMachine, LoseSite, MoveClaims, RebuildOldest, Remove, RemoveFromEtcd, Replace, Restart,
+    Restore, RestoreOne, ReturnMachines, Revert, RollBackAll, RollBackOne, RollImageBack,
+    SaveBackup, Stop, Swap, TakeSnapshots,
 };
 
 impl Operator {
-    pub(super) fn do_something(&mut self) -> Result<(), Failed> {
+    fn choose_deed(&mut self) -> Deed {
         let (voter, replica) = (Add { is_replica: false }, Add { is_replica: true });
         let special: &[Deed] = match self.deployment {
-            Deployment::Variables => {
-                &[replica, LoseSite, LoseSite, LoseMachine, Replace, GrowByPeers]
-            }
-            Deployment::Flags => {
-                &[replica, LoseMachine, Swap, Swap, RollImageBack, Revert, Revert, Revert]
+            Deployment::Variables => &[
+                replica,
+                LoseSite,
+                LoseSite,
+                LoseMachine,
+                Replace,
+                Replace,
+                GrowByPeers,
+                ChangeAddresses,
+            ],
+            Deployment::Flags => &[
+                replica,
+                LoseMachine,
+                Swap,
+                Swap,
+                RollImageBack,
+                Revert,
+                Revert,
+                Revert,
+                RestoreOne,
+            ],
+            Deployment::Pod { .. } if self.world.hosts[0].runs_etcd => {
+                &[Swap, Swap, Swap, RemoveFromEtcd, RemoveFromEtcd]
             }
             Deployment::Pod { .. } => &[MoveClaims, CopyClaims],
         };
-        let common = [Restart, Stop, Idle, LoseDisks, Damage, voter, Remove, LoseSite];
-        let deed = self.world.rng.pick(&[&common, special].concat());
+        let common = [
+            Restart,
+            Stop,
+            Idle,
+            LoseDisks,
+            Damage,
+            voter,
+            Remove,
+            LoseSite,
+            SaveBackup,
+            Restore,
+            Restore,
+            TakeSnapshots,
+            RollBackOne,
+            RollBackAll,
+        ];
+        let aftermath = [
+            ReturnMachines,
+            ReturnMachines,
+            ForceElsewhere,
+            ForceElsewhere,
+            RebuildOldest,
+            RebuildOldest,
+            RollBackOne,
+            Restore,
+        ];
+        if !self.away.is_empty() && !self.world.rng.one_in(3) {
+            return self.world.rng.pick(&aftermath);
+        }
+        self.world.rng.pick(&[&common, special].concat())
+    }
+
+    pub(super) fn do_something(&mut self) -> Result<(), Failed> {
+        let deed = self.choose_deed();
+        self.world.power_cut_in = self.world.rng.one_in(3).then(|| self.world.rng.below(100));
         let (one, some) = (self.world.rng.pick(&self.hosts()), self.some_hosts());
         self.world.tell(|| format!("operator: {deed:?} with {one} or {some:?}"));
         match deed {
@@ -64,16 +135,30 @@ impl Operator {
                 if self.deployment == Deployment::Variables && !self.before_mistake.is_empty() => {}
             LoseDisks => some.iter().for_each(|at| self.lose_disk(*at)),
             LoseMachine if self.hosts().len() > 1 => self.lose_machine(one),
-            Damage if self.world.hosts[one].process.is_some() => {
-                self.world.kill(one);
-                self.world.forget_data(one);
-                self.world.hosts[one].files.is_damaged = true;
-                self.world.start(one);
-            }
+            Damage if self.world.hosts[one].process.is_some() => self.damage(one),
             Add { is_replica } => self.add(is_replica)?,
             Remove => self.remove(one)?,
             LoseSite => self.lose_site()?,
-            Replace => self.replace(one),
+            ReturnMachines => self.return_machines()?,
+            ForceElsewhere => self.force_elsewhere()?,
+            Replace if self.is_healthy() && self.hosts().len() > 2 && self.world.is_ready(one) => {
+                self.follow(&REPLACEMENT, Notes { chosen: Some(one), ..self.notes() })?;
+            }
+            RebuildOldest => {
+                self.lose_disk(self.hosts()[0]);
+                self.recover(REMEDIES_MAX)?;
+                self.is_careful = false;
+            }
+            SaveBackup => self.save_backup(one),
+            Restore if self.before_mistake.is_empty() => self.restore(&some)?,
+            RestoreOne if self.is_healthy() => self.restore_one(one)?,
+            TakeSnapshots => self.take_snapshots()?,
+            RollBackOne if self.before_mistake.is_empty() => self.roll_back(one),
+            RollBackAll if self.before_mistake.is_empty() => {
+                self.follow(&VOLUME_SNAPSHOTS, self.notes())?;
+            }
+            ChangeAddresses if self.is_healthy() => self.follow(&NEW_ADDRESSES, self.notes())?,
+            RemoveFromEtcd => self.remove_from_etcd(one),
             GrowByPeers => self.grow_by_peers(),
             Swap | RollImageBack => {
                 for at in some {
@@ -84,13 +169,14 @@ impl Operator {
             Revert if !self.world.ledger.may_diverge || self.is_whole() => self.revert(&some)?,
             MoveClaims => self.move_claims(),
             CopyClaims => self.copy_claims()?,
-            LoseMachine | Damage | Revert => {}
+            LoseMachine | Damage | Revert | Replace | Restore | RestoreOne | RollBackOne
+            | RollBackAll | ChangeAddresses => {}
         }
         Ok(())
     }
 
     /// One host, all of them, or any other choice.
-    fn some_hosts(&mut self) -> Vec<usize> {
+    pub(super) fn some_hosts(&mut self) -> Vec<usize> {
         let mut hosts = self.hosts();
         let any = self.world.rng.between(1, hosts.len() as u64) as usize;
         let count = self.world.rng.pick(&[1, hosts.len(), any]);
@@ -108,7 +194,26 @@ impl Operator {
         self.world.start(at);
     }
 
-    fn lose_disk(&mut self, at: usize) {
+    /// A start finds damage of the identity at once, and damage of the log in the replay.
+    pub(super) fn damage(&mut self, at: usize) {
+        self.restart(at);
+        self.world.forget_data(at);
+        let (disk, prefix) =
+            (self.world.hosts[at].volume.disk(), self.world.rng.pick(&["identity", "wal-"]));
+        for name in disk.names().iter().filter(|name| name.starts_with(prefix)) {
+            disk.flip_bit(name, 9);
+        }
+    }
+
+    /// The member is down meanwhile, so its copy still lists it.
+    pub(super) fn remove_from_etcd(&mut self, at: usize) {
+        self.world.kill(at);
+        if let Some(data) = self.world.hosts[at].volume.etcd() {
+            self.world.remove_from_etcd(data.member_id);
+        }
+    }
+
+    pub(super) fn lose_disk(&mut self, at: usize) {
         self.world.forget_data(at);
         self.world.wipe(at);
     }
@@ -123,10 +228,9 @@ impl Operator {
         let join: Vec<_> = (1..=replicas).map(|ordinal| address(ordinal as u64)).collect();
         for (at, own) in join.iter().enumerate() {
             if at == self.world.hosts.len() {
-                let env = Env {
-                    deployment: self.deployment,
-                    ..Env::new(TOKEN, own, Addresses::new(), Vec::new())
-                };
+                let first = Env::new(TOKEN, own, Addresses::new(), Vec::new());
+                let template = self.world.hosts.first().map_or(first, |host| host.env.clone());
+                let env = Env { deployment: self.deployment, advertise: own.clone(), ..template };
                 self.world.add_host(Color::Blue, id_of(own), env);
             } else if self.gone.remove(&at) {
                 self.restart(at);
@@ -145,7 +249,7 @@ impl Operator {
         if !self.is_healthy() || self.world.hosts.iter().any(|host| host.is_copy) {
             return Ok(());
         }
-        if let Deployment::Pod { .. } = self.deployment {
+        if self.is_set_of_pods() {
             self.scale(hosts.len() + 1);
             return self.wait(2000);
         }
@@ -172,7 +276,7 @@ impl Operator {
         self.world.change(leader, Change::Add { id, address: advertise, role });
     }
 
-    fn remove_member(&mut self, id: NodeId) -> Result<bool, Failed> {
+    pub(super) fn remove_member(&mut self, id: NodeId) -> Result<bool, Failed> {
         for _ in 0..10 {
             let Some(leader) = self.world.leader() else { break };
             let replica = &self.world.process(leader).engine;
@@ -185,8 +289,8 @@ impl Operator {
         Ok(false)
     }
 
-    fn remove(&mut self, at: usize) -> Result<(), Failed> {
-        let (hosts, is_pod) = (self.hosts(), matches!(self.deployment, Deployment::Pod { .. }));
+    pub(super) fn remove(&mut self, at: usize) -> Result<(), Failed> {
+        let (hosts, is_pod) = (self.hosts(), self.is_set_of_pods());
         let at = if is_pod { hosts[hosts.len() - 1] } else { at };
         let voters = hosts.iter().filter(|other| **other != at && self.world.is_ready(**other));
         if voters.count() == 0
@@ -209,16 +313,6 @@ impl Operator {
         Ok(())
     }
 
-    /// A new machine with `RAFT_REPLACES`, perhaps at the address of the dead one.
-    fn replace(&mut self, at: usize) {
-        if self.is_healthy() && self.hosts().len() > 2 && self.world.is_ready(at) {
-            self.lose_machine(at);
-            let reused = self.world.rng.one_in(2).then(|| self.world.hosts[at].listens.clone());
-            let new = self.world.join(&self.hosts(), reused);
-            self.world.hosts[new].env.replaces = Some(self.world.hosts[at].id);
-        }
-    }
-
     /// The mistake of listing two further members among the initial ones, and starting them.
     fn grow_by_peers(&mut self) {
         let mut founders = self.hosts();
@@ -235,62 +329,6 @@ impl Operator {
             self.set_env(at, Env { peers: peers.clone(), join: Vec::new(), ..env.clone() });
             self.before_mistake.extend(founders.contains(&at).then_some((at, env)));
         }
-    }
-
-    /// A majority is out of reach, and the operator continues with the rest. The lost machines may
-    /// come back afterwards, with their disks or erased.
-    fn lose_site(&mut self) -> Result<(), Failed> {
-        if !self.is_whole() || self.hosts().len() < 2 || !self.before_mistake.is_empty() {
-            return Ok(());
-        }
-        let mut site = self.hosts();
-        let replica = site.iter().position(|at| self.world.hosts[*at].env.is_replica);
-        let survivor =
-            site.remove(replica.unwrap_or(self.world.rng.below(site.len() as u64) as usize));
-        // A distant member is behind.
-        self.world.cut(&[survivor], &site);
-        self.wait(1000)?;
-        for at in &site {
-            self.retire(*at);
-        }
-        self.world.heal();
-        let ids: Vec<_> = site.iter().map(|at| self.world.hosts[*at].id).collect();
-        let is_half = self.world.rng.one_in(6);
-        self.force(is_half)?;
-        if self.world.rng.one_in(6) {
-            self.force(false)?;
-        }
-        self.wait(1000)?;
-        let is_pod = matches!(self.deployment, Deployment::Pod { .. });
-        if !is_pod && self.world.rng.one_in(2) {
-            for id in ids {
-                self.remove_member(id)?;
-            }
-            let pause_ms = self.world.rng.pick(&[0, 12_000]);
-            self.wait(pause_ms)?;
-        }
-        let fate = self.world.rng.below(3);
-        self.world.tell(|| {
-            format!(
-                "operator: the site {site:?} {}",
-                ["returns", "is erased", "stays away"][fate as usize]
-            )
-        });
-        for at in site {
-            if fate > 0 {
-                self.lose_disk(at);
-                self.world.kill(at);
-            }
-            if fate < 2 || is_pod {
-                self.gone.remove(&at);
-                // A pod has the settings of its set.
-                self.world.hosts[at].env.force =
-                    self.world.hosts[survivor].env.force.clone().filter(|_| is_pod);
-                self.restart(at);
-            }
-        }
-        // The manual has the operator keep the forced member until the old ones have stopped.
-        self.wait(2000)
     }
 
     fn revert(&mut self, hosts: &[usize]) -> Result<(), Failed> {
@@ -329,9 +367,8 @@ impl Operator {
             self.world.kill(*at);
             let (id, env) = (self.world.hosts[*at].id, in_staging(&self.world.hosts[*at].env));
             let copy = self.world.add_host(Color::Green, id, env);
-            let (disk, files) = (self.world.copy(*at), self.world.hosts[*at].files.clone());
-            let host = &mut self.world.hosts[copy];
-            (host.disk, host.files, host.is_copy) = (disk, files, true);
+            self.world.hosts[copy].volume = self.world.copy(*at);
+            self.world.hosts[copy].is_copy = true;
         }
         for at in hosts {
             self.world.start(at);

@@ -1,25 +1,36 @@
 //! An operator who does ordinary things at random, and then obeys each remedy literally. The
-//! invariants are in [`ledger`](super::ledger).
+//! [`manual`] has the procedures. The invariants are in [`ledger`](super::ledger) and
+//! [`splits`](super::splits).
 //!
 //! `OPERATOR_SEEDS=FIRST..END` names the seeds. With a single one, the run is printed.
 
 mod deeds;
+mod disasters;
+mod knowledge;
+mod manual;
 mod obey;
+mod power_cuts;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::panic::catch_unwind;
 
 use harness::sweep;
 use libtest_mimic::Failed;
-use raft_node::node::survey::Formation;
+use raft_node::node::survey::{Formation, Stall};
 use raft_node::start::cause::Cause;
+use raft_node::start::remedy::Action;
 use raft_node::testpoints::{self, Mutant};
 
-use super::env::{Deployment, Env};
-use super::process::LATEST;
-use super::store;
+use crate::rng::Rng;
+
+use super::machine::env::{Deployment, Env};
+use super::machine::process::LATEST;
+use super::machine::volume::Volume;
 use super::world::{Color, World};
+
+pub use manual::procedures_have_the_steps_of_the_manual;
+pub use power_cuts::start_survives_a_power_cut_at_every_operation;
 
 /// The seeds of a whole sweep.
 const SEEDS: u64 = 600;
@@ -29,13 +40,31 @@ const REMEDIES_MAX: usize = 20;
 const PATIENCE_MS: u64 = 6000;
 /// How often the logs may offer nothing to do.
 const IDLE_ROUNDS_MAX: usize = 3;
-const BACKUP: u64 = 1;
+
+/// How the cluster begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Installation {
+    Variables,
+    /// `raft-node etcd`.
+    Flags,
+    /// etcd, whose flags `raft-node etcd` gets later.
+    Etcd,
+    Pods,
+    /// Bitnami's chart, which this project's chart takes over later.
+    EtcdPods,
+}
 
 struct Operator {
     world: World,
     deployment: Deployment,
     /// The hosts that are lost for good, or out of service.
     gone: BTreeSet<usize>,
+    /// Those of them that may boot again.
+    away: BTreeSet<usize>,
+    /// The latest snapshot of each host's volume.
+    snapshots: BTreeMap<usize, Volume>,
+    /// Whether the operator follows procedures without a slip.
+    is_careful: bool,
     /// The settings before a mistake that no message has pointed out yet.
     before_mistake: Vec<(usize, Env)>,
     /// The hosts that were added by such a mistake.
@@ -65,21 +94,34 @@ pub fn obeying_the_remedies_ends_with_one_cluster() -> Result<(), Failed> {
 }
 
 /// Each mutant undoes the mend of a fault that people have met.
+#[allow(clippy::print_stderr, reason = "the first seed that finds each mutant")]
 pub fn random_seeds_find_the_known_faults() -> Result<(), Failed> {
+    let mut survivors = Vec::new();
     for (mutant, expected) in [
         (Mutant::RevertedCopyDisplaces, ": 1: "),
         (Mutant::SuccessorUnheard, ": 2: "),
         (Mutant::RevisionsReused, ": 4: "),
         (Mutant::EmptyEtcdAllowed, ": 2: "),
         (Mutant::ForeignVolumeServed, ": "),
+        (Mutant::ForceNotReplicated, ": 5: "),
+        (Mutant::SuccessorUnasked, ": 6: "),
+        (Mutant::ForceCodeReusable, ": 6: "),
+        (Mutant::SiblingsBothServe, ": 5: "),
+        (Mutant::AutoBumpConstant, "goes back"),
+        (Mutant::RestoreAdvisesRestore, "no end"),
+        (Mutant::IgnoredRestoreServed, ": 7: "),
+        (Mutant::RestoredMinorityStops, ": 1: "),
+        (Mutant::RivalUnreported, ": 5: "),
+        (Mutant::LiveMemberReplaced, ": 6: "),
     ] {
         testpoints::set_mutant(Some(mutant));
         let found =
             seeds().filter_map(|seed| failure(seed, false)).find(|why| why.contains(expected));
         testpoints::set_mutant(None);
-        found.ok_or(format!("{mutant:?} survives"))?;
+        eprintln!("{mutant:?}: {:.90}", found.as_deref().unwrap_or("survives"));
+        survivors.extend(found.is_none().then_some(mutant));
     }
-    Ok(())
+    if survivors.is_empty() { Ok(()) } else { Err(format!("{survivors:?} survive").into()) }
 }
 
 /// For the search for mutants.
@@ -89,50 +131,93 @@ pub fn first_failure() -> Result<(), Failed> {
 
 impl Operator {
     fn run(seed: u64, is_told: bool) -> Result<(), Failed> {
-        let mut operator = Self::install(seed, is_told)?;
-        for _ in 0..operator.world.rng.between(1, 4) {
-            operator.do_something()?;
-            let pause_ms = operator.world.rng.pick(&[0, 300, 1500, 3000]);
-            operator.wait(pause_ms)?;
+        use Installation::{Etcd, EtcdPods, Flags, Pods, Variables};
+        let mut rng = Rng::new(seed, 1);
+        let installation =
+            rng.pick(&[Variables, Variables, Variables, Flags, Etcd, Pods, EtcdPods]);
+        let mut operator =
+            Self::install(seed, installation, rng.pick(&[1, 2, 3, 3, 3, 3, 3, 5]), is_told)?;
+        if installation == Variables && rng.one_in(2) {
+            // As docs/production.md has it.
+            for host in &mut operator.world.hosts {
+                host.env.formation = Some(Formation::Never);
+            }
         }
-        operator.recover()
+        if installation == Variables && rng.one_in(3) {
+            operator.add(true)?;
+        }
+        operator.take_snapshots()?;
+        for _ in 0..rng.between(1, 4) {
+            operator.do_something()?;
+            operator.pause()?;
+        }
+        if !operator.away.is_empty() && rng.one_in(2) {
+            operator.return_machines()?;
+        }
+        operator.recover(REMEDIES_MAX)
     }
 
-    fn install(seed: u64, is_told: bool) -> Result<Self, Failed> {
+    fn install(
+        seed: u64,
+        installation: Installation,
+        size: usize,
+        is_told: bool,
+    ) -> Result<Self, Failed> {
         let mut world = World::new(seed, 0);
         (world.ledger.is_kept, world.is_told, world.write_odds) = (true, is_told, 4);
-        let size = world.rng.pick(&[1, 2, 3, 3, 3, 3, 3, 5]);
-        let pods = Deployment::Pod { initial_replicas: size as u64, uid: 0 };
-        let deployment = [Deployment::Variables, Deployment::Flags, pods][seed as usize % 3];
+        world.tell(|| format!("{size} members: {installation:?}"));
+        let deployment = match installation {
+            Installation::Variables => Deployment::Variables,
+            Installation::Flags | Installation::Etcd => Deployment::Flags,
+            Installation::Pods | Installation::EtcdPods => {
+                Deployment::Pod { initial_replicas: size as u64, uid: 0 }
+            }
+        };
         let mut operator = Self {
             world,
             deployment,
+            is_careful: false,
             gone: BTreeSet::new(),
+            away: BTreeSet::new(),
+            snapshots: BTreeMap::new(),
             before_mistake: Vec::new(),
             misstarted: Vec::new(),
             outvoted: None,
         };
-        operator.world.tell(|| format!("{size} members with {deployment:?}"));
-        if deployment == pods {
+        if operator.is_set_of_pods() {
             operator.world.formation = Formation::All;
             operator.scale(size);
         } else {
-            let begins_with_etcd = deployment == Deployment::Flags && operator.world.rng.one_in(2);
-            for at in operator.world.found(Color::Blue, 1, size) {
-                operator.world.hosts[at].env.deployment = deployment;
-                operator.world.run_program(at, begins_with_etcd);
-            }
+            operator.world.found(Color::Blue, 1, size);
+        }
+        for at in 0..size {
+            let env = &mut operator.world.hosts[at].env;
+            (env.deployment, env.takes_over) = (deployment, installation == Installation::EtcdPods);
+            operator.world.run_program(
+                at,
+                matches!(installation, Installation::Etcd | Installation::EtcdPods),
+            );
         }
         operator.world.until("the first writes", |world| world.writes(0).len() > 2)?;
-        operator.wait(500)?;
-        let host = &operator.world.hosts[0];
-        let of_etcd = || store::save(&host.files.etcd.data().expect("etcd runs").machine());
-        let backup = host.process.as_ref().map_or_else(of_etcd, |one| store::save(&one.machine));
-        operator.world.backups.insert(BACKUP, backup);
-        if deployment == Deployment::Variables && operator.world.rng.one_in(2) {
-            operator.add(true)?;
+        while operator.world.backups.is_empty() {
+            operator.wait(500)?;
+            operator.save_backup(0);
         }
         Ok(operator)
+    }
+
+    fn is_set_of_pods(&self) -> bool {
+        matches!(self.deployment, Deployment::Pod { .. })
+    }
+
+    fn pause(&mut self) -> Result<(), Failed> {
+        let ms = self.world.rng.pick(&[0, 300, 1500, 3000]);
+        self.wait(ms)
+    }
+
+    /// Waits for at most `ms`, until the operator sees what `is_done` asks for.
+    fn watch(&mut self, ms: u64, is_done: impl Fn(&Self) -> bool) -> Result<(), Failed> {
+        (0..ms / 200).try_for_each(|_| if is_done(self) { Ok(()) } else { self.wait(200) })
     }
 
     fn wait(&mut self, ms: u64) -> Result<(), Failed> {
@@ -152,48 +237,50 @@ impl Operator {
         self.gone.insert(at);
     }
 
-    /// The last thing in the log of a host that does not serve.
+    /// What the log of a host, or `doctor`, says about it.
     fn notice(&self, at: usize) -> Option<Cause> {
         let host = &self.world.hosts[at];
         let Some(process) = &host.process else { return host.notice.clone() };
-        process.survey.stall(&process.local(LATEST, self.world.now)).map(Cause::Stalled)
+        let stall = process.survey.stall(&process.local(LATEST, self.world.now));
+        let rival = || process.survey.rivals().pop().map(Cause::Rival);
+        let ignored = process.survey.is_restore_ignored().then_some(Cause::RestoreIgnored);
+        match stall {
+            Some(stall @ Stall::NoLeader { .. }) => rival().or(Some(Cause::Stalled(stall))),
+            stall => stall.map(Cause::Stalled).or_else(rival).or(ignored),
+        }
     }
 
     /// Whether all hosts in service have one leader.
     fn is_whole(&self) -> bool {
         let (world, hosts) = (&self.world, self.hosts());
-        let cluster = |at: &usize| {
-            let process = world.hosts[*at].process.as_ref().filter(|one| one.serves())?;
-            Some((
-                process.settings.cluster_id,
-                process.engine.seen().leader,
-                process.commands.first(),
-            ))
-        };
         let has_copies =
             world.hosts.iter().any(|host| host.is_copy && host.is_wanted && host.process.is_none());
-        !has_copies
-            && hosts.iter().all(|at| cluster(at).is_some() && cluster(at) == cluster(&hosts[0]))
+        !has_copies && self.serving_with(hosts[0]) == hosts
     }
 
-    fn recover(&mut self) -> Result<(), Failed> {
+    fn recover(&mut self, remedies_max: usize) -> Result<(), Failed> {
         self.world.tell(|| "operator: wants raft-node on all hosts".into());
-        self.world.is_writing = true;
+        (self.world.is_writing, self.is_careful) = (true, true);
         for at in self.hosts() {
             if self.world.hosts[at].runs_etcd {
                 self.world.run_program(at, false);
-            } else if self.world.hosts[at].notice != Some(Cause::Removed) {
+            } else if self.is_down(at) {
                 self.world.start(at);
             }
         }
         let (mut remedies, mut idle_rounds) = (0, 0);
         while !self.stays_whole()? {
-            if self.obey_one()? {
+            if self.obey_one(idle_rounds > 0)? || (idle_rounds > 1 && self.retire_stray_machines())
+            {
                 (remedies, idle_rounds) = (remedies + 1, 0);
             } else {
                 idle_rounds += 1;
+                // No member misses a stopped machine that its cluster does not list.
+                if self.world.leader().is_some() {
+                    self.act(0, &Action::StartOthers)?;
+                }
             }
-            if remedies > REMEDIES_MAX || idle_rounds > IDLE_ROUNDS_MAX {
+            if remedies > remedies_max || idle_rounds > IDLE_ROUNDS_MAX {
                 let notices: Vec<_> =
                     self.hosts().into_iter().map(|at| (at, self.notice(at))).collect();
                 return Err(format!("3: no end after {remedies} remedies: {notices:?}").into());

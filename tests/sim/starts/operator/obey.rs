@@ -1,38 +1,31 @@
 //! Carries out remedies. The operator takes the first choice whose condition holds and that changes
-//! anything, and knows only what an operator can: which machines and disks are lost.
-
-use std::collections::BTreeSet;
+//! anything.
 
 use libtest_mimic::Failed;
 use raft_node::node::survey::Formation;
-use raft_node::raft::NodeId;
-use raft_node::start::NewClusterError;
+use raft_node::raft::{Change, NodeId};
 use raft_node::start::cause::Cause;
-use raft_node::start::remedy::{Action, Choice};
+use raft_node::start::remedy::{Action, Party, Variable};
 
-use crate::starts::env::Deployment;
-use crate::starts::etcd::EtcdFiles;
-use crate::starts::store;
+use crate::starts::machine::env::{Bump, Deployment};
+use crate::starts::machine::volume::{DATA_DIR, ETCD_FILES, MARKER};
 
-use super::{BACKUP, Operator};
-
-/// A volume that could be forced.
-struct Survivor {
-    at: usize,
-    last: (u64, u64),
-    /// The addresses of the voters in its log. A joint configuration needs two quorums.
-    voters: Vec<Vec<String>>,
-}
+use super::Operator;
+use super::manual::{LOSS_OF_A_MAJORITY, RESTORE};
 
 impl Operator {
-    /// Obeys the log of one host, in any order. False if no log says anything to do.
-    pub(super) fn obey_one(&mut self) -> Result<bool, Failed> {
+    /// Obeys the log of one host, in any order. False if no log says anything to do. The operator
+    /// attends to a member that serves only after having `waited`, since a conflict may end by
+    /// itself.
+    pub(super) fn obey_one(&mut self, waited: bool) -> Result<bool, Failed> {
         let copies = (0..self.world.hosts.len()).filter(|at| self.world.hosts[*at].is_copy);
         let mut hosts: Vec<_> =
             copies.filter(|at| !self.gone.contains(at)).chain(self.hosts()).collect();
         while !hosts.is_empty() {
             let at = hosts.swap_remove(self.world.rng.below(hosts.len() as u64) as usize);
-            let Some(cause) = self.notice(at) else { continue };
+            let Some(cause) = self.notice(at).filter(|_| waited || !self.world.serves(at)) else {
+                continue;
+            };
             if cause == Cause::Removed && self.hosts().len() > 1 && self.world.rng.one_in(2) {
                 self.retire(at);
                 return Ok(true);
@@ -47,11 +40,7 @@ impl Operator {
     fn obey(&mut self, at: usize, cause: &Cause) -> Result<bool, Failed> {
         let config = self.world.config(at)?;
         let mut choices = cause.remedy(&config).choices.into_iter();
-        let is_open = |choice: &Choice| {
-            self.holds(at, choice)
-                && choice.actions.iter().all(|action| self.is_possible(at, action))
-        };
-        let Some(choice) = choices.find(is_open) else {
+        let Some(choice) = choices.find(|choice| self.is_open(at, choice)) else {
             return Ok(false);
         };
         self.world.tell(|| {
@@ -65,57 +54,17 @@ impl Operator {
             self.outvoted = Some(at);
         }
         choice.actions.iter().try_for_each(|action| self.act(at, action))?;
+        // Members that have exited get another try, now that something has changed.
+        for other in self.hosts() {
+            let host = &self.world.hosts[other];
+            if !host.is_wanted && host.notice.as_ref().is_some_and(|one| *one != Cause::Removed) {
+                self.world.start(other);
+            }
+        }
         Ok(true)
     }
 
-    /// Whether the condition of a choice holds, where the actions do not show that.
-    fn holds(&self, at: usize, Choice { lead, actions }: &Choice) -> bool {
-        let (world, host) = (&self.world, &self.world.hosts[at]);
-        if actions[0] == Action::Swap {
-            self.hosts().iter().any(|other| world.hosts[*other].runs_etcd)
-        } else if lead.contains("before it sent them") {
-            let has_copy = |other: &usize| world.hosts[*other].files.etcd.data().is_some();
-            self.survivors().is_empty() && self.hosts().iter().any(has_copy)
-        } else if lead.contains("this copy is not the cluster's") {
-            let own = host.files.etcd.data();
-            let has_other_data = |other: &usize| {
-                world.held(*other).first().is_some_and(|first| {
-                    own.is_some_and(|own| own.writes.first().is_none_or(|one| first < one))
-                })
-            };
-            self.hosts().iter().any(has_other_data)
-        } else {
-            !lead.contains("belongs to another cluster")
-        }
-    }
-
-    /// Whether the operator can take this `action`, and has a reason to.
-    fn is_possible(&self, at: usize, action: &Action) -> bool {
-        let (world, hosts) = (&self.world, self.hosts());
-        match action {
-            Action::StartOthers => hosts.iter().any(|other| self.is_down(*other)),
-            Action::Correct(_) => !self.before_mistake.is_empty() || world.hosts[at].is_copy,
-            Action::NameMembersWithData => !self.unnamed_members(at).is_empty(),
-            Action::Confirm(_) if self.outvoted == Some(at) => true,
-            // Members that refuse a mistake are not lost.
-            Action::Force | Action::Confirm(_) => {
-                self.before_mistake.is_empty() && self.is_majority_lost()
-            }
-            Action::RestoreBackup => self.survivors().is_empty(),
-            Action::AddMember => world.leader().is_some(),
-            Action::RemoveMembers(ids) => self.may_remove_from_etcd(at, ids),
-            Action::OnAllMembers(actions) => actions.iter().all(|one| self.is_possible(at, one)),
-            // The operator keeps the history that goes on.
-            Action::Stop(_) => false,
-            _ => true,
-        }
-    }
-
-    fn is_down(&self, at: usize) -> bool {
-        !self.world.hosts[at].is_wanted && self.world.hosts[at].notice != Some(Cause::Removed)
-    }
-
-    fn act(&mut self, at: usize, action: &Action) -> Result<(), Failed> {
+    pub(super) fn act(&mut self, at: usize, action: &Action) -> Result<(), Failed> {
         let env = &mut self.world.hosts[at].env;
         match action {
             Action::JoinOnly(contacts) => {
@@ -124,28 +73,36 @@ impl Operator {
             }
             Action::TakeId(id) => {
                 (env.peers, env.replaces) = (<_>::default(), None);
-                let unused = NodeId::new(100 + self.world.count).expect("positive");
+                let unused = self.unused_id();
                 self.world.hosts[at].id = id.unwrap_or(unused);
             }
-            Action::Set("RAFT_BOOTSTRAP", value) if value == "never" => {
-                env.formation = Some(Formation::Never);
-            }
-            Action::Set("RAFT_FORCE_NEW_CLUSTER", code) | Action::Confirm(code) => {
-                self.set_force(at, Some(code));
-            }
-            Action::Unset("RAFT_FORCE_NEW_CLUSTER") => self.set_force(at, None),
-            Action::Unset("RAFT_RESTORE") => env.restore = None,
+            Action::ForbidBootstrap => env.formation = Some(Formation::Never),
+            Action::AllowBootstrap if env.is_pod() => self.install_new_release(),
+            Action::AllowBootstrap => env.formation = None,
+            Action::ListPresentMembers => self.list_present_members(at),
+            Action::AlignRestore => self.align_restore(at),
+            Action::OverrideAddresses => self.override_addresses(at),
+            Action::RequestCode => self.set_force(at, Some("true")),
+            Action::Confirm(code) => self.set_force(at, Some(code)),
+            Action::Unset(Variable::Force) => self.set_force(at, None),
+            Action::Unset(Variable::Restore) => self.unset_restore(at),
+            Action::Unset(Variable::Replaces) => env.replaces = None,
             Action::NameMembersWithData => {
                 let unnamed = self.unnamed_members(at);
                 self.world.hosts[at].env.join.extend(unnamed);
                 self.restart(at);
             }
             Action::MoveDataAway | Action::EmptyEtcdDirectory => {
-                self.world.keep_data(at);
-                self.world.wipe(at);
+                self.move_data_away(at);
                 self.restart(at);
             }
             Action::MoveEtcdFilesAway | Action::MoveImportAway => self.move_part_away(at, action),
+            Action::UpdateAddress(id) => {
+                let change = Change::UpdateAddress { id: *id, address: env.advertise.clone() };
+                for other in self.hosts() {
+                    self.world.change(other, change.clone());
+                }
+            }
             Action::AddMember => self.add_member(at),
             Action::Correct(_) => self.undo_mistakes(),
             Action::StartAgain => self.restart(at),
@@ -158,12 +115,18 @@ impl Operator {
     fn act_elsewhere(&mut self, at: usize, action: &Action) -> Result<(), Failed> {
         let hosts = self.hosts();
         match action {
-            Action::RemoveMembers(ids) => {
-                self.wait(500)?;
-                for id in ids {
-                    self.world.remove_from_etcd(*id);
+            Action::StopAll => hosts.into_iter().for_each(|other| self.world.kill(other)),
+            Action::StartAll => hosts.into_iter().for_each(|other| self.restart(other)),
+            Action::Stop(Party::OtherCluster) => {
+                let mut others = hosts;
+                others.retain(|other| {
+                    self.world.serves(*other) && !self.serving_with(at).contains(other)
+                });
+                for other in others {
+                    self.retire(other);
                 }
             }
+            Action::RemoveMembers(ids) => self.remove_members(at, ids)?,
             Action::JoinNewMembers => {
                 for new in std::mem::take(&mut self.misstarted) {
                     if !self.gone.contains(&new) {
@@ -176,7 +139,7 @@ impl Operator {
             }
             Action::StartOthers | Action::RunEtcd | Action::Swap => {
                 for other in hosts {
-                    let has_copy = self.world.hosts[other].files.etcd.data().is_some();
+                    let has_copy = self.world.hosts[other].volume.etcd().is_some();
                     match action {
                         Action::StartOthers if self.is_down(other) => self.world.start(other),
                         Action::RunEtcd if has_copy => self.world.run_program(other, true),
@@ -197,8 +160,8 @@ impl Operator {
                 }
                 self.world.run_program(there, false);
             }
-            Action::Force => self.force(false)?,
-            Action::RestoreBackup => self.restore(),
+            Action::Force => self.follow(&LOSS_OF_A_MAJORITY, self.notes())?,
+            Action::RestoreBackup => self.follow(&RESTORE, self.notes())?,
             Action::OnAllMembers(actions) => {
                 for other in hosts {
                     actions.iter().try_for_each(|action| self.act(other, action))?;
@@ -209,21 +172,119 @@ impl Operator {
         Ok(())
     }
 
-    /// Pods have one template, and a process reads its variables at its next start.
-    fn set_force(&mut self, at: usize, code: Option<&String>) {
-        for other in if self.world.hosts[at].env.is_pod() { self.hosts() } else { vec![at] } {
-            self.world.hosts[other].env.force = code.cloned();
+    /// From the cluster of the host `at`, which is etcd's if no member runs there.
+    fn remove_members(&mut self, at: usize, ids: &[u64]) -> Result<(), Failed> {
+        let cluster_of =
+            |one: usize| Some(self.world.hosts[one].process.as_ref()?.settings.cluster_id);
+        let is_peer = |one: &usize| self.world.serves(*one) && cluster_of(*one) == cluster_of(at);
+        let via = self.hosts().into_iter().find(is_peer);
+        for id in ids.iter().copied().filter_map(NodeId::new) {
+            self.wait(500)?;
+            match via {
+                Some(via) => self.world.change(via, Change::Remove(id)),
+                None => self.world.remove_from_etcd(id.get()),
+            }
         }
+        Ok(())
+    }
+
+    /// The hosts that get a setting of the host `at`. Pods have one template.
+    fn sharing_settings(&self, at: usize) -> Vec<usize> {
+        if self.is_set_of_pods() { (0..self.world.hosts.len()).collect() } else { vec![at] }
+    }
+
+    /// A process reads its variables at its next start.
+    pub(super) fn set_force(&mut self, at: usize, code: Option<&str>) {
+        self.world.ledger.may_diverge |= code.is_some();
+        self.world.splits.decided_at = self.world.now;
+        for other in self.sharing_settings(at) {
+            self.world.hosts[other].env.force = code.map(str::to_owned);
+        }
+    }
+
+    pub(super) fn set_restore(&mut self, at: usize, backup: u64, bump: Bump) {
+        for other in self.sharing_settings(at) {
+            let env = &mut self.world.hosts[other].env;
+            (env.restore, env.bump) = (Some(backup), bump);
+        }
+        let world = &mut self.world;
+        (world.ledger.may_diverge, world.splits.decided_at) = (true, world.now);
+        world.ledger.may_repeat_revisions |= bump != Bump::Auto;
+        world.splits.is_ahead_of_clock |= bump == Bump::Number && backup > 1;
+    }
+
+    pub(super) fn unset_restore(&mut self, at: usize) {
+        for other in self.sharing_settings(at) {
+            self.world.hosts[other].env.restore = None;
+        }
+    }
+
+    /// Gives the host the settings of the first one that restores.
+    fn align_restore(&mut self, at: usize) {
+        let envs: Vec<_> =
+            self.hosts().into_iter().map(|one| self.world.hosts[one].env.clone()).collect();
+        let (backup, bump) =
+            envs.iter().find_map(|env| Some((env.restore?, env.bump))).unwrap_or((1, Bump::Auto));
+        self.set_restore(at, backup, bump);
+        if self.is_set_of_pods() {
+            self.install_new_release();
+        } else if envs.iter().any(|env| env.peers != envs[0].peers || !env.join.is_empty()) {
+            self.list_present_members(at);
+        }
+    }
+
+    pub(super) fn install_new_release(&mut self) {
+        let size = self.hosts().len() as u64;
+        self.deployment = Deployment::Pod { initial_replicas: size, uid: self.world.now };
+        for host in &mut self.world.hosts {
+            (host.env.deployment, host.env.takes_over) = (self.deployment, false);
+        }
+        // The claims of the old release are not those of the new one.
+        self.snapshots.clear();
+    }
+
+    pub(super) fn override_addresses(&mut self, at: usize) {
+        let mut others = self.addresses(&self.hosts());
+        others.remove(&self.world.hosts[at].id);
+        self.world.hosts[at].env.overrides = others;
+    }
+
+    pub(super) fn unused_id(&mut self) -> NodeId {
+        self.world.count += 1;
+        NodeId::new(100 + self.world.count).expect("positive")
+    }
+
+    /// Leaves the host stopped.
+    pub(super) fn move_data_away(&mut self, at: usize) {
+        self.world.keep_data(at);
+        self.world.wipe(at);
+        self.world.kill(at);
+    }
+
+    /// "What cannot be detected" in docs/recovery.md: no message helps with machines that run
+    /// beside the cluster, and never meet it as members. Returns whether there were any.
+    pub(super) fn retire_stray_machines(&mut self) -> bool {
+        let (main, world) = (self.main_cluster(), &self.world);
+        let is_stray = |at: &usize| {
+            let is_unmet = || main.iter().all(|one| !world.are_in_contact(*at, *one));
+            let runs_apart = world.hosts[*at].process.is_some() && !main.contains(at);
+            runs_apart && !main.is_empty() && (world.serves(*at) || is_unmet())
+        };
+        let stray: Vec<_> = self.hosts().into_iter().filter(is_stray).collect();
+        for at in &stray {
+            self.retire(*at);
+        }
+        !stray.is_empty()
     }
 
     fn move_part_away(&mut self, at: usize, action: &Action) {
         self.world.keep_data(at);
         self.restart(at);
         if *action == Action::MoveImportAway {
-            self.world.replace_directory(at);
-            self.world.hosts[at].files.marker = None;
+            self.world.hosts[at].volume.delete(DATA_DIR);
+            self.world.hosts[at].volume.delete(MARKER);
         } else {
-            self.world.hosts[at].files.etcd = EtcdFiles::Absent;
+            self.world.hosts[at].volume.delete(ETCD_FILES);
         }
     }
 
@@ -234,121 +295,6 @@ impl Operator {
         for at in 0..self.world.hosts.len() {
             if self.world.hosts[at].is_copy {
                 self.retire(at);
-            }
-        }
-    }
-
-    /// The addresses of running members with data that the settings of a host lack.
-    fn unnamed_members(&self, at: usize) -> Vec<String> {
-        let (world, named) = (&self.world, self.world.hosts[at].env.listed());
-        let has_data = |other: &usize| {
-            world.hosts[*other].process.as_ref().is_some_and(|one| !one.commands.is_empty())
-        };
-        let addresses = self
-            .hosts()
-            .into_iter()
-            .filter(has_data)
-            .map(|other| world.hosts[other].listens.clone());
-        addresses.filter(|address| !named.values().any(|one| one == address)).collect()
-    }
-
-    /// What `raft-node inspect` and `etcd --check` show, oldest first.
-    fn survivors(&self) -> Vec<Survivor> {
-        let survivor = |at: usize| {
-            let (host, own) = (&self.world.hosts[at], self.world.describe(at).own);
-            if let Some(data) = host.files.etcd.data().filter(|_| host.files.marker.is_none()) {
-                let voters =
-                    vec![data.voters().iter().map(|one| one.address().to_owned()).collect()];
-                return Some(Survivor { at, last: (data.last.term, data.last.index), voters });
-            }
-            let replayed = store::inspect(&host.disk, self.world.options())?;
-            let (config, last) = (replayed.restored.membership(), replayed.wal.last());
-            let address = |id: &NodeId| {
-                let holder = self.world.hosts.iter().find(|host| host.id == *id);
-                config.addresses.get(id).or(holder.map(|host| &host.listens)).cloned()
-            };
-            let is_fit = own.has_history && own.fence.is_none() && own.damage.is_none();
-            let half = |ids: &BTreeSet<NodeId>| {
-                ids.iter().map(|id| address(id).unwrap_or_default()).collect()
-            };
-            let halves =
-                [&config.voters, &config.outgoing].into_iter().filter(|ids| !ids.is_empty());
-            is_fit.then(|| Survivor {
-                at,
-                last: (last.term.0, last.index.0),
-                voters: halves.map(half).collect(),
-            })
-        };
-        let mut survivors: Vec<_> = self.hosts().into_iter().filter_map(survivor).collect();
-        survivors.sort_by_key(|survivor| survivor.last);
-        survivors
-    }
-
-    fn is_majority_lost(&self) -> bool {
-        let survivors = self.survivors();
-        let has_data = |address: &&String| {
-            survivors.iter().any(|one| self.world.hosts[one.at].listens == **address)
-        };
-        let is_lost = |newest: &Survivor| {
-            newest.voters.iter().any(|half| 2 * half.iter().filter(has_data).count() <= half.len())
-        };
-        self.world.leader().is_none() && survivors.last().is_some_and(is_lost)
-    }
-
-    /// Whether the members with these `ids` have lost their data, and the others are a majority.
-    fn may_remove_from_etcd(&self, at: usize, ids: &[u64]) -> bool {
-        let Some(data) = self.world.hosts[at].files.etcd.data() else { return false };
-        let is_lost = |address: &str| {
-            self.survivors().iter().all(|one| self.world.hosts[one.at].listens != address)
-        };
-        let mut named = data.members.iter().filter(|member| ids.contains(&member.id));
-        2 * ids.len() < data.voters().len() && named.all(|member| is_lost(member.address()))
-    }
-
-    /// "Loss of a majority" in docs/recovery.md. If it `is_half` done, the operator stops reading
-    /// after the member has logged its code.
-    pub(super) fn force(&mut self, is_half: bool) -> Result<(), Failed> {
-        let Some(Survivor { at, .. }) = self.survivors().pop() else { return Ok(()) };
-        self.world.tell(|| format!("operator: forces {at}"));
-        let hosts = self.hosts();
-        for other in &hosts {
-            self.world.kill(*other);
-        }
-        self.set_force(at, Some(&"true".to_owned()));
-        self.restart(at);
-        self.wait(200)?;
-        let code = match self.notice(at).filter(|_| !is_half) {
-            Some(Cause::Force(NewClusterError::Unconfirmed { confirmed, state, .. })) => {
-                format!("{confirmed}-{state:08x}")
-            }
-            Some(Cause::UnconfirmedImport { code, .. }) => code,
-            _ => return Ok(()),
-        };
-        for other in &hosts {
-            self.set_force(*other, Some(&code));
-        }
-        self.restart(at);
-        self.wait(1000)?;
-        hosts.into_iter().filter(|other| *other != at).for_each(|other| self.restart(other));
-        Ok(())
-    }
-
-    /// "Restore" in docs/backup.md: all hosts become initial members, with empty directories.
-    fn restore(&mut self) {
-        self.world.ledger.on_restore();
-        let hosts = self.hosts();
-        let member = |at: &usize| (self.world.hosts[*at].id, self.world.hosts[*at].listens.clone());
-        let peers = hosts.iter().map(member).collect();
-        for at in hosts.iter().copied() {
-            self.world.keep_data(at);
-            self.world.wipe(at);
-            let env = &mut self.world.hosts[at].env;
-            (env.restore, env.formation, env.force) = (Some(BACKUP), None, None);
-            (env.replaces, env.is_replica) = (None, false);
-            if let Deployment::Pod { initial_replicas, .. } = &mut env.deployment {
-                *initial_replicas = hosts.len() as u64;
-            } else {
-                (env.peers, env.join) = (Clone::clone(&peers), Vec::new());
             }
         }
     }

@@ -1,7 +1,9 @@
 //! One running member: the production parts, with a disk whose syncs take a fixed time.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
 
+use raft_node::config::NodeConfig;
 use raft_node::kv::Machine;
 use raft_node::node::replay::{self, Replayed};
 use raft_node::node::survey::{Local, Participation, Settings, Survey};
@@ -9,14 +11,15 @@ use raft_node::node::{Effect, Engine, EngineConfig, Event, PeerTable};
 use raft_node::raft::{
     Body, Entry, Index, Message, NodeId, Payload, Persist, PersistSeq, SnapshotMeta,
 };
-use raft_node::start::import::Outcome;
+use raft_node::start::import::{EtcdFiles, Outcome};
 use raft_node::start::round::Token;
 use raft_node::storage::testing::SimDisk;
 use raft_node::storage::{PeerDirectories, SnapshotStore, Wal};
 
 use crate::member::process::CallId;
+use crate::starts::store::{self, SOUND, Write, Writes};
 
-use super::store::{self, SOUND, Write, Writes};
+use super::volume::Volume;
 
 /// The length of a tick, which is also the delay of every message.
 pub const TICK_MS: u64 = 10;
@@ -50,6 +53,7 @@ pub struct Process {
     pub history: BTreeMap<Index, Entry>,
     pub commands: Writes,
     pub began: u64,
+    pub has_had_leader: bool,
     pub role: Role,
     /// The host whose report has stopped this process, and whether the process served then.
     pub witness: Option<(usize, bool)>,
@@ -64,8 +68,9 @@ pub struct Process {
 /// What a process keeps from its start.
 pub struct Role {
     pub token: Option<Token>,
-    /// The hash of its pod's UID.
-    pub pod: Option<u64>,
+    pub config: Rc<NodeConfig>,
+    /// Until they are retired.
+    pub etcd_files: Option<EtcdFiles<Volume>>,
     /// The cluster that its settings form from empty directories.
     pub plain: Option<u64>,
     pub imported: Option<Outcome>,
@@ -93,6 +98,7 @@ impl Process {
             commands: store::writes_in(&machine),
             applied: SnapshotMeta { last: applied, config: replayed.config },
             began: now,
+            has_had_leader: false,
             witness: None,
             settings,
             role,
@@ -111,6 +117,7 @@ impl Process {
             log: self.engine.view(probe),
             met: self.directories.met().clone(),
             is_store_unused: self.machine.store().is_unused(),
+            revision: self.machine.store().revision(),
         }
     }
 

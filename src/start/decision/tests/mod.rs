@@ -1,13 +1,18 @@
 //! Each guard with the case that it stops, and the nearest case that it lets pass. Whole lives of
 //! clusters are in `tests/sim/starts`.
 
+mod single_acts;
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::time::Duration;
+
 use crate::config::member_id;
 use crate::etcd::data_dir::{Member, Offer, Outcome, Position, Successor};
 use crate::node::survey::Report;
 use crate::raft::{EntryId, Index, Term};
-use crate::start::description::Description;
 use crate::start::directory::{Damage, Directory};
-use crate::start::import::{EtcdCopy, Source};
+use crate::start::import::EtcdCopy;
 use crate::start::join::{Declined, Why};
 use crate::start::round::{Listing, Token};
 use crate::storage::NewCluster;
@@ -42,33 +47,85 @@ fn formed(config: &NodeConfig) -> Directory {
     Directory { owner, is_used: true, has_history: true, ..Directory::default() }
 }
 
-fn facts(own: Directory) -> Facts {
-    Facts { held: Description { own, ..<_>::default() }, may_rebuild: true, ..Facts::default() }
+/// What the driver would know in all phases of one start.
+#[derive(Clone, Debug, Default)]
+struct Case {
+    facts: Facts,
+    search: Search,
+    /// With a log, the start goes on to its last phase.
+    log: Option<Log>,
+    etcd: Option<Witness>,
+    /// The answers to requests for a report. Other questions get the answers of the test's row.
+    reports: BTreeMap<&'static str, Answer>,
+    is_warned: bool,
 }
 
-/// Decides until a step needs more than `answers`, one for each address that is asked.
-fn run(config: &NodeConfig, facts: &mut Facts, answers: &[Answer]) -> Decision {
-    loop {
-        let decision = decide(config, facts);
-        match decision.step {
-            Step::Identify(identity, Record::Nothing) => facts.identity = Some(identity),
-            Step::Ask(question, addresses) => {
-                let answers = answers.iter().cloned().chain(std::iter::repeat(silence()));
-                facts.round.record(question, addresses.into_iter().zip(answers).collect());
+fn case(own: Directory) -> Case {
+    let facts = Facts { held: Description { own, ..<_>::default() }, ..Facts::default() };
+    Case { facts, search: Search { may_rebuild: true, ..Search::default() }, ..Case::default() }
+}
+
+impl Case {
+    /// Decides until a step needs more than `answers`, one for each address that is asked.
+    fn next<A>(&mut self, answers: &[Answer], decide: impl Fn(&Self) -> Decision<A>) -> Step<A> {
+        loop {
+            let Decision { step, warnings } = decide(self);
+            self.is_warned |= !warnings.is_empty();
+            match step {
+                Step::Ask(question, addresses) => {
+                    let answers = answers.iter().cloned().chain(std::iter::repeat(silence()));
+                    let mut answers: Vec<_> = addresses.into_iter().zip(answers).collect();
+                    let reports =
+                        self.reports.iter().map(|(at, one)| (at.parse().unwrap(), one.clone()));
+                    answers
+                        .extend(reports.filter(|_| matches!(question, Question::Reports { .. })));
+                    self.facts.round.record(question, answers);
+                }
+                Step::Listen(_) => self.facts.has_listened = true,
+                step => return step,
             }
-            Step::Open(cluster) | Step::Form(cluster) if facts.log.is_some() => {
-                facts.cluster = Some(cluster);
+        }
+    }
+
+    /// The first step that needs the driver, as text.
+    fn run(&mut self, config: &NodeConfig, answers: &[Answer]) -> String {
+        fn text<A: Debug>(step: Step<A>) -> String {
+            if let Step::Act(act) = step { format!("{act:?}") } else { format!("{step:?}") }
+        }
+        if let Some(own) = self.etcd.clone() {
+            return text(self.next(answers, |case| import(config, &case.facts, &own)));
+        }
+        let identity = match self.next(answers, |case| identify(config, &case.facts)) {
+            Step::Act(IdentifyAct::Become(identity, Record::Nothing)) => identity,
+            step => return text(step),
+        };
+        let step =
+            self.next(answers, |case| find_cluster(config, &case.facts, &identity, &case.search));
+        match (step, self.log.clone()) {
+            (Step::Act(ClusterAct::Open(cluster)), Some(log)) => {
+                let log = Log { cluster_id: cluster.cluster_id, ..log };
+                text(self.next(answers, |case| {
+                    open(config, &case.facts, &identity, &cluster, &log, false)
+                }))
             }
-            _ => return decision,
+            (Step::Act(ClusterAct::Open(cluster)), None)
+                if cluster.formation != Formation::Never =>
+            {
+                "Form".into()
+            }
+            (Step::Act(ClusterAct::Join { applicant, sponsor, replaces }), _) => {
+                format!("Join({applicant:?}, {sponsor}, {:?})", replaces.map(NodeId::get))
+            }
+            (step, _) => text(step),
         }
     }
 }
 
 #[track_caller]
-fn check(config: &NodeConfig, mut facts: Facts, answers: &[Answer], expected: &str) {
-    let Decision { step, warnings } = run(config, &mut facts, answers);
-    let found = format!("{}{step:?}", if warnings.is_empty() { "" } else { "warned " });
-    assert!(found.starts_with(expected), "not {expected}: {found}\n{warnings:?}\n{facts:?}");
+fn check(config: &NodeConfig, mut case: Case, answers: &[Answer], expected: &str) {
+    let step = case.run(config, answers);
+    let found = format!("{}{step}", if case.is_warned { "warned " } else { "" });
+    assert!(found.starts_with(expected), "not {expected}: {found}\n{case:?}");
 }
 
 fn silence() -> Answer {
@@ -92,11 +149,11 @@ fn only_an_empty_initial_member_that_expects_no_data_may_form_a_cluster() {
         (forced, Directory::default(), "warned Wait(NotAccepted { is_lost: true"),
         ("FORCE_NEW_CLUSTER=true", Directory::default(), "Refuse(Force(NoData"),
     ] {
-        check(&config(&format!("{FOUNDER} {more}")), facts(own), &[], expected);
+        check(&config(&format!("{FOUNDER} {more}")), case(own), &[], expected);
     }
     let launched = config(&launched());
-    check(&launched, facts(Directory::default()), &[], "Form");
-    check(&launched, facts(Directory::default()), &[Answer::Yes], "Refuse(EtcdHasData");
+    check(&launched, case(Directory::default()), &[], "Form");
+    check(&launched, case(Directory::default()), &[Answer::Yes], "Refuse(EtcdHasData");
 }
 
 #[test]
@@ -113,7 +170,7 @@ fn member_asks_a_cluster_only_while_it_has_no_history() {
         (accepted.clone(), &[], "Open"),
         (Directory { has_history: true, ..accepted }, &home, "Open"),
     ] {
-        check(&config, facts(own), answers, expected);
+        check(&config, case(own), answers, expected);
     }
 }
 
@@ -136,19 +193,19 @@ fn only_a_directory_that_the_cluster_can_replace_is_given_up() {
         (fenced(FenceReason::ClusterLeft), "Refuse(Fenced"),
         (fenced(FenceReason::Unknown), "Refuse(Fenced"),
     ] {
-        check(&config, facts(own), &home, expected);
+        check(&config, case(own), &home, expected);
     }
-    let embedded = Facts { may_rebuild: false, ..facts(fenced(FenceReason::Emptied)) };
+    let embedded = Case { search: Search::default(), ..case(fenced(FenceReason::Emptied)) };
     check(&config, embedded, &home, "Refuse(Fenced");
     let alone = self::config("");
-    check(&alone, facts(Directory { damage, ..formed(&alone) }), &[], "Refuse(Damaged");
+    check(&alone, case(Directory { damage, ..formed(&alone) }), &[], "Refuse(Damaged");
 }
 
 #[test]
 fn request_goes_to_the_cluster_with_the_same_token_or_the_member() {
     let (named, unnamed) = (config(&format!("{JOINER} CLUSTER_TOKEN=blue")), config(JOINER));
     let (own, other) = (Token::of(&named, &Identity::configured(&named)).unwrap(), Token(2));
-    let (first, second) = ("Join(Voter, HostPort(\"a:1\"))", "Join(Voter, HostPort(\"b:1\"))");
+    let (first, second) = ("Join(Voter, a:1", "Join(Voter, b:1");
     for (config, answers, expected) in [
         (&named, [cluster(None, &[other]), silence()], "Wait"),
         (&named, [cluster(Some(4), &[other]), cluster(None, &[own])], second),
@@ -159,7 +216,7 @@ fn request_goes_to_the_cluster_with_the_same_token_or_the_member() {
         (&unnamed, [cluster(None, &[other]), silence()], first),
         (&unnamed, [cluster(Some(9), &[other]), cluster(Some(4), &[own])], second),
     ] {
-        check(config, facts(Directory::default()), &answers, expected);
+        check(config, case(Directory::default()), &answers, expected);
     }
 }
 
@@ -178,12 +235,13 @@ fn only_its_own_cluster_ends_a_rejoin() {
         let answers = [vec![silence(); usize::from(contacts == ["x:1"])], vec![cluster(None, &[])]];
         let contacts = contacts.iter().map(ToString::to_string).collect();
         let fence = Some(Fence { reason: FenceReason::Emptied, contacts, witness: None });
-        let mut facts = facts(Directory { fence, ..Directory::default() });
-        let Step::Join(_, sponsor) = run(&config, &mut facts, &answers.concat()).step else {
-            panic!("b is asked")
-        };
-        facts.round.declined.insert(sponsor, Declined { why, text: String::new() });
-        check(&config, facts, &[], if is_final { "warned Refuse(Declined" } else { "warned Wait" });
+        let mut case = case(Directory { fence, ..Directory::default() });
+        assert!(case.run(&config, &answers.concat()).ends_with("b:1, None)"));
+        case.facts
+            .round
+            .declined
+            .insert("b:1".parse().unwrap(), Declined { why, text: String::new() });
+        check(&config, case, &[], if is_final { "warned Refuse(Declined" } else { "warned Wait" });
     }
 }
 
@@ -192,9 +250,11 @@ fn automatic_id_comes_from_the_directory_the_cluster_or_the_name() {
     let found = |more: &str, recorded: Option<u64>, answer: Answer| {
         let config = config(&format!("NODE_ID=auto NODE_NAME=d PEER_ADVERTISE=d:1 {more}"));
         let owner = recorded.map(|raw| storage::Identity { cluster_id: 7, node_id: id(raw) });
-        let mut facts = facts(Directory { owner, ..Directory::default() });
-        run(&config, &mut facts, &[answer]);
-        facts.identity.map(|identity| identity.id.get())
+        let mut case = case(Directory { owner, ..Directory::default() });
+        match case.next(&[answer], |case| identify(&config, &case.facts)) {
+            Step::Act(IdentifyAct::Become(identity, _)) => Some(identity.id.get()),
+            _ => None,
+        }
     };
     let named = Some(member_id("d").get());
     assert_eq!(found("", None, silence()), named);
@@ -216,7 +276,7 @@ fn node_joins_only_if_no_initial_member_may_form_a_cluster() {
     ] {
         let config = config(&variables);
         let own = if has_data { formed(&config) } else { Directory::default() };
-        check(&config, facts(own), &[], expected);
+        check(&config, case(own), &[], expected);
     }
 }
 
@@ -232,9 +292,9 @@ fn files_of_etcd_stop_only_a_member_that_would_begin_empty() {
         ("BOOTSTRAP=never", &near, false, "Open"),
         ("BOOTSTRAP=never", &inside, false, "Refuse(Stray"),
     ] {
-        let mut facts = facts(Directory { is_used, ..Directory::default() });
-        facts.held.stray = Some(stray.clone());
-        check(&config(&format!("{FOUNDER} {more}")), facts, &[], expected);
+        let mut case = case(Directory { is_used, ..Directory::default() });
+        case.facts.held.stray = Some(stray.clone());
+        check(&config(&format!("{FOUNDER} {more}")), case, &[], expected);
     }
 }
 
@@ -243,14 +303,14 @@ fn recorded_cluster_id_wins_only_with_an_automatic_id() {
     for (variables, expected) in [(FOUNDER.to_owned(), "Refuse(Foreign"), (launched(), "Open")] {
         let config = config(&variables);
         let owner = Some(storage::Identity { cluster_id: 7, node_id: config.node_id.into() });
-        check(&config, facts(Directory { owner, ..formed(&config) }), &[], expected);
+        check(&config, case(Directory { owner, ..formed(&config) }), &[], expected);
     }
 }
 
 #[test]
 fn backup_is_written_only_into_a_blank_directory() {
     let (plain, named) = (config(FOUNDER), config(&format!("{FOUNDER} RESTORE=/file")));
-    let cluster_id = restore::cluster_id(plain.cluster_id_of(&plain.peers), 5);
+    let cluster_id = crate::start::restore::cluster_id(plain.cluster_id_of(&plain.peers), 5);
     let owner = Some(storage::Identity { cluster_id, node_id: id(1) });
     let restored = Directory { owner, restored_from: Some(5), ..formed(&plain) };
     let staged = Directory { has_staged_backup: true, ..Directory::default() };
@@ -264,24 +324,34 @@ fn backup_is_written_only_into_a_blank_directory() {
         (&named, &formed(&plain), true, "warned Serve"),
     ] {
         let log = Some(Log { is_blank, ..Log::default() });
-        check(config, Facts { log, ..facts(own.clone()) }, &[], expected);
+        check(config, Case { log, ..case(own.clone()) }, &[], expected);
     }
 }
 
 #[test]
 fn member_continues_alone_only_when_confirmed_and_without_a_quorum() {
     let last = EntryId { term: Term(2), index: Index(30) };
-    let log = Log { last, members: Configuration::of_voters([1, 2, 3].map(id)), ..Log::default() };
+    let log = Log {
+        last,
+        nonce: 5,
+        members: Configuration::of_voters([1, 2, 3].map(id)),
+        ..Log::default()
+    };
     let start = |value: &str, log: &Log| {
         let config = config(&format!("{FOUNDER} FORCE_NEW_CLUSTER={value}"));
-        (Facts { log: Some(log.clone()), ..facts(formed(&config)) }, config)
+        (Case { log: Some(log.clone()), ..case(formed(&config)) }, config)
     };
-    let (mut asked, config) = start("true", &log);
+    let (config, mut asked) =
+        (config(&format!("{FOUNDER} FORCE_NEW_CLUSTER=true")), case(Directory::default()));
+    let (identity, cluster) = (Identity::configured(&config), Bootstrap::joined(0, Vec::new()));
+    let opened = Log { cluster_id: identity.plain_cluster_id, ..log.clone() };
     let Step::Refuse(Cause::Force(NewClusterError::Unconfirmed { confirmed, state, .. })) =
-        run(&config, &mut asked, &[]).step
+        asked.next(&[], |case| open(&config, &case.facts, &identity, &cluster, &opened, false))
     else {
         panic!("no confirmation is printed")
     };
+    let older_copy = Log { nonce: 0, ..log.clone() };
+    let state_of_0_4 = crc32c::crc32c([2, 30, 0].map(u64::to_le_bytes).as_flattened());
     let (unbound, code) = (confirmed.to_string(), format!("{confirmed}-{state:08x}"));
     let next = EntryId { index: Index(31), ..last };
     let refused = Log { refusals: 1, ..log.clone() };
@@ -297,12 +367,15 @@ fn member_continues_alone_only_when_confirmed_and_without_a_quorum() {
         (&code, &Log { last: next, ..log.clone() }, silence(), "warned Serve"),
         (&code.replacen('1', "2", 1), &log, silence(), "warned Serve"),
         ("1@0000000000000007", &log, silence(), "warned Serve"),
-        (&code, &Log { last, ..Log::default() }, silence(), "Refuse(Force(NoData"),
+        (&code, &Log { last, nonce: 5, ..Log::default() }, silence(), "Refuse(Force(NoData"),
+        ("true", &older_copy, silence(), "WriteNonce"),
+        (&code, &older_copy, silence(), "warned Serve"),
+        (&format!("{confirmed}-{state_of_0_4:08x}"), &older_copy, silence(), "Force"),
         ("", &log, silence(), "Serve"),
         ("", &begun, Answer::Yes, "Force"),
     ] {
-        let (facts, config) = start(value, log);
-        check(&config, facts, &[answer], expected);
+        let (case, config) = start(value, log);
+        check(&config, case, &[answer], expected);
     }
 }
 
@@ -325,7 +398,7 @@ fn volume_is_foreign_only_if_all_members_are_pods_of_other_sets() {
         let own = Directory { owner, ..formed(&config) };
         check(
             &config,
-            Facts { log: Some(Log { members, ..<_>::default() }), ..facts(own) },
+            Case { log: Some(Log { members, ..<_>::default() }), ..case(own) },
             &[],
             expected,
         );
@@ -333,7 +406,7 @@ fn volume_is_foreign_only_if_all_members_are_pods_of_other_sets() {
 }
 
 /// The facts of etcd's member `a`, whose log ends at index 20.
-fn with_copy() -> Facts {
+fn with_copy() -> Case {
     let names = (1..).zip(["a", "b", "c"]);
     let members: Vec<_> =
         names.map(|(id, name)| Member::new(id, name, &format!("{name}:1"), false)).collect();
@@ -348,10 +421,8 @@ fn with_copy() -> Facts {
         last_entry: last,
         database_checksum: None,
     };
-    let mut facts = facts(Directory::default());
-    (facts.held.import.facts.has_unmarked_data, facts.held.import.source) =
-        (true, Source::Read(copy));
-    facts
+    let facts = Facts { waited: Duration::from_mins(1), ..Facts::default() };
+    Case { facts, etcd: Some(Witness { copy, process: 1 }), ..Case::default() }
 }
 
 #[test]
@@ -386,7 +457,7 @@ fn copy_is_imported_only_after_all_offers_and_never_beside_its_own_cluster() {
     };
     let (by_name, by_id) = (member_id("a").into(), id(1));
     for (answers, expected) in [
-        ([offer(2, 20), offer(3, 19)], "Import { is_alone: false"),
+        ([offer(2, 20), offer(3, 19)], "Install { is_alone: false"),
         ([offer(2, 21), offer(3, 19)], "Wait(Importer"),
         ([offer(2, 19), offer(3, 19)], "Refuse(Outvoted"),
         ([offer(2, 20), silence()], "Wait(Unswapped"),
@@ -400,7 +471,7 @@ fn copy_is_imported_only_after_all_offers_and_never_beside_its_own_cluster() {
             [Answer::Report(running(by_id, 19)), silence()],
             "Wait(Reverted { at: HostPort(\"b:1\"), is_outdated: false",
         ),
-        ([imported(20, 1, 20), silence()], "Identify"),
+        ([imported(20, 1, 20), silence()], "Follow"),
         ([imported(20, 9, 20), silence()], "Refuse(RemovedFromEtcd"),
         (
             [imported(19, 1, 20), silence()],
@@ -413,18 +484,20 @@ fn copy_is_imported_only_after_all_offers_and_never_beside_its_own_cluster() {
     ] {
         check(&config(&launched()), with_copy(), &answers, expected);
     }
+    let booting = Case { facts: Facts::default(), ..with_copy() };
+    check(&config(&launched()), booting, &[imported(19, 1, 19)], "Wait(Reverted");
 }
 
 #[test]
 fn only_the_confirmed_member_imports_without_the_others() {
     let forced = |value: &str| config(&format!("{} FORCE_NEW_CLUSTER={value}", launched()));
     let Step::Refuse(Cause::UnconfirmedImport { code, .. }) =
-        decide(&forced("true"), &with_copy()).step
+        import(&forced("true"), &Facts::default(), &with_copy().etcd.unwrap()).step
     else {
         panic!("no confirmation is printed")
     };
     let (unbound, _) = code.rsplit_once('-').unwrap();
-    check(&forced(&code), with_copy(), &[], "Import { is_alone: true");
+    check(&forced(&code), with_copy(), &[], "Install { is_alone: true");
     check(&forced(unbound), with_copy(), &[], "Refuse(UnconfirmedImport");
     check(&forced(&format!("{unbound}-00000000")), with_copy(), &[], "Refuse(UnconfirmedImport");
     check(&forced("2@0000000000000007"), with_copy(), &[], "Wait(Unswapped");

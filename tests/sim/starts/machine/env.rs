@@ -7,7 +7,9 @@ use std::rc::Rc;
 use raft_node::config::NodeConfig;
 use raft_node::node::survey::Formation;
 use raft_node::raft::NodeId;
-use raft_node::start::decision::{Facts, Step, decide};
+use raft_node::start::Identity;
+
+use super::volume::{DATA_DIR, ETCD_DIR, ROOT};
 
 /// Addresses by member.
 pub type Addresses = BTreeMap<NodeId, String>;
@@ -26,6 +28,14 @@ pub enum Deployment {
     },
 }
 
+/// `RAFT_RESTORE_BUMP_REVISION`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bump {
+    None,
+    Number,
+    Auto,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Env {
     pub deployment: Deployment,
@@ -33,12 +43,16 @@ pub struct Env {
     pub advertise: String,
     pub peers: Addresses,
     pub join: Vec<String>,
+    pub overrides: Addresses,
     pub replaces: Option<NodeId>,
     pub is_replica: bool,
     /// In place of the world's.
     pub formation: Option<Formation>,
     /// The number of the backup to begin with.
     pub restore: Option<u64>,
+    pub bump: Bump,
+    /// Whether a pod continues on the claim of Bitnami's chart.
+    pub takes_over: bool,
     /// `RAFT_FORCE_NEW_CLUSTER`.
     pub force: Option<String>,
 }
@@ -55,6 +69,9 @@ impl Env {
             is_replica: false,
             formation: None,
             restore: None,
+            overrides: Addresses::new(),
+            bump: Bump::None,
+            takes_over: false,
             force: None,
         }
     }
@@ -71,7 +88,13 @@ impl Env {
 
     /// The error is the parser's.
     pub fn config(&self, id: NodeId, formation: Formation) -> Result<Rc<NodeConfig>, String> {
-        let formation = self.formation.unwrap_or(formation);
+        let formation =
+            if self.takes_over { Formation::Never } else { self.formation.unwrap_or(formation) };
+        let bump = match self.bump {
+            Bump::None => "",
+            Bump::Number => "1000000000",
+            Bump::Auto => "auto",
+        };
         let list = |peers: &Addresses| {
             peers.iter().map(|(id, at)| format!("{id}={at}")).collect::<Vec<_>>().join(",")
         };
@@ -79,7 +102,9 @@ impl Env {
         let mut variables: Variables = vec![
             ("RAFT_CLUSTER_TOKEN", format!("token{}", self.token)),
             ("RAFT_PEER_ADVERTISE", self.advertise.clone()),
-            ("RAFT_DATA_DIR", "/volume/raft-node".into()),
+            ("RAFT_DATA_DIR", DATA_DIR.into()),
+            ("RAFT_PEER_OVERRIDES", list(&self.overrides)),
+            ("RAFT_RESTORE_BUMP_REVISION", bump.into()),
             ("RAFT_BOOTSTRAP", format!("{formation:?}")),
             ("RAFT_ROLE", if self.is_replica { "replica" } else { "voter" }.into()),
             ("RAFT_REPLACES", text(self.replaces.map(|id| id.to_string()))),
@@ -100,7 +125,7 @@ impl Env {
                 let join: Vec<_> = listed.values().map(String::as_str).filter(joins).collect();
                 variables.extend(auto);
                 variables.extend([
-                    ("RAFT_ETCD_DATA_DIR", "/volume".into()),
+                    ("RAFT_ETCD_DATA_DIR", ETCD_DIR.into()),
                     ("RAFT_PEERS", list(&listed)),
                     ("RAFT_JOIN", join.join(",")),
                 ]);
@@ -109,7 +134,8 @@ impl Env {
                 variables.extend(auto);
                 variables.extend([
                     ("RAFT_JOIN", self.join.join(",")),
-                    ("RAFT_POD_VOLUME", "/volume".into()),
+                    ("RAFT_POD_VOLUME", ROOT.into()),
+                    ("RAFT_ETCD_DATA_DIR", if self.takes_over { ETCD_DIR } else { "" }.into()),
                     ("RAFT_POD_UID", uid.to_string()),
                     ("RAFT_POD_INITIAL_REPLICAS", initial_replicas.to_string()),
                 ]);
@@ -144,8 +170,5 @@ pub fn name(address: &str) -> &str {
 /// The id that `RAFT_NODE_ID=auto` derives from the name of the member at `address`.
 pub fn id_of(address: &str) -> NodeId {
     let variables = vec![("RAFT_NODE_ID", "auto".into()), ("RAFT_NODE_NAME", name(address).into())];
-    match decide(&parse(variables).expect("a valid name"), &Facts::default()).step {
-        Step::Identify(identity, _) => identity.node_id(),
-        step => unreachable!("a single member begins with {step:?}"),
-    }
+    Identity::configured(&parse(variables).expect("a valid name")).node_id()
 }

@@ -1,6 +1,9 @@
 //! What an operator does about a stop or a wait. A remedy is a value, so that the simulator can
 //! carry it out, and its text is rendered for the way in which the member is deployed.
 
+mod conditions;
+mod objects;
+
 use crate::config::NodeConfig;
 use crate::net::tls::PeerIdentity;
 use crate::raft::NodeId;
@@ -8,6 +11,9 @@ use crate::storage::Fence;
 
 use super::identity::is_launched;
 use super::import::marker_path;
+
+pub use conditions::When;
+pub use objects::{Correction, Party, Variable};
 
 /// Alternatives, of which the first is the usual one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,8 +25,7 @@ pub struct Remedy {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Choice {
-    /// Its condition or its goal, as the start of a sentence. May be empty.
-    pub lead: &'static str,
+    pub when: When,
     pub actions: Vec<Action>,
 }
 
@@ -44,27 +49,44 @@ pub enum Action {
     TakeId(Option<NodeId>),
     /// Add a member at this address with `etcdctl`.
     AddMember,
-    /// Remove the members of etcd with these ids with `etcdctl`.
+    /// Give the member with this id the present address, with `etcdctl`.
+    UpdateAddress(NodeId),
+    /// Remove the members with these ids with `etcdctl`.
     RemoveMembers(Vec<u64>),
-    Set(&'static str, String),
-    Unset(&'static str),
+    /// Let empty members form a cluster.
+    AllowBootstrap,
+    ForbidBootstrap,
+    /// Make the machines that exist now the initial members.
+    ListPresentMembers,
+    /// Give every member the same settings for a restore.
+    AlignRestore,
+    /// Name the members' present addresses in `RAFT_PEER_OVERRIDES`.
+    OverrideAddresses,
+    Unset(Variable),
+    /// Set `RAFT_FORCE_NEW_CLUSTER` so that the member prints a code.
+    RequestCode,
     /// Set `RAFT_FORCE_NEW_CLUSTER` to this code, which the cause has named.
     Confirm(String),
-    /// Undo a mistake in what this names.
-    Correct(&'static str),
+    Correct(Correction),
     /// Put the addresses of the members with data among those that this member asks.
     NameMembersWithData,
     StartAgain,
     /// Start the members that are down.
     StartOthers,
-    /// Stop what this names, for good.
-    Stop(&'static str),
+    Stop(Party),
+    StopAll,
+    StartAll,
     /// Start etcd on the members that have its data.
     RunEtcd,
     /// Start raft-node on the members that run etcd.
     Swap,
     /// Take the way back at the member with this address, and start it as raft-node again.
     Revert(String),
+    RevertAll,
+    /// Follow the procedure that imports etcd's retired files.
+    ImportStaleFiles,
+    /// Restore etcd's database file like a backup.
+    RestoreDatabase,
     /// Follow the procedure for a lost majority.
     Force,
     RestoreBackup,
@@ -90,12 +112,12 @@ impl Deployment {
 }
 
 impl Remedy {
-    pub(crate) fn of(lead: &'static str, actions: impl Into<Vec<Action>>) -> Self {
-        Self::default().or(lead, actions)
+    pub(crate) fn of(when: When, actions: impl Into<Vec<Action>>) -> Self {
+        Self::default().or(when, actions)
     }
 
-    pub(super) fn or(mut self, lead: &'static str, actions: impl Into<Vec<Action>>) -> Self {
-        self.choices.push(Choice { lead, actions: actions.into() });
+    pub(super) fn or(mut self, when: When, actions: impl Into<Vec<Action>>) -> Self {
+        self.choices.push(Choice { when, actions: actions.into() });
         self
     }
 
@@ -105,9 +127,9 @@ impl Remedy {
 
     /// Sentences, without the last full stop.
     pub fn render(&self, config: &NodeConfig) -> String {
-        let sentence = |Choice { lead, actions }: &Choice| match (*lead, series(actions, config)) {
-            ("", steps) => steps[..1].to_uppercase() + &steps[1..],
-            (lead, steps) => format!("{lead}, {steps}"),
+        let sentence = |Choice { when, actions }: &Choice| match (*when, series(actions, config)) {
+            (When::Always, steps) => steps[..1].to_uppercase() + &steps[1..],
+            (when, steps) => format!("{}, {steps}", when.text()),
         };
         let manual = self.manual.map(|manual| format!("See {manual}"));
         self.choices.iter().map(sentence).chain(manual).collect::<Vec<_>>().join(". ")
@@ -132,6 +154,7 @@ impl Action {
         }
     }
 
+    #[allow(clippy::too_many_lines, reason = "a table")]
     fn render(&self, config: &NodeConfig) -> String {
         let directory = config.data_dir.display();
         let of_etcd = config.etcd_data_dir.clone().unwrap_or_default();
@@ -179,14 +202,39 @@ impl Action {
                 url(config, config.peer_advertise.as_str()),
                 if config.role.joins_as_replica { " --learner" } else { "" }
             ),
+            Self::UpdateAddress(id) => format!(
+                "run `etcdctl member update {:x} --peer-urls={}`",
+                id.get(),
+                url(config, config.peer_advertise.as_str())
+            ),
             Self::RemoveMembers(ids) => {
                 let commands = ids.iter().map(|id| format!("`etcdctl member remove {id:x}`"));
                 format!("run {}", commands.collect::<Vec<_>>().join(" and "))
             }
-            Self::Set(variable, value) => format!("set {variable}={value}"),
-            Self::Unset(variable) => format!("unset {variable}"),
+            Self::AllowBootstrap => "set RAFT_BOOTSTRAP=majority".into(),
+            Self::ForbidBootstrap => "set RAFT_BOOTSTRAP=never".into(),
+            Self::ListPresentMembers => "set RAFT_PEERS to the machines that exist now (without \
+                                         RAFT_JOIN, RAFT_REPLACES or RAFT_ROLE)"
+                .into(),
+            Self::AlignRestore => "use the same backup in RAFT_RESTORE, the same bump, token and \
+                                   initial members"
+                .into(),
+            Self::OverrideAddresses => {
+                "list the peers' new addresses in RAFT_PEER_OVERRIDES (ID=HOST:PORT,...)".into()
+            }
+            Self::Unset(variable) => format!("unset {}", variable.text()),
+            Self::RequestCode => "set RAFT_FORCE_NEW_CLUSTER=true".into(),
             Self::Confirm(_) => "set RAFT_FORCE_NEW_CLUSTER to that code".into(),
-            Self::Correct(text) | Self::Stop(text) => (*text).into(),
+            Self::Correct(correction) => correction.text().into(),
+            Self::Stop(party) => party.text().into(),
+            Self::StopAll => "stop all members".into(),
+            Self::StartAll => "start them".into(),
+            Self::RevertAll => "stop and revert all members".into(),
+            Self::ImportStaleFiles => "see docs/from-etcd.md".into(),
+            Self::RestoreDatabase => {
+                "give every initial member an empty RAFT_DATA_DIR and the file in RAFT_RESTORE"
+                    .into()
+            }
             Self::NameMembersWithData => "add their peer addresses to RAFT_JOIN".into(),
             Self::StartAgain => "start this member again".into(),
             Self::StartOthers => "start the members that are down, with their own data".into(),
@@ -200,7 +248,10 @@ impl Action {
                 "continue from a survivor (\"Loss of a majority\" in docs/recovery.md)".into()
             }
             Self::RestoreBackup => "restore a backup (RAFT_RESTORE, docs/backup.md)".into(),
-            Self::OnAllMembers(actions) => format!("{} on all members", series(actions, config)),
+            Self::OnAllMembers(actions) => match &actions[..] {
+                [only] => format!("{} on all members", only.render(config)),
+                several => format!("on each member {}", series(several, config)),
+            },
         }
     }
 
@@ -220,12 +271,19 @@ impl Action {
             (Deployment::EtcdFlags, Self::NameMembersWithData) => {
                 "add them to --initial-cluster".into()
             }
-            (Deployment::EtcdFlags, Self::Correct("correct RAFT_PEERS")) => {
+            (Deployment::EtcdFlags, Self::Correct(Correction::InitialMembers)) => {
                 "correct --initial-cluster".into()
             }
-            (Deployment::EtcdFlags, Self::Unset("RAFT_FORCE_NEW_CLUSTER")) => {
+            (Deployment::EtcdFlags, Self::Unset(Variable::Force)) => {
                 "drop --force-new-cluster and RAFT_FORCE_NEW_CLUSTER".into()
             }
+            (Deployment::EtcdFlags, Self::AllowBootstrap) => {
+                "set --initial-cluster-state=new".into()
+            }
+            (Deployment::EtcdFlags, Self::ListPresentMembers) => {
+                "set --initial-cluster to the machines that exist now".into()
+            }
+            (Deployment::Pod, Self::AllowBootstrap) => "set RAFT_BOOTSTRAP=all".into(),
             (Deployment::Pod, Self::MoveDataAway | Self::EmptyEtcdDirectory) => format!(
                 "take a snapshot of the claim data-{pod}, and then run `kubectl delete pvc \
                  data-{pod} --wait=false` and `kubectl delete pod {pod}`"

@@ -19,10 +19,9 @@ use crate::proto::TOKEN_KEY;
 use crate::proto::node::Empty;
 use crate::proto::node::node_registration_client::NodeRegistrationClient;
 use crate::raft::NodeId;
+use crate::start::import::Witness;
+use crate::start::round::{Answer, Candidate, Listing, Question, Token};
 use crate::transport::{CallTimeouts, Callee, PeerClient};
-
-use super::import::Witness;
-use super::round::{Answer, Candidate, Listing, Question, Token};
 
 /// No answer needs a quorum.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,14 +31,13 @@ const TIMEOUTS: CallTimeouts = CallTimeouts { dial: TIMEOUT, response: TIMEOUT }
 /// address must not delay a rebuild, but the first to answer may be cut off from its leader.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
 
-const NO_PEER_PORT: &str = "it is no peer port of raft-node, or its member waits to import etcd's \
-                            data. A node joins by peer addresses, and not by client addresses";
+const NO_PEER_PORT: &str = "its member waits to restore a backup or to import etcd's data, or it \
+                            is no peer port of raft-node. A node joins by peer addresses, and not \
+                            by client addresses";
 
 pub(super) struct Asker<'a> {
     pub(super) config: &'a NodeConfig,
     pub(super) client: &'a PeerClient,
-    /// This member's copy of etcd's data.
-    pub(super) witness: Option<Witness>,
 }
 
 impl Asker<'_> {
@@ -68,16 +66,18 @@ impl Asker<'_> {
 
     async fn ask_one(&self, question: &Question, address: &HostPort) -> Result<Answer, Status> {
         let yes_if =
-            |holds: bool| holds.then_some(Answer::Yes).ok_or_else(|| Status::unknown("no"));
+            |holds: bool| holds.then_some(Answer::Yes).ok_or_else(|| Status::unknown("no answer"));
         match question {
             Question::Pods { .. } => self.pod(address).await,
-            Question::Copies { .. } => self.copy(address).await,
+            Question::Copies { own, .. } => self.copy(own, address).await,
             Question::Members(candidate) => self.members(candidate, address).await,
             Question::Etcd(own) => {
                 yes_if(self.etcd_members(address).await.is_some_and(|list| has_run(&list, own)))
             }
-            Question::Liveness => {
-                yes_if(health_client::answers(&self.client.dialer, address).await)
+            Question::Reports { inquiry, .. } => {
+                yes_if(health_client::answers(&self.client.dialer, address).await)?;
+                let report = self.exchange(address, Report::clone(inquiry)).await;
+                Ok(report.map_or(Answer::Yes, |report| Answer::Report(Box::new(report))))
             }
         }
     }
@@ -101,8 +101,7 @@ impl Asker<'_> {
         }
     }
 
-    async fn copy(&self, address: &HostPort) -> Result<Answer, Status> {
-        let witness = self.witness.as_ref().expect("etcd's directory was read");
+    async fn copy(&self, witness: &Witness, address: &HostPort) -> Result<Answer, Status> {
         let report = async || self.exchange(address, witness.inquiry()?).await.ok();
         match self.client.call_peer(Callee::Address(address), TIMEOUTS, import::ask).await {
             Ok(ImportState::Offered(offer)) => Ok(Answer::Offer(offer)),

@@ -1,0 +1,70 @@
+//! The second phase: in which cluster does the member start?
+
+use crate::raft::DirectoryId;
+use crate::start::decision::{self, ClusterAct, Search};
+use crate::start::identity::Bootstrap;
+use crate::start::join;
+use crate::start::platform::Platform;
+use crate::start::restore::Plan;
+use crate::start::round::Round;
+use crate::storage;
+
+use super::Start;
+use super::runner::Failure;
+
+impl<P: Platform> Start<'_, P> {
+    /// Waits until the member has a cluster to open its directory in. If it `may_rebuild`, the
+    /// cluster replaces a directory that is lost.
+    pub async fn find_cluster(&mut self, may_rebuild: bool) -> Result<Bootstrap, Failure> {
+        let Self { runner, identity } = self;
+        // Each request must name the same directory in place of a lost one.
+        let offered = DirectoryId::new(0, runner.platform.random());
+        let mut search = Search { may_rebuild, ..Search::default() };
+        loop {
+            let decide =
+                |config: &_, facts: &_| decision::find_cluster(config, facts, identity, &search);
+            match runner.next(decide).await? {
+                ClusterAct::Join { applicant, sponsor, replaces } => {
+                    let disk = runner.disk()?;
+                    let request = join::request(&disk, identity, &applicant, replaces, offered)?;
+                    let outcome =
+                        match runner.platform.join(&applicant, &sponsor, request.clone()).await {
+                            Ok(reply) => join::on_acceptance(&disk, &request, &sponsor, reply)?,
+                            Err(declined) => Err(declined),
+                        };
+                    match outcome {
+                        Ok(cluster) => {
+                            runner.read_own_directory()?;
+                            search.joined = Some(cluster);
+                        }
+                        Err(declined) => {
+                            runner.facts.round.declined.insert(sponsor, declined);
+                        }
+                    }
+                }
+                ClusterAct::Clear => {
+                    storage::clear(&runner.disk()?)?;
+                    runner.read_own_directory()?;
+                }
+                ClusterAct::ReadBackup => {
+                    runner.platform.stage_backup().await?;
+                    let backup = runner.platform.read_backup()?;
+                    search.plan =
+                        Some(Plan::new(runner.config, backup, runner.platform.unix_time())?);
+                }
+                ClusterAct::Propose(plan) => {
+                    (search.plan, runner.facts.round) = (Some(plan), Round::default());
+                }
+                ClusterAct::Record(plan) => {
+                    plan.record(runner.config, &runner.disk()?, identity.plain_cluster_id)?;
+                    runner.read_own_directory()?;
+                    search.is_plan_recorded = true;
+                }
+                ClusterAct::Open(cluster) => {
+                    runner.end_phase()?;
+                    return Ok(cluster);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! The third phase: is the replayed log the one to serve?
+
+use tracing::info;
+
+use crate::net::address::HostPort;
+use crate::node::replay::{Replayed, replay};
+use crate::node::survey::Settings;
+use crate::raft::{DirectoryId, EntryId, Index, Term};
+use crate::start::decision::{self, OpenAct};
+use crate::start::directory::Log;
+use crate::start::error::StartError;
+use crate::start::identity::Bootstrap;
+use crate::start::known_members::KnownMembers;
+use crate::start::platform::{DiskOf, Platform};
+use crate::start::{force, restore};
+use crate::storage::{self, Disk, Options, PeerDirectories};
+use crate::telemetry::log_detail::detail;
+
+use super::Start;
+use super::runner::Failure;
+
+/// The content of the data directory.
+pub struct Opened<D: Disk> {
+    pub replayed: Replayed<D>,
+    pub directories: PeerDirectories<D>,
+    /// The member's present cluster, which may differ from the one that the directory began with.
+    pub bootstrap: Bootstrap,
+    pub survey: Settings,
+}
+
+impl<P: Platform> Start<'_, P> {
+    /// Replays the directory, and again after a restore or a force has rewritten it.
+    pub async fn open(
+        &mut self,
+        cluster: Bootstrap,
+        disk: &DiskOf<P>,
+        options: Options,
+    ) -> Result<Opened<DiskOf<P>>, Failure> {
+        let Self { runner, identity } = self;
+        let (config, node_id) = (runner.config, identity.node_id());
+        let owner = storage::Identity { cluster_id: cluster.cluster_id, node_id };
+        let (began, mut has_forced) = (runner.platform.uptime(), false);
+        let (replayed, log) = 'replay: loop {
+            let mut replayed =
+                replay(disk, options, owner, &cluster.first, config.log_cache_bytes)?;
+            log_replica_progress(disk, &replayed, owner);
+            let mut log = Log::read(
+                config,
+                identity,
+                &cluster,
+                disk,
+                &replayed,
+                runner.platform.unix_time(),
+            )?;
+            loop {
+                let decide = |config: &_, facts: &_| {
+                    decision::open(config, facts, identity, &cluster, &log, has_forced)
+                };
+                match runner.next(decide).await? {
+                    OpenAct::Restore(fingerprint) => {
+                        let (backup, ancestry) =
+                            (runner.platform.read_backup()?, &log.lineage.ancestry);
+                        restore::write(config, backup, fingerprint, ancestry, &mut replayed)?;
+                        continue 'replay;
+                    }
+                    OpenAct::WriteNonce => {
+                        log.nonce = (runner.platform.unix_time().as_millis() as u64).max(1);
+                        storage::FORCE_NONCE.write(disk, log.nonce)?;
+                    }
+                    OpenAct::Force => {
+                        let (random, now) = (runner.platform.random(), runner.platform.unix_time());
+                        force::continue_alone(disk, &mut replayed, &log, node_id, random, now)?;
+                        has_forced = true;
+                        continue 'replay;
+                    }
+                    OpenAct::RefuseForce(cause) => {
+                        force::void_confirmation(disk)?;
+                        return Err(Failure::Refused(Box::new(cause)));
+                    }
+                    OpenAct::Serve => break 'replay (replayed, log),
+                }
+            }
+        };
+        runner.end_phase()?;
+        detail!(
+            data_dir = %config.data_dir.display(),
+            term = replayed.restored.hard_state.term.0,
+            applied = replayed.applied.index.0,
+            took_ms = runner.platform.uptime().saturating_sub(began).as_millis() as u64,
+            "data directory read"
+        );
+        Ok(self.finish(Bootstrap { cluster_id: log.cluster_id, ..cluster }, disk, replayed, log)?)
+    }
+
+    /// Records what later starts need. A directory without a history gets its founding time now.
+    fn finish(
+        &mut self,
+        bootstrap: Bootstrap,
+        disk: &DiskOf<P>,
+        mut replayed: Replayed<DiskOf<P>>,
+        Log { members, mut lineage, .. }: Log,
+    ) -> Result<Opened<DiskOf<P>>, StartError> {
+        let (config, platform, identity) =
+            (self.runner.config, &mut self.runner.platform, &self.identity);
+        restore::remove_staged(platform.files(), config);
+        if let Some(known) = KnownMembers::of(identity, &bootstrap, &members) {
+            known.write(platform.files(), config);
+        }
+        let directories = PeerDirectories::open(disk, DirectoryId::new(0, platform.random()))?;
+        replayed.restored.rejoined_in = directories.rejoined().map(|rejoined| rejoined.term);
+        if !storage::has_data(disk) {
+            lineage.founded_ms = platform.unix_time().as_millis() as u64;
+            storage::FOUNDED.write(disk, lineage.founded_ms)?;
+        }
+        let imported = identity.imported.as_ref().map(|outcome| outcome.last);
+        let survey = Settings {
+            id: identity.node_id(),
+            address: identity.address.to_string(),
+            cluster_id: bootstrap.cluster_id,
+            is_founder: !identity.peers.is_empty() || !bootstrap.first.voters.is_empty(),
+            is_launched: identity.is_launched,
+            names_backup: config.restore.is_some(),
+            imported: imported
+                .map(|last| EntryId { term: Term(last.term), index: Index(last.index) }),
+            directory: directories.own(),
+            process: platform.random(),
+            lineage,
+            initial: bootstrap.first.voters.clone(),
+            configured: identity.others.iter().map(HostPort::to_string).collect(),
+            formation: bootstrap.formation,
+            forms_at_once: false,
+        };
+        Ok(Opened { replayed, directories, bootstrap, survey })
+    }
+}
+
+fn log_replica_progress<D: Disk>(disk: &D, replayed: &Replayed<D>, owner: storage::Identity) {
+    if replayed.restored.membership().is_replica(owner.node_id) {
+        let progress = storage::ReplicaProgress::read(disk, replayed.wal.last().index);
+        let unknown = || "no record of how recent its data are".to_owned();
+        info!("this replica has {}", progress.map_or_else(unknown, |one| one.to_string()));
+    }
+}

@@ -1,0 +1,140 @@
+//! The steps that all phases share: asking, waiting and refusing.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tracing::warn;
+
+use crate::config::NodeConfig;
+use crate::net::address::HostPort;
+use crate::node::survey::{Report, SETTLE_MS};
+use crate::start::cause::Cause;
+use crate::start::decision::{Decision, Facts, Step};
+use crate::start::description::Description;
+use crate::start::directory::Directory;
+use crate::start::error::StartError;
+use crate::start::file_system::FileSystem;
+use crate::start::platform::{DiskOf, Platform};
+use crate::start::round::{Answer, Question, Round};
+use crate::storage::{self, Fence};
+
+/// The pause between two rounds grows with the wait, since a running etcd logs each question.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// Why a phase has no result.
+#[derive(Debug)]
+pub enum Failure {
+    Refused(Box<Cause>),
+    Failed(StartError),
+}
+
+impl<E: Into<StartError>> From<E> for Failure {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+impl Failure {
+    pub(crate) fn into_error(self, config: &NodeConfig) -> StartError {
+        match self {
+            Self::Refused(cause) => cause.into_error(config),
+            Self::Failed(error) => error,
+        }
+    }
+}
+
+pub(super) struct Runner<'a, P> {
+    pub(super) config: &'a NodeConfig,
+    pub(super) platform: P,
+    pub(super) facts: Facts,
+    warned: BTreeSet<String>,
+    /// The uptime at the first wait of this phase.
+    waiting_since: Option<Duration>,
+}
+
+impl<'a, P: Platform> Runner<'a, P> {
+    pub(super) fn new(config: &'a NodeConfig, platform: P, held: Description) -> Self {
+        let facts = Facts { held, ..Facts::default() };
+        Self { config, platform, facts, warned: BTreeSet::new(), waiting_since: None }
+    }
+
+    /// Decides until the phase has to act.
+    pub(super) async fn next<A>(
+        &mut self,
+        decide: impl Fn(&NodeConfig, &Facts) -> Decision<A>,
+    ) -> Result<A, Failure> {
+        loop {
+            let Decision { step, warnings } = decide(self.config, &self.facts);
+            let is_new = |warning: &String| self.warned.insert(warning.clone());
+            warnings.into_iter().filter(is_new).for_each(|warning| warn!("{warning}"));
+            match step {
+                Step::Ask(question, addresses) => self.ask(question, &addresses).await?,
+                Step::Listen(question) => {
+                    self.platform.show(question.shown())?;
+                    self.platform.sleep(Duration::from_millis(SETTLE_MS)).await;
+                    self.facts.has_listened = true;
+                }
+                Step::Wait(cause) => self.wait(&cause).await,
+                Step::Fence(fence) => self.fence(fence)?,
+                Step::Refuse(cause) => return Err(Failure::Refused(Box::new(cause))),
+                Step::Act(act) => return Ok(act),
+            }
+        }
+    }
+
+    async fn ask(&mut self, question: Question, addresses: &[HostPort]) -> Result<(), StartError> {
+        self.platform.show(question.shown())?;
+        let mut answers = self.platform.ask(&question, addresses).await?;
+        if let Question::Reports { .. } = question {
+            let mut callers = self.platform.take_callers();
+            // An answer is newer than a call.
+            callers.retain(|caller| {
+                !answers
+                    .iter()
+                    .any(|(at, one)| at.as_str() == caller.address && one.report().is_some())
+            });
+            let as_answer = |caller: Report| {
+                Some((caller.address.parse().ok()?, Answer::Report(Box::new(caller))))
+            };
+            answers.extend(callers.into_iter().filter_map(as_answer));
+        }
+        self.facts.round.record(question, answers);
+        Ok(())
+    }
+
+    pub(super) async fn wait(&mut self, cause: &Cause) {
+        let now = self.platform.uptime();
+        self.facts.waited = now.saturating_sub(*self.waiting_since.get_or_insert(now));
+        self.platform.report_wait(cause, self.facts.waited);
+        self.platform.sleep((self.facts.waited / 50).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+        self.facts.round = Round::default();
+    }
+
+    fn fence(&mut self, fence: Fence) -> Result<(), storage::Error> {
+        fence.write(&self.disk()?)?;
+        self.facts.held.own.fence = Some(fence);
+        Ok(())
+    }
+
+    /// Frees the peer port, and forgets all but the directories.
+    pub(super) fn end_phase(&mut self) -> Result<(), StartError> {
+        self.facts = Facts { held: std::mem::take(&mut self.facts.held), ..Facts::default() };
+        (self.warned, self.waiting_since) = (BTreeSet::new(), None);
+        self.platform.show(None)
+    }
+
+    pub(super) fn disk(&self) -> Result<DiskOf<P>, storage::Error> {
+        self.platform.files().open_disk(&self.config.data_dir)
+    }
+
+    pub(super) fn read_own_directory(&mut self) -> Result<(), storage::Error> {
+        self.facts.held.own = Directory::at(self.platform.files(), &self.config.data_dir)?;
+        Ok(())
+    }
+
+    pub(super) fn read_all_directories(&mut self) -> Result<(), StartError> {
+        self.facts.held = Description::read(self.platform.files(), self.config)?;
+        Ok(())
+    }
+}

@@ -1,0 +1,70 @@
+//! Sends a request to join, and reads a refusal.
+
+use std::time::Duration;
+
+use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::{Code, Extensions, Request, Status};
+
+use crate::config::NodeConfig;
+use crate::net::address::HostPort;
+use crate::proto::raft as wire;
+use crate::proto::raft::membership_client::MembershipClient;
+use crate::proto::raft::replicas_client::ReplicasClient;
+use crate::proto::{CAPACITY_KEY, ID_TO_USE_KEY, ONLY_COPY_KEY};
+use crate::raft::NodeId;
+use crate::start::capacity::Capacity;
+use crate::start::join::{Applicant, Declined, Why};
+use crate::transport::{CallTimeouts, Callee, PeerClient};
+
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// A response needs a leader and a quorum.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// For a member that can start without a response.
+const REPEAT_TIMEOUT: Duration = Duration::from_secs(2);
+
+const TOO_OLD: &str = "its release knows no replicas. Upgrade that member, or name a member of \
+                       release 0.3.0 or later in RAFT_JOIN";
+
+pub(super) async fn send(
+    config: &NodeConfig,
+    client: &PeerClient,
+    applicant: &Applicant,
+    sponsor: &HostPort,
+    request: wire::JoinRequest,
+) -> Result<wire::JoinReply, Declined> {
+    let call = async |channel, mut metadata: MetadataMap| {
+        let capacity = serde_json::to_vec(&Capacity::of(config)).expect("numbers");
+        metadata.insert_bin(CAPACITY_KEY, MetadataValue::from_bytes(&capacity));
+        let request = Request::from_parts(metadata, Extensions::new(), request);
+        match applicant {
+            Applicant::Replica => ReplicasClient::new(channel).join(request).await,
+            _ => MembershipClient::new(channel).join(request).await,
+        }
+    };
+    let response =
+        if *applicant == Applicant::Rejoined { REPEAT_TIMEOUT } else { RESPONSE_TIMEOUT };
+    let timeouts = CallTimeouts { dial: DIAL_TIMEOUT, response };
+    let reply = client.call_peer(Callee::Address(sponsor), timeouts, call).await;
+    Ok(reply.map_err(|status| Declined::of(&status, applicant))?.into_inner())
+}
+
+impl Declined {
+    fn of(status: &Status, applicant: &Applicant) -> Self {
+        let id = status.metadata().get(ID_TO_USE_KEY);
+        let why =
+            match (status.code(), id.and_then(|id| NodeId::new(id.to_str().ok()?.parse().ok()?))) {
+                (Code::Unimplemented, _) if *applicant == Applicant::Replica => {
+                    return Self { why: Why::TooOld, text: TOO_OLD.to_owned() };
+                }
+                (Code::NotFound, _) => Why::NoMember,
+                (Code::FailedPrecondition, Some(id)) => Why::IdSpent(id),
+                (Code::AlreadyExists, Some(id)) => Why::AddressInUse(id),
+                (Code::Unavailable, Some(id)) => Why::OtherAddress(id),
+                (Code::AlreadyExists, None) => Why::IdInUse,
+                (Code::InvalidArgument | Code::FailedPrecondition, _) => Why::Other,
+                _ if status.metadata().contains_key(ONLY_COPY_KEY) => Why::OnlyCopy,
+                _ => Why::NotNow,
+            };
+        Self { why, text: status.message().to_owned() }
+    }
+}

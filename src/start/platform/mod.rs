@@ -1,0 +1,72 @@
+//! All that a start needs from outside: files, time, randomness and peers. `real` is the machine,
+//! and `tests/sim/starts` simulates one.
+
+mod ask;
+mod early_port;
+mod join_call;
+mod real;
+
+use std::path::Path;
+use std::time::Duration;
+
+use crate::backup::Backup;
+use crate::net::address::HostPort;
+use crate::node::survey::Report;
+use crate::proto::raft::{JoinReply, JoinRequest};
+
+use super::cause::Cause;
+use super::error::StartError;
+use super::file_system::FileSystem;
+use super::import::EtcdDirectory;
+use super::join::{Applicant, Declined};
+use super::round::{Answer, Question, Shown};
+
+pub(crate) use real::{Awaited, RealPlatform};
+
+/// The data directory on a platform.
+pub type DiskOf<P> = <<P as Platform>::Files as FileSystem>::Disk;
+
+#[allow(async_fn_in_trait, reason = "a start runs on one thread")]
+pub trait Platform {
+    type Files: FileSystem;
+    type Etcd: EtcdDirectory;
+
+    fn files(&self) -> &Self::Files;
+    /// Locks and reads etcd's directory at `path`. `None` while etcd runs on it.
+    async fn open_etcd(&mut self, path: &Path) -> Result<Option<Self::Etcd>, StartError>;
+    /// Makes a file of the backup in `RAFT_RESTORE`, if that variable names an archive.
+    async fn stage_backup(&mut self) -> Result<(), StartError>;
+    /// Reads the file of that backup.
+    fn read_backup(&self) -> Result<Backup, StartError>;
+    /// Runs long `work` so that a signal still ends the process at once.
+    async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T, StartError> + Send + 'static,
+    ) -> Result<T, StartError>;
+
+    /// The time since 1970.
+    fn unix_time(&self) -> Duration;
+    /// A time that never goes back.
+    fn uptime(&self) -> Duration;
+    async fn sleep(&mut self, time: Duration);
+    fn random(&mut self) -> u64;
+    /// Tells the operator why the start has `waited`.
+    fn report_wait(&mut self, cause: &Cause, waited: Duration);
+
+    /// Opens the peer port, or with `None` closes it.
+    fn show(&mut self, shown: Option<Shown>) -> Result<(), StartError>;
+    /// The reports that have arrived at the peer port since the last call.
+    fn take_callers(&mut self) -> Vec<Report>;
+    /// Returns an answer for each of the `addresses`.
+    async fn ask(
+        &mut self,
+        question: &Question,
+        addresses: &[HostPort],
+    ) -> Result<Vec<(HostPort, Answer)>, StartError>;
+    async fn join(
+        &mut self,
+        applicant: &Applicant,
+        sponsor: &HostPort,
+        request: JoinRequest,
+    ) -> Result<JoinReply, Declined>;
+}

@@ -1,0 +1,134 @@
+//! When an operator takes one choice of a remedy.
+
+/// A fact that the operator can check, or a goal. Its text begins a sentence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum When {
+    Always,
+    Otherwise,
+    MajorityIsLost,
+    IsNewestSurvivor,
+    NoMemberHasData,
+    OthersHaveData,
+    DataIsElsewhere,
+    DataIsUnlisted,
+    ImportIsLost,
+    CopyExists,
+    PresentDirectoryExists,
+    DiskIsLost,
+    VolumeIsLost,
+    MissingDataIsLost,
+    CopyIsForeign,
+    IsClusterToJoin,
+    WitnessIsStranger,
+    ImporterIsDown,
+    AddressIsWrong,
+    HasMoved,
+    AddressesHaveChanged,
+    InitialMemberIsGone,
+    RestoreSettingsDiffer,
+    NoPodHasEtcdData,
+    FileIsUnreadable,
+    MessageStays,
+    ToDropData,
+    ToMoveCluster,
+    ToStartNewMember,
+    ForNewMember,
+    ToForceAnyway,
+    ToFinishRestore,
+    ToAbandonRestore,
+    ToUndoRestore,
+    ToRebuildHere,
+    ToReplace,
+    ToJoinNow,
+    ToJoinOtherCluster,
+    ToJoinRestoredCluster,
+    ToReturn,
+    ToReuseMachine,
+    ToKeepThisCluster,
+    ToKeepOtherHistory,
+    ToKeepThisHistory,
+    ToKeepOldCluster,
+    ToKeepOtherCopies,
+    ToKeepThisCopy,
+    ToServeEtcdData,
+    ToDropEtcdData,
+    ToImport,
+    ToImportStaleFiles,
+    ToRevert,
+    ToRestoreDatabase,
+    ToBeginEmpty,
+}
+
+impl When {
+    pub(super) fn text(self) -> &'static str {
+        match self {
+            Self::Always => "",
+            Self::Otherwise => "Otherwise",
+            Self::MajorityIsLost => "If a majority is lost for good",
+            Self::IsNewestSurvivor => {
+                "If a majority is lost for good or was rolled back, and no other member has a \
+                 later entry (the higher term counts, then the higher index)"
+            }
+            Self::NoMemberHasData => "If no member has the data",
+            Self::OthersHaveData => "If other members have the data",
+            Self::DataIsElsewhere => "If members with data run at other addresses",
+            Self::DataIsUnlisted => "If it does not know the members that have data",
+            Self::ImportIsLost => {
+                "If the member that imported etcd's data was lost before it sent them"
+            }
+            Self::CopyExists => "If you have a whole copy of the directory",
+            Self::PresentDirectoryExists => "If the member's present directory still exists",
+            Self::DiskIsLost => "If the disk is lost",
+            Self::VolumeIsLost => "If the volume is lost",
+            Self::MissingDataIsLost => "If the missing members' data are lost for good",
+            Self::CopyIsForeign => "If this copy is not the cluster's data",
+            Self::IsClusterToJoin => "If that is the cluster to join",
+            Self::WitnessIsStranger => "If that member belongs to another cluster",
+            Self::ImporterIsDown => "If that member is down",
+            Self::HasMoved => "If this member has moved",
+            Self::AddressIsWrong => "If an address is wrong",
+            Self::AddressesHaveChanged => "If the members run at other addresses now",
+            Self::InitialMemberIsGone => "If an initial member is gone for good",
+            Self::RestoreSettingsDiffer => {
+                "If the initial members run, and the restore does not go on"
+            }
+            Self::NoPodHasEtcdData => "If no pod has any",
+            Self::FileIsUnreadable => "If this user may not read the file",
+            Self::MessageStays => "If this message stays",
+            Self::ToDropData => "If this member is to do without its data",
+            Self::ToMoveCluster => "To move or copy a cluster",
+            Self::ToStartNewMember => "To start a new member",
+            Self::ForNewMember => "For a new member",
+            Self::ToForceAnyway => "To continue without them all the same",
+            Self::ToFinishRestore => "To finish the restore, and lose any writes after the backup",
+            Self::ToAbandonRestore => "To give the restore up",
+            Self::ToUndoRestore => "To undo the restore, and lose the writes since",
+            Self::ToRebuildHere => "To have that member rebuilt here",
+            Self::ToReplace => "To replace that member",
+            Self::ToJoinNow => {
+                "The pod joins as a new member in two minutes. For that to happen now"
+            }
+            Self::ToJoinOtherCluster => "To join the other cluster",
+            Self::ToJoinRestoredCluster => "To join the restored cluster",
+            Self::ToReturn => "To return to that cluster",
+            Self::ToReuseMachine => "To use this machine again",
+            Self::ToKeepThisCluster => "To keep this cluster",
+            Self::ToKeepOtherHistory => "To keep the other history",
+            Self::ToKeepThisHistory => "To keep this one",
+            Self::ToKeepOldCluster => {
+                "To keep this directory's cluster, and lose the writes of the other"
+            }
+            Self::ToKeepOtherCopies => "To keep their data",
+            Self::ToKeepThisCopy => "To keep this copy",
+            Self::ToServeEtcdData => "To serve what is in etcd's directory",
+            Self::ToDropEtcdData => "To continue without it",
+            Self::ToImport => "To import etcd's data",
+            Self::ToImportStaleFiles => "To import the stale files instead",
+            Self::ToRevert => "To go back to etcd",
+            Self::ToRestoreDatabase => {
+                "To begin with that file, or with one of `etcdctl snapshot save`"
+            }
+            Self::ToBeginEmpty => "To begin with an empty store",
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! What an action corrects, stops or unsets.
+
+/// A setting or a volume that is not as it should be. Its text is the step that corrects it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Correction {
+    WholeCopy,
+    PresentDirectory,
+    IdentitySettings,
+    ClaimsPlace,
+    DataDir,
+    InitialMembers,
+    PeerAddress,
+    OwnAddress,
+    RestoreSettings,
+    Scaling,
+    StatefulSetName,
+    MissingVolume,
+    CrossedVolumes,
+    Ownership,
+    SameSnapshot,
+    EtcdDataDir,
+    BothDataDirs,
+    DataDirFlag,
+    EmptyDataDir,
+}
+
+impl Correction {
+    pub(super) fn text(self) -> &'static str {
+        match self {
+            Self::WholeCopy => "bring it back",
+            Self::PresentDirectory => "start it with that",
+            Self::IdentitySettings => {
+                "put RAFT_NODE_ID, RAFT_CLUSTER_TOKEN and the ids in RAFT_PEERS back to what \
+                 they were when the directory was formed"
+            }
+            Self::ClaimsPlace => "move the claims back to that namespace and release",
+            Self::DataDir => "correct RAFT_DATA_DIR",
+            Self::InitialMembers => "correct RAFT_PEERS",
+            Self::PeerAddress => "correct the address",
+            Self::OwnAddress => "choose another address",
+            Self::RestoreSettings => {
+                "set RAFT_RESTORE and any RAFT_RESTORE_BUMP_REVISION as they were"
+            }
+            Self::Scaling => {
+                "scale with the chart's value `replicas`, and not with `kubectl scale`"
+            }
+            Self::StatefulSetName => "set fullnameOverride to the name of Bitnami's StatefulSet",
+            Self::MissingVolume => "mount the member's volume",
+            Self::CrossedVolumes => "mount each member's own volume",
+            Self::Ownership => "give the directory to this user with `chown -R`",
+            Self::SameSnapshot => "put the same backup or volume snapshot here",
+            Self::EtcdDataDir => "name etcd's data directory in RAFT_ETCD_DATA_DIR",
+            Self::BothDataDirs => {
+                "name it in RAFT_ETCD_DATA_DIR, and the imported data in this variable"
+            }
+            Self::DataDirFlag => {
+                "set --data-dir to the absolute path of the directory that holds its `member`"
+            }
+            Self::EmptyDataDir => "name an empty directory",
+        }
+    }
+}
+
+/// The processes that an operator stops. Its text is that step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Party {
+    Etcd,
+    OtherVoters,
+    OtherCluster,
+    Original,
+    ReplacedMember,
+}
+
+impl Party {
+    pub(super) fn text(self) -> &'static str {
+        match self {
+            Self::Etcd => "stop etcd",
+            Self::OtherVoters => "stop them for good",
+            Self::OtherCluster => "stop the members of the other cluster for good",
+            Self::Original => "stop the original for good or cut the copy off from the cluster",
+            Self::ReplacedMember => "stop it",
+        }
+    }
+}
+
+/// A variable that orders a single act.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Variable {
+    Force,
+    Restore,
+    Replaces,
+}
+
+impl Variable {
+    pub(super) fn text(self) -> &'static str {
+        match self {
+            Self::Force => "RAFT_FORCE_NEW_CLUSTER",
+            Self::Restore => "RAFT_RESTORE",
+            Self::Replaces => "RAFT_REPLACES",
+        }
+    }
+}

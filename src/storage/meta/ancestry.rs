@@ -1,0 +1,176 @@
+//! A small text file that says which clusters a cluster succeeds, and with which backup it began
+//! (ADR 56). Every member keeps a copy, so that no single directory is the only witness.
+//!
+//! The file names its cluster, and counts for no other. So the file can outlive a rebuild, and a
+//! release that does not know it.
+
+use std::fmt::Write;
+
+use crate::raft::types::{EntryId, Index, NodeId, Term};
+use crate::storage::disk::Disk;
+use crate::storage::error::Error;
+use crate::storage::reserve::with_reserve;
+
+use super::new_cluster::NewCluster;
+use super::small_file;
+
+const FILE: &str = "ancestry";
+const TITLE: &str = "ancestry 1";
+const FILE_BYTES_MAX: usize = 8 << 10;
+
+/// The decisions that led to a cluster. They never change, because each one gives a new cluster id.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Ancestry {
+    /// Only a restore with the bump `auto` is recorded. With any other bump, the cluster id shows
+    /// that a restore is repeated.
+    pub restore: Option<RestorePoint>,
+    /// Oldest first.
+    pub forces: Vec<Force>,
+}
+
+/// The state with which a restored cluster begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RestorePoint {
+    /// The beginning of the hash of the backup file.
+    pub hash: u64,
+    /// The revision after the bump.
+    pub revision: i64,
+}
+
+/// One use of `RAFT_FORCE_NEW_CLUSTER`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Force {
+    /// The cluster that was left.
+    pub left: u64,
+    /// The member that continued alone.
+    pub by: NodeId,
+    /// The first entry of the new cluster, or the default if that entry is unknown.
+    pub first: EntryId,
+    /// Milliseconds since 1970. Zero for a release before 0.5.0, which recorded no time.
+    pub at_ms: u64,
+}
+
+impl Ancestry {
+    /// The latest forces that are remembered. They have to fit into the headers of a report.
+    pub(crate) const FORCES_MAX: usize = 32;
+
+    /// The force that left the cluster `cluster_id`, if that cluster is a predecessor.
+    pub fn force_from(&self, cluster_id: u64) -> Option<&Force> {
+        self.forces.iter().find(|force| force.left == cluster_id)
+    }
+
+    /// The record of the cluster `cluster_id`. A damaged record is empty, because the peers supply
+    /// it again.
+    pub(crate) fn read<D: Disk>(disk: &D, cluster_id: u64) -> Result<Self, Error> {
+        let bytes = small_file::read(disk, FILE, FILE_BYTES_MAX)?.unwrap_or_default();
+        let text = String::from_utf8_lossy(&bytes);
+        Ok(Self::parse(&text).filter(|found| text == found.render(cluster_id)).unwrap_or_default())
+    }
+
+    /// The record of the cluster that the member `by` has forced in this directory. Without a
+    /// record, it follows from `new` and from the record of the cluster that was left.
+    pub(crate) fn of_forced<D: Disk>(
+        disk: &D,
+        new: &NewCluster,
+        by: NodeId,
+        at_ms: u64,
+    ) -> Result<Self, Error> {
+        let mut ancestry = Self::read(disk, new.cluster_id)?;
+        if !ancestry.forces.is_empty() {
+            return Ok(ancestry);
+        }
+        if let Some(left) = new.left.last() {
+            ancestry = Self::read(disk, *left)?;
+        }
+        for &left in &new.left {
+            if ancestry.force_from(left).is_none() {
+                ancestry.forces.push(Force { left, by, first: new.first, at_ms });
+            }
+        }
+        ancestry.forces.drain(..ancestry.forces.len().saturating_sub(Self::FORCES_MAX));
+        Ok(ancestry)
+    }
+
+    /// Records this as the ancestry of the cluster `cluster_id`, durably.
+    pub(crate) fn write<D: Disk>(&self, disk: &D, cluster_id: u64) -> Result<(), Error> {
+        if *self == Self::read(disk, cluster_id)? {
+            return Ok(());
+        }
+        with_reserve(disk, || small_file::replace(disk, FILE, &self.render(cluster_id)))
+    }
+
+    fn render(&self, cluster_id: u64) -> String {
+        let mut body = format!("{TITLE}\ncluster {cluster_id:016x}\n");
+        if let Some(RestorePoint { hash, revision }) = self.restore {
+            writeln!(body, "restored {hash:016x} {revision}").expect("a string takes everything");
+        }
+        for Force { left, by, first: EntryId { term, index }, at_ms } in &self.forces {
+            writeln!(body, "left {left:016x} {by} {index} {term} {at_ms}")
+                .expect("a string takes everything");
+        }
+        small_file::with_checksum(&body)
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let hex = |word| u64::from_str_radix(word, 16).ok();
+        let number = |word: &str| word.parse::<u64>().ok();
+        let mut ancestry = Self::default();
+        for line in text.lines() {
+            match line.split(' ').collect::<Vec<_>>()[..] {
+                ["restored", hash, revision] => {
+                    let revision = revision.parse().ok()?;
+                    ancestry.restore = Some(RestorePoint { hash: hex(hash)?, revision });
+                }
+                ["left", left, by, index, term, at_ms] => ancestry.forces.push(Force {
+                    left: hex(left)?,
+                    by: NodeId::new(number(by)?)?,
+                    first: EntryId { term: Term(number(term)?), index: Index(number(index)?) },
+                    at_ms: number(at_ms)?,
+                }),
+                _ => {}
+            }
+        }
+        Some(ancestry)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::testing::SimDisk;
+
+    const VERSION_1: &str = include_str!("../../../tests/fixtures/ancestry-1");
+
+    fn recorded() -> Ancestry {
+        let first = EntryId { term: Term(3), index: Index(12) };
+        let force = Force { left: 7, by: NodeId::new(2).unwrap(), first, at_ms: 1_798_000_000_000 };
+        Ancestry { restore: Some(RestorePoint { hash: 0xab, revision: 500 }), forces: vec![force] }
+    }
+
+    #[test]
+    fn version_1_counts_only_whole_and_for_its_own_cluster() {
+        let disk = SimDisk::new(1);
+        recorded().write(&disk, 8).unwrap();
+        assert_eq!(disk.content(FILE).unwrap(), VERSION_1.as_bytes());
+        assert_eq!(Ancestry::read(&disk, 8).unwrap(), recorded());
+        assert_eq!(Ancestry::read(&disk, 9).unwrap(), Ancestry::default());
+        for bit in 0..8 * VERSION_1.len() {
+            disk.flip_bit(FILE, bit);
+            assert_eq!(Ancestry::read(&disk, 8).unwrap(), Ancestry::default(), "bit {bit}");
+            disk.flip_bit(FILE, bit);
+        }
+    }
+
+    #[test]
+    fn force_extends_the_record_of_the_cluster_that_it_leaves() {
+        let (disk, by) = (SimDisk::new(1), NodeId::new(4).unwrap());
+        let new = NewCluster::after(None, 8, 9, EntryId::default());
+        let predecessors = || {
+            let forces = Ancestry::of_forced(&disk, &new, by, 0).unwrap().forces;
+            forces.iter().map(|force| (force.left, force.by.get())).collect::<Vec<_>>()
+        };
+        assert_eq!(predecessors(), [(8, 4)], "as release 0.4.0 leaves the directory");
+        recorded().write(&disk, 8).unwrap();
+        assert_eq!(predecessors(), [(7, 2), (8, 4)]);
+    }
+}

@@ -1,0 +1,139 @@
+//! A force, a restore and a replacement fire once (ADR 56): the peer port during a start, the
+//! stored ancestry, and `doctor`. The rules are tested in `start::decision` and `tests/sim/starts`.
+
+use harness::steps::console::doctor_says;
+use harness::{Cluster, Options, PATIENCE, eventually};
+
+use super::histories::{assert_fenced, backup, copy, empty, roll_back, snapshot, write};
+use super::lost_majority::confirmation;
+
+const FORCE: &str = "RAFT_FORCE_NEW_CLUSTER";
+
+/// Stops all members, and gives member 1 its code.
+async fn confirm_force(cluster: &mut Cluster) {
+    for id in [3, 2, 1] {
+        cluster.kill(id);
+    }
+    let code = confirmation(cluster, 1).await;
+    cluster.member(1).set(FORCE, &code);
+}
+
+fn restore(cluster: &mut Cluster, id: u64, file: &str) {
+    let member = cluster.member(id);
+    member.unset(FORCE);
+    member.set("RAFT_RESTORE", file);
+    member.set("RAFT_RESTORE_BUMP_REVISION", "auto");
+    cluster.restart(id);
+}
+
+async fn next_revision(cluster: &Cluster) -> i64 {
+    let put = async || cluster.client(1).put("next", "").await.map_err(|why| why.to_string());
+    eventually("a write", put).await
+}
+
+/// The old volume knows only dead members, so the refusal depends on the call of member 4.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_volume_is_not_forced_beside_its_successor() {
+    let mut cluster = Cluster::start(Options::default()).await;
+    write(&cluster, 1, "before").await;
+    confirm_force(&mut cluster).await;
+    let volume = tempfile::tempdir().expect("a directory");
+    copy(&cluster.member(1).data_dir, &volume.path().join("copy"));
+    cluster.restart(1);
+    cluster.settled_among(&[1]).await;
+    doctor_says(cluster.member(1), 1, "was left behind by RAFT_FORCE_NEW_CLUSTER").await;
+    cluster.join(4, &[1], &[]);
+    cluster.settled_among(&[1, 4]).await;
+    let record = cluster.member(4).data_dir.join("ancestry");
+    eventually("the record", async || record.metadata().map_err(|why| why.to_string())).await;
+    cluster.kill(1);
+    cluster.kill(4);
+    cluster.restart(4);
+    doctor_says(cluster.member(4), 1, "This member reaches no quorum").await;
+
+    roll_back(&mut cluster, 1, &volume.path().join("copy"));
+    cluster.restart(1);
+    assert_eq!(cluster.member(1).exit(PATIENCE).await.code(), Some(78));
+    cluster.member(1).logged("this cluster was forced already").await;
+    cluster.restart(1);
+    assert_fenced(cluster.member(1), "continues alone as a new cluster").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn auto_bump_exceeds_a_force_and_an_earlier_restore_of_the_same_file() {
+    let mut cluster = Cluster::start(Options::default()).await;
+    cluster.client(1).surely_put("saved", "value").await;
+    let file = backup(&cluster).await;
+    confirm_force(&mut cluster).await;
+    cluster.restart(1);
+    let mut highest = next_revision(&cluster).await;
+    for _ in 0..2 {
+        for id in cluster.ids() {
+            if cluster.member(id).runs() {
+                cluster.kill(id);
+            }
+            empty(&mut cluster, id);
+        }
+        // Member 2 runs without the variables at first.
+        restore(&mut cluster, 1, &file);
+        cluster.member(2).unset("RAFT_RESTORE");
+        cluster.member(2).clear_log();
+        cluster.restart(2);
+        cluster.member(2).logged("has to get its data from the cluster").await;
+        cluster.kill(2);
+        restore(&mut cluster, 2, &file);
+        cluster.settled_among(&[1, 2]).await;
+        restore(&mut cluster, 3, &file);
+        cluster.settled().await;
+        assert_eq!(cluster.client(3).sure_value("saved").await, Some(b"value".to_vec()));
+        let revision = next_revision(&cluster).await;
+        assert!(revision > highest, "{revision} after {highest}");
+        highest = revision;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn both_sides_report_the_restore_of_one_member() {
+    let mut cluster = Cluster::start(Options::default()).await;
+    write(&cluster, 1, "before").await;
+    let file = backup(&cluster).await;
+    cluster.kill(1);
+    empty(&mut cluster, 1);
+    let alone = format!("1={}", cluster.member(1).peer_addr);
+    cluster.member(1).set("RAFT_PEERS", &alone);
+    restore(&mut cluster, 1, &file);
+    for id in [1, 2] {
+        doctor_says(cluster.member(id), 1, "A second cluster serves").await;
+    }
+    cluster.kill(3);
+    restore(&mut cluster, 3, &file);
+    write(&cluster, 3, "after").await;
+    doctor_says(cluster.member(3), 1, "The backup in RAFT_RESTORE was not restored").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_that_answers_is_not_replaced() {
+    let mut cluster = Cluster::start(Options::default()).await;
+    cluster.join(4, &[1], &[("RAFT_REPLACES", "2")]);
+    cluster.voters(&[1, 2, 3, 4], 1).await;
+    cluster.member(4).logged("RAFT_REPLACES has no effect: member 2").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rolled_back_member_of_two_is_reported_until_a_third_joins() {
+    let mut cluster = Cluster::start(Options::default().patient()).await;
+    cluster.lead_with(1, &[1, 2, 3]).await;
+    cluster.remove(3, 1).await;
+    cluster.ended_as_removed(3).await;
+    let volume = snapshot(&mut cluster, 2);
+    cluster.lead_with(1, &[1, 2]).await;
+    write(&cluster, 1, "later").await;
+    cluster.kill(2);
+    roll_back(&mut cluster, 2, &volume);
+    cluster.restart(2);
+    for id in [2, 1] {
+        doctor_says(cluster.member(id), 1, "volume was rolled back").await;
+    }
+    cluster.join(4, &[1], &[]);
+    write(&cluster, 2, "rebuilt").await;
+}
