@@ -1,5 +1,6 @@
 //! The upgrade from the previous release, 0.4.0, and the rollback. `PREVIOUS_NODE` is its binary.
 
+mod forced;
 mod scenarios;
 
 use scenarios::release;
@@ -38,4 +39,10 @@ async fn emptied_members_are_rebuilt_from_and_by_previous_release() {
 #[ignore = "needs the previous release"]
 async fn members_join_and_are_joined_by_previous_release() {
     scenarios::members_join_across_releases(release("PREVIOUS_NODE")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the previous release"]
+async fn force_of_previous_release_is_known_to_all_upgraded_members() {
+    forced::upgraded_member_stops_old_machine(release("PREVIOUS_NODE")).await;
 }
