@@ -3,7 +3,7 @@
 x-archive: &archive
   environment:
     RAFT_ARCHIVE_URL: /archive
-    RAFT_RESTORE_BUMP_REVISION: ${RESTORE_BUMP:-1000000000}
+    RAFT_RESTORE_BUMP_REVISION: ${RESTORE_BUMP:-auto}
   volumes: ["archive:/archive"]
 
 services:

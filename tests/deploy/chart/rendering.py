@@ -201,6 +201,19 @@ def tmp_is_mounted_once():
         assert sum(one["mountPath"].startswith("/tmp") for one in mounts) == 1
 
 
+def restore_bump_is_auto_or_a_number():
+    def values(bump):
+        return f"restore: {{url: /archive, revision: 5, {bump}}}"
+
+    for bump, expected in [
+        ("", "auto"),
+        ("bumpRevision: 0", "0"),
+        ("bumpRevision: 2000000000", "2000000000"),
+    ]:
+        assert Release(CHART, values(bump)).env["RAFT_RESTORE_BUMP_REVISION"] == expected
+    assert "bumpRevision" in helm(CHART, values("bumpRevision: high")).stderr
+
+
 for test in (
     parents_find_what_they_rely_on,
     bitnamis_values_are_translated,
@@ -210,6 +223,7 @@ for test in (
     globals_count,
     scaling_changes_no_pod_and_no_immutable_object,
     tmp_is_mounted_once,
+    restore_bump_is_auto_or_a_number,
 ):
     test()
     print(f"    {test.__name__}")

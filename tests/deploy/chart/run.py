@@ -422,7 +422,7 @@ def lost_majority_is_forced_or_restored(space: Namespace) -> None:
     volume = f"restore.volume.persistentVolumeClaim.claimName={metadata['name']}"
     space.helm("install", f"--set={volume},restore.file=saved.db,initialReplicas=2")
     space.has(3)
-    assert int(space.etcdctl("get key -w fields").split('"Revision" : ')[1].split()[0]) > 10**9
+    assert int(space.etcdctl("get key -w fields").split('"Revision" : ')[1].split()[0]) > 10**12
     # The restore is left in the values, and another one would have no effect.
     space.helm("upgrade", "--reuse-values")
     other = space.helm("upgrade", "--reuse-values", "--set=restore.file=other.db", succeeds=False)

@@ -14,6 +14,10 @@ pub const BACKUP: &str = include_str!("../../../docs/backup.md");
 pub const RECOVERY: &str = include_str!("../../../docs/recovery.md");
 const PAGES: [&str; 3] = [include_str!("../../../docs/runbooks.md"), BACKUP, RECOVERY];
 
+const REVISION_FIELD: &str = "\"Revision\" : ";
+/// The bump `auto` exceeds this revision at any time after April 2026.
+const BUMPED_REVISION_MIN: u64 = 1_000_000_000_000;
+
 /// A part of a block, and what the block prints if it has done its job. Exit codes are not enough:
 /// a pipeline succeeds although its `grep` finds nothing.
 const PRINTED: [(&str, &str); 8] = [
@@ -23,7 +27,7 @@ const PRINTED: [(&str, &str); 8] = [
     ("move-leader", "Leadership transferred"),
     ("etcdctl compact", "compacted revision"),
     ("snapshot save", "TOTAL KEYS"),
-    ("RESTORE=/data", "\"Revision\" : 1000000"),
+    ("RESTORE=/data", REVISION_FIELD),
     ("RAFT_FORCE_NEW_CLUSTER=true", "FORCE_NEW_CLUSTER=1@"),
 ];
 
@@ -57,6 +61,11 @@ pub async fn as_written(containers: &mut Containers) {
         let printed = run(block, directory);
         for (_, wanted) in unseen.extract_if(.., |(part, _)| block.contains(*part)) {
             assert!(printed.contains(wanted), "{wanted:?} is not in:\n{printed}");
+        }
+        if block.contains("RESTORE=/data") {
+            let revision = printed.lines().find_map(|line| line.strip_prefix(REVISION_FIELD));
+            let revision: u64 = revision.expect("the field").parse().expect("a number");
+            assert!(revision > BUMPED_REVISION_MIN, "{printed}");
         }
         containers.led(&containers.ids()).await;
         for id in containers.ids() {
