@@ -56,6 +56,9 @@ impl Survey {
         let own = self.settings.id;
         let is_stuck = self.is_rolled_back()
             && !is_quorum(&log.config, |voter| self.peers.get(voter).is_some());
+        let are_lost = |Rollback { committed, .. }: &Rollback| {
+            log.last < *committed && self.peers.are_behind(log, *committed)
+        };
         Some(match (&self.left_out_at, self.settings.formation) {
             _ if log.has_leader && is_stuck => Stall::RolledBack {
                 own,
@@ -64,6 +67,7 @@ impl Survey {
             _ if log.has_leader || self.verdict.is_some() => return None,
             (Some(address), _) => Stall::LeftOut(address.clone()),
             _ if self.is_displaced(log) => Stall::Displaced,
+            _ if self.rollback.as_ref().is_some_and(are_lost) => Stall::LostEntries,
             _ if has_data || self.cluster_exists => Stall::NoLeader { silent, has_data },
             (_, Formation::Never) => Stall::NoData,
             _ if silent.is_empty() => return None,

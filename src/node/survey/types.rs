@@ -28,6 +28,9 @@ pub enum Stall {
         own: NodeId,
         silent: Vec<NodeId>,
     },
+    /// This member was rolled back, and votes for nobody, because no member that answers has the
+    /// entries that it lost.
+    LostEntries,
 }
 
 /// The settings of this process, fixed at its start.

@@ -114,6 +114,9 @@ impl Cause {
                 let remove = RemoveMembers(silent.iter().copied().map(NodeId::get).collect());
                 Remedy::of(When::Always, [StartOthers]).or(When::MissingDataIsLost, [remove])
             }
+            Self::Stalled(Stall::LostEntries) => {
+                Remedy::of(When::Always, [StartOthers]).or(When::MissingDataIsLost, [Force])
+            }
             Self::HalfRestored(_) | Self::HalfReplayed => {
                 Remedy::of(When::Always, [Correct(Correction::RestoreSettings)])
                     .or(When::ToAbandonRestore, [MoveDataAway])

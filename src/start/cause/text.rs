@@ -54,6 +54,9 @@ impl Cause {
             Self::Stalled(Stall::RolledBack { .. }) => "was rolled back, and refuses clients. Too \
                 few of the other voters run to rebuild it"
                 .into(),
+            Self::Stalled(Stall::LostEntries) => "was rolled back, and elects no leader, because \
+                the voters that answer lack acknowledged writes too"
+                .into(),
             Self::Unawaited if config.pod.is_some() => "the list of pods lacks this pod, so empty \
                 pods could form a new cluster without asking this pod for its data"
                 .into(),

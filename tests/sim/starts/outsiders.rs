@@ -2,10 +2,11 @@
 //! with whole data. Host `n` is the blue member `n + 1`, until green ones are added.
 
 use libtest_mimic::Failed;
-use raft_node::node::survey::{Finding, Formation};
+use raft_node::node::survey::{Finding, Formation, Stall};
 use raft_node::raft::{Change, NodeId};
 use raft_node::storage::FenceReason;
 
+use super::machine::process::LATEST;
 use super::random::{assert_recovers, with_seeds};
 use super::scenarios::{SEEDS, assert_fenced, ensure, grown, roles};
 use super::world::{Color, TOKEN, World};
@@ -325,10 +326,17 @@ pub fn rolled_back_member_elects_no_older_log() -> Result<(), Failed> {
         world.run_ms(1000);
         world.put_back(rolled_back, volume);
         world.until("the finding", |world| world.has_found(rolled_back, Finding::Ahead))?;
+        let reports_loss = |world: &World| {
+            let process = world.process(rolled_back);
+            process.survey.stall(&process.local(LATEST, world.now)) == Some(Stall::LostEntries)
+        };
+        world.run_ms(700);
+        ensure(!reports_loss(&world), "the entries count as lost although the leader answers")?;
         world.kill(leader);
         world.start(absent);
         world.run_ms(6000);
         ensure(world.ready().is_empty(), "a leader without acknowledged writes was elected")?;
+        ensure(reports_loss(&world), "the member does not say why it elects nobody")?;
         world.start(leader);
         assert_recovers(&mut world, &BLUE)
     })
