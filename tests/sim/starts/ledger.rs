@@ -185,6 +185,9 @@ impl World {
             missing = &missing - &self.ledger.kept;
             for other in 0..self.hosts.len() {
                 missing = &missing - &self.held(other);
+                for database in self.hosts[other].volume.etcd_databases() {
+                    missing = &missing - &database.writes;
+                }
             }
         }
         if let Some(write) = missing.first() {

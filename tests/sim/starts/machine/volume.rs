@@ -149,6 +149,15 @@ impl Volume {
         }
     }
 
+    /// Also those that were set aside.
+    pub fn etcd_databases(&self) -> Vec<Arc<EtcdData>> {
+        let database = |node: &Node| match node {
+            Node::Database(data) => Some(Arc::clone(data)),
+            _ => None,
+        };
+        self.state().tree.values().filter_map(database).collect()
+    }
+
     pub fn set_etcd(&self, data: EtcdData) {
         self.delete(ETCD_FILES);
         insert(&mut self.state().tree, Path::new(DATABASE), Node::Database(Arc::new(data)));

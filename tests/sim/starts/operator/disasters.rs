@@ -115,6 +115,8 @@ impl Operator {
         world.put_back(at, before);
         world.hosts[at].heard.clear();
         world.ledger.lost.extend(&held - &world.held(at));
+        // The writes that the volume regains stay in the snapshot.
+        world.ledger.kept.extend(&world.held(at) - &held);
         (world.ledger.may_diverge, world.ledger.may_repeat_revisions) = (true, true);
         self.restart(at);
     }
