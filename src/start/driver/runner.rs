@@ -88,6 +88,9 @@ impl<'a, P: Platform> Runner<'a, P> {
         let mut answers = self.platform.ask(&question, addresses).await?;
         if let Question::Reports { .. } = question {
             let mut callers = self.platform.take_callers();
+            // A caller without a cluster or a backup only asks, like an empty pod, and must not
+            // count as a voter that runs.
+            callers.retain(|caller| !caller.is_inquiry() || caller.names_backup);
             // An answer is newer than a call.
             callers.retain(|caller| {
                 !answers

@@ -58,7 +58,10 @@ impl World {
         }
         match (question, self.reach_start(at, address)?.1) {
             (Question::Pods { .. }, Shown::Vacancy) => Some(Answer::Vacancy(address.into())),
-            (Question::Pods { .. }, Shown::Inquiry(theirs)) => Some(Answer::Report(theirs)),
+            (Question::Pods { .. }, Shown::Inquiry(_)) => {
+                let own = Report::inquiry(self.hosts[at].id, self.hosts[at].env.advertise.clone());
+                Some(Answer::Report(Box::new(self.survey_start(at, address, &own)?.1)))
+            }
             (Question::Copies { .. }, Shown::Offer(theirs)) => {
                 Some(Answer::Offer(theirs.copy.offer))
             }
