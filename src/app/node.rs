@@ -190,6 +190,7 @@ impl Assembly<'_> {
             applied: replayed.applied,
             config: replayed.config,
             machine: links.machine,
+            gate: handle.store_gate().clone(),
             completions,
             metrics: Arc::clone(&metrics),
             remedies: Remedies::new(config, identity),

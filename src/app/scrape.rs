@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use crate::handlers;
 use crate::kv;
 use crate::net::tls;
+use crate::node::Handle;
 use crate::start::security::Security;
 use crate::telemetry::metrics::{self, Metrics};
 use crate::transport::{self, PeerCalls};
@@ -21,18 +22,7 @@ pub(super) fn scrape(
     let metrics = Arc::clone(metrics);
     move |format| {
         let handle = operations.handle();
-        handle.with_store(|store| {
-            metrics.db_size_bytes.set(store.size_bytes());
-            metrics.db_size_in_use_bytes.set(store.sizes().used);
-            metrics.revision.set(store.revision());
-            metrics.compact_revision.set(store.compacted_revision());
-            let kv::OperationCounts { puts, deletes, ranges, txns } = store.operations();
-            metrics::mirror(&metrics.store.puts, puts);
-            metrics::mirror(&metrics.store.deletes, deletes);
-            metrics::mirror(&metrics.store.ranges, ranges);
-            metrics::mirror(&metrics.store.txns, txns);
-            metrics.keys.set(i64::try_from(store.live_keys()).unwrap_or(i64::MAX));
-        });
+        note_store(&metrics, handle);
         let handlers::WatchCounts { streams, watches, behind, events, refused } =
             operations.watches().counts();
         let signed = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
@@ -58,6 +48,22 @@ pub(super) fn scrape(
         metrics.conditions.set_replica_lags(lags);
         metrics.render(format)
     }
+}
+
+fn note_store(metrics: &Metrics, handle: &Handle) {
+    let store = handle.figures().summary();
+    metrics.db_size_bytes.set(store.size_bytes);
+    metrics.db_size_in_use_bytes.set(store.sizes.used);
+    metrics.revision.set(store.revision);
+    metrics.compact_revision.set(store.compacted_revision);
+    metrics.keys.set(i64::try_from(store.live_keys).unwrap_or(i64::MAX));
+    let latest = handle.store_gate().if_open(|| handle.with_store(kv::Store::operations));
+    let kv::OperationCounts { puts, deletes, ranges, txns } = latest.unwrap_or(store.operations);
+    metrics::mirror(&metrics.store.puts, puts);
+    metrics::mirror(&metrics.store.deletes, deletes);
+    // An earlier scrape may have seen more reads than the summary has.
+    metrics::mirror(&metrics.store.ranges, ranges.max(metrics.store.ranges.get()));
+    metrics::mirror(&metrics.store.txns, txns.max(metrics.store.txns.get()));
 }
 
 fn traffic(peer: transport::PeerCounts) -> metrics::PeerTraffic {

@@ -17,7 +17,7 @@ use crate::node::workers::persister::{self, Persister, WalHandle};
 use crate::node::workers::snapshotter::Snapshotter;
 use crate::node::workers::staging::Staging;
 use crate::node::workers::throttle::Demand;
-use crate::node::{DiskSpace, Event, ReplyChannels};
+use crate::node::{DiskSpace, Event, ReplyChannels, StoreGate};
 use crate::os::threads::{SystemError, start_thread};
 use crate::output::exit;
 use crate::raft::{Configuration, EntryId};
@@ -53,6 +53,7 @@ pub(super) struct WorkersParts {
     pub(super) applied: EntryId,
     pub(super) config: Configuration,
     pub(super) machine: Arc<RwLock<Machine>>,
+    pub(super) gate: StoreGate,
     pub(super) completions: mpsc::Sender<Event<ReplyChannels>>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) remedies: Remedies,
@@ -107,6 +108,7 @@ impl Workers {
         let (leases, halted) = (Vec::new(), None);
         let applier = Applier {
             machine,
+            gate: parts.gate,
             applied,
             config,
             snapshots,

@@ -42,13 +42,13 @@ impl Server {
 
     /// The active alarms as far as this member has applied the log.
     pub fn known_alarms(&self) -> Vec<Alarm> {
-        self.handle().with_store(|store| store.alarms().map(|(alarm, _)| alarm).collect())
+        self.handle().figures().alarms().into_iter().map(|(alarm, _)| alarm).collect()
     }
 
     /// Whether the data of this member differs from that of the others, or may differ.
     pub fn is_corrupt(&self) -> bool {
         let own = self.handle().status().node_id.get();
-        self.handle().with_store(|store| store.is_corrupt(own))
+        self.handle().figures().is_corrupt(own)
     }
 
     /// Raises the alarm when this member is full, clears alarms that are no longer needed, and
@@ -63,7 +63,7 @@ impl Server {
             };
             has_refused |= timeout(pause, handle.space().refused().notified()).await.is_ok();
             handle.space().sweep();
-            if handle.free_held_history(false) {
+            if handle.store_gate().when_open(|| handle.free_held_history(false)).await {
                 warn!("a backup or long read has kept too many compacted versions, and ends");
             }
             if self.alarm_due(has_refused).is_none() {
@@ -114,7 +114,7 @@ impl Server {
             AlarmKind::NoSpace => level.clears_alarm(self.raiser(alarm.member), leads),
             AlarmKind::Corrupt => leads && alarm.member > 0 && !self.is_member(alarm.member),
         };
-        let alarms: Vec<_> = self.handle().with_store(|store| store.alarms().collect());
+        let alarms = self.handle().figures().alarms();
         let (alarm, _) =
             alarms.into_iter().find(|(alarm, automatic)| *automatic && is_over(*alarm))?;
         Some((AlarmAction::Clear, alarm))
@@ -141,7 +141,7 @@ impl Server {
                 |(alarm, automatic): (Alarm, bool)| automatic && alarm.kind == AlarmKind::NoSpace;
             level.has_alarm
                 && (level.sizes.is_shrinking || level.has_headroom())
-                && self.handle().with_store(|store| store.alarms().any(is_automatic))
+                && self.handle().figures().alarms().into_iter().any(is_automatic)
         };
         let cleared = async {
             while is_clearing() {

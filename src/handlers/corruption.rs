@@ -31,10 +31,11 @@ impl Server {
     /// of the majority.
     pub async fn compare_data(self, interval: Option<Duration>) {
         let (mut began, mut own) = (Instant::now(), None);
-        while !self.differs() && !own.is_some_and(|own| self.replica_differs(own)) {
+        while !self.differs() && !self.replica_differs(own).await {
             let committed = self.handle().status().commit;
             tokio::time::sleep(POLL_INTERVAL).await;
-            if let Some(scan) = self.handle().take_hash_check() {
+            let take_check = || self.handle().take_hash_check();
+            if let Some(scan) = self.handle().store_gate().when_open(take_check).await {
                 own = self.report(scan).await;
             }
             let due = interval.is_some_and(|interval| began.elapsed() >= interval);
@@ -77,9 +78,10 @@ impl Server {
         Some(request)
     }
 
-    fn replica_differs(&self, own: HashReportRequest) -> bool {
-        let agreed = || self.handle().with_store(|store| store.agreed_hash(own.check));
-        self.handle().status().replica && agreed().is_some_and(|hash| hash != own.hash)
+    async fn replica_differs(&self, own: Option<HashReportRequest>) -> bool {
+        let Some(own) = own.filter(|_| self.handle().status().replica) else { return false };
+        let agreed = self.handle().read_store(|store| store.agreed_hash(own.check)).await;
+        agreed.is_some_and(|hash| hash != own.hash)
     }
 
     /// Computes the hash. None if a snapshot has replaced the store in the meantime.
@@ -88,7 +90,7 @@ impl Server {
             let step = |store: &Store| {
                 if scan.is_of(store) { scan.step(store, STEP_KEYS).map(Some) } else { Ok(None) }
             };
-            match self.handle().with_store(step)? {
+            match self.handle().read_store(step).await? {
                 None => return Ok(None),
                 Some(true) => return Ok(Some(scan.finish().hash)),
                 Some(false) => tokio::time::sleep(STEP_PAUSE).await,
@@ -104,10 +106,8 @@ impl Server {
     /// Whether the data of this member differs from that of the majority.
     fn differs(&self) -> bool {
         let is_own = |member| member == self.handle().status().node_id.get();
-        self.handle().with_store(|store| {
-            store.alarms().any(|(alarm, automatic)| {
-                automatic && alarm.kind == AlarmKind::Corrupt && is_own(alarm.member)
-            })
+        self.handle().figures().alarms().into_iter().any(|(alarm, automatic)| {
+            automatic && alarm.kind == AlarmKind::Corrupt && is_own(alarm.member)
         })
     }
 }

@@ -92,7 +92,7 @@ impl Server {
     ) -> Result<Outcome<CompactionResponse>, Error> {
         let outcome = self.write(caller, request).await?;
         for _ in 0..SWEEP_POLLS_MAX {
-            if !physical || !self.handle.with_store(Store::compaction_pending) {
+            if !physical || !self.handle.read_store(Store::compaction_pending).await {
                 break;
             }
             tokio::time::sleep(SWEEP_POLL_INTERVAL).await;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use futures_util::future::BoxFuture;
 
-use crate::kv::{HashScan, Store, StoreHash};
+use crate::kv::{HashScan, StoreHash};
 use crate::node::RequestError;
 use crate::os::sync::MutexExt;
 use crate::raft::{Index, NodeId, Term};
@@ -74,17 +74,16 @@ impl Server {
     /// The status of this member.
     pub fn status(&self) -> MemberStatus {
         let (status, applied) = (self.handle.status(), self.handle.applied_index());
-        let sizes = |store: &Store| (store.revision(), store.size_bytes(), store.sizes().used);
-        let (revision, size_bytes, size_in_use_bytes) = self.handle.with_store(sizes);
+        let store = self.handle.figures().summary();
         let this = self.handle.members().into_iter().find(|member| member.id == status.node_id);
         MemberStatus {
             leader: status.leader,
             term: status.term,
             committed: status.commit.max(applied),
             applied,
-            revision,
-            size_bytes,
-            size_in_use_bytes,
+            revision: store.revision,
+            size_bytes: store.size_bytes,
+            size_in_use_bytes: store.sizes.used,
             quota_bytes: self.handle.space().level().quota_bytes,
             is_learner: this.is_some_and(|member| member.learner),
         }
@@ -92,7 +91,7 @@ impl Server {
 
     /// The revision of this member's store.
     pub fn revision(&self) -> i64 {
-        self.handle.with_store(Store::revision)
+        self.handle.figures().revision()
     }
 
     /// Hashes the history up to `revision`, or all of it if `revision` is 0.
@@ -102,8 +101,8 @@ impl Server {
     /// [`Error::Kv`] if the revision is compacted or does not exist yet.
     pub async fn hash_kv(&self, revision: i64) -> Result<StoreHash, Error> {
         self.refuse_without_data()?;
-        let mut scan = self.handle.with_store(|store| HashScan::new(revision, store))?;
-        while !self.handle.with_store(|store| scan.step(store, STEP_KEYS))? {
+        let mut scan = self.handle.read_store(|store| HashScan::new(revision, store)).await?;
+        while !self.handle.read_store(|store| scan.step(store, STEP_KEYS)).await? {
             tokio::task::yield_now().await;
         }
         let mut hash = scan.finish();

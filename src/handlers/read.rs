@@ -126,11 +126,11 @@ impl Reader<'_> {
     ) -> Result<(RangeResponse<Found>, Option<Reservation>), Error> {
         if request.range_end.is_empty() {
             // One step reads it, so nothing has to be pinned.
-            let response = self.handle.with_store(|store| store.find(&request))?;
+            let response = self.handle.read_store(|store| store.find(&request)).await?;
             let reservation = self.reserve_unless_small(response.kvs.held_bytes()).await?;
             return Ok((response, reservation));
         }
-        let scan = self.handle.with_store(|store| RangeScan::new(request, store))?;
+        let scan = self.handle.read_store(|store| RangeScan::new(request, store)).await?;
         let (scan, mut reservation) = self.run(scan, None).await?;
         let response = self.collected(scan).await;
         shrink(&mut reservation, response.kvs.held_bytes());
@@ -143,7 +143,7 @@ impl Reader<'_> {
         request: RangeRequest,
     ) -> Result<(RangeResponse<Found>, Option<Reservation>), Error> {
         let begin = |store: &Store| RangeScan::new(request, store);
-        let scan = self.handle.with_store(begin)?.ending_at_limit();
+        let scan = self.handle.read_store(begin).await?.ending_at_limit();
         let (scan, mut reservation) = self.run(scan, None).await?;
         let response = self.collected(scan).await;
         shrink(&mut reservation, response.kvs.held_bytes());
@@ -155,7 +155,7 @@ impl Reader<'_> {
         &self,
         request: TxnRequest,
     ) -> Result<(TxnResponse<Found>, Option<Reservation>), Error> {
-        let scan = self.handle.with_store(|store| TxnScan::new(request, store))?;
+        let scan = self.handle.read_store(|store| TxnScan::new(request, store)).await?;
         let (scan, mut reservation) = self.run(scan, None).await?;
         let response = self.collected(scan).await;
         shrink(&mut reservation, response.held_bytes());
@@ -200,14 +200,15 @@ impl Reader<'_> {
         let written_bytes = self.handle.limits().request_bytes_max as u64;
         let mut bytes = 0;
         if command.shows_values() {
-            bytes = self.handle.with_store(|store| store.shown_bytes(command));
+            bytes = self.handle.read_store(|store| store.shown_bytes(command)).await;
             // The answer holds a new copy of a kept value, which may be enlarged first.
             if command.keeps_values() {
                 bytes = bytes.max(written_bytes);
             }
         }
         if Estimate::is_due(command)
-            && let Some(estimate) = self.handle.with_store(|store| Estimate::new(command, store))
+            && let Some(estimate) =
+                self.handle.read_store(|store| Estimate::new(command, store)).await
         {
             let estimate = self.measured(estimate).await?;
             if estimate.held_bytes() > SMALL_BYTES {
@@ -248,7 +249,8 @@ impl Reader<'_> {
     ) -> Result<(S, Option<Reservation>), Error> {
         let mut scan = Unfinished { scan: Some(scan), memory: self.memory };
         loop {
-            let done = scan.step(self.handle).map_err(Into::into)?;
+            let done =
+                self.handle.read_store(|store| scan.step(store)).await.map_err(Into::into)?;
             let held_bytes = scan.held_bytes();
             self.check(held_bytes)?;
             if held_bytes > reservation.as_ref().map_or(SMALL_BYTES, Reservation::bytes) {
@@ -270,7 +272,7 @@ impl Reader<'_> {
 
     /// Measures the final size of a scan, unless it exceeds the limit of a response.
     async fn measured(&self, mut estimate: Estimate) -> Result<Estimate, Error> {
-        while !self.handle.with_store(|store| estimate.step(store, STEP_KEYS)) {
+        while !self.handle.read_store(|store| estimate.step(store, STEP_KEYS)).await {
             self.check(estimate.held_bytes())?;
             tokio::task::yield_now().await;
         }
@@ -302,9 +304,8 @@ struct Unfinished<'a, S: Scan> {
 }
 
 impl<S: Scan> Unfinished<'_, S> {
-    fn step(&mut self, handle: &Handle) -> Result<bool, S::Failure> {
-        let scan = self.scan.as_mut().expect("it is here until it is taken");
-        handle.with_store(|store| scan.step(store))
+    fn step(&mut self, store: &Store) -> Result<bool, S::Failure> {
+        self.scan.as_mut().expect("it is here until it is taken").step(store)
     }
 
     fn held_bytes(&self) -> u64 {

@@ -39,8 +39,10 @@ impl Server {
     ) -> Result<Vec<KeyChange>, Error> {
         let range = RangeRequest { key, ..RangeRequest::default() };
         let permit = self.permit_local_read(caller, &range).await?;
-        let changes =
-            self.handle.with_store(|store| store.changes_of(&range.key, limit.min(CHANGES_MAX)));
+        let changes = self
+            .handle
+            .read_store(|store| store.changes_of(&range.key, limit.min(CHANGES_MAX)))
+            .await;
         self.ensure_still_permitted(permit)?;
         Ok(changes)
     }
@@ -72,9 +74,9 @@ impl Server {
         mut visit: impl FnMut(&[u8], Usage),
     ) -> Result<(), Error> {
         let mut scan =
-            self.handle.with_store(|store| UsageScan::new(store, range.key, range.range_end));
+            self.handle.read_store(|store| UsageScan::new(store, range.key, range.range_end)).await;
         loop {
-            match self.handle.with_store(|store| scan.step(store, STEP_KEYS, &mut visit)) {
+            match self.handle.read_store(|store| scan.step(store, STEP_KEYS, &mut visit)).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => tokio::task::yield_now().await,
                 // A snapshot has replaced the store. Clients repeat a read after this error.

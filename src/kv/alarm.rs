@@ -17,7 +17,7 @@ use super::types::{Alarm, AlarmAction, AlarmKind, AlarmRequest};
 pub const ALARMS_MAX: usize = 1024;
 
 /// The active alarms.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Alarms {
     /// Each alarm, and whether it is automatic.
     raised: BTreeMap<Alarm, bool>,

@@ -4,38 +4,68 @@ use std::sync::{Arc, Mutex};
 
 use crate::os::sync::MutexExt;
 
+use super::alarm::Alarms;
 use super::store::Store;
+use super::store::counts::OperationCounts;
 use super::store::sizes::Sizes;
-use super::types::AlarmKind;
+use super::types::{Alarm, AlarmKind};
 
-/// The revision and the sizes of a store. Clones share the values.
+/// The revision, the sizes and the alarms of a store. Clones share the values.
 #[derive(Clone, Debug, Default)]
 pub struct StoreFigures(Arc<Mutex<Figures>>);
 
 #[derive(Debug, Default)]
 struct Figures {
-    revision: i64,
-    size_bytes: u64,
-    sizes: Sizes,
+    summary: StoreSummary,
+    alarms: Alarms,
     has_space_alarm: bool,
     is_unused: bool,
+}
+
+/// The counts of a store, all of one moment.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct StoreSummary {
+    /// The log index of the last command.
+    pub(crate) applied: u64,
+    pub(crate) revision: i64,
+    pub(crate) compacted_revision: i64,
+    pub(crate) size_bytes: u64,
+    pub(crate) sizes: Sizes,
+    pub(crate) live_keys: usize,
+    pub(crate) leases: usize,
+    /// Lacks the reads since the last write.
+    pub(crate) operations: OperationCounts,
 }
 
 impl StoreFigures {
     /// The [revision](Store::revision) of the store.
     pub fn revision(&self) -> i64 {
-        self.0.locked().revision
+        self.0.locked().summary.revision
     }
 
     /// The [size](Store::size_bytes) of the store.
     pub fn size_bytes(&self) -> u64 {
-        self.0.locked().size_bytes
+        self.0.locked().summary.size_bytes
+    }
+
+    pub(crate) fn summary(&self) -> StoreSummary {
+        self.0.locked().summary
     }
 
     /// The [sizes](Store::sizes) of the store, and whether the alarm `NOSPACE` is active.
     pub(crate) fn space(&self) -> (Sizes, bool) {
         let figures = self.0.locked();
-        (figures.sizes, figures.has_space_alarm)
+        (figures.summary.sizes, figures.has_space_alarm)
+    }
+
+    /// The [alarms](Store::alarms) of the store.
+    pub(crate) fn alarms(&self) -> Vec<(Alarm, bool)> {
+        self.0.locked().alarms.iter().collect()
+    }
+
+    /// Whether the data of `member` [may be corrupt](Store::is_corrupt).
+    pub(crate) fn is_corrupt(&self, member: u64) -> bool {
+        self.0.locked().alarms.is_corrupt(member)
     }
 
     /// Whether the store [is unused](Store::is_unused).
@@ -43,11 +73,20 @@ impl StoreFigures {
         self.0.locked().is_unused
     }
 
-    pub(super) fn follow(&self, store: &Store) {
-        let figures = Figures {
+    pub(super) fn follow(&self, store: &Store, applied: u64) {
+        let summary = StoreSummary {
+            applied,
             revision: store.revision(),
+            compacted_revision: store.compacted_revision(),
             size_bytes: store.size_bytes(),
             sizes: store.sizes(),
+            live_keys: store.live_keys(),
+            leases: store.lease_count(),
+            operations: store.operations(),
+        };
+        let figures = Figures {
+            summary,
+            alarms: store.alarms.clone(),
             has_space_alarm: store.alarms().any(|(alarm, _)| alarm.kind == AlarmKind::NoSpace),
             is_unused: store.is_unused(),
         };

@@ -63,7 +63,7 @@ impl Machine {
     pub fn restore(store: Store, applied: u64) -> Self {
         let (auth, figures) = (AuthSwitch::default(), StoreFigures::default());
         auth.follow(&store.auth);
-        figures.follow(&store);
+        figures.follow(&store, applied);
         Self { store, applied, auth, figures, hash_check: Mutex::new(None) }
     }
 
@@ -75,7 +75,7 @@ impl Machine {
         self.auth = replaced.auth.clone();
         self.auth.follow(&self.store.auth);
         self.figures = replaced.figures.clone();
-        self.figures.follow(&self.store);
+        self.figures.follow(&self.store, self.applied);
         replaced
     }
 
@@ -93,6 +93,7 @@ impl Machine {
     /// The figures of the store as of the last [`compact_step`](Self::compact_step), which follows
     /// each slice of commands.
     pub fn figures(&self) -> StoreFigures {
+        self.figures.follow(&self.store, self.applied);
         self.figures.clone()
     }
 
@@ -196,7 +197,7 @@ impl Machine {
     /// now. Affects nothing but the use of memory.
     pub fn compact_step(&mut self, budget: usize) -> bool {
         let is_done = self.store.compact_step(budget);
-        self.figures.follow(&self.store);
+        self.figures.follow(&self.store, self.applied);
         is_done
     }
 

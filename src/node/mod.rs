@@ -36,6 +36,7 @@ mod tests;
 
 pub use client::handle::{Handle, Limits, NoStore, SharedStore};
 pub use client::reply::{Applied, ProposalReply, Replies, Reply, ReplyChannels};
+pub use client::store_gate::StoreGate;
 pub use engine::lessor::{LeaseTime, LessorConfig};
 pub use engine::{Engine, EngineConfig};
 pub use error::RequestError;

@@ -14,7 +14,6 @@ use futures_util::stream;
 use serde::Serialize;
 
 use crate::handlers::{ClusterView, MemberView, Outage, Overview};
-use crate::kv::Store;
 use crate::node::status::load::CountedSample;
 use crate::node::{CallSample, MemberReport, TimelineEvent, clock};
 use crate::raft::NodeId;
@@ -153,7 +152,7 @@ fn cluster(view: &ClusterView, admin: &Admin, seen: &mut Seen) -> Cluster {
         by: view.by.to_string(),
         now_ms: clock::unix_ms(),
         leader: server.handle().status().leader.map(|id| id.to_string()),
-        compact_revision: server.handle().with_store(Store::compacted_revision),
+        compact_revision: server.handle().figures().summary().compacted_revision,
         alarms: server.known_alarms().into_iter().map(|alarm| alarm_name(alarm.kind)).collect(),
         advice: advice::of(admin, view),
         members: view.members.iter().map(|one| member(view, one, overview, seen)).collect(),

@@ -4,6 +4,7 @@
 //! names and texts are those of etcd; the checks `event_loop` and `started` exist only here.
 
 use std::fmt::Write as _;
+use std::time::Duration;
 
 use axum::extract::{Path, RawQuery, State};
 use axum::http::StatusCode;
@@ -45,9 +46,20 @@ const READYZ: &[Check] = &[
     Check::Started,
 ];
 
-/// Reads this member's store, even if it is out of date.
-fn read_own_data(server: &Server) {
-    assert!(server.revision() >= 1, "an empty store has revision 1");
+/// A write that holds the store for longer hangs. The longest that ends, the load of a snapshot,
+/// takes seconds for each gigabyte.
+const WRITE_TIME_MAX: Duration = Duration::from_mins(5);
+
+/// Does not wait for a long write, because a restart would only apply that write again.
+fn store_is_readable(server: &Server) -> Result<(), String> {
+    check_write_time(server.handle().store_gate().closed_for())
+}
+
+fn check_write_time(held: Duration) -> Result<(), String> {
+    if held > WRITE_TIME_MAX {
+        return Err(format!("one write has held the store for {} s", held.as_secs()));
+    }
+    Ok(())
 }
 
 /// Runs the steps that every read with this consistency takes.
@@ -62,8 +74,7 @@ pub(super) async fn read(server: &Server, consistency: Consistency) -> Result<()
         handlers::Error::ReplicaStale => handlers::REPLICA_STALE.to_owned(),
         other => format!("{other:?}"),
     })?;
-    read_own_data(server);
-    Ok(())
+    store_is_readable(server)
 }
 
 pub(super) async fn livez(State(admin): State<Admin>, RawQuery(query): RawQuery) -> Response {
@@ -153,10 +164,7 @@ impl Check {
             Self::EventLoop if server.handle().status().alive => Ok(()),
             Self::EventLoop => Err("the event loop or the disk is stalled".to_owned()),
             Self::DataCorruption => data_corruption(server),
-            Self::StoreRead => {
-                read_own_data(server);
-                Ok(())
-            }
+            Self::StoreRead => store_is_readable(server),
             Self::SerializableRead => read(server, Consistency::Serializable).await,
             Self::LinearizableRead => read(server, Consistency::Linearizable).await,
             Self::Apply => applies(server),
@@ -189,5 +197,17 @@ fn started(server: &Server) -> Result<(), String> {
         Err("still applying what was committed at the start".to_owned())
     } else {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hung_write_fails_the_probe_and_a_long_one_does_not() {
+        assert_eq!(check_write_time(Duration::from_mins(4)), Ok(()));
+        let hung = check_write_time(Duration::from_mins(6));
+        assert_eq!(hung, Err("one write has held the store for 360 s".to_owned()));
     }
 }

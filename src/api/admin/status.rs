@@ -142,8 +142,7 @@ fn view(admin: &Admin) -> StatusView {
     let Admin { server, overview, versions, .. } = admin;
     let handle = server.handle();
     let status = handle.status();
-    let (revision, compact_revision, db_size_bytes) = handle
-        .with_store(|store| (store.revision(), store.compacted_revision(), store.size_bytes()));
+    let store = handle.figures().summary();
     let members = handle.members();
     let peers = peers(&members, &overview.contacts(), &status);
     let member_view = |member: Member| MemberView {
@@ -173,9 +172,9 @@ fn view(admin: &Admin) -> StatusView {
         applied_index: status.applied.0,
         last_index: status.last_index.0,
         log_bytes: status.log_bytes,
-        revision,
-        compact_revision,
-        db_size_bytes,
+        revision: store.revision,
+        compact_revision: store.compacted_revision,
+        db_size_bytes: store.size_bytes,
         proposals_pending: status.proposals_pending,
         alive: status.alive,
         ready: status.ready,

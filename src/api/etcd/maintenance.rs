@@ -169,7 +169,9 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         self.context.authorize(&request, Access::Administration).await?;
         let traffic = super::context::traffic_of(request.extensions().get());
-        Ok(Response::new(Box::pin(self.snapshots.stream_over(&self.context.server, &traffic)?)))
+        let server = &self.context.server;
+        let begin = || self.snapshots.stream_over(server, &traffic);
+        Ok(Response::new(Box::pin(server.handle().store_gate().when_open(begin).await?)))
     }
 
     async fn downgrade(

@@ -159,7 +159,8 @@ impl Sending {
         // A client that takes the next message has read the one before.
         self.shared.lock().taken = Instant::now();
         while !self.whole && self.ready.len() < BLOB_BYTES {
-            let (made, total_bytes) = step(&self.server, &self.shared)?;
+            let gate = self.server.handle().store_gate();
+            let (made, total_bytes) = gate.when_open(|| step(&self.server, &self.shared)).await?;
             self.total_bytes = total_bytes.unwrap_or_default();
             match made {
                 Some(made) => self.ready.extend_from_slice(&made),

@@ -160,7 +160,10 @@ impl Conversation {
                 self.context.server.create_watch(&caller, watches, request).await;
             }
             Some(RequestUnion::CancelRequest(request)) => self.watches.cancel(request.watch_id),
-            Some(RequestUnion::ProgressRequest(_)) => self.watches.request_progress(),
+            Some(RequestUnion::ProgressRequest(_)) => {
+                let gate = self.context.server.handle().store_gate();
+                gate.when_open(|| self.watches.request_progress()).await;
+            }
             // A request without content, or of a later version of the protocol.
             None => {}
         }

@@ -32,7 +32,7 @@ impl AuditLog {
         Self(Arc::new(sink))
     }
 
-    /// Collects what the log needs of an administrative `request`.
+    /// Collects what the log needs of an administrative `request`. Locks the store.
     pub(crate) fn begin(
         &self,
         server: &Server,
@@ -92,7 +92,9 @@ impl Audited {
 
     fn write(&self, code: Code, message: &str) {
         // At the beginning, this member may not have known the user yet.
-        let user = self.user.clone().or_else(|| self.server.verified_user(&self.caller));
+        let gate = self.server.handle().store_gate();
+        let verify = || gate.if_open(|| self.server.verified_user(&self.caller)).flatten();
+        let user = self.user.clone().or_else(verify);
         let line = Line {
             time: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
             caller: self.login.name().or(user.as_deref()),

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::handlers::Server;
-use crate::kv::Store;
 use crate::node::status::load::{CountedSample, SAMPLE_INTERVAL_MS};
 use crate::node::{CallSample, LoadSample, clock};
 use crate::telemetry::metrics::{Durations, Metrics, RpcName};
@@ -20,7 +19,7 @@ pub(crate) async fn sample(operations: Server, metrics: Arc<Metrics>) {
             let load = LoadSample {
                 connections: u64::try_from(metrics.clients.open.get()).unwrap_or(0),
                 watches: operations.watches().counts().watches as u64,
-                leases: handle.with_store(Store::lease_count) as u64,
+                leases: handle.figures().summary().leases as u64,
                 ..calls.load
             };
             handle.load().add_counted([CountedSample { load, ..calls }]);

@@ -14,6 +14,7 @@ use tracing::{info, warn};
 use crate::config::Pod;
 use crate::handlers::PeerReports;
 use crate::node::{Handle, LoadHistory, RequestError};
+use crate::os::threads::off_loop;
 use crate::raft::{Change, NodeId};
 use crate::start::pod::declaration::{declared_last, is_deleted};
 use crate::start::pod::size::{self, PodMember, PodState};
@@ -25,7 +26,8 @@ pub(crate) async fn follow(pod: Pod, handle: Handle, peers: Arc<dyn PeerReports>
     let mut known_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
     let mut failure = None;
     loop {
-        let is_deleted = is_deleted(&pod);
+        let own = pod.clone();
+        let is_deleted = off_loop(move || Ok(is_deleted(&own))).await.unwrap_or(false);
         handle.conditions().is_deleted = is_deleted;
         let members = handle.members().into_iter().filter_map(|member| {
             let (id, ordinal) = (member.id, pod.address.ordinal_of(&member.peer_addr)?);

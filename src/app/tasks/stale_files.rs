@@ -50,11 +50,8 @@ fn record_settings(config: &NodeConfig) {
 
 async fn run(files: EtcdFiles<RealFileSystem>, handle: Handle) {
     let mut revisions = handle.revisions();
-    let are_stale = || {
-        let members = handle.membership();
-        handle.with_store(|store| files.are_stale(store, &members))
-    };
-    while handle.status().lacks_data || !are_stale() {
+    let are_stale = || handle.read_store(|store| files.are_stale(store, &handle.membership()));
+    while handle.status().lacks_data || !are_stale().await {
         if let Ok(Err(_)) = timeout(LOOK_EVERY, revisions.changed()).await {
             return;
         }

@@ -103,14 +103,14 @@ impl Server {
             let secret = auth.is_enabled().then(|| auth.secret().clone());
             (secret, auth.credential(name), auth.revision(), revision)
         };
-        let mut seen = self.handle.with_store(look);
+        let mut seen = self.handle.read_store(look).await;
         for _ in 0..LOGIN_TRIES {
             let (secret, credential, ..) = &seen;
             let secret = secret.as_ref().ok_or(Error::AuthDisabled)?;
             if secret.is_empty() {
                 // The cluster was restored with the users of another one, but without its secret.
                 let _ = self.auth_enable(&Caller::member()).await?;
-                seen = self.handle.with_store(look);
+                seen = self.handle.read_store(look).await;
                 continue;
             }
             if credential.as_ref().is_some_and(|credential| credential.no_password) {
@@ -122,7 +122,7 @@ impl Server {
             let hash = credential.as_ref().map(|credential| credential.password_hash.clone());
             let fits = self.passwords.verify(client, password.clone(), hash).await?;
             // Verifying takes long, and the password may have changed in the meantime.
-            let before = std::mem::replace(&mut seen, self.handle.with_store(look));
+            let before = std::mem::replace(&mut seen, self.handle.read_store(look).await);
             if (&before.0, &before.1) != (&seen.0, &seen.1) {
                 continue;
             }

@@ -127,7 +127,7 @@ impl Server {
     }
 
     /// The user that `caller` is, as far as this member can verify it. While authentication is off,
-    /// it can verify certificates, but not the cluster's own tokens.
+    /// it can verify certificates, but not the cluster's own tokens. Locks the store.
     pub fn verified_user(&self, caller: &Caller) -> Option<Arc<str>> {
         match self.principal_now(caller, &|_: &Store, _: &mut Principal| Ok(())) {
             Ok(Principal::Client(identity)) if !identity.user.is_empty() => Some(identity.user),
@@ -145,8 +145,9 @@ impl Server {
         if self.handle.auth().revision().is_none() {
             return Ok(None);
         }
-        let user = self.verified_user(caller).ok_or(Error::InvalidToken)?;
-        Ok(self.handle.with_store(|store| store.auth().permissions_of(&user)))
+        let user = self.handle.store_gate().when_open(|| self.verified_user(caller)).await;
+        let user = user.ok_or(Error::InvalidToken)?;
+        Ok(self.handle.read_store(|store| store.auth().permissions_of(&user)).await)
     }
 
     /// Checks that `caller` has the permission for `access`.
@@ -251,12 +252,13 @@ impl Server {
         if self.handle.auth().revision().is_none() {
             return Ok(Principal::default());
         }
-        if let Ok(principal) = self.principal_now(caller, &check) {
+        let identify = || self.handle.store_gate().when_open(|| self.principal_now(caller, &check));
+        if let Ok(principal) = identify().await {
             return Ok(principal);
         }
         // This member may lag and not know the permission yet.
         self.handle.read_index().await?;
-        self.principal_now(caller, &check)
+        identify().await
     }
 
     /// Identifies `caller` and runs `check`, against the state that this member has applied.

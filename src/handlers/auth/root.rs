@@ -29,7 +29,7 @@ impl Server {
 
     /// Creates the user `root` and turns authentication on, unless the cluster has been used.
     pub(crate) async fn create_root(self, password: String) {
-        while self.handle.with_store(is_new) {
+        while self.handle.read_store(is_new).await {
             match self.enable_with_root(&password).await {
                 Ok(()) => break,
                 Err(error) => debug!(?error, "authentication is not on yet"),
@@ -51,7 +51,7 @@ impl Server {
     async fn enable_with_root(&self, password: &str) -> Result<(), Error> {
         // An empty member of a used cluster has a new store until it has caught up.
         self.handle.read_index().await?;
-        if !self.handle.with_store(is_new) {
+        if !self.handle.read_store(is_new).await {
             return Ok(());
         }
         let (member, root) = (Caller::member(), || ROOT.to_owned());

@@ -132,7 +132,7 @@ impl Server {
             (keys, reservation) = self.lease_keys(caller, lease).await?;
             self.ensure_still_permitted(permit)?;
         }
-        let revision = self.handle.with_store(Store::revision);
+        let revision = self.revision();
         Ok(LeaseDetails { revision, time, keys, reservation })
     }
 
@@ -141,14 +141,17 @@ impl Server {
     pub async fn lease_list(&self, caller: &Caller) -> Result<Outcome<(i64, Vec<LeaseId>)>, Error> {
         self.wait_for(Consistency::Linearizable).await?;
         let mut permit = self.authorize(caller, Access::Anything).await?;
-        let bytes = self.handle.with_store(Store::lease_count) as u64 * LISTED_LEASE_BYTES;
+        let bytes = self.handle.read_store(Store::lease_count).await as u64 * LISTED_LEASE_BYTES;
         let reservation = self.reader(caller).reserve_unless_small(bytes).await?;
         let (mut by_expiry, mut last) = (BTreeSet::new(), None);
         loop {
-            let (revision, some) = self.handle.with_store(|store| {
-                let some = store.leases_above(last).take(STEP_KEYS);
-                (store.revision(), some.map(|lease| lease.id).collect::<Vec<_>>())
-            });
+            let (revision, some) = self
+                .handle
+                .read_store(|store| {
+                    let some = store.leases_above(last).take(STEP_KEYS);
+                    (store.revision(), some.map(|lease| lease.id).collect::<Vec<_>>())
+                })
+                .await;
             self.ensure_still_permitted(permit)?;
             if some.is_empty() {
                 let ids = by_expiry.into_iter().map(|(_, id)| id).collect();
@@ -171,7 +174,7 @@ impl Server {
         let mut ranks = Vec::new();
         for (&lease, answer) in leases.iter().zip(answers) {
             let remaining_s = answer.received().await?.map_or(-1, |time| time.remaining_s);
-            let ordinal = self.handle.with_store(|store| store.lease_ordinal(lease));
+            let ordinal = self.handle.read_store(|store| store.lease_ordinal(lease)).await;
             ranks.push((remaining_s, ordinal.unwrap_or(0)));
         }
         Ok(ranks)
@@ -188,7 +191,7 @@ impl Server {
         let (mut keys, mut bytes): (Vec<Bytes>, u64) = (Vec::new(), 0);
         let mut reservation: Option<Reservation> = None;
         loop {
-            let some = self.next_lease_keys(lease, keys.last());
+            let some = self.next_lease_keys(lease, keys.last()).await;
             if some.is_empty() {
                 return Ok((keys, reservation));
             }
@@ -214,7 +217,7 @@ impl Server {
     ) -> Result<u64, Error> {
         let (mut after, mut bytes) = (after.cloned(), 0);
         loop {
-            let some = self.next_lease_keys(lease, after.as_ref());
+            let some = self.next_lease_keys(lease, after.as_ref()).await;
             if some.is_empty() {
                 return Ok(bytes);
             }
@@ -226,17 +229,19 @@ impl Server {
     }
 
     /// The next keys of `lease` that are greater than `after`.
-    fn next_lease_keys(&self, lease: LeaseId, after: Option<&Bytes>) -> Vec<Bytes> {
+    async fn next_lease_keys(&self, lease: LeaseId, after: Option<&Bytes>) -> Vec<Bytes> {
         let after = after.map_or(&b""[..], |after| &after[..]);
-        self.handle.with_store(|store| {
-            let mut bytes = 0;
-            let has_room = |key: &Bytes| {
-                let fits = bytes < STEP_BYTES;
-                bytes += key.len();
-                fits
-            };
-            store.lease_keys_above(lease, after).take(STEP_KEYS).take_while(has_room).collect()
-        })
+        self.handle
+            .read_store(|store| {
+                let mut bytes = 0;
+                let has_room = |key: &Bytes| {
+                    let fits = bytes < STEP_BYTES;
+                    bytes += key.len();
+                    fits
+                };
+                store.lease_keys_above(lease, after).take(STEP_KEYS).take_while(has_room).collect()
+            })
+            .await
     }
 }
 

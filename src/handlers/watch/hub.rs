@@ -141,7 +141,9 @@ impl Hub {
                     self.deliver_new().await;
                 }
                 () = self.shared.joined.notified() => self.deliver_new().await,
-                _ = is_due => self.look_at_member(&mut led),
+                _ = is_due => {
+                    self.handle().store_gate().when_open(|| self.look_at_member(&mut led)).await;
+                }
             }
         }
     }
@@ -152,7 +154,7 @@ impl Hub {
     }
 
     async fn deliver_new(&self) {
-        while self.step() {
+        while self.handle().store_gate().when_open(|| self.step()).await {
             tokio::task::yield_now().await;
         }
     }

@@ -143,7 +143,10 @@ impl Server {
             None => Ok(WatchOwner::default()),
         };
         match owner {
-            Ok(owner) => stream.create_for(caller.connection, owner, &request),
+            Ok(owner) => {
+                let create = || stream.create_for(caller.connection, owner, &request);
+                self.handle.store_gate().when_open(create).await;
+            }
             Err(why) => stream.deny(&request, why),
         }
     }

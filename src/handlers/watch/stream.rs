@@ -268,10 +268,11 @@ impl WatchStream {
             self.history_next = !self.history_next;
             let within_revision = self.parts.as_ref().is_some_and(Parts::are_begun);
             let pause = self.pauses.until();
-            if (self.history_next && pause.is_none() || within_revision)
-                && let Some(response) = self.read_history()?
-            {
-                return Ok(response);
+            if (self.history_next && pause.is_none() || within_revision) && self.reads_history() {
+                let gate = self.hub.handle().store_gate().clone();
+                if let Some(response) = gate.when_open(|| self.read_history()).await? {
+                    return Ok(response);
+                }
             }
             if within_revision {
                 tokio::task::yield_now().await;
@@ -470,7 +471,8 @@ impl WatchStream {
         let mut sum = 0;
         while !reader.has_ended() {
             let read = |store: &Store| reader.step(store, step_changes, step_bytes);
-            let events = self.hub.handle().with_store(read).map_err(|_| Error::HistoryLost)?;
+            let events =
+                self.hub.handle().read_store(read).await.map_err(|_| Error::HistoryLost)?;
             let wanted = events.iter().filter(|event| watcher.kinds.contain(event.kind));
             sum += wanted.map(|event| size(event, watcher.prev_kv)).sum::<u64>();
             drop(events);
@@ -524,7 +526,7 @@ impl WatchStream {
     }
 
     fn revision(&self) -> i64 {
-        self.hub.handle().with_store(Store::revision)
+        self.hub.handle().figures().revision()
     }
 }
 

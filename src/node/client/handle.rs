@@ -31,6 +31,7 @@ use super::admission::Admission;
 use super::large_writes::LargeWrites;
 use super::leadership::Leadership;
 use super::reply::{Applied, ReplyChannels};
+use super::store_gate::{StoreGate, assert_may_lock};
 use super::{proposal_batcher, read_batcher};
 
 /// Limits on clients' requests.
@@ -62,6 +63,7 @@ pub struct Handle<S = SharedStore> {
     status: watch::Receiver<Arc<Status>>,
     watchdog: Watchdog,
     machine: S,
+    store_gate: StoreGate,
     members: Members,
     admission: Admission,
     limits: Limits,
@@ -106,6 +108,7 @@ impl Handle {
             status,
             watchdog,
             machine,
+            store_gate: StoreGate::default(),
             members,
             admission,
             limits,
@@ -213,33 +216,48 @@ impl Handle {
     }
 
     /// Reads the store under its lock. Writes wait meanwhile, so `look` must be short.
+    pub(crate) fn read_store<R>(
+        &self,
+        look: impl FnOnce(&kv::Store) -> R,
+    ) -> impl Future<Output = R> {
+        self.store_gate.when_open(move || self.with_store(look))
+    }
+
+    /// Like [`Self::read_store`], but blocks the thread during a write. A task calls this only
+    /// inside the [`StoreGate`].
     pub fn with_store<R>(&self, look: impl FnOnce(&kv::Store) -> R) -> R {
-        let machine = self.machine.read_locked();
-        look(machine.store())
+        assert_may_lock();
+        look(self.machine.read_locked().store())
+    }
+
+    pub(crate) fn store_gate(&self) -> &StoreGate {
+        &self.store_gate
     }
 
     /// See [`Machine::take_hash_check`](kv::Machine::take_hash_check).
     pub fn take_hash_check(&self) -> Option<kv::HashCheckScan> {
+        assert_may_lock();
         self.machine.read_locked().take_hash_check()
     }
 
     /// The last entry that the store is known to hold. It covers every acknowledged command.
     pub fn applied_index(&self) -> Index {
-        let machine = self.machine.read_locked();
-        self.status.borrow().applied.max(Index(machine.applied()))
+        let applied = Index(self.figures.summary().applied);
+        self.status.borrow().applied.max(applied)
     }
 
     /// Ends the long reads that keep the oldest compacted history, if that is too much. True if it
     /// did.
     pub(crate) fn free_held_history(&self, is_memory_short: bool) -> bool {
+        assert_may_lock();
         self.space.level().ends_reader(is_memory_short)
             && self.machine.write_locked().revoke_oldest_pins()
     }
 }
 
 impl Replicated for Handle {
-    fn value_bytes(&self, key: &[u8]) -> u64 {
-        self.with_store(|store| store.value_bytes(key))
+    fn charge_bytes(&self, command: &kv::Command) -> impl Future<Output = u64> + Send {
+        self.read_store(|store| command.charge_bytes(|key| store.value_bytes(key)))
     }
 
     fn catch_up(&self) -> impl Future<Output = Result<(), RequestError>> + Send {
@@ -257,6 +275,7 @@ impl<S> Handle<S> {
             status: self.status.clone(),
             watchdog: self.watchdog.clone(),
             machine: NoStore,
+            store_gate: self.store_gate.clone(),
             members: self.members.clone(),
             admission: self.admission.clone(),
             limits: self.limits,

@@ -8,3 +8,4 @@ pub mod proposal_batcher;
 pub mod read_batcher;
 pub mod reply;
 pub mod reply_batcher;
+pub mod store_gate;

@@ -44,8 +44,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// What a charge needs of the member.
 pub(crate) trait Replicated {
-    /// The length of the present value of `key`.
-    fn value_bytes(&self, key: &[u8]) -> u64;
+    /// What `command` adds to the store, with the present values of its keys.
+    fn charge_bytes(&self, command: &Command) -> impl Future<Output = u64> + Send;
 
     /// Waits until the store has everything that is committed now.
     fn catch_up(&self) -> impl Future<Output = Result<(), RequestError>> + Send;
@@ -73,11 +73,11 @@ impl Claim {
         }
     }
 
-    fn charge(&self, member: &impl Replicated) -> Charge {
+    async fn charge(&self, member: &impl Replicated) -> Charge {
         match self {
-            Self::Bytes(bytes) => Charge { expected_bytes: *bytes, worst_bytes: *bytes },
+            Self::Bytes(bytes) => Charge::exactly(*bytes),
             Self::KeptValues { command, value_bytes_max } => {
-                let expected_bytes = command.charge_bytes(|key| member.value_bytes(key));
+                let expected_bytes = member.charge_bytes(command).await;
                 let worst_bytes = command.charge_bytes(|_| *value_bytes_max).max(expected_bytes);
                 mutate!(KeptValueCannotGrow => let worst_bytes = expected_bytes);
                 Charge { expected_bytes, worst_bytes }
@@ -171,10 +171,12 @@ impl Space {
         // or enlarged a value.
         let may_lag = match claim {
             Claim::Bytes(0) => return Ok(ledger.free_of_charge()),
-            Claim::Bytes(_) => match ledger.charge(claim.charge(member), false, || self.level()) {
-                Ok(charged) => return Ok(charged),
-                Err(decision) => decision == Decision::Refuse,
-            },
+            Claim::Bytes(bytes) => {
+                match ledger.charge(Charge::exactly(bytes), false, || self.level()) {
+                    Ok(charged) => return Ok(charged),
+                    Err(decision) => decision == Decision::Refuse,
+                }
+            }
             Claim::KeptValues { .. } => true,
         };
         let deadline = *deadline.get_or_insert_with(|| Instant::now() + patience);
@@ -203,7 +205,7 @@ impl Space {
         let _queued = ledger.queue();
         let _first = queue.lock().await;
         loop {
-            match ledger.charge(claim.charge(member), true, || self.level()) {
+            match ledger.charge(claim.charge(member).await, true, || self.level()) {
                 Ok(charged) => return Ok(charged),
                 Err(Decision::Refuse) => {
                     if !self.disk.is_short() {

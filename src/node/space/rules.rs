@@ -58,6 +58,12 @@ pub(super) struct Charge {
     pub(super) worst_bytes: u64,
 }
 
+impl Charge {
+    pub(super) fn exactly(bytes: u64) -> Self {
+        Self { expected_bytes: bytes, worst_bytes: bytes }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Decision {
     Propose,

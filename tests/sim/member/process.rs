@@ -14,6 +14,7 @@ use raft_node::node::workers::snapshotter::{self, Saving};
 use raft_node::node::workers::staging::Staging;
 use raft_node::node::{
     Engine, EngineConfig, Event, Handle, Limits, PeerTable, Replies, ReplyChannels, Status,
+    StoreGate,
 };
 use raft_node::raft::peer_claim::{Claim, ClaimCheck};
 use raft_node::raft::{DirectoryId, Index, NodeId, SnapshotMeta};
@@ -155,6 +156,7 @@ impl Process {
                 .with_leases(leases);
         let metrics = Arc::new(Metrics::new());
         let applier = Applier {
+            gate: StoreGate::default(),
             machine: Arc::clone(&machine),
             applied: replayed.applied,
             config: replayed.config,

@@ -77,8 +77,7 @@ pub(super) fn of(admin: &Admin, view: &ClusterView) -> Vec<Advice> {
 fn facts<'a>(admin: &Admin, view: &'a ClusterView) -> rules::Facts<'a> {
     let handle = admin.server.handle();
     let reached = admin.overview.contacts().into_iter().filter(|peer| peer.reached);
-    let (revision, compacted) =
-        handle.with_store(|store| (store.revision(), store.compacted_revision()));
+    let store = handle.figures().summary();
     let membership = handle.membership();
     let vacant = membership.directories.iter().filter(|(_, directory)| directory.is_vacant());
     rules::Facts {
@@ -86,9 +85,9 @@ fn facts<'a>(admin: &Admin, view: &'a ClusterView) -> rules::Facts<'a> {
         view,
         reached: reached.map(|peer| peer.id).collect(),
         has_leader: handle.status().leader.is_some(),
-        alarms: handle.with_store(|store| store.alarms().collect()),
-        revision,
-        is_compacted: compacted >= revision,
+        alarms: handle.figures().alarms(),
+        revision: store.revision,
+        is_compacted: store.compacted_revision >= store.revision,
         now_ms: clock::unix_ms(),
     }
 }

@@ -25,7 +25,6 @@ use tracing::{info, warn};
 use crate::api::Snapshots;
 use crate::config::{self, NodeConfig};
 use crate::handlers::Server;
-use crate::kv::Store;
 use crate::node::Status;
 use crate::node::status::conditions::Conditions;
 use crate::node::workers::throttle::{STEP_BYTES, Throttle};
@@ -154,7 +153,7 @@ impl Backups {
     async fn first_revision(&self) -> Option<i64> {
         let handle = self.server.handle();
         handle.watch_status().wait_for(|status| is_current(status)).await.ok()?;
-        Some(handle.with_store(Store::revision))
+        Some(handle.figures().revision())
     }
 
     /// Protects the backups that are ahead of `revision` from retention, and warns of them.
@@ -204,7 +203,8 @@ impl Backups {
     async fn write(&self, now_ms: u64) -> Result<(), Error> {
         let began = Instant::now();
         let unix_s = i64::try_from(now_ms / 1000).unwrap_or(i64::MAX);
-        let messages = self.snapshots.stream(&self.server).map_err(Error::from)?;
+        let gate = self.server.handle().store_gate();
+        let messages = gate.when_open(|| self.snapshots.stream(&self.server)).await?;
         tokio::pin!(messages);
         let (dir, names) = (self.settings.dir.clone(), self.names.clone());
         let data_dir = self.data_dir.clone();
@@ -212,7 +212,14 @@ impl Backups {
         let mut throttle = Throttle::new(self.server.handle().large_writes().demand());
         let mut piece = Vec::with_capacity(STEP_BYTES);
         loop {
-            let message = messages.next().await.transpose()?;
+            let message = match messages.next().await.transpose() {
+                Ok(message) => message,
+                Err(status) => {
+                    // Dropping the unfinished file deletes it, which waits for the disk.
+                    drop(tokio::task::spawn_blocking(move || drop(file)).await);
+                    return Err(status.into());
+                }
+            };
             let is_last = message.is_none();
             piece.extend_from_slice(&message.unwrap_or_default().blob);
             if is_last || piece.len() >= STEP_BYTES {

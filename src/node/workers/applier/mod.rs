@@ -11,7 +11,7 @@
 //! an upgrade.
 //!
 //! Readers share the store's lock. So a batch is applied in slices, and compaction runs in short
-//! steps between them: no reader waits for long, and consensus does not wait.
+//! steps between them. One command may still take long, so the thread closes the [`StoreGate`].
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockWriteGuard, TryLockError};
@@ -26,6 +26,7 @@ use crate::archive::feed::Feed;
 use crate::kv::{self, DecodeError, Envelope, LeaseChange, Machine, SnapshotCursor};
 use crate::node::client::reply::{Applied, ProposalReply, Replies, ReplyChannels};
 use crate::node::client::reply_batcher::ReplyBatch;
+use crate::node::client::store_gate::StoreGate;
 use crate::node::error::RequestError;
 use crate::node::event::Event;
 use crate::node::replay::{self, Error};
@@ -82,6 +83,8 @@ pub enum Job<T> {
 pub struct Applier<D: Disk> {
     /// The state.
     pub machine: Arc<RwLock<Machine>>,
+    /// Keeps tasks away from the lock of `machine` during a long write.
+    pub gate: StoreGate,
     /// The last entry applied.
     pub applied: EntryId,
     /// The membership as of that entry.
@@ -214,13 +217,17 @@ impl<D: Disk> Applier<D> {
             (self.applied, self.config) = (meta.last, meta.config.clone());
             return Ok(());
         });
+        let closed;
         let (restored, mut machine) = if let Some(staged) = self.staging.take(meta.last) {
             mark(Mark::StagedStateInstalled);
+            closed = self.gate.close();
             (staged, self.lock())
         } else if self.staging.is_unlimited() {
             let Some(loaded) = replay::load(reader, goes_on)? else { return Ok(()) };
+            closed = self.gate.close();
             (loaded, self.lock())
         } else {
+            closed = self.gate.close();
             self.free_and_load(reader)?
         };
         let replaced = machine.replace(restored);
@@ -229,7 +236,7 @@ impl<D: Disk> Applier<D> {
         if let Some(feed) = &self.feed {
             feed.reset(point_of(meta.last, revision));
         }
-        drop(machine);
+        drop((machine, closed));
         self.leases.push(LeaseChange::Replaced(leases));
         self.revisions.send_replace(revision);
         // Freeing millions of keys takes a while, and no reader should wait for it.
@@ -270,6 +277,7 @@ impl<D: Disk> Applier<D> {
     pub fn snapshot(&self) -> snapshotter::Job {
         let mut meta = SnapshotMeta { last: self.applied, config: self.config.clone() };
         mutate!(SnapshotMislabelled => meta.last.index = meta.last.index.prev().max(Index(1)));
+        let _closed = self.gate.close();
         snapshotter::Job { meta, cursor: SnapshotCursor::new(self.lock().store()) }
     }
 
@@ -416,7 +424,7 @@ impl<D: Disk, T: Replies> ApplierHandle<D, T> {
             return Err(entries);
         }
         let began = Instant::now();
-        let halted = apply(&mut applier, entries.into_iter(), began, &self.replies);
+        let halted = apply(&mut applier, entries.into_iter(), began, &self.replies, None);
         assert!(halted.is_none(), "every command was just decoded");
         applier.metrics.observe_apply(began.elapsed());
         Ok(applier.report())
@@ -460,7 +468,7 @@ pub struct Channels {
 ///
 /// If the state machine cannot follow the log.
 pub fn run<D: Disk>(applier: &Mutex<Applier<D>>, channels: &Channels) -> Result<(), Error> {
-    let mut shrinking = false;
+    let (gate, mut shrinking) = (lock(applier).gate.clone(), false);
     while !channels.done.is_closed() {
         let next = channels.jobs.try_recv().or_else(|_| {
             let pause = compact_while_idle(applier, channels, &mut shrinking);
@@ -479,7 +487,8 @@ pub fn run<D: Disk>(applier: &Mutex<Applier<D>>, channels: &Channels) -> Result<
         match job {
             Job::Apply(entries) => {
                 let (began, before_bytes) = (Instant::now(), applier.data_bytes());
-                halted = apply(&mut applier, entries.into_iter(), began, &channels.replies);
+                let batch = entries.into_iter();
+                halted = apply(&mut applier, batch, began, &channels.replies, Some(&gate));
                 applier.metrics.observe_apply(began.elapsed());
                 grown_bytes = applier.data_bytes().saturating_sub(before_bytes);
             }
@@ -530,15 +539,19 @@ fn lock<D: Disk>(applier: &Mutex<Applier<D>>) -> MutexGuard<'_, Applier<D>> {
 }
 
 /// Applies the batch, which began at `began`. Returns the entry before which it halted, if it did.
+/// Only a quick batch needs no `gate`.
 fn apply<D: Disk, T>(
     applier: &mut Applier<D>,
     mut batch: Batch<T>,
     began: Instant,
     replies: &UnboundedSender<ReplyBatch<T>>,
+    gate: Option<&StoreGate>,
 ) -> Option<Index> {
     let mut halted_before = None;
     loop {
+        let closed = gate.map(StoreGate::close);
         let Slice { answers, unanswered, halted } = applier.apply_slice(&mut batch);
+        drop(closed);
         let answered = answers
             .into_iter()
             .map(|(reply, applied)| (reply, Ok(Applied { batch_began: Some(began), ..applied })));

@@ -27,6 +27,7 @@ impl<D: Disk> Applier<D> {
     pub(crate) fn for_tests(machine: Machine, snapshots: SnapshotStore<D>) -> Self {
         Self {
             machine: Arc::new(RwLock::new(machine)),
+            gate: StoreGate::default(),
             applied: EntryId::default(),
             config: Configuration::of_voters(NodeId::new(1)),
             snapshots,
