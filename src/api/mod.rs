@@ -42,7 +42,8 @@ pub use etcd::snapshot::Snapshots;
 pub use peer::leader::{lease_requests, lease_times};
 pub use peer::registration::RequestVote;
 pub use pipeline::audit::AuditLog;
-pub(crate) use pipeline::http_server::{Protocols, serve_http, serve_protocols};
+pub(crate) use pipeline::forwarder::{Forwarder, Tunnels};
+pub(crate) use pipeline::http_server::{Protocols, serve_http};
 pub use pipeline::observer::CallLogs;
 pub use pipeline::origin::Names;
 pub use pipeline::router::Multiplexer;
@@ -129,6 +130,7 @@ const PEER_SERVICES: &[&str] = &[
     "raft.v1.Raft",
     "raft.v1.Survey",
     "raft.v1.Import",
+    "raft.v1.Tunnel",
     LeaderServer::<peer::leader::LeaderService>::NAME,
     LeadershipServer::<peer::leadership::LeadershipService>::NAME,
     DiagnosticsServer::<peer::diagnostics::DiagnosticsService>::NAME,
@@ -153,6 +155,19 @@ pub fn client_service(
     schemes: Schemes,
     logs: CallLogs,
 ) -> ClientService {
+    forwarding_service(server, None, http, rpcs, names, schemes, logs)
+}
+
+/// [`client_service`], with a `forwarder` for the calls that this member cannot serve.
+pub(crate) fn forwarding_service(
+    server: Server,
+    forwarder: Option<Forwarder>,
+    http: impl FnOnce(Multiplexer) -> axum::Router,
+    rpcs: Arc<Rpcs>,
+    names: Names,
+    schemes: Schemes,
+    logs: CallLogs,
+) -> ClientService {
     let (handle, monitor) = (server.handle().without_store(), server.health().clone());
     let context = etcd::context::Context::new(server);
     let services = Routes::new(etcd::cluster::ClusterService::server(context.clone(), schemes))
@@ -160,7 +175,7 @@ pub fn client_service(
         .add_service(etcd::lock::LockService::server(context.clone()))
         .add_service(health::HealthService::server(handle, CLIENT_SERVICES, Some(monitor)));
     let services = with_reflection(services, proto::CLIENT_DESCRIPTORS, CLIENT_SERVICES);
-    ClientService::new(Multiplexer::new(context, rpcs, logs, services, http), names)
+    ClientService::new(Multiplexer::new(context, rpcs, logs, services, forwarder, http), names)
 }
 
 /// The names of all calls of the client port, in the order in which they are counted.

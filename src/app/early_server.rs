@@ -200,7 +200,7 @@ impl Parts {
                 tokio::time::sleep(DRAIN_TIMEOUT).await;
             };
             tokio::select! {
-                () = api::serve_protocols(service, incoming, phase.protocols(), stopped) => {}
+                () = api::serve_http(service, incoming, None, phase.protocols(), stopped) => {}
                 () = deadline => {}
             }
         });

@@ -44,6 +44,8 @@ use crate::start::{Bootstrap, Identity, Opened, RealPlatform, Start};
 pub(super) const MESSAGES_MAX: usize = 1024;
 /// Maximum number of completions from worker threads queued for the driver.
 pub(super) const COMPLETIONS_MAX: usize = 1024;
+/// Maximum number of tunnels queued for the client port.
+const TUNNELS_MAX: usize = 16;
 
 /// A running node.
 pub struct Node {
@@ -231,11 +233,13 @@ impl Assembly<'_> {
             confirm_ticks,
         };
         let (peer_calls, host) = (Arc::default(), host.clone());
+        let (accepted_tunnels, tunnels) = mpsc::channel(TUNNELS_MAX);
         let network = Network {
             messages,
             directories,
             survey,
             peer_calls: Arc::clone(&peer_calls),
+            tunnels: accepted_tunnels,
             left,
             attributes: attributes.clone(),
             host: host.clone(),
@@ -245,8 +249,14 @@ impl Assembly<'_> {
 
         // `clients` takes the client port over from the early server.
         drop((early_server, memory_watch));
-        let links =
-            ClientLinks { peer_calls, replies: callers, reach, attributes, host: host.clone() };
+        let links = ClientLinks {
+            peer_calls,
+            tunnels,
+            replies: callers,
+            reach,
+            attributes,
+            host: host.clone(),
+        };
         let clients =
             Clients::start(config, identity, clients, &handle, &metrics, links, security)?;
         Ok(Node {

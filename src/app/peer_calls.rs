@@ -2,6 +2,7 @@
 //! console.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use tonic::{Code, Status};
 
 use crate::api;
 use crate::handlers::{LeaderCalls, PeerContact, PeerReports, TransferCalls};
+use crate::net::tunnel::Tunnel;
 use crate::node::status::conditions::Conditions;
 use crate::node::status::load::CountedSample;
 use crate::node::{
@@ -45,6 +47,17 @@ pub(super) async fn answer(
     drop(driver.send(event).await);
     if let Ok(Ok(times)) = times.await {
         peer.send(api::lease_times(times));
+    }
+}
+
+impl api::Tunnels for CallsByTransport {
+    fn peers(&self) -> Vec<NodeId> {
+        self.0.get().into_iter().flat_map(PeerCalls::counts).map(|peer| peer.id).collect()
+    }
+
+    fn open(&self, peer: NodeId) -> BoxFuture<'static, io::Result<Tunnel>> {
+        let calls = self.0.get().cloned();
+        Box::pin(async move { calls.ok_or(io::ErrorKind::NotConnected)?.open_tunnel(peer).await })
     }
 }
 

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use futures_util::TryFutureExt;
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, oneshot};
@@ -24,6 +25,7 @@ use crate::net::listener::{
     ConnectionSlot, Connections, Encryption, Incoming, IntakeLimits, Socket, remote_addr,
 };
 use crate::net::tls::PresentedCertificate;
+use crate::net::tunnel::Tunnel;
 use crate::node::client::reply_batcher::{self, ReplyBatch};
 use crate::node::client::{proposal_batcher, read_batcher};
 use crate::node::driver::{Driver, DriverParts};
@@ -67,6 +69,8 @@ pub(super) struct Network {
     pub(super) survey: SurveyParts,
     /// Set once there is a transport, for the threads that serve clients.
     pub(super) peer_calls: Arc<OnceLock<PeerCalls>>,
+    /// Passes the tunnels of other members to the client port.
+    pub(super) tunnels: mpsc::Sender<Tunnel>,
     /// The predecessors of this cluster, from which it was forced.
     pub(super) left: Vec<u64>,
     pub(super) attributes: Attributes,
@@ -76,6 +80,7 @@ pub(super) struct Network {
 /// The links from the client threads to the rest of the node, besides its handle.
 pub(super) struct ClientLinks {
     pub(super) peer_calls: Arc<OnceLock<PeerCalls>>,
+    pub(super) tunnels: mpsc::Receiver<Tunnel>,
     pub(super) replies: mpsc::UnboundedReceiver<ReplyBatch>,
     pub(super) reach: replica_lag::Reach,
     pub(super) attributes: Attributes,
@@ -112,7 +117,7 @@ impl Consensus {
         let thread = start_thread("consensus", move || {
             runtime.block_on(async move {
                 let mut server = transport::server_builder(&transport_config);
-                let Network { messages, directories, survey, peer_calls, .. } = network;
+                let Network { messages, directories, survey, peer_calls, tunnels, .. } = network;
                 let members = handle.member_registry();
                 let directories = Arc::new(Mutex::new(directories));
                 let member = survey::Member {
@@ -144,18 +149,16 @@ impl Consensus {
                 let membership = inbox.membership(handle).with_token_hash(token_hash);
                 let votes = inbox.clone().vote_requests(transport.clone());
                 let routes = Routes::new(raft).add_service(surveys).add_service(imports);
+                let routes = routes.add_service(transport.tunnel_server(inbox.clone(), tunnels));
                 let routes = api::peer_routes_of(membership, client.dialer, votes, routes);
                 let routes = match client.secret {
                     Some(secret) => transport::guard(routes, secret),
                     None => routes,
                 };
                 let serving = server.add_routes(routes).serve_with_incoming(incoming);
-                let serving = tokio::spawn(async move {
-                    if let Err(error) = serving.await {
-                        let error = dial::describe(&error);
-                        error!(error, "the peer port has failed");
-                    }
-                });
+                let serving = tokio::spawn(serving.inspect_err(|error| {
+                    error!(error = dial::describe(error), "the peer port has failed");
+                }));
                 let outbox = TransportOutbox { transport: transport.clone(), inbox, has_archive };
                 let driver = Driver::new(driver, outbox).with_names(members);
                 tokio::select! {
@@ -215,7 +218,7 @@ impl Clients {
         listeners: ClientListeners,
         handle: &Handle,
         metrics: &Arc<Metrics>,
-        ClientLinks { peer_calls, replies, reach, attributes, host }: ClientLinks,
+        ClientLinks { peer_calls, tunnels, replies, reach, attributes, host }: ClientLinks,
         security: &Security,
     ) -> Result<Self, StartError> {
         let runtime = runtime(clients_runtime(config.client_threads))?;
@@ -242,7 +245,7 @@ impl Clients {
         if let Some(pod) = config.pod.clone() {
             runtime.spawn(size::follow(pod, handle.clone(), Arc::clone(&calls) as _));
         }
-        let overview = handlers::Overview::new(handle.clone(), calls);
+        let overview = handlers::Overview::new(handle.clone(), Arc::clone(&calls) as _);
         runtime.spawn(overview.clone().run());
         let operations = operations.with_overview(overview.clone());
         let (tokens, passwords) = (
@@ -276,22 +279,23 @@ impl Clients {
         metrics_port::start(&runtime, for_metrics, &pages, tls, &metrics.clients)?;
         let http = |calls| pages.merge(json_routes(config, calls));
         let (rpcs, schemes) = (Arc::clone(&metrics.rpcs), schemes(config));
-        let slow = config.slow_request_ms;
-        let slow = (slow > 0).then(|| api::SlowLog::new(Duration::from_millis(slow)));
-        let audit = authentication::audit_log(config)?;
-        let logs = api::CallLogs { audit, slow, traces: traces.clone() };
-        let service = api::client_service(operations, http, rpcs, names, schemes, logs)
-            .with_memory(config.client_limits.request_memory_bytes, metrics);
+        let logs = call_logs(config, traces.clone())?;
+        let forwarder = api::Forwarder::default();
+        runtime.spawn(forwarder.clone().run(operations.clone(), calls));
+        let service =
+            api::forwarding_service(operations, Some(forwarder), http, rpcs, names, schemes, logs)
+                .with_memory(config.client_limits.request_memory_bytes, metrics);
         addresses.log(config, identity);
         let clients = addresses.clients.into_iter().map(|(address, _)| address).collect();
         runtime.spawn(readiness::announce(config, handle, clients));
-        Ok(Self::serve(runtime, service, incoming, traces)?)
+        Ok(Self::serve(runtime, service, incoming, tunnels, traces)?)
     }
 
     fn serve(
         runtime: Runtime,
         service: api::ClientService,
         incoming: Incoming<ClientConnection>,
+        tunnels: mpsc::Receiver<Tunnel>,
         traces: Option<Tracer>,
     ) -> Result<Self, SystemError> {
         let (drain, drain_asked) = oneshot::channel();
@@ -299,9 +303,11 @@ impl Clients {
         let (end, ended) = oneshot::channel();
         let thread = start_thread("clients", move || {
             let asked = async { drop(drain_asked.await) };
+            let serving =
+                api::serve_http(service, incoming, Some(tunnels), api::Protocols::All, asked);
             runtime.block_on(async {
                 tokio::select! {
-                    () = api::serve_http(service, incoming, asked) => {}
+                    () = serving => {}
                     Ok(()) = ended => {}
                 }
             });
@@ -339,6 +345,12 @@ impl Clients {
         let _ = self.end.send(());
         drop(self.thread.join());
     }
+}
+
+fn call_logs(config: &NodeConfig, traces: Option<Tracer>) -> Result<api::CallLogs, StartError> {
+    let slow = config.slow_request_ms;
+    let slow = (slow > 0).then(|| api::SlowLog::new(Duration::from_millis(slow)));
+    Ok(api::CallLogs { audit: authentication::audit_log(config)?, slow, traces })
 }
 
 /// The calls in JSON: etcd's, and those of the console.

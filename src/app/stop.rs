@@ -71,8 +71,8 @@ impl Node {
                 began + grace
             }
             Shutdown::Abandon => {
-                // Watches and other streams end only when they know that the node stops. An error
-                // means that the driver has ended.
+                // The streams of the health service end only when they know that the node stops. An
+                // error means that the driver has ended.
                 let _ = handle.requests().blocking_send(Event::Stop);
                 Instant::now() + PARTING_TIMEOUT
             }

@@ -1,7 +1,7 @@
 //! Which calls a member takes while it starts, joins, is rebuilt, or is a replica that is behind.
 //!
-//! Each refusal here comes before the call has any effect, so the client can repeat the call at
-//! another member (ADR 51).
+//! Each refusal here comes before the call has any effect, so another member can serve the call
+//! instead (ADR 51).
 
 use std::pin::pin;
 use std::time::Duration;
@@ -21,6 +21,23 @@ impl Server {
     #[must_use]
     pub(crate) fn without_node(self) -> Self {
         Self { has_node: false, ..self }
+    }
+
+    /// Whether this member serves every call itself, without a wait for a leader or for its start.
+    pub(crate) fn is_ready(&self) -> bool {
+        let status = self.handle.status();
+        status.ready && !status.removed
+    }
+
+    /// Whether this member starts, joins, is rebuilt, was removed, or is a stale replica. A halted
+    /// member, and a learner that an operator asked for, stay as they are until the operator acts.
+    pub(crate) fn is_in_passing_state(&self) -> bool {
+        let status = self.handle.status();
+        match self.admit() {
+            _ if status.halted_before.is_some() => false,
+            Ok(()) => status.lacks_data || !status.applied_at_start,
+            Err(error) => error != Error::Learner,
+        }
     }
 
     /// Rejects a call that only voters and replicas serve, unless this member is one of these now.
@@ -96,6 +113,25 @@ impl Server {
     pub fn refuse_at_learner(&self) -> Result<(), Error> {
         let status = self.handle.status();
         if status.learner && !status.replica { Err(Error::Learner) } else { Ok(()) }
+    }
+
+    /// Like [`Self::require_leader`], but first waits for an election, as long as an open stream
+    /// does.
+    pub(crate) async fn wait_for_leader(&self) -> Result<(), Error> {
+        let (mut health, mut leaderless) = (self.health.changes(), self.health.leaderless());
+        tokio::select! {
+            biased;
+            Ok(_) = health.wait_for(|status| status.leader.is_some()) => return Ok(()),
+            _ = leaderless.wait_for(|is_leaderless| *is_leaderless) => {}
+        }
+        self.require_leader()
+    }
+
+    /// Ends the streams of clients. A leader that stops does so only after the leadership transfer,
+    /// so that the streams find a leader at their next member.
+    pub(crate) fn end_streams(&self) {
+        self.health.set_stopping();
+        self.watches.end_streams();
     }
 
     /// Rejects a request that requires a leader, if this member knows none. A member that starts or

@@ -280,6 +280,7 @@ mod tests {
             let mut machine = self.machine.write().expect("no test panics with it");
             let index = machine.applied() + 1;
             let answer = machine.apply_and_answer(LogPosition { term: 1, index }, command);
+            machine.compact_step(0);
             let (index, term) = (Index(index), Term(1));
             let applied = Applied { answer, index, term, batch_began: None };
             reply.send(Ok(applied)).expect("its caller waits");

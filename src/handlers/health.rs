@@ -46,19 +46,23 @@ impl HealthMonitor {
             // A driver that hangs publishes no status.
             let next = tokio::time::timeout(POLL_INTERVAL, statuses.changed()).await;
             if let Ok(Err(_)) = next {
-                self.0.stopping.send_replace(true);
-                return;
+                return self.set_stopping();
             }
         }
     }
 
-    /// The current status, updated whenever the result of a health check changes.
+    /// The current status, updated whenever the result of a health check changes, and when a leader
+    /// is found or lost.
     pub fn changes(&self) -> watch::Receiver<Arc<Status>> {
         self.look();
         self.0.health.subscribe()
     }
 
-    /// Becomes true when the member stops.
+    pub(super) fn set_stopping(&self) {
+        self.0.stopping.send_replace(true);
+    }
+
+    /// Becomes true when the member stops, after its leadership transfer.
     pub fn stopping(&self) -> watch::Receiver<bool> {
         self.0.stopping.subscribe()
     }
@@ -76,9 +80,10 @@ impl HealthMonitor {
     }
 
     fn look(&self) {
-        let Shared { handle, health, stopping, .. } = &*self.0;
+        let Shared { handle, health, .. } = &*self.0;
         let results = |status: &Status| {
-            (status.alive, status.ready, status.leader_confirmed, status.shutting_down)
+            let has_leader = status.leader.is_some();
+            (status.alive, status.ready, status.leader_confirmed, status.shutting_down, has_leader)
         };
         health.send_if_modified(|told| {
             let status = handle.status();
@@ -88,9 +93,6 @@ impl HealthMonitor {
             }
             is_news
         });
-        if health.borrow().shutting_down {
-            stopping.send_if_modified(|told| !std::mem::replace(told, true));
-        }
     }
 }
 
@@ -121,6 +123,8 @@ mod tests {
         };
         assert_eq!(wakes(|status| status.term = Term(6)), (false, false));
         assert_eq!(wakes(|status| status.ready = false), (true, false));
-        assert_eq!(wakes(|status| status.shutting_down = true), (true, true));
+        assert_eq!(wakes(|status| status.shutting_down = true), (true, false));
+        monitor.set_stopping();
+        assert_eq!(wakes(|_| ()), (false, true));
     }
 }

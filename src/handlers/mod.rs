@@ -189,12 +189,12 @@ impl Server {
     ///
     /// # Errors
     ///
-    /// [`Error::Request`] if the member is stopping, or if the client requires a leader and none is
-    /// known.
+    /// [`Error::Request`] if the member is stopping, or if the client requires a leader and none was
+    /// known for longer than an election takes.
     pub fn watch(&self, requires_leader: bool) -> Result<WatchStream, Error> {
         self.refuse_when_halted()?;
         self.refuse_without_recent_data()?;
-        if requires_leader {
+        if requires_leader && *self.health.leaderless().borrow() {
             self.require_leader()?;
         }
         WatchStream::open(self.watches.clone(), requires_leader, self.watch_progress_interval)

@@ -7,3 +7,4 @@ pub mod dial;
 pub(crate) mod listener;
 pub mod tls;
 mod token_bucket;
+pub(crate) mod tunnel;

@@ -69,6 +69,10 @@ pub(crate) struct MessageCounter {
 }
 
 impl MessageCounter {
+    pub(crate) fn is_between_messages(&self) -> bool {
+        self.left == 0 && self.head.is_empty()
+    }
+
     /// Returns how many heads `data` completes.
     pub(crate) fn take(&mut self, mut data: &[u8]) -> u64 {
         let mut count = 0;

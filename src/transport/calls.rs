@@ -24,7 +24,8 @@ use super::encode::Frame;
 use super::peers::{Peer, Peers};
 use super::queue::Dropped;
 use super::route::Kind;
-use super::{Delivery, Inbox, PeerCounts, dial, metadata};
+use super::{Delivery, Inbox, PeerCounts, dial, metadata, tunnel};
+use crate::net::tunnel::Tunnel;
 use crate::proto::TRANSFEREE_KEY;
 use crate::proto::raft as wire;
 use crate::proto::raft::diagnostics_client::DiagnosticsClient;
@@ -179,6 +180,11 @@ impl PeerCalls {
             request.metadata_mut().insert(TRANSFEREE_KEY, target.get().into());
         }
         client.transfer(request).await.map(drop)
+    }
+
+    /// Connects to the client port of `member`.
+    pub(crate) async fn open_tunnel(&self, member: NodeId) -> std::io::Result<Tunnel> {
+        tunnel::open(&self.0, member).await
     }
 
     /// Whether the last connection to `member` ended because that member announced its stop.

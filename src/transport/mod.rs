@@ -22,10 +22,11 @@
 //! | control | forwarded proposals and reads, lease requests | their replies | [`Config::bulk`] | dropped |
 //! | bulk | entries | `Appended`, `Rejected` | [`Config::bulk`] | dropped |
 //! | snapshot, on demand | chunks | a receipt | 2 chunks and the HTTP/2 window | reader waits |
+//! | tunnel, on demand | calls of clients | their responses | the HTTP/2 window | writer waits |
 //!
 //! Both members dial, so there are up to two connections of each lane between them. `route` says
-//! which of them a message takes. Only a snapshot needs a connection that this member dialled. A
-//! peer counts as lost when the last control connection with it breaks.
+//! which of them a message takes. Only a snapshot and a tunnel need a connection that this member
+//! dialled. A peer counts as lost when the last control connection with it breaks.
 //!
 //! The task that reads a socket also decodes the frames and passes them to the [`Inbox`]. While the
 //! inbox is full, the stream is not read, and HTTP/2 flow control slows the sender down.
@@ -83,6 +84,7 @@ mod snapshot;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod tunnel;
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -92,14 +94,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tonic::Status;
 use tonic::transport::Server;
 use tracing::info;
 
 use crate::net::dial::Dialer;
+use crate::net::tunnel::Tunnel;
 use crate::proto::raft::LeaseQuestion;
 use crate::proto::raft::raft_server::RaftServer;
+use crate::proto::raft::tunnel_server::TunnelServer;
 use crate::raft::message::{Body, Message};
 use crate::raft::peer_claim::{Claim, ClaimCheck};
 use crate::raft::types::{DirectoryId, EntryId, Index, NodeId, SnapshotMeta, Term};
@@ -114,6 +119,7 @@ use peers::{Peer, Peers};
 pub use queue::Bounds;
 pub use secret::{PeerSecret, guard};
 pub use server::Service;
+use tunnel::TunnelService;
 
 /// Encoder and decoder, for tests with arbitrary bytes.
 #[cfg(feature = "sim")]
@@ -498,6 +504,16 @@ impl Transport {
     /// A handle for calls to the peers, for the threads that serve clients.
     pub fn calls(&self) -> PeerCalls {
         PeerCalls::new(Arc::clone(&self.peers))
+    }
+
+    /// The service that passes the tunnels of other members to `accepted`.
+    pub(crate) fn tunnel_server<I: Inbox>(
+        &self,
+        inbox: I,
+        accepted: mpsc::Sender<Tunnel>,
+    ) -> TunnelServer<TunnelService<I>> {
+        let callers = Service::new(Arc::clone(&self.peers), inbox, ());
+        TunnelServer::new(TunnelService { peers: Arc::clone(&self.peers), callers, accepted })
     }
 
     /// Ends all lanes and streams. The peers notice that at once, and the peer port can shut down.

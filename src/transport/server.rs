@@ -51,7 +51,7 @@ struct Caller {
     learns_ours: bool,
 }
 
-impl<I: Inbox, S: Snapshots> Service<I, S> {
+impl<I: Inbox, S> Service<I, S> {
     pub(super) fn new(peers: Arc<Peers>, inbox: I, snapshots: S) -> Self {
         Self { peers, inbox, snapshots }
     }
@@ -86,6 +86,22 @@ impl<I: Inbox, S: Snapshots> Service<I, S> {
         let mut learns_ours = check.may_learn_ours();
         learns_ours |= metadata::names_ours(metadata, &self.peers.config);
         Ok(Caller { peer, decoder, check, learns_ours })
+    }
+
+    /// Like [`Self::identify`], for a call that the core does not check: an inbound-only peer is
+    /// refused.
+    pub(super) fn proven_member(
+        &self,
+        connection: &PeerConnection,
+        metadata: &MetadataMap,
+        route: Option<&wire::Route>,
+    ) -> Result<Arc<Peer>, Status> {
+        let Caller { peer, check, decoder, .. } = self.identify(connection, metadata, route)?;
+        if check == ClaimCheck::Current && peer.addr().is_some() {
+            return Ok(peer);
+        }
+        let error = decode::Error::NotMember { from: peer.id, me: decoder.me };
+        Err(refused(&self.peers, connection.address, error))
     }
 
     /// Refuses a caller that may be a member, and dials the member. The response contains the hash
@@ -270,7 +286,7 @@ impl<I: Inbox, S: Snapshots> Service<I, S> {
 }
 
 /// Reads the first frame of a stream, which names the peer.
-async fn first<F>(inbound: &mut Streaming<F>) -> Result<F, Status> {
+pub(super) async fn first<F>(inbound: &mut Streaming<F>) -> Result<F, Status> {
     match tokio::time::timeout(HELLO_TIMEOUT, inbound.message()).await {
         Ok(frame) => frame?.ok_or_else(|| Status::invalid_argument("stream without a first frame")),
         Err(_) => Err(Status::deadline_exceeded("timed out waiting for the first frame")),
@@ -281,7 +297,7 @@ async fn first<F>(inbound: &mut Streaming<F>) -> Result<F, Status> {
 type Sender = Option<SocketAddr>;
 
 /// The connection that a call came in on.
-fn connection_of(extensions: &Extensions) -> PeerConnection {
+pub(super) fn connection_of(extensions: &Extensions) -> PeerConnection {
     extensions.get::<PeerConnection>().cloned().unwrap_or_default()
 }
 

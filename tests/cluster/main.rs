@@ -24,6 +24,7 @@ mod newcomers;
 mod page;
 mod preferred_leader;
 mod replicas;
+mod rotation;
 mod storage;
 mod telemetry;
 mod tls;

@@ -1,13 +1,12 @@
-//! Members that join, replace another or are rebuilt: what their clients see, whether the data fit,
-//! and what a removed member leaves behind.
+//! Members that join, replace another or are rebuilt: whether the data fit, and what a removed
+//! member leaves behind.
 
 use std::fs;
 
-use harness::steps::kv::{put, range, refused};
-use harness::steps::watches;
-use harness::{Client, Cluster, Options, PATIENCE, eventually, http};
+use harness::steps::kv::refused;
+use harness::{Cluster, Options, PATIENCE, eventually, http};
 use raft_node::proto::etcdserverpb as pb;
-use tonic::{Code, Request, Status};
+use tonic::Code;
 
 const SMALL: (&str, &str) = ("RAFT_QUOTA_BYTES", "1MiB");
 
@@ -17,58 +16,6 @@ async fn with_values(options: Options, count: usize) -> Cluster {
         cluster.client(1).surely_put(&format!("large/{number}"), vec![7; 500_000]).await;
     }
     cluster
-}
-
-fn of_new_go_client<T>(message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    request.metadata_mut().insert("client-api-version", "3.6".parse().expect("text"));
-    request.metadata_mut().insert("hasleader", "true".parse().expect("text"));
-    request
-}
-
-/// Calls a member until it serves. After each error, etcd's Go client must try another member.
-async fn sends_clients_on(client: Client) {
-    let served = |outcome: Result<(), Status>, is_retried: fn(&str) -> bool| {
-        let Err(status) = outcome else { return true };
-        let is_unconnected = std::error::Error::source(&status).is_some();
-        let is_retried = status.code() == Code::Unavailable && is_retried(status.message());
-        assert!(is_unconnected || is_retried, "{status}");
-        false
-    };
-    let is_write_retried = |text: &str| text == "there is no connection available";
-    let serving = async {
-        loop {
-            let write = client.kv().put(of_new_go_client(put("key", "value"))).await.map(drop);
-            let read = client.kv().range(of_new_go_client(range("key", ""))).await.map(drop);
-            let watch = watches::open(&client, watches::everything(0)).await.map(drop);
-            let outcomes = [
-                served(write, is_write_retried),
-                served(read, |_| true),
-                served(watch, |text| text != "etcdserver: no leader"),
-            ];
-            if outcomes == [true; 3] {
-                return;
-            }
-            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(3 * PATIENCE, serving).await.expect("the member serves in the end");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn go_clients_see_no_error_during_a_rebuild_a_join_and_a_replacement() {
-    let mut cluster = with_values(Options::default().patient(), 20).await;
-    cluster.lead_with(1, &[1, 2, 3]).await;
-    cluster.kill(3);
-    fs::remove_dir_all(&cluster.member(3).data_dir).expect("removed");
-    cluster.restart(3);
-    sends_clients_on(cluster.new_client(3)).await;
-    cluster.join(4, &[1], &[]);
-    sends_clients_on(cluster.new_client(4)).await;
-    cluster.kill(2);
-    cluster.join(5, &[1], &[("RAFT_REPLACES", "2")]);
-    sends_clients_on(cluster.new_client(5)).await;
-    cluster.voters(&[1, 3, 4, 5], 1).await;
 }
 
 async fn is_refused(cluster: &mut Cluster, id: u64, setting: &str) {

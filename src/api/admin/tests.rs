@@ -172,6 +172,7 @@ async fn an_alarm_shows_until_it_is_excluded() {
         let mut machine = machine.write().expect("no panic");
         let at = kv::LogPosition { term: 1, index };
         machine.apply(at, kv::Command::Alarm(request)).expect("raised");
+        machine.compact_step(0);
     };
     raise(1, kv::AlarmKind::NoSpace);
     let alarm =

@@ -70,7 +70,6 @@ impl ClusterService {
     }
 
     async fn admit_change<T>(&self, request: &Request<T>) -> Result<(), Status> {
-        self.context.server.wait_for_start().await.map_err(to_status)?;
         self.context.authorize(request, Access::Administration).await.map(drop)
     }
 
@@ -87,7 +86,6 @@ impl Cluster for ClusterService {
     ) -> Result<Response<pb::MemberListResponse>, Status> {
         self.context.authorize(&request, Access::Anything).await?;
         if request.get_ref().linearizable {
-            self.context.server.wait_for_start().await.map_err(to_status)?;
             self.membership.list_linearizable().await.map_err(to_status)?;
         }
         let (header, members) = (Some(self.header()), self.members());

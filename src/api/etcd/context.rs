@@ -100,7 +100,7 @@ impl Call {
     }
 }
 
-pub(super) fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
+pub(crate) fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
     let message = M::decode(bytes).map_err(|error| Status::internal(error.to_string()))?;
     stages::enter(Stage::Other);
     Ok(message)

@@ -81,7 +81,7 @@ pub(crate) fn txn(request: pb::TxnRequest) -> Result<kv::TxnRequest, Status> {
 
 /// Whether a transaction may be served from possibly stale local state: it contains only
 /// serializable reads. As in etcd, a nested transaction rules that out.
-pub(super) fn is_serializable(request: &pb::TxnRequest) -> bool {
+pub(crate) fn is_serializable(request: &pb::TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).all(|op| match &op.request {
         Some(Op::RequestRange(range)) => range.serializable,
         Some(Op::RequestPut(_) | Op::RequestDeleteRange(_) | Op::RequestTxn(_)) | None => false,

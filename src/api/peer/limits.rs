@@ -10,10 +10,11 @@ use http::{Request, Response};
 use tonic::Status;
 
 /// The paths of client-streaming calls.
-const STREAMS: [&str; 4] = [
+const STREAMS: [&str; 5] = [
     "/raft.v1.Raft/AppendEntries",
     "/raft.v1.Raft/Forward",
     "/raft.v1.Raft/InstallSnapshot",
+    "/raft.v1.Tunnel/Open",
     "/grpc.reflection.",
 ];
 

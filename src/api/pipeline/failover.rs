@@ -1,38 +1,54 @@
-//! Words the errors of a member that cannot serve so that etcd's Go client tries another member.
+//! Refuses a call so that its client tries another member by itself, and learns why if there is no
+//! other member (ADR 51).
 //!
-//! The client decides by code and text. These are its rules in 3.4 to 3.7 (`retry.go`,
-//! `retry_interceptor.go`, `watch.go` and `lease.go`):
+//! gRPC's own libraries repeat a call once if a `GOAWAY` says that the call had no effect (gRFC
+//! A6). etcd's Go client repeats a call up to 100 times, by code and text. These are its rules in
+//! 3.4 to 3.7 (`retry.go`, `retry_interceptor.go`, `watch.go` and `lease.go`):
 //!
 //! | error | write, login, lock | read, backup | watch | keep-alive |
 //! |---|---|---|---|---|
+//! | `DEADLINE_EXCEEDED` before the deadline | retry | retry | fail | retry |
 //! | `UNAVAILABLE`: `there is no connection available` | retry | retry | retry | retry |
 //! | `UNAVAILABLE`: `etcdserver: no leader` | fail | retry | fail | fail, if it requires a leader |
 //! | other `UNAVAILABLE` | fail | retry | retry | retry |
 //! | a learner's refusal as `UNAVAILABLE` | retry in late 3.5 | retry | retry | retry |
 //! | a learner's refusal as `FAILED_PRECONDITION` | retry from 3.6 | retry from 3.6 | fail | retry |
 
-use http::Response;
+use http::header::USER_AGENT;
+use http::{HeaderMap, Response};
 use tonic::Status;
 use tonic::body::Body;
 
 use crate::api::etcd::error::to_status;
 use crate::handlers::Error;
 use crate::node::RequestError;
+use crate::telemetry::metrics::RpcKind;
 
 use super::methods::{LONG, Method, RETRIED, WRITE};
 
-/// The only text after which every release repeats a write. It promises that the call had no
-/// effect, or may be repeated.
 const NO_CONNECTION: &str = "there is no connection available";
+
+/// The user agents with transparent retries. A `GOAWAY` would only hide the reason from any other.
+const RETRYING_AGENTS: [&str; 4] = ["grpc-go/", "grpc-c/", "grpc-java-", "grpc-node-js/"];
 
 /// The caller of a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Client {
-    /// A Go client before 3.6.
+    /// etcd's Go client before 3.6.
     OldGo,
+    Go,
     Grpc,
-    /// No client of JSON compares texts, so it always gets the reason.
     Json,
+}
+
+/// How a client is brought to repeat a call at another member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Retry {
+    ByStatus,
+    /// Also takes the connection out of the rotation. The Go client's streams need that: a login
+    /// precedes each attempt, so all attempts would meet the same connection.
+    ByGoAway,
+    Never,
 }
 
 /// The errors of one call.
@@ -40,6 +56,7 @@ pub(super) enum Client {
 pub(super) struct Failover {
     pub(super) method: &'static Method,
     pub(super) client: Client,
+    pub(super) has_deadline: bool,
 }
 
 impl Failover {
@@ -52,17 +69,42 @@ impl Failover {
         Status::deadline_exceeded("context deadline exceeded")
     }
 
-    /// Replaces an error that the client would not repeat the call after.
+    pub(super) fn retry(self, headers: &HeaderMap) -> Retry {
+        let agent = headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or("");
+        if self.is_unary_of_go() {
+            Retry::ByStatus
+        } else if self.client != Client::Json
+            && RETRYING_AGENTS.iter().any(|name| agent.contains(name))
+        {
+            Retry::ByGoAway
+        } else {
+            Retry::Never
+        }
+    }
+
+    /// The status for a call that had no effect, or may be repeated.
+    pub(super) fn repeatable(self, reason: Status) -> Status {
+        if !self.is_unary_of_go() || self.method.is(RETRIED) {
+            reason
+        } else if self.has_deadline {
+            Status::deadline_exceeded(reason.message())
+        } else {
+            // The login of a watch has no deadline, and its last error must not end the watch.
+            Status::unavailable(NO_CONNECTION)
+        }
+    }
+
+    /// Replaces a handler's error that the client would not repeat the call after.
     pub(super) fn adapt(self, response: &mut Response<Body>) {
         if response.headers().contains_key(Status::GRPC_STATUS)
             && let Some(status) = Status::from_header_map(response.headers())
-            && let Some(adapted) = self.adapted(&status)
+            && let Some(adapted) = self.adapted(status)
         {
             *response = adapted.into_http();
         }
     }
 
-    fn adapted(self, status: &Status) -> Option<Status> {
+    fn adapted(self, status: Status) -> Option<Status> {
         let is = |error: Error| status.message() == to_status(error).message();
         if is(Error::Learner) {
             return (self.client == Client::OldGo).then(|| Status::unavailable(status.message()));
@@ -71,31 +113,62 @@ impl Failover {
         let is_repeatable = is(Error::NotReady)
             || is(Error::ReplicaStale)
             || (self.method.is(LONG) && is(RequestError::Stopped.into()));
-        let needs_text = self.client != Client::Json && !self.method.is(RETRIED);
-        (is_repeatable && needs_text).then(|| Status::unavailable(NO_CONNECTION))
+        is_repeatable.then(|| self.repeatable(status))
+    }
+
+    fn is_unary_of_go(self) -> bool {
+        matches!(self.client, Client::OldGo | Client::Go) && self.method.kind == RpcKind::Unary
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use tonic::Code::{DeadlineExceeded, Unavailable};
+
     use super::super::methods::METHODS;
     use super::*;
 
+    fn call(name: &str, client: Client) -> Failover {
+        let method = METHODS.iter().find(|method| method.name == name).expect("a method");
+        Failover { method, client, has_deadline: true }
+    }
+
     #[test]
-    fn only_a_call_that_may_be_repeated_gets_the_text_for_retries() {
+    fn go_client_repeats_only_a_call_that_may_be_repeated() {
         let stopped = Error::Request(RequestError::Stopped);
-        for (name, client, error, is_reworded) in [
-            ("Put", Client::Grpc, Error::NotReady, true),
-            ("Put", Client::Json, Error::NotReady, false),
-            ("Range", Client::Grpc, Error::NotReady, false),
-            ("Put", Client::Grpc, stopped, false),
-            ("Put", Client::Grpc, RequestError::Timeout.into(), false),
-            ("Lock", Client::OldGo, stopped, true),
-            ("Campaign", Client::Grpc, Error::ReplicaStale, true),
+        for (name, client, error, code) in [
+            ("Put", Client::Go, Error::NotReady, DeadlineExceeded),
+            ("Put", Client::Grpc, Error::NotReady, Unavailable),
+            ("Put", Client::Json, Error::NotReady, Unavailable),
+            ("Range", Client::Go, Error::NotReady, Unavailable),
+            ("RangeStream", Client::Go, Error::NotReady, Unavailable),
+            ("Put", Client::Go, stopped, Unavailable),
+            ("Put", Client::Go, RequestError::Timeout.into(), Unavailable),
+            ("Put", Client::Go, RequestError::ConnectionLost.into(), Unavailable),
+            ("Lock", Client::OldGo, stopped, DeadlineExceeded),
+            ("Campaign", Client::Go, Error::ReplicaStale, DeadlineExceeded),
         ] {
-            let method = METHODS.iter().find(|method| method.name == name).expect("a method");
-            let adapted = Failover { method, client }.adapted(&to_status(error));
-            assert_eq!(adapted.is_some(), is_reworded, "{name} {client:?} {error:?}");
+            let reason = to_status(error);
+            let status = call(name, client).adapted(reason.clone()).unwrap_or(reason.clone());
+            let found = (status.code(), status.message());
+            assert_eq!(found, (code, reason.message()), "{name} {client:?}");
+        }
+    }
+
+    #[test]
+    fn goaway_is_only_for_libraries_that_retry_after_it() {
+        for (name, client, agent, expected) in [
+            ("Put", Client::Go, "grpc-go/1.71.1", Retry::ByStatus),
+            ("Watch", Client::OldGo, "grpc-go/1.33.3", Retry::ByGoAway),
+            ("RangeStream", Client::Go, "grpc-go/1.71.1", Retry::ByGoAway),
+            ("Put", Client::Grpc, "grpc-python/1.60.0 grpc-c/37.0.0 (linux)", Retry::ByGoAway),
+            ("Put", Client::Grpc, "grpc-java-netty/1.70.0", Retry::ByGoAway),
+            ("Put", Client::Grpc, "grpc-python-grpclib/0.4.7", Retry::Never),
+            ("Put", Client::Grpc, "tonic/0.14.2", Retry::Never),
+            ("Put", Client::Json, "grpc-go/1.71.1", Retry::Never),
+        ] {
+            let headers = HeaderMap::from_iter([(USER_AGENT, agent.parse().expect("text"))]);
+            assert_eq!(call(name, client).retry(&headers), expected, "{name} {agent}");
         }
     }
 }

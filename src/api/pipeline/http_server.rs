@@ -10,6 +10,8 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::server::graceful::GracefulShutdown;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
 use tokio_stream::StreamExt;
 use tonic::transport::server::Connected;
 
@@ -17,7 +19,9 @@ use crate::net::listener::{
     CONNECTION_WINDOW_BYTES, ClientConnection, Connection, Incoming, PING_INTERVAL,
     STREAM_WINDOW_BYTES,
 };
+use crate::net::tunnel::Tunnel;
 
+use super::forwarder::client_of;
 use super::service::ClientService;
 
 /// Turns off hyper's timeout for the reply to a ping. The [`Connection`] has one that spares a
@@ -35,16 +39,9 @@ const ERROR_RESETS_MAX: usize = 4096;
 /// port's token bucket pauses a client that cancels calls before it reaches this.
 const PENDING_RESETS_MAX: usize = 32 * 1024;
 
-/// Serves the requests on all `incoming` connections until `stopped` is ready. Then the listener
-/// closes at once, and this waits until the requests in progress are answered and all connections
-/// are closed.
-pub async fn serve_http(
-    service: ClientService,
-    incoming: Incoming<ClientConnection>,
-    stopped: impl Future<Output = ()>,
-) {
-    serve_protocols(service, incoming, Protocols::All, stopped).await;
-}
+/// How long new connections wait after a `GOAWAY`. A client reconnects at once, and its only retry
+/// must not find this member in the rotation again. A probe's time-out is a second or more.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
 
 /// The versions of HTTP that a port speaks.
 #[derive(Clone, Copy, Debug)]
@@ -54,10 +51,13 @@ pub(crate) enum Protocols {
     Http1,
 }
 
-/// [`serve_http`], for these `protocols`.
-pub(crate) async fn serve_protocols(
+/// Serves the requests on all `incoming` connections and `tunnels` until `stopped` is ready. Then
+/// the listener closes at once, the streams end, and this waits until the requests in progress are
+/// answered and all connections are closed.
+pub(crate) async fn serve_http(
     service: ClientService,
     incoming: Incoming<ClientConnection>,
+    tunnels: Option<mpsc::Receiver<Tunnel>>,
     protocols: Protocols,
     stopped: impl Future<Output = ()>,
 ) {
@@ -67,10 +67,19 @@ pub(crate) async fn serve_protocols(
     };
     let connections = GracefulShutdown::new();
     let accepting = async {
-        let mut incoming = incoming;
-        // This does not end: `Incoming` handles all errors of the listener, and has no last item.
-        while let Some(Ok(connection)) = incoming.next().await {
-            start(&builder, &connections, connection, service.clone());
+        let (mut incoming, mut tunnels) = (incoming, tunnels);
+        // `Incoming` handles all errors of the listener, and has no last item.
+        loop {
+            tokio::select! {
+                Some(Ok(connection)) = incoming.next() => {
+                    start(&builder, &connections, connection, service.clone());
+                }
+                Some(tunnel) = async { tunnels.as_mut()?.recv().await } => {
+                    if let Some(connection) = incoming.adopt(tunnel).await {
+                        start_tunnel(&builder, &connections, connection, service.clone());
+                    }
+                }
+            }
         }
     };
     // The listener is dropped at the end of this.
@@ -78,6 +87,7 @@ pub(crate) async fn serve_protocols(
         () = stopped => {}
         () = accepting => {}
     }
+    service.multiplexer.server().end_streams();
     connections.shutdown().await;
 }
 
@@ -112,13 +122,48 @@ fn start(
 ) {
     let info = connection.connect_info();
     let traffic = info.traffic.clone();
+    let pause_end = service.multiplexer.last_goaway().map(|sent| sent + RECONNECT_PAUSE);
     let requests = service_fn(move |request| service.serve(request, Some(&info)));
     let serving = builder.serve_connection(TokioIo::new(connection), requests);
     let serving = connections.watch(serving.into_owned());
     tokio::spawn(async move {
+        if let Some(end) = pause_end.filter(|end| *end > Instant::now()) {
+            sleep_until(end).await;
+        }
         if let Err(error) = serving.await {
             traffic.report_end(&*error);
         }
+    });
+}
+
+/// Starts the task of a tunnel. Only a voter with a leader serves one, so that a stale replica
+/// passes on no data that are as old as its own.
+///
+/// A stop sends no `GOAWAY`, which would fail the calls on their way. The other member learns of
+/// the stop from the health service, and closes the tunnel after its last call.
+fn start_tunnel(
+    builder: &Builder<TokioExecutor>,
+    connections: &GracefulShutdown,
+    connection: Connection<ClientConnection>,
+    service: ClientService,
+) {
+    let server = service.multiplexer.server();
+    if server.handle().status().learner {
+        return;
+    }
+    let (info, mut leaderless) = (connection.connect_info(), server.health().leaderless());
+    let requests = service_fn(move |request: http::Request<_>| {
+        let client = info.clone().on_behalf_of(client_of(request.headers()));
+        service.serve(request, Some(&client))
+    });
+    let serving = builder.serve_connection(TokioIo::new(connection), requests).into_owned();
+    let delays_the_stop = connections.watcher();
+    tokio::spawn(async move {
+        tokio::select! {
+            _ = serving => {}
+            _ = leaderless.wait_for(|is_leaderless| *is_leaderless) => {}
+        }
+        drop(delays_the_stop);
     });
 }
 
@@ -174,7 +219,8 @@ mod tests {
             let barrier = Arc::new(Barrier::new(2));
             let (stop, stopped) = oneshot::channel::<()>();
             let service = service(Arc::clone(&barrier));
-            let serving = serve_http(service, incoming, async { drop(stopped.await) });
+            let stopped = async { drop(stopped.await) };
+            let serving = serve_http(service, incoming, None, Protocols::All, stopped);
             let asking = async {
                 let mut client = TcpStream::connect(addr).await.expect("it listens");
                 let request = b"GET /page HTTP/1.1\r\nhost: localhost\r\n\r\n";

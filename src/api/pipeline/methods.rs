@@ -21,6 +21,8 @@ pub(crate) const LEARNER: Flags = 8;
 pub(crate) const SMALL: Flags = 16;
 /// Every release of etcd's Go client repeats it after `UNAVAILABLE`, whatever the text.
 pub(crate) const RETRIED: Flags = 32;
+/// The call is about the member that receives it, so no other member can answer.
+pub(crate) const OWN: Flags = 64;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Method {
@@ -82,13 +84,13 @@ pub(crate) const METHODS: &[Method] = methods! {
     CLUSTER MemberUpdate Unary [WRITE AUDITED];
     CLUSTER MemberList Unary [RETRIED];
     CLUSTER MemberPromote Unary [WRITE AUDITED];
-    MAINTENANCE Status Unary [LEARNER];
+    MAINTENANCE Status Unary [LEARNER OWN];
     MAINTENANCE Alarm Unary [WRITE AUDITED];
-    MAINTENANCE Defragment Unary [AUDITED];
-    MAINTENANCE Hash Unary [AUDITED];
-    MAINTENANCE HashKV Unary [AUDITED];
-    MAINTENANCE Snapshot ServerStream [AUDITED LEARNER RETRIED];
-    MAINTENANCE MoveLeader Unary [WRITE AUDITED];
+    MAINTENANCE Defragment Unary [AUDITED OWN];
+    MAINTENANCE Hash Unary [AUDITED OWN];
+    MAINTENANCE HashKV Unary [AUDITED OWN];
+    MAINTENANCE Snapshot ServerStream [AUDITED LEARNER RETRIED OWN];
+    MAINTENANCE MoveLeader Unary [WRITE AUDITED OWN];
     MAINTENANCE Downgrade Unary [AUDITED];
     LOCK Lock Unary [LONG];
     LOCK Unlock Unary [WRITE];
@@ -114,10 +116,10 @@ pub(crate) const METHODS: &[Method] = methods! {
     AUTH RoleDelete Unary [WRITE AUDITED] auth::role_delete;
     AUTH RoleGrantPermission Unary [WRITE AUDITED] auth::role_grant_permission;
     AUTH RoleRevokePermission Unary [WRITE AUDITED] auth::role_revoke_permission;
-    HEALTH Check Unary [LEARNER SMALL];
-    HEALTH Watch ServerStream [LEARNER SMALL LONG];
-    REFLECTION ServerReflectionInfo BidiStream [LEARNER SMALL LONG];
-    REFLECTION_ALPHA ServerReflectionInfo BidiStream [LEARNER SMALL LONG];
+    HEALTH Check Unary [LEARNER SMALL OWN];
+    HEALTH Watch ServerStream [LEARNER SMALL LONG OWN];
+    REFLECTION ServerReflectionInfo BidiStream [LEARNER SMALL LONG OWN];
+    REFLECTION_ALPHA ServerReflectionInfo BidiStream [LEARNER SMALL LONG OWN];
 };
 
 #[cfg(test)]

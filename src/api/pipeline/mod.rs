@@ -4,16 +4,23 @@
 //! 2. The `service` reserves memory. Requests that a browser may have sent pass `origin`.
 //! 3. `request_body` assembles the messages.
 //! 4. The `router` finds the call in the table of `methods`, and runs its handler. An `observer`
-//!    reports the call to the metrics, the `audit` log and the `slow_log`. `failover` words a
-//!    refusal so that the client tries another member.
+//!    reports the call to the metrics, the `audit` log and the `slow_log`.
 //! 5. The handler returns a `response_body`. A large one is cancelled after a `stall`.
+//!
+//! At a member that is not ready, a call takes the `diversion` first. If the member lacks what the
+//! call `needs`, the `forwarder` passes the call to a ready voter. Without such a voter, `failover`
+//! refuses the call so that its client tries another member.
 
+mod answer;
 pub(super) mod audit;
 mod compression;
+mod diversion;
 mod failover;
+pub(super) mod forwarder;
 pub(super) mod http_server;
 mod json_lines;
 pub(super) mod methods;
+mod needs;
 pub(super) mod observer;
 pub(super) mod origin;
 mod request_body;

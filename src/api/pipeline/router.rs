@@ -1,32 +1,33 @@
 //! Passes each request of the client port to its handler: gRPC and HTTP share one listener.
 
 use std::convert::Infallible;
-use std::future::Future;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{self, Poll, ready};
+use std::sync::{Arc, Mutex};
+use std::task::{self, Poll};
+use std::time::Duration;
 
 use axum::Router;
-use futures_util::future::BoxFuture;
-use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
-use tokio::time::Sleep;
+use http::{HeaderMap, Request, Response, StatusCode};
+use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::service::Routes;
-use tower::util::Oneshot;
-use tower::{Service, ServiceExt};
+use tower::Service;
 
 use crate::api::etcd::context::{Call, Context};
 use crate::api::etcd::error::to_status;
 use crate::handlers::{Error, Server};
-use crate::net::listener::ClientConnection;
+use crate::net::listener::{Arrival, ClientConnection, ForwardedClient};
 use crate::node::RequestError;
+use crate::os::sync::MutexExt;
 use crate::proto::timeout::{TIMEOUT_HEADER, parse_timeout};
-use crate::telemetry::metrics::Rpcs;
+use crate::telemetry::metrics::{RpcKind, Rpcs};
 
-use super::failover::{Client, Failover};
-use super::methods::{LEARNER, METHODS, Method, WATCH};
+use super::answer::{Answer, MultiplexFuture};
+use super::diversion::{Destination, Diversion};
+use super::failover::{Client, Failover, Retry};
+use super::forwarder::{Forwarder, Upstream};
+use super::methods::{AUDITED, LEARNER, LONG, METHODS, Method, OWN, WATCH};
+use super::needs::Needs;
 use super::observer::{CallLogs, Observer};
 
 /// The target of a request. It is decided once, and all checks and the dispatch follow it.
@@ -64,6 +65,18 @@ struct Shared {
     services: Routes,
     pages: Routes,
     behind_gateway: bool,
+    forwarder: Option<Forwarder>,
+    last_goaway: Arc<Mutex<Option<Instant>>>,
+}
+
+/// What the router knows of a call from its headers and its connection.
+#[derive(Clone, Copy)]
+struct Head {
+    /// The index in [`METHODS`].
+    at: usize,
+    failover: Failover,
+    timeout: Option<Duration>,
+    arrival: Arrival,
 }
 
 impl Multiplexer {
@@ -72,10 +85,20 @@ impl Multiplexer {
         rpcs: Arc<Rpcs>,
         logs: CallLogs,
         services: Routes,
+        forwarder: Option<Forwarder>,
         http: impl FnOnce(Self) -> Router,
     ) -> Self {
         let (context, services, pages) = (Arc::new(context), services.prepare(), Routes::default());
-        let calls = Shared { context, rpcs, logs, services, pages, behind_gateway: true };
+        let calls = Shared {
+            context,
+            rpcs,
+            logs,
+            services,
+            pages,
+            behind_gateway: true,
+            forwarder,
+            last_goaway: Arc::default(),
+        };
         let gateway = Self { shared: Arc::new(calls.clone()) };
         let not_found = || async { (StatusCode::NOT_FOUND, "404 page not found\n") };
         let pages = Routes::from(http(gateway).fallback(not_found)).prepare();
@@ -91,10 +114,15 @@ impl Multiplexer {
         self.shared.context.decode_bytes_max()
     }
 
+    /// When a call last sent its client to another member with a `GOAWAY`.
+    pub(super) fn last_goaway(&self) -> Option<Instant> {
+        *self.shared.last_goaway.locked()
+    }
+
     pub(super) fn serve(
         &self,
         route: Route,
-        mut request: Request<Body>,
+        request: Request<Body>,
         connection: Option<&ClientConnection>,
     ) -> MultiplexFuture {
         let shared = &self.shared;
@@ -105,51 +133,147 @@ impl Multiplexer {
             } else {
                 Answer::refused(unknown_method(request.uri().path()))
             };
-            return MultiplexFuture { observer: None, failover: None, timeout, answer };
+            return MultiplexFuture::new(answer, None, None, timeout);
         };
         let method = &METHODS[at];
         let client_minor = client_minor_version(request.headers());
         shared.rpcs.count_client(client_minor, method.kind);
-        let sinks = (&shared.rpcs, &shared.logs, &shared.context.server);
-        let observer = Some(Observer::begin(sinks, at, &mut request, connection));
-        let answer = match shared.admit(method, request.headers(), connection) {
-            Ok(()) if shared.behind_gateway => {
-                // As in etcd, certificates do not identify users there.
-                let connection = connection.cloned().map(|known| known.with_certificate(None));
-                shared.answer(method, request, connection.as_ref())
-            }
-            Ok(()) => shared.answer(method, request, connection),
-            Err(error) => Answer::refused(to_status(error)),
-        };
+        let forwarded = connection.and_then(ClientConnection::forwarded);
+        let uses_json = shared.behind_gateway || forwarded.is_some_and(|client| client.uses_json);
         let client = match client_minor {
-            _ if shared.behind_gateway => Client::Json,
+            _ if uses_json => Client::Json,
             Some(..6) => Client::OldGo,
-            Some(_) | None => Client::Grpc,
+            Some(_) => Client::Go,
+            None => Client::Grpc,
         };
-        MultiplexFuture { observer, failover: Some(Failover { method, client }), timeout, answer }
+        let failover = Failover { method, client, has_deadline: timeout.is_some() };
+        let arrival = connection.map(|known| known.goaway.arrival()).unwrap_or_default();
+        let head = Head { at, failover, timeout, arrival };
+        if self.server().is_ready() && !shared.audits(method) && head.accept(connection) {
+            return shared.begin(head, request, connection, None);
+        }
+        let deferred = Arc::clone(shared).defer(head, request, connection.cloned());
+        MultiplexFuture::new(Answer::Deferred(Box::pin(deferred)), None, Some(failover), timeout)
+    }
+}
+
+impl Head {
+    /// Whether the call may run, and no `GOAWAY` makes its client repeat it. A probe may run twice,
+    /// and so does not keep the calls that arrived with the probe from being repeated.
+    fn accept(self, connection: Option<&ClientConnection>) -> bool {
+        let method = self.failover.method;
+        let is_probe = method.is(OWN) && method.is(LEARNER) && method.kind == RpcKind::Unary;
+        is_probe || connection.is_none_or(|known| known.goaway.accept(self.arrival))
     }
 }
 
 impl Shared {
+    /// Serves a call that cannot begin at once: the member is not ready, or the audit log needs the
+    /// store.
+    async fn defer(
+        self: Arc<Self>,
+        head: Head,
+        mut request: Request<Body>,
+        connection: Option<ClientConnection>,
+    ) -> Response<Body> {
+        let (server, connection) = (&self.context.server, connection.as_ref());
+        let Failover { method, client, .. } = head.failover;
+        let refusal = match self.divert(head, &mut request, connection).await {
+            Ok(Some(upstream)) => {
+                let client = ForwardedClient {
+                    address: connection.and_then(ClientConnection::address),
+                    certificate_name: connection
+                        .and_then(ClientConnection::certificate_name)
+                        .map(|name| name.to_string()),
+                    uses_json: client == Client::Json,
+                };
+                let stopping = method.is(LONG).then(|| server.health().stopping());
+                return upstream.forward(request, &client, stopping).await;
+            }
+            Ok(None) => None,
+            Err(refusal) => Some(refusal),
+        };
+        let begin = || self.begin(Head { timeout: None, ..head }, request, connection, refusal);
+        let answer = if self.audits(method) {
+            server.handle().store_gate().when_open(begin).await
+        } else {
+            begin()
+        };
+        let Ok(response) = answer.await;
+        response
+    }
+
+    /// The voter that serves the call, or `None` for this member.
+    async fn divert(
+        &self,
+        head: Head,
+        request: &mut Request<Body>,
+        connection: Option<&ClientConnection>,
+    ) -> Result<Option<Upstream>, Status> {
+        let Head { failover, timeout, .. } = head;
+        let is_forwarded = connection.and_then(ClientConnection::forwarded).is_some();
+        let retry = if is_forwarded { Retry::Never } else { failover.retry(request.headers()) };
+        let diversion = Diversion {
+            server: &self.context.server,
+            forwarder: self.forwarder.as_ref().filter(|_| !is_forwarded),
+            method: failover.method,
+            needs: Needs::of(failover.method, request).await?,
+            requires_leader: requires_leader(request.headers()),
+            timeout,
+            fails_over: retry != Retry::Never,
+        };
+        let reason = to_status(match diversion.destination().await {
+            Destination::Here if head.accept(connection) => return Ok(None),
+            Destination::Peer(upstream) if head.accept(connection) => return Ok(Some(upstream)),
+            Destination::Here | Destination::Peer(_) => Error::NotReady,
+            Destination::Elsewhere(reason) => reason,
+            Destination::Nowhere(reason) => return Err(to_status(reason)),
+        });
+        if let (Retry::ByGoAway, Some(connection)) = (retry, connection) {
+            *self.last_goaway.locked() = Some(Instant::now());
+            connection.goaway.send(reason.message()).await;
+        }
+        Err(failover.repeatable(reason))
+    }
+
+    fn audits(&self, method: &Method) -> bool {
+        method.is(AUDITED) && self.logs.audit.is_some()
+    }
+
+    /// Begins to answer a call at this member, with its handler or with the `refusal`.
+    fn begin(
+        &self,
+        Head { at, failover, timeout, .. }: Head,
+        mut request: Request<Body>,
+        connection: Option<&ClientConnection>,
+        refusal: Option<Status>,
+    ) -> MultiplexFuture {
+        let sinks = (&self.rpcs, &self.logs, &self.context.server);
+        let observer = Observer::begin(sinks, at, &mut request, connection);
+        let answer = match refusal.or_else(|| self.admit(failover, connection).err().map(to_status))
+        {
+            Some(refusal) => Answer::refused(refusal),
+            None if failover.client == Client::Json => {
+                // As in etcd, certificates do not identify users there.
+                let connection = connection.cloned().map(ClientConnection::anonymous);
+                self.answer(failover.method, request, connection.as_ref())
+            }
+            None => self.answer(failover.method, request, connection),
+        };
+        MultiplexFuture::new(answer, Some(observer), Some(failover), timeout)
+    }
+
     fn admit(
         &self,
-        method: &Method,
-        headers: &HeaderMap,
+        Failover { method, client, .. }: Failover,
         connection: Option<&ClientConnection>,
     ) -> Result<(), Error> {
-        let server = &self.context.server;
-        let at_gateway = connection.filter(|_| self.behind_gateway);
+        let at_gateway = connection.filter(|_| client == Client::Json);
         let certificate = at_gateway.and_then(ClientConnection::certificate_name);
         if certificate.is_some_and(|name| !name.is_empty())
-            && server.handle().auth().revision().is_some()
+            && self.context.server.handle().auth().revision().is_some()
         {
             return Err(Error::CertificateAtGateway);
-        }
-        if !method.is(LEARNER) {
-            server.admit()?;
-        }
-        if requires_leader(headers) {
-            server.require_leader()?;
         }
         if method.service == WATCH && connection.is_some_and(|one| !one.has_room_for_watches()) {
             return Err(RequestError::TooManyRequests.into());
@@ -187,9 +311,8 @@ impl Service<Request<Body>> for Multiplexer {
     }
 }
 
-fn timeout(headers: &HeaderMap) -> Option<Pin<Box<Sleep>>> {
-    let timeout = headers.get(TIMEOUT_HEADER)?.to_str().ok().and_then(parse_timeout)?;
-    Some(Box::pin(tokio::time::sleep(timeout)))
+fn timeout(headers: &HeaderMap) -> Option<Duration> {
+    headers.get(TIMEOUT_HEADER)?.to_str().ok().and_then(parse_timeout)
 }
 
 /// Whether the client wants an error if there is no leader, so that it can try another member.
@@ -212,87 +335,6 @@ fn unknown_method(path: &str) -> Status {
     } else {
         format!("unknown service {service}")
     })
-}
-
-enum Answer {
-    Handler(BoxFuture<'static, Result<Body, Status>>),
-    /// Boxed, to keep the future of frequent calls small.
-    Routed(Box<Oneshot<Routes, Request<Body>>>),
-}
-
-impl Answer {
-    fn refused(status: Status) -> Self {
-        Self::Handler(Box::pin(std::future::ready(Err(status))))
-    }
-
-    fn routed(
-        routes: &Routes,
-        mut request: Request<Body>,
-        connection: Option<&ClientConnection>,
-    ) -> Self {
-        if let Some(connection) = connection {
-            request.extensions_mut().insert(connection.clone());
-        }
-        Self::Routed(Box::new(routes.clone().oneshot(request)))
-    }
-
-    fn poll(&mut self, cx: &mut task::Context<'_>) -> Poll<Response<Body>> {
-        match self {
-            Self::Handler(answer) => answer.as_mut().poll(cx).map(|answer| match answer {
-                Ok(body) => {
-                    let mut response = Response::new(body);
-                    let grpc = HeaderValue::from_static("application/grpc");
-                    response.headers_mut().insert(CONTENT_TYPE, grpc);
-                    response
-                }
-                Err(status) => status.into_http(),
-            }),
-            Self::Routed(answer) => Pin::new(answer).poll(cx).map(|Ok(response)| response),
-        }
-    }
-}
-
-/// A response of [`Multiplexer`] in progress.
-pub struct MultiplexFuture {
-    observer: Option<Observer>,
-    failover: Option<Failover>,
-    timeout: Option<Pin<Box<Sleep>>>,
-    answer: Answer,
-}
-
-impl Future for MultiplexFuture {
-    type Output = Result<Response<Body>, Infallible>;
-
-    fn poll(self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<Self::Output> {
-        let Self { observer, failover, timeout, answer } = self.get_mut();
-        let answered = match observer {
-            Some(observer) => observer.during(|| answer.poll(cx)),
-            None => answer.poll(cx),
-        };
-        let mut response = match (answered, timeout) {
-            (Poll::Ready(response), _) => response,
-            (Poll::Pending, None) => return Poll::Pending,
-            (Poll::Pending, Some(timeout)) => {
-                ready!(timeout.as_mut().poll(cx));
-                Failover::timed_out(*failover).into_http()
-            }
-        };
-        if let Some(failover) = failover {
-            failover.adapt(&mut response);
-        }
-        Poll::Ready(Ok(match observer.take() {
-            Some(observer) => observer.end(response),
-            None => response,
-        }))
-    }
-}
-
-impl Drop for MultiplexFuture {
-    fn drop(&mut self) {
-        if let Some(observer) = self.observer.take() {
-            observer.cancel();
-        }
-    }
 }
 
 #[cfg(test)]

@@ -25,12 +25,13 @@ use crate::net::budget::{Exhausted, FairBudget, Held};
 use crate::net::listener::{ClientConnection, RequestGuard};
 use crate::telemetry::metrics::{ClientTraffic, Metrics, RequestMetrics, RpcKind};
 
+use super::answer::MultiplexFuture;
 use super::compression::Encoding;
 use super::json_lines::whole_lines;
 use super::methods::{LONG, METHODS, SMALL};
 use super::origin::{self, Names};
 use super::request_body::{Arriving, BodyDelivery, Memory, NO_MEMORY, RequestKind, UntilAnswered};
-use super::router::{MultiplexFuture, Multiplexer, Route};
+use super::router::{Multiplexer, Route};
 
 /// The default budget for each kind of request: enough for all requests of one connection.
 const BUDGET_BYTES: usize = 256 << 20;
@@ -89,7 +90,7 @@ const JSON_STREAMS: [&str; 4] =
 /// Everything that the client port serves, behind the checks. Clones share everything.
 #[derive(Clone)]
 pub struct ClientService {
-    multiplexer: Multiplexer,
+    pub(super) multiplexer: Multiplexer,
     names: Arc<Names>,
     calls: Arc<FairBudget>,
     streams: Arc<FairBudget>,
@@ -141,8 +142,9 @@ impl ClientService {
             Route::Method(at) if METHODS[at].is(SMALL) => NAME_BYTES_MAX,
             _ => self.multiplexer.message_bytes_max(),
         };
-        // A long call may keep its message for days.
-        let mut keeps_message = kind != arrival;
+        // A long call may keep its message for days, and a diverted call for seconds.
+        let mut keeps_message = kind != arrival
+            || (arrival == RequestKind::Single && !self.multiplexer.server().is_ready());
         let delivery = if route == Route::Http {
             BodyDelivery::http(arrival)
         } else {

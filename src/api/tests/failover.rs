@@ -1,8 +1,10 @@
-//! Each passing state of a member, against each kind of call and each generation of Go's client.
+//! Each passing state of a member that reaches no voter, against each kind of call and each
+//! generation of Go's client.
 
 use prost::Message;
 use tonic::codec::Streaming;
 
+use crate::proto::etcdserverpb::watch_client::WatchClient;
 use crate::proto::v3lockpb::LockRequest;
 
 use super::*;
@@ -83,7 +85,7 @@ async fn error_of(node: &TestServer, path: &str, message: &[u8], headers: [&str;
 async fn member_in_a_passing_state_sends_every_client_on() {
     for (state, leads, change) in STATES {
         let node = member(leads).await;
-        node.status.send_modify(|status| change(Arc::make_mut(status)));
+        node.become_unready(change);
         for (path, policy, message) in calls() {
             for headers in ["3.4", "3.5", "3.6"].map(|one| [[one, "true"], [one, "false"]]).concat()
             {
@@ -98,7 +100,7 @@ async fn member_in_a_passing_state_sends_every_client_on() {
 async fn backup_needs_recent_data() {
     for (state, leads, change) in STATES {
         let node = member(leads).await;
-        node.status.send_modify(|status| change(Arc::make_mut(status)));
+        node.become_unready(change);
         let mut maintenance = MaintenanceClient::new(node.client.clone());
         let refusal = maintenance.snapshot(pb::SnapshotRequest {}).await.err();
         let expected = match state {
@@ -120,10 +122,39 @@ async fn member_without_a_leader_says_so_unless_it_starts_or_stops() {
     ];
     for (change, is_retried) in changes {
         let node = member(false).await;
-        node.status.send_modify(|status| change(Arc::make_mut(status)));
+        node.become_unready(change);
         let status = error_of(&node, "/etcdserverpb.Watch/Watch", &[], ["3.6", "true"]).await;
         assert_eq!(Policy::Stream.retries(&status), is_retried, "{status}");
     }
+}
+
+#[tokio::test]
+async fn stream_that_requires_a_leader_waits_for_an_election() {
+    let node = member(false).await;
+    tokio::time::pause();
+    let mut client = WatchClient::new(node.service.clone());
+    let mut request = Request::new(tokio_stream::pending());
+    request.metadata_mut().insert("hasleader", "true".parse().expect("text"));
+    let mut opening = std::pin::pin!(client.watch(request));
+    let early = tokio::time::timeout(Duration::from_millis(500), &mut opening).await;
+    assert!(early.is_err(), "{early:?}");
+    node.status.send_modify(|status| Arc::make_mut(status).leader = NodeId::new(2));
+    opening.await.expect("the stream opens");
+}
+
+#[tokio::test]
+async fn long_write_delays_reads_and_no_probe() {
+    let node = member(true).await;
+    let (mut kv, handle) = (KvClient::new(node.client.clone()), node.handle.clone());
+    let closed = handle.store_gate().close();
+    let mut reading = std::pin::pin!(kv.range(get("k", true)));
+    assert!(tokio::time::timeout(Duration::from_millis(100), &mut reading).await.is_err());
+    let probe = HealthCheckRequest::default();
+    HealthClient::new(node.client.clone()).check(probe).await.expect("a verdict");
+    let mut maintenance = MaintenanceClient::new(node.client.clone());
+    maintenance.status(pb::StatusRequest {}).await.expect("a status");
+    drop(closed);
+    reading.await.expect("the read ends");
 }
 
 #[tokio::test(start_paused = true)]

@@ -79,7 +79,15 @@ impl TestServer {
         let mut config = crate::raft::Configuration::of_voters(NodeId::new(2));
         config.learners.extend(NodeId::new(1));
         self.handle.member_registry().set(&config);
-        self.status.send_modify(|status| Arc::make_mut(status).learner = true);
+        self.become_unready(|status| status.learner = true);
+    }
+
+    fn become_unready(&self, change: fn(&mut node::Status)) {
+        self.status.send_modify(|status| {
+            let status = Arc::make_mut(status);
+            status.ready = false;
+            change(status);
+        });
     }
 }
 
@@ -172,6 +180,7 @@ async fn drive(
                 let command = kv::Envelope::decode(&data).expect("encoded by the handle");
                 let mut machine = machine.write_locked();
                 let answer = machine.apply_and_answer(kv::LogPosition { term: 5, index }, command);
+                machine.compact_step(0);
                 drop(reply.send(Ok(Applied {
                     answer,
                     index: Index(index),

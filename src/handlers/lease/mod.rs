@@ -120,7 +120,6 @@ impl Server {
         lease: LeaseId,
         wants_keys: bool,
     ) -> Result<LeaseDetails, Error> {
-        self.wait_for_start().await?;
         let _ = self.authorize(caller, Access::Anything).await?;
         let answer = self.leases.request(LeaseRequest { lease, keep_alive: false }).await?;
         let time = answer.received().await?;

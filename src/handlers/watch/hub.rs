@@ -49,6 +49,8 @@ struct Shared {
 struct State {
     synced: Synced,
     streams_opened: u64,
+    /// The streams end at the next look at the member.
+    is_stopping: bool,
     stopped: bool,
 }
 
@@ -169,11 +171,16 @@ impl Hub {
         self.shared.source.readers.release(now);
     }
 
+    pub(in super::super) fn end_streams(&self) {
+        self.shared.state.locked().is_stopping = true;
+    }
+
     fn look_at_member(&self, led: &mut Instant) {
         self.release_history(Instant::now());
         let status = self.handle().status();
         let leaderless = is_leaderless(&status, led);
-        let ends_all = if status.shutting_down {
+        let mut state = self.shared.state.locked();
+        let ends_all = if state.is_stopping {
             Some(RequestError::Stopped.into())
         } else if status.halted_before.is_some() {
             Some(RequestError::ApplyHalted.into())
@@ -184,10 +191,9 @@ impl Hub {
             let lacks_leader = leaderless && stream.requires_leader;
             ends_all.or(lacks_leader.then_some(RequestError::NoLeader.into()))
         };
-        let mut state = self.shared.state.locked();
         let told = state.synced.revision();
         state.synced.end_denied(self.handle(), told);
-        state.stopped |= status.shutting_down;
+        state.stopped = state.is_stopping;
         if ends_all.is_none() && !leaderless {
             // Skips the scan: there may be very many streams, and none has to end.
             return;

@@ -4,9 +4,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use serde::{Deserialize, Serialize};
+
 use crate::net::budget::Share;
 use crate::net::tls::PresentedCertificate;
 
+use super::goaway::GoAway;
 use super::traffic::Traffic;
 
 /// How much a client may send on one stream before its handler reads it.
@@ -29,6 +32,18 @@ pub struct ClientConnection {
     pub(crate) traffic: Traffic,
     certificate: Option<PresentedCertificate>,
     address: Option<SocketAddr>,
+    pub(crate) goaway: Arc<GoAway>,
+    /// Set if the connection is another member's tunnel.
+    forwarded: Option<Arc<ForwardedClient>>,
+}
+
+/// What a member that forwards a call knows about the call's client.
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub(crate) struct ForwardedClient {
+    pub(crate) address: Option<SocketAddr>,
+    /// See [`ClientConnection::certificate_name`].
+    pub(crate) certificate_name: Option<String>,
+    pub(crate) uses_json: bool,
 }
 
 impl Default for ClientConnection {
@@ -48,6 +63,8 @@ impl ClientConnection {
             traffic: Traffic::default(),
             certificate: None,
             address: None,
+            goaway: Arc::default(),
+            forwarded: None,
         }
     }
 
@@ -63,6 +80,20 @@ impl ClientConnection {
         Self { certificate, ..self }
     }
 
+    /// This tunnel, as the connection of `client`.
+    pub(crate) fn on_behalf_of(self, client: ForwardedClient) -> Self {
+        Self { address: client.address, forwarded: Some(Arc::new(client)), ..self }
+    }
+
+    pub(crate) fn forwarded(&self) -> Option<&ForwardedClient> {
+        self.forwarded.as_deref()
+    }
+
+    /// The same connection, on which no certificate identifies a user.
+    pub(crate) fn anonymous(self) -> Self {
+        Self { certificate: None, forwarded: None, ..self }
+    }
+
     /// The client's address, if it is known.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
         self.address
@@ -71,6 +102,9 @@ impl ClientConnection {
     /// The common name in the client's verified certificate, if it has presented one. Empty if the
     /// certificate has none.
     pub(crate) fn certificate_name(&self) -> Option<Arc<str>> {
+        if let Some(client) = &self.forwarded {
+            return client.certificate_name.as_deref().map(Arc::from);
+        }
         let certificate = self.certificate.as_ref()?.get()?;
         Some(certificate.common_name().cloned().unwrap_or_default())
     }

@@ -99,7 +99,7 @@ pub(super) struct FrameFilter {
     headers: Option<(Head, Head)>,
     block: Vec<u8>,
     authority: AuthorityFilter,
-    newest_stream: u32,
+    pub(super) newest_stream: u32,
     request_price: i64,
     credit: i64,
     /// The length of all DATA frames so far.

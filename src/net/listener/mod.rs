@@ -8,6 +8,7 @@
 //!    `frame_filter`, and `flood_control` slows a connection that the filter finds abusive.
 //! 5. The `timers` follow its `traffic`, and spare a client that is merely slow.
 //! 6. If memory runs out, `shedding` closes the connections that hold the most.
+//! 7. A member that cannot serve sends its client to another member with a `goaway`.
 
 mod accept;
 mod authority;
@@ -17,6 +18,7 @@ mod connections;
 mod descriptors;
 mod flood_control;
 mod frame_filter;
+mod goaway;
 mod port_log;
 mod shedding;
 mod socket;
@@ -25,11 +27,12 @@ mod tls_stream;
 mod traffic;
 
 pub(crate) use accept::{Incoming, IntakeLimits, listen, remote_addr};
-pub(crate) use client_connection::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
+pub(crate) use client_connection::{CONNECTION_WINDOW_BYTES, ForwardedClient, STREAM_WINDOW_BYTES};
 pub use client_connection::{ClientConnection, RequestGuard};
 pub(crate) use connection::Connection;
 pub(crate) use connections::{ConnectionSlot, Connections};
 pub(crate) use descriptors::{ConnectionLimits, raise_descriptor_limit};
+pub(crate) use goaway::Arrival;
 pub(crate) use shedding::Shortage;
 pub(crate) use socket::{Encryption, Socket};
 pub(crate) use timers::{PING_INTERVAL, StallTimer};

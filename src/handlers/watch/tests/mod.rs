@@ -50,6 +50,7 @@ impl Member {
         let mut machine = self.machine.write().expect("no test panics with it");
         let index = machine.applied() + 1;
         let revision = machine.apply(LogPosition { term: 1, index }, command).expect("it is valid");
+        machine.compact_step(0);
         drop(machine);
         self.revisions.send_replace(revision);
         revision
@@ -510,13 +511,13 @@ async fn streams_end_on_shutdown_or_loss_of_a_required_leader() {
     let member = member();
     let mut patient = member.open();
     let mut led = member.server.watch(true).expect("there is a leader");
-    member.change(|status| status.leader = None);
+    // The begin of a stop ends no stream: the leadership transfer comes first.
+    member.change(|status| (status.leader, status.shutting_down) = (None, true));
     let end = tokio::time::timeout(TIMEOUT, led.next()).await.expect("it ends");
     assert_eq!(end.expect_err("no leader"), Error::Request(RequestError::NoLeader));
-    assert!(member.server.watch(true).is_err());
     patient.create(&from("a", "", 0));
     created(&mut patient).await;
-    member.change(|status| status.shutting_down = true);
+    member.server.end_streams();
     let end = tokio::time::timeout(TIMEOUT, patient.next()).await.expect("it ends");
     assert_eq!(end.expect_err("it stops"), Error::Request(RequestError::Stopped));
     assert!(member.server.watch(false).is_err());

@@ -1,7 +1,7 @@
 //! One accepted connection, as hyper reads and writes it.
 //!
 //! It adds what hyper lacks: timeouts for the first bytes and for a client that does not read or
-//! reply, a way to close the connection from outside, and the `frame_filter`.
+//! reply, a way to close the connection from outside, the `frame_filter`, and the `goaway`.
 
 use std::io::{self, IoSlice};
 use std::mem;
@@ -17,13 +17,15 @@ use tokio::net::TcpStream;
 use tokio::time::Sleep;
 use tonic::transport::server::Connected;
 
+use crate::net::tunnel::Tunnel;
+
 use super::connections::ConnectionSlot;
 use super::flood_control::FloodControl;
 use super::frame_filter::{FrameFilter, PREFACE};
 use super::timers::{PingLimit, PingTimer, StallTimer};
 use super::traffic::{Close, Direction, Traffic};
 
-/// Plain TCP, or TLS.
+/// Plain TCP, TLS, or another member's tunnel.
 pub(super) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {
     /// None until a TLS handshake is over.
     fn socket(&self) -> Option<&TcpStream>;
@@ -32,6 +34,12 @@ pub(super) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {
 impl ByteStream for TcpStream {
     fn socket(&self) -> Option<&TcpStream> {
         Some(self)
+    }
+}
+
+impl ByteStream for Tunnel {
+    fn socket(&self) -> Option<&TcpStream> {
+        None
     }
 }
 
@@ -83,6 +91,8 @@ pub struct Connection<I> {
     unread: Option<StallTimer>,
     /// Whether a flush waits for the socket, which happens only with TLS.
     is_flushing: bool,
+    /// Whether a `GOAWAY` is begun, so that nothing else may be written.
+    is_within_goaway: bool,
     ping: Option<PingTimer>,
     timeouts: Timeouts,
     /// Whether its failure was counted.
@@ -148,6 +158,7 @@ impl<I> Connection<I> {
             read_pause: None,
             unread: None,
             is_flushing: false,
+            is_within_goaway: false,
             ping: None,
             timeouts,
             has_failed: false,
@@ -253,6 +264,7 @@ impl<I> Connection<I> {
     fn filter<'b>(&mut self, mut bytes: &'b [u8]) -> io::Result<&'b [u8]> {
         let Some(filter) = &mut self.filter else { unreachable!("HTTP/1 is not filtered") };
         let filtered = filter.filter(&mut bytes, self.slot.client_connection().requests());
+        self.slot.client_connection().goaway.set_newest_stream(filter.newest_stream);
         self.slot.traffic().set_body_arrived(filter.data_bytes);
         self.filtered = filtered.map_err(|error| self.fail(error))?.into();
         Ok(bytes)
@@ -343,6 +355,25 @@ impl<I> Connection<I> {
         self.or_end(polled, cx)
     }
 
+    /// Writes the `GOAWAY`, if a call has asked for one. To be called only between two frames.
+    fn poll_goaway(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while let Some(rest) = self.slot.client_connection().goaway.unwritten() {
+            self.is_within_goaway = true;
+            let polled = Pin::new(&mut self.stream).poll_write(cx, rest);
+            match ready!(self.written(polled, cx))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                bytes => self.slot.client_connection().goaway.advance(bytes),
+            }
+        }
+        self.is_within_goaway = false;
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_may_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.slot.check()?;
+        if self.is_within_goaway { self.poll_goaway(cx) } else { Poll::Ready(Ok(())) }
+    }
+
     /// Records the result of a flush or a shutdown, and returns it.
     fn flushed(
         &mut self,
@@ -411,7 +442,7 @@ impl<I: Unpin> AsyncWrite for Connection<I> {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.slot.check()?;
+        ready!(self.poll_may_write(cx))?;
         let polled = Pin::new(&mut self.stream).poll_write(cx, bytes);
         self.written(polled, cx)
     }
@@ -421,7 +452,7 @@ impl<I: Unpin> AsyncWrite for Connection<I> {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.slot.check()?;
+        ready!(self.poll_may_write(cx))?;
         let polled = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
         self.written(polled, cx)
     }
@@ -434,6 +465,9 @@ impl<I: Unpin> AsyncWrite for Connection<I> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // h2 flushes whenever its task runs, and only after whole frames.
+        self.slot.client_connection().goaway.register_writer(cx);
+        ready!(self.poll_goaway(cx))?;
         let polled = Pin::new(&mut self.stream).poll_flush(cx);
         self.flushed(polled, cx)
     }

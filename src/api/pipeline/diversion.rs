@@ -1,0 +1,96 @@
+//! Decides where a call is served that reaches a member which is not ready (ADR 51).
+//!
+//! The decision comes before the call has any effect.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout_at};
+
+use crate::handlers::{Error, Server};
+
+use super::forwarder::{Forwarder, Upstream};
+use super::methods::{LEARNER, Method};
+use super::needs::Needs;
+
+pub(super) enum Destination {
+    Here,
+    Peer(Upstream),
+    /// The client has to find another member.
+    Elsewhere(Error),
+    /// Another member would probably refuse the call too.
+    Nowhere(Error),
+}
+
+/// One call at a member that is not ready.
+pub(super) struct Diversion<'a> {
+    pub(super) server: &'a Server,
+    /// `None` before the member has a node, and for a call that was forwarded to this member.
+    pub(super) forwarder: Option<&'a Forwarder>,
+    pub(super) method: &'static Method,
+    pub(super) needs: Needs,
+    pub(super) requires_leader: bool,
+    /// The time until the call's deadline.
+    pub(super) timeout: Option<Duration>,
+    /// Whether the client's library repeats the call at another member by itself.
+    pub(super) fails_over: bool,
+}
+
+impl Diversion<'_> {
+    pub(super) async fn destination(self) -> Destination {
+        if self.needs == Needs::ThisMember || !self.server.is_in_passing_state() {
+            return self.admit().await.map_or_else(Destination::Nowhere, |()| Destination::Here);
+        }
+        let forwarder = self.forwarder.filter(|_| self.needs != Needs::OwnQuorum);
+        // A read of the own store goes there too, so that a client sees its forwarded writes.
+        if let Some(upstream) = forwarder.and_then(Forwarder::upstream) {
+            return Destination::Peer(upstream);
+        }
+        // The other half of the time is for the client's next member.
+        let limit = self.timeout.and_then(|timeout| Instant::now().checked_add(timeout / 2));
+        let refusal = match until(limit.filter(|_| self.fails_over), self.catch_up()).await {
+            Some(Ok(())) => return Destination::Here,
+            Some(Err(refusal)) => refusal,
+            None => Error::NotReady,
+        };
+        if let Some(forwarder) = forwarder
+            && let Some(Some(upstream)) = until(limit, forwarder.search()).await
+        {
+            return Destination::Peer(upstream);
+        }
+        if self.server.is_ready() { Destination::Here } else { Destination::Elsewhere(refusal) }
+    }
+
+    async fn admit(&self) -> Result<(), Error> {
+        if !self.method.is(LEARNER) {
+            self.server.admit()?;
+        }
+        if self.requires_leader {
+            self.server.wait_for_leader().await?;
+        }
+        Ok(())
+    }
+
+    /// Waits for a member that will probably have what the call needs in a moment.
+    async fn catch_up(&self) -> Result<(), Error> {
+        match self.needs {
+            Needs::ThisMember | Needs::Membership => self.admit().await,
+            Needs::Data => {
+                self.server.refuse_without_recent_data()?;
+                self.admit().await
+            }
+            Needs::Quorum | Needs::OwnQuorum => {
+                self.server.admit()?;
+                self.admit().await?;
+                self.server.wait_for_start().await
+            }
+        }
+    }
+}
+
+/// `None` if `work` has not ended by the `limit`.
+async fn until<T>(limit: Option<Instant>, work: impl Future<Output = T>) -> Option<T> {
+    match limit {
+        Some(limit) => timeout_at(limit, work).await.ok(),
+        None => Some(work.await),
+    }
+}

@@ -1,0 +1,250 @@
+//! Passes calls to a ready voter while this member is in a passing state (ADR 51).
+//!
+//! The calls share one tunnel to the voter's client port, so the voter authenticates, limits,
+//! counts and logs them like its own. The voter's health service says when to look for another
+//! voter. A tunnel exists only once a call has needed it, and closes after its last call.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use futures_util::future::{BoxFuture, TryFutureExt};
+use futures_util::stream::{self, FuturesUnordered, StreamExt};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, ORIGIN};
+use http::{HeaderMap, HeaderValue, Request, Response};
+use http_body::Body as _;
+use http_body_util::{BodyExt, StreamBody};
+use hyper_util::rt::TokioIo;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tonic::Streaming;
+use tonic::body::Body;
+use tonic::transport::{Channel, Endpoint};
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_client::HealthClient;
+use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
+use tower::{BoxError, ServiceExt, service_fn};
+use tracing::{debug, info};
+
+use crate::api::etcd::error::to_status;
+use crate::handlers::Server;
+use crate::net::backoff::Backoff;
+use crate::net::listener::ForwardedClient;
+use crate::net::tunnel::Tunnel;
+use crate::node::RequestError;
+use crate::proto::frame::MessageCounter;
+use crate::proto::timeout::TIMEOUT_HEADER;
+use crate::raft::NodeId;
+
+use super::response_body::trailers;
+
+/// A [`ForwardedClient`] in JSON and base64. The header counts only inside a tunnel.
+const CLIENT_HEADER: &str = "raft-forwarded-client";
+
+/// Calls wait for a search only this long after its start: enough for a dial and an election. So a
+/// member that is cut off delays only its first calls.
+const SEARCH_WAIT: Duration = Duration::from_secs(2);
+
+/// How often the forwarder looks at this member's state, and at the list of peers.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+const REDIAL_MIN: Duration = Duration::from_millis(10);
+const REDIAL_MAX: Duration = Duration::from_millis(500);
+
+/// The responses that clients have not read yet: of one call, and of all calls in a tunnel.
+const STREAM_WINDOW_BYTES: u32 = 64 << 10;
+const TUNNEL_WINDOW_BYTES: u32 = 64 << 20;
+
+/// Opens connections to the client ports of other members.
+pub(crate) trait Tunnels: Send + Sync {
+    fn peers(&self) -> Vec<NodeId>;
+
+    fn open(&self, peer: NodeId) -> BoxFuture<'static, io::Result<Tunnel>>;
+}
+
+/// Clones share the state.
+#[derive(Clone, Default)]
+pub(crate) struct Forwarder(watch::Sender<State>);
+
+#[derive(Default)]
+enum State {
+    #[default]
+    Idle,
+    Searching {
+        since: Instant,
+    },
+    Connected(Upstream),
+}
+
+impl Forwarder {
+    /// The voter that takes calls now.
+    pub(super) fn upstream(&self) -> Option<Upstream> {
+        match &*self.0.borrow() {
+            State::Connected(upstream) => Some(upstream.clone()),
+            State::Idle | State::Searching { .. } => None,
+        }
+    }
+
+    /// Waits for a ready voter. `None` if none is reached, or if this member needs none any more.
+    pub(super) async fn search(&self) -> Option<Upstream> {
+        let mut began = Instant::now();
+        self.0.send_if_modified(|state| match state {
+            State::Idle => {
+                *state = State::Searching { since: began };
+                true
+            }
+            State::Searching { since } => {
+                began = *since;
+                false
+            }
+            State::Connected(_) => false,
+        });
+        let mut states = self.0.subscribe();
+        let ended = states.wait_for(|state| !matches!(state, State::Searching { .. }));
+        drop(timeout_at(began + SEARCH_WAIT, ended).await);
+        self.upstream()
+    }
+
+    /// Keeps a tunnel from the first search to the end of the passing state. Never returns.
+    pub(crate) async fn run(self, server: Server, tunnels: Arc<dyn Tunnels>) {
+        loop {
+            drop(self.0.subscribe().wait_for(|state| !matches!(state, State::Idle)).await);
+            let recovered = async {
+                while server.is_in_passing_state() {
+                    sleep(POLL_INTERVAL).await;
+                }
+            };
+            tokio::select! {
+                () = recovered => {}
+                () = self.follow_ready_voters(&tunnels) => {}
+            }
+            self.0.send_replace(State::Idle);
+        }
+    }
+
+    async fn follow_ready_voters(&self, tunnels: &Arc<dyn Tunnels>) {
+        loop {
+            let ReadyVoter { id, channel, mut health } = first_ready_voter(tunnels).await;
+            info!(to = id.get(), "forwarding the calls of clients until this member can serve");
+            self.0.send_replace(State::Connected(Upstream(channel)));
+            // The health service sends only changes.
+            drop(health.message().await);
+            self.0.send_replace(State::Searching { since: Instant::now() });
+        }
+    }
+}
+
+struct ReadyVoter {
+    id: NodeId,
+    channel: Channel,
+    health: Streaming<HealthCheckResponse>,
+}
+
+/// Tries all peers at once, so that the nearest wins. A learner accepts no tunnel.
+async fn first_ready_voter(tunnels: &Arc<dyn Tunnels>) -> ReadyVoter {
+    loop {
+        let peers = tunnels.peers();
+        let attempts: FuturesUnordered<_> = peers.iter().map(|id| redial(tunnels, *id)).collect();
+        let mut attempts = attempts.chain(stream::pending());
+        while peers == tunnels.peers() {
+            if let Ok(Some(voter)) = timeout(POLL_INTERVAL, attempts.next()).await {
+                return voter;
+            }
+        }
+    }
+}
+
+async fn redial(tunnels: &Arc<dyn Tunnels>, id: NodeId) -> ReadyVoter {
+    let mut backoff = Backoff::new(REDIAL_MIN, REDIAL_MAX);
+    loop {
+        match dial_until_ready(Arc::clone(tunnels), id).await {
+            Ok(voter) => return voter,
+            Err(error) => debug!(peer = id.get(), %error, "no tunnel"),
+        }
+        sleep(backoff.wait()).await;
+    }
+}
+
+async fn dial_until_ready(tunnels: Arc<dyn Tunnels>, id: NodeId) -> Result<ReadyVoter, BoxError> {
+    let channel = Endpoint::from_static("http://localhost")
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(TUNNEL_WINDOW_BYTES)
+        .connect_with_connector_lazy(service_fn(move |_| tunnels.open(id).map_ok(TokioIo::new)));
+    let request = HealthCheckRequest { service: "ready".to_owned() };
+    let mut health = HealthClient::new(channel.clone()).watch(request).await?.into_inner();
+    while let Some(response) = health.message().await? {
+        if response.status() == ServingStatus::Serving {
+            return Ok(ReadyVoter { id, channel, health });
+        }
+    }
+    Err("the peer stops".into())
+}
+
+/// The client of a call that came through a tunnel. The forwarder's own calls name none.
+pub(super) fn client_of(headers: &HeaderMap) -> ForwardedClient {
+    let json = headers.get(CLIENT_HEADER).and_then(|value| BASE64_STANDARD.decode(value).ok());
+    json.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()
+}
+
+/// A tunnel to a ready voter.
+#[derive(Clone)]
+pub(super) struct Upstream(Channel);
+
+impl Upstream {
+    /// Serves `request` at the voter. A long call gets `stopping`, and ends when that becomes true.
+    pub(super) async fn forward(
+        self,
+        mut request: Request<Body>,
+        client: &ForwardedClient,
+        mut stopping: Option<watch::Receiver<bool>>,
+    ) -> Response<Body> {
+        request.extensions_mut().clear();
+        let headers = request.headers_mut();
+        // This member has checked the origin, has decompressed the body, and keeps the deadline.
+        for name in [HOST.as_str(), ORIGIN.as_str(), CONTENT_LENGTH.as_str()] {
+            headers.remove(name);
+        }
+        headers.remove(TIMEOUT_HEADER);
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        let client = BASE64_STANDARD.encode(serde_json::to_vec(client).expect("plain values"));
+        headers.insert(CLIENT_HEADER, client.try_into().expect("base64 is ASCII"));
+        let response = tokio::select! {
+            response = self.0.oneshot(request) => response.or(Err(RequestError::ConnectionLost)),
+            () = stop(&mut stopping) => Err(RequestError::Stopped),
+        };
+        match response {
+            Ok(response) if response.body().is_end_stream() => response,
+            Ok(response) => response.map(|body| relay(body, stopping)),
+            Err(error) => to_status(error).into_http(),
+        }
+    }
+}
+
+async fn stop(stopping: &mut Option<watch::Receiver<bool>>) {
+    match stopping {
+        Some(stopping) => drop(stopping.wait_for(|is_stopping| *is_stopping).await),
+        None => std::future::pending().await,
+    }
+}
+
+/// The voter's `body`, which ends with a status even if the tunnel breaks or this member stops.
+fn relay(body: Body, stopping: Option<watch::Receiver<bool>>) -> Body {
+    let frames = stream::unfold(Some((body, stopping, MessageCounter::default())), |state| async {
+        let (mut body, mut stopping, mut messages) = state?;
+        let frame = tokio::select! {
+            frame = body.frame() => frame?.or(Err(RequestError::ConnectionLost)),
+            () = stop(&mut stopping), if messages.is_between_messages() => {
+                Err(RequestError::Stopped)
+            }
+        };
+        Some(match frame {
+            Ok(frame) => {
+                messages.take(frame.data_ref().map_or(&[], |data| data));
+                (Ok(frame), Some((body, stopping, messages)))
+            }
+            Err(error) => (trailers(&to_status(error)), None),
+        })
+    });
+    Body::new(StreamBody::new(frames.fuse()))
+}

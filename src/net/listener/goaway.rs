@@ -1,0 +1,127 @@
+//! Takes a connection out of its client's rotation, with an HTTP/2 `GOAWAY` (RFC 9113, §6.8).
+//!
+//! The frame names the last stream that may have had an effect, and gRPC's libraries send all
+//! later calls again on another connection. hyper can only name the last stream that has arrived,
+//! so the [`Connection`](super::Connection) writes this frame itself.
+//!
+//! A client repeats writes on the frame's word. So every call must pass [`GoAway::accept`] before
+//! it has an effect.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::task::Context;
+
+use bytes::BufMut;
+use futures_util::task::AtomicWaker;
+use tokio::sync::watch;
+
+const FRAME_TYPE: u8 = 7;
+const NO_ERROR: u32 = 0;
+
+/// A stream's id has 31 bits. With this bit, `last_accepted` is above all ids, and so final.
+const FINAL: u32 = 1 << 31;
+
+/// An upper bound of a call's stream id, which hyper does not reveal.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Arrival(u32);
+
+/// The state that a connection shares with its calls.
+#[derive(Debug, Default)]
+pub(crate) struct GoAway {
+    newest_stream: AtomicU32,
+    last_accepted: AtomicU32,
+    frame: OnceLock<Frame>,
+    writer: AtomicWaker,
+}
+
+#[derive(Debug)]
+struct Frame {
+    bytes: Vec<u8>,
+    written_bytes: watch::Sender<usize>,
+}
+
+// The waker and the channel hold nothing that a panic could leave half changed.
+impl std::panic::RefUnwindSafe for GoAway {}
+
+impl GoAway {
+    /// To be called before hyper reads the stream's headers.
+    pub(super) fn set_newest_stream(&self, id: u32) {
+        self.newest_stream.store(id, Ordering::Release);
+    }
+
+    /// The bound for all calls that have arrived so far.
+    pub(crate) fn arrival(&self) -> Arrival {
+        Arrival(self.newest_stream.load(Ordering::Acquire))
+    }
+
+    /// Whether the call may run. False if the frame may tell the client to repeat the call.
+    pub(crate) fn accept(&self, Arrival(stream): Arrival) -> bool {
+        let last = self.last_accepted.fetch_max(stream, Ordering::AcqRel);
+        last < FINAL || stream <= last - FINAL
+    }
+
+    /// Sends the frame, unless another call has. Waits until the frame is written, because a client
+    /// that reads a call's status first does not repeat that call.
+    pub(crate) async fn send(&self, reason: &str) {
+        let last_stream = self.last_accepted.fetch_or(FINAL, Ordering::AcqRel) & !FINAL;
+        let frame = self.frame.get_or_init(|| Frame {
+            bytes: encode(last_stream, reason),
+            written_bytes: watch::Sender::new(0),
+        });
+        self.writer.wake();
+        let mut written = frame.written_bytes.subscribe();
+        drop(written.wait_for(|bytes| *bytes == frame.bytes.len()).await);
+    }
+
+    /// Wakes the task of `cx` when there is a frame to write.
+    pub(super) fn register_writer(&self, cx: &Context<'_>) {
+        self.writer.register(cx.waker());
+    }
+
+    /// The part of the frame that is not written yet, if there is such a part.
+    pub(super) fn unwritten(&self) -> Option<&[u8]> {
+        let frame = self.frame.get()?;
+        Some(&frame.bytes[*frame.written_bytes.borrow()..]).filter(|rest| !rest.is_empty())
+    }
+
+    pub(super) fn advance(&self, bytes: usize) {
+        if let Some(frame) = self.frame.get() {
+            frame.written_bytes.send_modify(|written| *written += bytes);
+        }
+    }
+}
+
+fn encode(last_stream: u32, reason: &str) -> Vec<u8> {
+    let payload = [&last_stream.to_be_bytes(), &NO_ERROR.to_be_bytes(), reason.as_bytes()].concat();
+    let (flags, stream) = (0, 0);
+    let mut frame = Vec::new();
+    frame.put_uint(payload.len() as u64, 3);
+    frame.put_slice(&[FRAME_TYPE, flags]);
+    frame.put_u32(stream);
+    frame.put_slice(&payload);
+    frame
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn no_call_above_the_last_stream_runs() {
+        let goaway = GoAway::default();
+        assert!(goaway.accept(Arrival(5)));
+        let mut sending = pin!(goaway.send("why"));
+        assert_eq!(sending.as_mut().now_or_never(), None);
+        assert!(goaway.accept(Arrival(3)) && goaway.accept(Arrival(5)));
+        assert!(!goaway.accept(Arrival(7)) && !goaway.accept(Arrival(7)));
+        assert_eq!(goaway.unwritten().unwrap(), b"\0\0\x0b\x07\0\0\0\0\0\0\0\0\x05\0\0\0\0why");
+        goaway.advance(19);
+        assert_eq!(sending.as_mut().now_or_never(), None);
+        goaway.advance(1);
+        assert_eq!((sending.now_or_never(), goaway.unwritten()), (Some(()), None));
+    }
+}

@@ -1,0 +1,98 @@
+//! `raft.v1.Tunnel`: a connection from one member to the client port of another (ADR 51).
+//!
+//! The callee believes what the caller says about its clients. So only a member that has proven
+//! its id gets a tunnel, and the tunnel ends with that member's removal. Each tunnel has a TCP
+//! connection of its own, so that no client delays a heartbeat.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::net::tunnel::{self, Tunnel};
+use crate::proto::raft::tunnel_client::TunnelClient;
+use crate::proto::raft::{TunnelFrame, tunnel_server};
+use crate::raft::types::NodeId;
+
+use super::decode::Decoder;
+use super::peers::{Peer, Peers};
+use super::server::{Service, connection_of, first};
+use super::{Inbox, WINDOW_TIMEOUT, dial, metadata};
+
+/// How often a tunnel checks that its peer is still reached.
+const CONTACT_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(crate) struct TunnelService<I> {
+    pub(super) peers: Arc<Peers>,
+    pub(super) callers: Service<I, ()>,
+    /// Leads to the client port.
+    pub(super) accepted: mpsc::Sender<Tunnel>,
+}
+
+#[tonic::async_trait]
+impl<I: Inbox> tunnel_server::Tunnel for TunnelService<I> {
+    type OpenStream = BoxStream<'static, Result<TunnelFrame, Status>>;
+
+    async fn open(
+        &self,
+        request: Request<Streaming<TunnelFrame>>,
+    ) -> Result<Response<Self::OpenStream>, Status> {
+        let (metadata, extensions, mut frames) = request.into_parts();
+        let (connection, hello) = (connection_of(&extensions), first(&mut frames).await?);
+        let peer = self.callers.proven_member(&connection, &metadata, hello.route.as_ref())?;
+        let route = Some(self.peers.route(peer.id));
+        let (writer, outbound) = tunnel::outbound();
+        let end = tunnel::end(inbound(&self.peers, peer, frames), writer);
+        self.accepted.try_send(end).or(Err(Status::unavailable("no tunnel is accepted now")))?;
+        let member_stream = connection.member_streams.begin();
+        Ok(Response::new(Box::pin(outbound.map(move |data| {
+            let _protects_from_eviction = &member_stream;
+            Ok(TunnelFrame { route, data })
+        }))))
+    }
+}
+
+/// Opens a tunnel to `member`. The control lane must be connected, because that lane has checked
+/// the data directory of the host at the member's address.
+pub(super) async fn open(peers: &Peers, member: NodeId) -> io::Result<Tunnel> {
+    let config = &peers.config;
+    let peer = peers.peer(member).filter(|peer| peer.is_connected());
+    let peer = peer.ok_or(io::ErrorKind::NotConnected)?;
+    let endpoint = dial::endpoint(config, peer.addr().ok_or(io::ErrorKind::NotConnected)?);
+    let endpoint = endpoint.map_err(io::Error::other)?.keep_alive_timeout(WINDOW_TIMEOUT);
+    let dialer = config.dialer.to_member(member.get());
+    let channel = dialer.connect(&endpoint, config.dial_timeout).await.map_err(io::Error::other)?;
+    let route = Some(peers.route(member));
+    let (writer, outbound) = tunnel::outbound();
+    let frames = stream::iter([Bytes::new()]).chain(outbound);
+    let request = metadata::signed(frames.map(move |data| TunnelFrame { route, data }), config);
+    let response = timeout(config.dial_timeout, TunnelClient::new(channel).open(request)).await?;
+    let frames = response.map_err(io::Error::other)?.into_inner();
+    Ok(tunnel::end(inbound(peers, peer, frames), writer))
+}
+
+/// The bytes in the `frames` of `peer`. They end when the control lanes lose the peer: a ping on
+/// the tunnel's own connection would wait behind its data.
+fn inbound(
+    peers: &Peers,
+    peer: Arc<Peer>,
+    frames: Streaming<TunnelFrame>,
+) -> BoxStream<'static, io::Result<Bytes>> {
+    let decoder = Decoder { cluster: peers.config.cluster, me: peers.config.me, peer: peer.id };
+    let loss = async move {
+        while peer.is_reached() && !peer.is_removed() {
+            sleep(CONTACT_INTERVAL).await;
+        }
+    };
+    let data = move |frame: Result<TunnelFrame, Status>| {
+        let TunnelFrame { route, data } = frame.map_err(io::Error::other)?;
+        decoder.admit(route.as_ref()).map_err(io::Error::other)?;
+        Ok(data)
+    };
+    frames.map(data).take_until(loss).boxed()
+}

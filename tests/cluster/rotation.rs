@@ -1,0 +1,179 @@
+//! The clients of a member that cannot serve. `tests/clients/walk_rotation.py` does the same with
+//! published libraries.
+
+use std::process::Command;
+
+use bytes::Bytes;
+use harness::link::Way;
+use harness::steps::kv::{put, range, refused};
+use harness::steps::tls::{run, started};
+use harness::steps::users::{PUT, call, done, login, with_users};
+use harness::steps::watches;
+use harness::tls::Files;
+use harness::{Cluster, Options, PATIENCE, eventually};
+use raft_node::proto::etcdserverpb as pb;
+use raft_node::proto::etcdserverpb::auth_client::AuthClient;
+use raft_node::proto::raft::tunnel_client::TunnelClient;
+use raft_node::proto::raft::{Route, TunnelFrame};
+use tokio::net::TcpStream;
+use tonic::{Code, Request};
+
+const STALE: &str = "etcdserver: replica is further behind than RAFT_REPLICA_MAX_LAG";
+
+fn linked() -> Options {
+    Options::default().patient().linked()
+}
+
+/// Restarts member 3 so that it reaches only the follower 2, and therefore never ends its start.
+async fn keep_starting(cluster: &mut Cluster) {
+    cluster.stop(3).await;
+    cluster.net().set_way(1, 3, Way::Silent);
+    cluster.net().set_way(3, 1, Way::Silent);
+    cluster.member(3).clear_log();
+    cluster.restart(3);
+    eventually("member 3 to forward", async || {
+        drop(cluster.new_client(3).kv().range(range("key", "")).await);
+        cluster.member(3).log().contains("forwarding").then_some(()).ok_or_else(String::new)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn starting_member_forwards_calls_and_no_probe() {
+    let mut cluster = Cluster::start(linked()).await;
+    cluster.lead_with(1, &[1, 2, 3]).await;
+    keep_starting(&mut cluster).await;
+    let client = cluster.new_client(3);
+    let mut watch = watches::open(&client, watches::everything(1)).await.expect("a watch");
+    let large = "v".repeat(1 << 20);
+    client.kv().put(put("healthy", &large)).await.expect("written");
+    let found = client.kv().range(range("healthy", "")).await.expect("read").into_inner();
+    assert_eq!((found.header.unwrap().member_id, &found.kvs[0].value), (2, &large.into()));
+
+    assert!(client.serves("").await && !client.serves("ready").await);
+    assert_eq!(client.status().await.expect("a status").header.unwrap().member_id, 3);
+    let probe = client.kv().range(range("health", "")).await;
+    assert_eq!(probe.expect_err("etcdctl's probe fails").code(), Code::Unavailable);
+
+    // The stream outlives the passing state, and ends with the member.
+    cluster.net().heal();
+    cluster.settled().await;
+    let written = client.kv().put(put("later", "")).await.expect("written").into_inner();
+    assert_eq!(written.header.unwrap().member_id, 3);
+    let mut keys = Vec::new();
+    while keys.len() < 2 {
+        let response = watch.message().await.expect("no error").expect("no end");
+        keys.extend(response.events.into_iter().map(|event| event.kv.unwrap().key));
+    }
+    assert_eq!(keys, ["healthy", "later"]);
+    cluster.stop(3).await;
+    assert_eq!(watches::end(watch).await.message(), "etcdserver: server stopped");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forwarded_stream_ends_when_its_voter_is_cut_off() {
+    let mut cluster = Cluster::start(linked()).await;
+    cluster.lead_with(1, &[1, 2, 3]).await;
+    keep_starting(&mut cluster).await;
+    let watch = watches::open(&cluster.new_client(3), watches::everything(1)).await;
+    // Member 3 hears member 2 and no longer answers, so the two elect no leader.
+    cluster.net().set_way(3, 2, Way::Silent);
+    cluster.kill(1);
+    assert_eq!(watches::end(watch.expect("a watch")).await.code(), Code::Unavailable);
+}
+
+/// `{"certificate_name":"root","uses_json":false}`, as a member would send it.
+const AS_ROOT: &str = "eyJjZXJ0aWZpY2F0ZV9uYW1lIjoicm9vdCIsInVzZXNfanNvbiI6ZmFsc2V9";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forwarded_call_has_the_rights_of_its_certificate() {
+    let files = Files::new();
+    let mut cluster = started(files.cluster(linked()).await).await;
+    cluster.lead_with(1, &[1, 2, 3]).await;
+    for command in [
+        "user add root --no-password",
+        "user grant-role root root",
+        "user add alice --no-password",
+        "role add a",
+        "role grant-permission a readwrite a",
+        "user grant-role alice a",
+        "auth enable",
+    ] {
+        let (is_done, output) = run(etcdctl(&cluster.member(1).client_addr, command)
+            .env("ETCDCTL_CACERT", files.path("ca.pem"))
+            .env("ETCDCTL_CERT", files.path("alice.pem"))
+            .env("ETCDCTL_KEY", files.path("alice-key.pem")));
+        assert!(is_done, "{command}: {output}");
+    }
+    keep_starting(&mut cluster).await;
+    for client in [2, 3].map(|id| cluster.new_client(id)) {
+        client.kv().put(put("a", "")).await.expect("alice may");
+        let mut request = Request::new(pb::AuthUserListRequest {});
+        request.metadata_mut().insert("raft-forwarded-client", AS_ROOT.parse().expect("text"));
+        let listed = AuthClient::new(client.channel()).user_list(request).await;
+        refused(listed, Code::PermissionDenied, "etcdserver: permission denied");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn forwarded_json_call_has_the_rights_of_its_token() {
+    let (mut cluster, leader) = with_users(linked()).await;
+    let root = login(&mut cluster, leader, "root").await;
+    done(&mut cluster, leader, "maintenance/transfer-leadership", &root, r#"{"targetID":1}"#).await;
+    keep_starting(&mut cluster).await;
+    let ann = login(&mut cluster, 3, "ann").await;
+    done(&mut cluster, 3, "kv/put", &ann, PUT).await;
+    assert_eq!(call(&mut cluster, 3, "kv/put", &ann, r#"{"key":"Yg=="}"#).await.status, 403);
+    assert_eq!(call(&mut cluster, 3, "kv/put", "", PUT).await.status, 400);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_proven_member_gets_a_tunnel() {
+    let cluster = Cluster::start(Options::default()).await;
+    let header = cluster.client(1).status().await.expect("a status").header.unwrap();
+    for from in [2, 9] {
+        let route = Some(Route { cluster: header.cluster_id, from, to: 1 });
+        let hello = tokio_stream::iter([TunnelFrame { route, data: Bytes::new() }]);
+        let opened = TunnelClient::new(cluster.client(1).peer_channel()).open(hello).await;
+        let refusal = opened.expect_err("nothing proves the id");
+        assert!(refusal.message().contains(&format!(" {from}")), "{refusal}");
+    }
+}
+
+fn etcdctl(endpoint: &str, command: &str) -> Command {
+    let mut etcdctl = Command::new(harness::etcd::binary().with_file_name("etcdctl"));
+    etcdctl.arg(format!("--endpoints={endpoint}")).args(command.split(' '));
+    etcdctl
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replica_without_a_voter_sends_clients_on_and_says_why() {
+    let mut cluster = Cluster::start(Options::single()).await;
+    cluster.join_replica(2, &[("RAFT_REPLICA_MAX_LAG", "1s")]).await;
+    cluster.kill(1);
+    let (client, addr) = (cluster.new_client(2), cluster.member(2).client_addr.clone());
+    eventually("the replica to be stale", async || match client.get_local("key").await {
+        Err(status) if status.message() == STALE => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+    refused(client.kv().put(put("key", "")).await, Code::Unavailable, STALE);
+    let (is_done, output) = run(&mut etcdctl(&addr, "put key value"));
+    assert!(!is_done && output.contains(STALE), "{output}");
+
+    let socket = TcpStream::connect(&addr).await.expect("connected");
+    let (mut requests, connection) = h2::client::handshake(socket).await.expect("HTTP/2");
+    tokio::spawn(connection);
+    let mut send = async |path: &str| {
+        let request = http::Request::post(format!("http://{addr}{path}"))
+            .header("content-type", "application/grpc")
+            .header("user-agent", "grpc-java-netty/1.70.0");
+        let (response, mut body) = requests.send_request(request.body(()).unwrap(), false)?;
+        body.send_data(Bytes::from_static(&[0; 5]), true)?;
+        tokio::time::timeout(PATIENCE, response).await.expect("an answer")
+    };
+    send("/grpc.health.v1.Health/Check").await.expect("a probe is answered");
+    let error = send("/etcdserverpb.KV/Put").await.expect_err("the stream was not processed");
+    assert!(error.is_go_away() && error.to_string().contains(STALE), "{error}");
+    assert!(cluster.new_client(2).serves("").await);
+}
