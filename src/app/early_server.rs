@@ -47,10 +47,10 @@ pub(super) enum Phase {
 
 impl Phase {
     /// How long connections wait in the kernel's queue first. Most phases end sooner, and then the
-    /// node answers them.
+    /// node serves or forwards their calls.
     fn delay(self) -> Duration {
         match self {
-            Self::Identify | Self::FindCluster(_) => Duration::from_millis(250),
+            Self::Identify | Self::FindCluster(_) => Duration::from_millis(750),
             Self::Open(_) => Duration::from_secs(1),
         }
     }

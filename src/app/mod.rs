@@ -34,6 +34,7 @@
 //! | `handlers::LeaseBatcher` | sends lease requests to the leader, in batches |
 //! | `handlers::Hub` | delivers new events to the matching watches |
 //! | `handlers::HealthMonitor` | notifies streams when this member's health changes, and when it shuts down |
+//! | `api::Forwarder` | keeps a tunnel to a ready voter while this member cannot serve |
 //! | `keep_alarms`, `compare_data` | raises and clears alarms, and bounds held history; compares the members' data |
 //! | `compact_automatically` | compacts history, if that is configured |
 //! | `Backups::run` | writes backups, if that is configured |
@@ -62,6 +63,7 @@
 //! | clients → passwords | logins, new passwords | [`PASSWORDS_MAX`](authentication::PASSWORDS_MAX) | `RESOURCE_EXHAUSTED` to the client |
 //! | transport → driver | messages | [`MESSAGES_MAX`](node::MESSAGES_MAX) | the peer's stream waits |
 //! | peer port, transport → survey | reports of callers; rejections | [`QUEUE_MAX`](crate::app::tasks::survey::QUEUE_MAX) | `UNAVAILABLE` to the caller; the transport waits |
+//! | peer port → client port | tunnels of other members | [`TUNNELS_MAX`](node::TUNNELS_MAX) | the other member dials again |
 //! | threads → driver | completions | [`COMPLETIONS_MAX`](node::COMPLETIONS_MAX) | the thread waits |
 //! | clients → exporter of traces | traced calls | 1024 | the trace is lost, and counted |
 //! | applier, driver → reply batcher | outcomes of commands | the proposals that wait | – |
@@ -76,6 +78,7 @@
 //! clients delays a heartbeat. The driver and the transport share a thread, so that messages do not
 //! have to change threads.
 
+mod acceptance;
 mod authentication;
 mod bridge;
 mod check;

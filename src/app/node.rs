@@ -45,7 +45,7 @@ pub(super) const MESSAGES_MAX: usize = 1024;
 /// Maximum number of completions from worker threads queued for the driver.
 pub(super) const COMPLETIONS_MAX: usize = 1024;
 /// Maximum number of tunnels queued for the client port.
-const TUNNELS_MAX: usize = 16;
+pub(super) const TUNNELS_MAX: usize = 16;
 
 /// A running node.
 pub struct Node {

@@ -17,13 +17,13 @@ use crate::net::tunnel::Tunnel;
 use crate::node::status::conditions::Conditions;
 use crate::node::status::load::CountedSample;
 use crate::node::{
-    CallSample, Event, LeaseRequest, LeaseTime, LoadHistory, LoadSample, MemberReport,
-    ReplyChannels, RequestError, TimelineEvent,
+    CallSample, Event, Handle, LeaseRequest, LeaseTime, LoadHistory, LoadSample, MemberReport,
+    NoStore, ReplyChannels, RequestError, TimelineEvent,
 };
 use crate::proto::CONDITIONS_KEY;
 use crate::proto::raft as wire;
 use crate::raft::{Index, NodeId, Term};
-use crate::transport::{LeaseReply, PeerCalls, PeerCounts};
+use crate::transport::{Drain, LeaseReply, PeerCalls, PeerCounts};
 
 /// Makes the calls through the transport, once there is one.
 pub(super) struct CallsByTransport(Arc<OnceLock<PeerCalls>>);
@@ -50,9 +50,19 @@ pub(super) async fn answer(
     }
 }
 
+/// What this member does when a peer announces its removal.
+pub(super) fn drain_of(handle: &Handle<NoStore>) -> Drain {
+    let handle = handle.clone();
+    Box::new(move || {
+        let handle = handle.clone();
+        Box::pin(async move { handle.drain().await })
+    })
+}
+
 impl api::Tunnels for CallsByTransport {
     fn peers(&self) -> Vec<NodeId> {
-        self.0.get().into_iter().flat_map(PeerCalls::counts).map(|peer| peer.id).collect()
+        let peers = self.0.get().into_iter().flat_map(PeerCalls::counts);
+        peers.filter(|peer| peer.connected).map(|peer| peer.id).collect()
     }
 
     fn open(&self, peer: NodeId) -> BoxFuture<'static, io::Result<Tunnel>> {
@@ -119,6 +129,15 @@ impl PeerReports for CallsByTransport {
 }
 
 impl TransferCalls for CallsByTransport {
+    fn drain(&self, member: NodeId) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(calls) = self.0.get() {
+                // The member is down, or runs an earlier release.
+                drop(calls.drain(member).await);
+            }
+        })
+    }
+
     fn transfer(&self, leader: NodeId, target: NodeId) -> BoxFuture<'_, Result<(), RequestError>> {
         Box::pin(async move {
             let calls = self.0.get().ok_or(RequestError::ConnectionLost)?;

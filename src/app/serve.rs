@@ -43,15 +43,15 @@ use crate::telemetry::trace::Tracer;
 use crate::transport;
 use crate::transport::PeerCalls;
 
-use super::authentication;
 use super::bridge::{DriverInbox, TransportOutbox};
 use super::host::Host;
-use super::peer_calls::CallsByTransport;
+use super::peer_calls::{CallsByTransport, drain_of};
 use super::remedies::Remedies;
 use super::round_trips::RoundTrips;
 use super::scrape::scrape;
 use super::settings::{REQUESTS_MAX, VERSIONS};
 use super::snapshots::Transfers;
+use super::{acceptance, authentication};
 use crate::app::tasks::survey::{self, SurveyParts};
 use crate::app::tasks::{
     conditions, load, memory, memory_guard, metrics_port, preferred_leader, publish, quotas,
@@ -146,10 +146,11 @@ impl Consensus {
                 );
                 // This is the only place that sets it.
                 let _ = peer_calls.set(transport.calls());
+                let tunnels = transport.tunnel_server(inbox.clone(), tunnels, drain_of(&handle));
                 let membership = inbox.membership(handle).with_token_hash(token_hash);
                 let votes = inbox.clone().vote_requests(transport.clone());
                 let routes = Routes::new(raft).add_service(surveys).add_service(imports);
-                let routes = routes.add_service(transport.tunnel_server(inbox.clone(), tunnels));
+                let routes = routes.add_service(tunnels);
                 let routes = api::peer_routes_of(membership, client.dialer, votes, routes);
                 let routes = match client.secret {
                     Some(secret) => transport::guard(routes, secret),
@@ -243,7 +244,7 @@ impl Clients {
         let operations = operations.with_transfers(Arc::clone(&calls) as _);
         runtime.spawn(quotas::learn(handle.clone(), Arc::clone(&calls) as _));
         if let Some(pod) = config.pod.clone() {
-            runtime.spawn(size::follow(pod, handle.clone(), Arc::clone(&calls) as _));
+            runtime.spawn(size::follow(pod, operations.clone(), Arc::clone(&calls) as _));
         }
         let overview = handlers::Overview::new(handle.clone(), Arc::clone(&calls) as _);
         runtime.spawn(overview.clone().run());
@@ -280,6 +281,7 @@ impl Clients {
         let http = |calls| pages.merge(json_routes(config, calls));
         let (rpcs, schemes) = (Arc::clone(&metrics.rpcs), schemes(config));
         let logs = call_logs(config, traces.clone())?;
+        let accepted = acceptance::wait(handle.clone(), Arc::clone(&calls) as _);
         let forwarder = api::Forwarder::default();
         runtime.spawn(forwarder.clone().run(operations.clone(), calls));
         let service =
@@ -288,7 +290,7 @@ impl Clients {
         addresses.log(config, identity);
         let clients = addresses.clients.into_iter().map(|(address, _)| address).collect();
         runtime.spawn(readiness::announce(config, handle, clients));
-        Ok(Self::serve(runtime, service, incoming, tunnels, traces)?)
+        Ok(Self::serve(runtime, service, incoming, tunnels, accepted, traces)?)
     }
 
     fn serve(
@@ -296,15 +298,21 @@ impl Clients {
         service: api::ClientService,
         incoming: Incoming<ClientConnection>,
         tunnels: mpsc::Receiver<Tunnel>,
+        accepted: impl Future<Output = ()> + Send + 'static,
         traces: Option<Tracer>,
     ) -> Result<Self, SystemError> {
-        let (drain, drain_asked) = oneshot::channel();
+        let (drain, mut drain_asked) = oneshot::channel();
         let (done, drained) = thread_channel::channel();
         let (end, ended) = oneshot::channel();
         let thread = start_thread("clients", move || {
-            let asked = async { drop(drain_asked.await) };
-            let serving =
-                api::serve_http(service, incoming, Some(tunnels), api::Protocols::All, asked);
+            let serving = async {
+                tokio::select! {
+                    () = accepted => {}
+                    _ = &mut drain_asked => return,
+                }
+                let asked = async { drop(drain_asked.await) };
+                api::serve_http(service, incoming, Some(tunnels), api::Protocols::All, asked).await;
+            };
             runtime.block_on(async {
                 tokio::select! {
                     () = serving => {}

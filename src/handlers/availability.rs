@@ -9,12 +9,16 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::node::RequestError;
+use crate::raft::NodeId;
 
 use super::{Error, Server};
 
 /// How long a call waits at a member that has a leader, and still catches up after its start. That
 /// usually takes milliseconds, but minutes if the member needs a snapshot.
 const CATCH_UP_WAIT: Duration = Duration::from_millis(250);
+
+/// A member that hangs delays its own removal by this much.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Server {
     /// For the server of a start that has no node yet.
@@ -26,16 +30,16 @@ impl Server {
     /// Whether this member serves every call itself, without a wait for a leader or for its start.
     pub(crate) fn is_ready(&self) -> bool {
         let status = self.handle.status();
-        status.ready && !status.removed
+        status.ready && !status.removed && !self.handle.is_draining()
     }
 
-    /// Whether this member starts, joins, is rebuilt, was removed, or is a stale replica. A halted
+    /// Whether this member starts, joins, is rebuilt, is removed, or is a stale replica. A halted
     /// member, and a learner that an operator asked for, stay as they are until the operator acts.
     pub(crate) fn is_in_passing_state(&self) -> bool {
         let status = self.handle.status();
         match self.admit() {
             _ if status.halted_before.is_some() => false,
-            Ok(()) => status.lacks_data || !status.applied_at_start,
+            Ok(()) => status.lacks_data || !status.applied_at_start || self.handle.is_draining(),
             Err(error) => error != Error::Learner,
         }
     }
@@ -125,6 +129,25 @@ impl Server {
             _ = leaderless.wait_for(|is_leaderless| *is_leaderless) => {}
         }
         self.require_leader()
+    }
+
+    /// Prepares the removal of `member`. The leader ignores a removed member, so the calls in
+    /// progress there would time out.
+    pub(crate) async fn drain(&self, member: NodeId) {
+        let drained = async {
+            if member == self.handle.status().node_id {
+                self.handle.drain().await;
+            } else if let Some(calls) = &self.transfers {
+                calls.drain(member).await;
+            }
+        };
+        drop(timeout(DRAIN_TIMEOUT, drained).await);
+    }
+
+    /// Resolves once this member stops without the cluster's data, as it does before a rebuild. No
+    /// call should hold up that stop with a wait for the data.
+    pub(crate) async fn stop_without_data(&self) {
+        drop(self.health.changes().wait_for(|now| now.shutting_down && now.lacks_data).await);
     }
 
     /// Ends the streams of clients. A leader that stops does so only after the leadership transfer,

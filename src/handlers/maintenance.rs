@@ -36,8 +36,10 @@ pub struct MemberStatus {
     pub is_learner: bool,
 }
 
-/// Asks the leader for a transfer.
+/// Asks another member to give up its clients or its leadership.
 pub(crate) trait TransferCalls: Send + Sync {
+    fn drain(&self, member: NodeId) -> BoxFuture<'_, ()>;
+
     fn transfer(&self, leader: NodeId, target: NodeId) -> BoxFuture<'_, Result<(), RequestError>>;
 }
 

@@ -30,6 +30,7 @@ use crate::proto::TRANSFEREE_KEY;
 use crate::proto::raft as wire;
 use crate::proto::raft::diagnostics_client::DiagnosticsClient;
 use crate::proto::raft::leadership_client::LeadershipClient;
+use crate::proto::raft::tunnel_client::TunnelClient;
 use crate::proto::raft::{forward_reply, forward_request};
 use crate::raft::types::NodeId;
 
@@ -180,6 +181,17 @@ impl PeerCalls {
             request.metadata_mut().insert(TRANSFEREE_KEY, target.get().into());
         }
         client.transfer(request).await.map(drop)
+    }
+
+    /// Announces its removal to `member`, and waits until its clients' calls go to other members.
+    pub(crate) async fn drain(&self, member: NodeId) -> Result<(), Status> {
+        let peer = self.peer(member)?;
+        if !peer.is_connected() {
+            return Err(Status::unavailable("not connected"));
+        }
+        let request = wire::DrainRequest { route: Some(self.0.route(member)) };
+        let request = metadata::signed(request, &self.0.config);
+        TunnelClient::new(self.channel(&peer)?).drain(request).await.map(drop)
     }
 
     /// Connects to the client port of `member`.

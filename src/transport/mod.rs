@@ -119,6 +119,7 @@ use peers::{Peer, Peers};
 pub use queue::Bounds;
 pub use secret::{PeerSecret, guard};
 pub use server::Service;
+pub(crate) use tunnel::Drain;
 use tunnel::TunnelService;
 
 /// Encoder and decoder, for tests with arbitrary bytes.
@@ -511,9 +512,11 @@ impl Transport {
         &self,
         inbox: I,
         accepted: mpsc::Sender<Tunnel>,
+        drain: Drain,
     ) -> TunnelServer<TunnelService<I>> {
         let callers = Service::new(Arc::clone(&self.peers), inbox, ());
-        TunnelServer::new(TunnelService { peers: Arc::clone(&self.peers), callers, accepted })
+        let peers = Arc::clone(&self.peers);
+        TunnelServer::new(TunnelService { peers, callers, accepted, drain })
     }
 
     /// Ends all lanes and streams. The peers notice that at once, and the peer port can shut down.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -16,7 +17,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::net::tunnel::{self, Tunnel};
 use crate::proto::raft::tunnel_client::TunnelClient;
-use crate::proto::raft::{TunnelFrame, tunnel_server};
+use crate::proto::raft::{DrainReply, DrainRequest, TunnelFrame, tunnel_server};
 use crate::raft::types::NodeId;
 
 use super::decode::Decoder;
@@ -27,16 +28,27 @@ use super::{Inbox, WINDOW_TIMEOUT, dial, metadata};
 /// How often a tunnel checks that its peer is still reached.
 const CONTACT_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Drains this member's clients before its removal.
+pub(crate) type Drain = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
+
 pub(crate) struct TunnelService<I> {
     pub(super) peers: Arc<Peers>,
     pub(super) callers: Service<I, ()>,
     /// Leads to the client port.
     pub(super) accepted: mpsc::Sender<Tunnel>,
+    pub(super) drain: Drain,
 }
 
 #[tonic::async_trait]
 impl<I: Inbox> tunnel_server::Tunnel for TunnelService<I> {
     type OpenStream = BoxStream<'static, Result<TunnelFrame, Status>>;
+
+    async fn drain(&self, request: Request<DrainRequest>) -> Result<Response<DrainReply>, Status> {
+        let (metadata, extensions, DrainRequest { route }) = request.into_parts();
+        self.callers.proven_member(&connection_of(&extensions), &metadata, route.as_ref())?;
+        (self.drain)().await;
+        Ok(Response::new(DrainReply {}))
+    }
 
     async fn open(
         &self,

@@ -46,7 +46,10 @@ class Link:
 
     def accept(self, port):
         while True:
-            near, _ = self.listener.accept()
+            try:
+                near, _ = self.listener.accept()
+            except OSError:
+                return
             try:
                 far = socket.create_connection(("127.0.0.1", port))
             except OSError:
@@ -130,8 +133,12 @@ class Site(ExitStack):
                 settings[f"TLS_{kind}_FILE"] = settings[f"PEER_TLS_{kind}_FILE"] = file
         env = TIMING | {f"RAFT_{name}": str(value) for name, value in settings.items()}
         self.members[member] = self.spawn(member, [BINARY], env)
-        eventually(f"member {member} to listen", lambda: self.has_logged(member, " serving "))
-        self.tell(f"up {self.url(member)}")
+        if self.clients:
+            eventually(f"member {member} to take calls", lambda: self.takes_calls(member))
+            self.tell(f"up {self.url(member)}")
+
+    def takes_calls(self, member):
+        return self.has_logged(member, "forwarding") or self.has_logged(member, "ready to serve")
 
     def stop(self, member):
         self.tell(f"down {self.url(member)}")
@@ -195,9 +202,13 @@ def repairs(site):
         if old:
             site.stop(old)
             shutil.rmtree(f"data{old}")
+        if old and old != new:
+            # A member counts as alive while something accepts connections at its address.
+            site.links[old].listener.shutdown(socket.SHUT_RDWR)
         site.start(new, **settings[new])
         site.await_readiness(new)
         assert site.has_logged(new, "forwarding"), f"no call met member {new} before it was ready"
+    assert not site.has_logged(5, "RAFT_REPLACES has no effect")
 
     for member in 1, 3, 4, 5:
         site.stop(member)

@@ -82,6 +82,24 @@ async fn forwarded_stream_ends_when_its_voter_is_cut_off() {
     assert_eq!(watches::end(watch.expect("a watch")).await.code(), Code::Unavailable);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn removal_fails_no_write_in_progress() {
+    let mut cluster = Cluster::start(Options::default().patient()).await;
+    cluster.lead_with(1, &[1, 2, 3]).await;
+    for id in [3, 1] {
+        let client = cluster.new_client(id);
+        let write_until_closed = async || loop {
+            if let Err(status) = client.kv().put(put("key", "")).await {
+                let is_of_the_connection = std::error::Error::source(&status).is_some();
+                break assert!(is_of_the_connection, "{status}");
+            }
+        };
+        tokio::join!(write_until_closed(), write_until_closed(), cluster.remove(id, 2));
+        cluster.ended_as_removed(id).await;
+        assert!(!cluster.member(id).log().contains("grace period ended"));
+    }
+}
+
 /// `{"certificate_name":"root","uses_json":false}`, as a member would send it.
 const AS_ROOT: &str = "eyJjZXJ0aWZpY2F0ZV9uYW1lIjoicm9vdCIsInVzZXNfanNvbiI6ZmFsc2V9";
 

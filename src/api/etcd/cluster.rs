@@ -117,6 +117,7 @@ impl Cluster for ClusterService {
     ) -> Result<Response<pb::MemberRemoveResponse>, Status> {
         self.admit_change(&request).await?;
         let id = known_id(request.get_ref().id).map_err(to_status)?;
+        self.context.server.drain(id).await;
         self.membership.remove(id).await.map_err(to_status)?;
         let (header, members) = (Some(self.header()), self.members());
         Ok(Response::new(pb::MemberRemoveResponse { header, members }))

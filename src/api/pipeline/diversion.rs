@@ -40,21 +40,33 @@ impl Diversion<'_> {
         if self.needs == Needs::ThisMember || !self.server.is_in_passing_state() {
             return self.admit().await.map_or_else(Destination::Nowhere, |()| Destination::Here);
         }
-        let forwarder = self.forwarder.filter(|_| self.needs != Needs::OwnQuorum);
-        // A read of the own store goes there too, so that a client sees its forwarded writes.
-        if let Some(upstream) = forwarder.and_then(Forwarder::upstream) {
-            return Destination::Peer(upstream);
+        tokio::select! {
+            biased;
+            destination = self.destination_in_passing_state() => destination,
+            () = self.server.stop_without_data() => Destination::Elsewhere(Error::NotReady),
         }
+    }
+
+    async fn destination_in_passing_state(&self) -> Destination {
+        let forwarder = self.forwarder.filter(|_| self.needs != Needs::OwnQuorum);
         // The other half of the time is for the client's next member.
         let limit = self.timeout.and_then(|timeout| Instant::now().checked_add(timeout / 2));
+        let search = || async move { until(limit, forwarder?.search()).await? };
+        let upstream = if self.server.handle().is_draining() {
+            search().await
+        } else {
+            forwarder.and_then(Forwarder::upstream)
+        };
+        // A read of the own store goes there too, so that a client sees its forwarded writes.
+        if let Some(upstream) = upstream {
+            return Destination::Peer(upstream);
+        }
         let refusal = match until(limit.filter(|_| self.fails_over), self.catch_up()).await {
             Some(Ok(())) => return Destination::Here,
             Some(Err(refusal)) => refusal,
             None => Error::NotReady,
         };
-        if let Some(forwarder) = forwarder
-            && let Some(Some(upstream)) = until(limit, forwarder.search()).await
-        {
+        if let Some(upstream) = search().await {
             return Destination::Peer(upstream);
         }
         if self.server.is_ready() { Destination::Here } else { Destination::Elsewhere(refusal) }

@@ -5,6 +5,7 @@
 //! voter. A tunnel exists only once a call has needed it, and closes after its last call.
 
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -58,6 +59,7 @@ const TUNNEL_WINDOW_BYTES: u32 = 64 << 20;
 
 /// Opens connections to the client ports of other members.
 pub(crate) trait Tunnels: Send + Sync {
+    /// The members that this member reaches now.
     fn peers(&self) -> Vec<NodeId>;
 
     fn open(&self, peer: NodeId) -> BoxFuture<'static, io::Result<Tunnel>>;
@@ -71,9 +73,9 @@ pub(crate) struct Forwarder(watch::Sender<State>);
 enum State {
     #[default]
     Idle,
-    Searching {
-        since: Instant,
-    },
+    Searching,
+    /// The search goes on, but no call waits for it.
+    CutOff,
     Connected(Upstream),
 }
 
@@ -82,32 +84,26 @@ impl Forwarder {
     pub(super) fn upstream(&self) -> Option<Upstream> {
         match &*self.0.borrow() {
             State::Connected(upstream) => Some(upstream.clone()),
-            State::Idle | State::Searching { .. } => None,
+            State::Idle | State::Searching | State::CutOff => None,
         }
     }
 
     /// Waits for a ready voter. `None` if none is reached, or if this member needs none any more.
     pub(super) async fn search(&self) -> Option<Upstream> {
-        let mut began = Instant::now();
-        self.0.send_if_modified(|state| match state {
-            State::Idle => {
-                *state = State::Searching { since: began };
-                true
+        self.0.send_if_modified(|state| {
+            let is_idle = matches!(state, State::Idle);
+            if is_idle {
+                *state = State::Searching;
             }
-            State::Searching { since } => {
-                began = *since;
-                false
-            }
-            State::Connected(_) => false,
+            is_idle
         });
-        let mut states = self.0.subscribe();
-        let ended = states.wait_for(|state| !matches!(state, State::Searching { .. }));
-        drop(timeout_at(began + SEARCH_WAIT, ended).await);
+        drop(self.0.subscribe().wait_for(|state| !matches!(state, State::Searching)).await);
         self.upstream()
     }
 
     /// Keeps a tunnel from the first search to the end of the passing state. Never returns.
     pub(crate) async fn run(self, server: Server, tunnels: Arc<dyn Tunnels>) {
+        let started = Instant::now();
         loop {
             drop(self.0.subscribe().wait_for(|state| !matches!(state, State::Idle)).await);
             let recovered = async {
@@ -117,20 +113,29 @@ impl Forwarder {
             };
             tokio::select! {
                 () = recovered => {}
-                () = self.follow_ready_voters(&tunnels) => {}
+                () = self.follow_ready_voters(&tunnels, started) => {}
             }
             self.0.send_replace(State::Idle);
         }
     }
 
-    async fn follow_ready_voters(&self, tunnels: &Arc<dyn Tunnels>) {
+    async fn follow_ready_voters(&self, tunnels: &Arc<dyn Tunnels>, started: Instant) {
         loop {
-            let ReadyVoter { id, channel, mut health } = first_ready_voter(tunnels).await;
+            // A member that reaches no peer expects one only right after its start.
+            let since = if tunnels.peers().is_empty() { started } else { Instant::now() };
+            let mut search = pin!(first_ready_voter(tunnels));
+            let found = timeout_at(since + SEARCH_WAIT, &mut search).await;
+            let ReadyVoter { id, channel, mut health } = if let Ok(voter) = found {
+                voter
+            } else {
+                self.0.send_replace(State::CutOff);
+                search.await
+            };
             info!(to = id.get(), "forwarding the calls of clients until this member can serve");
             self.0.send_replace(State::Connected(Upstream(channel)));
             // The health service sends only changes.
             drop(health.message().await);
-            self.0.send_replace(State::Searching { since: Instant::now() });
+            self.0.send_replace(State::Searching);
         }
     }
 }

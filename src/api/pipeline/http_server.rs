@@ -11,7 +11,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::server::graceful::GracefulShutdown;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 use tokio_stream::StreamExt;
 use tonic::transport::server::Connected;
 
@@ -38,10 +38,6 @@ const ERROR_RESETS_MAX: usize = 4096;
 /// Maximum streams that the client has reset before hyper accepted them. Each takes 1 or 2 kB. The
 /// port's token bucket pauses a client that cancels calls before it reaches this.
 const PENDING_RESETS_MAX: usize = 32 * 1024;
-
-/// How long new connections wait after a `GOAWAY`. A client reconnects at once, and its only retry
-/// must not find this member in the rotation again. A probe's time-out is a second or more.
-const RECONNECT_PAUSE: Duration = Duration::from_millis(250);
 
 /// The versions of HTTP that a port speaks.
 #[derive(Clone, Copy, Debug)]
@@ -122,14 +118,12 @@ fn start(
 ) {
     let info = connection.connect_info();
     let traffic = info.traffic.clone();
-    let pause_end = service.multiplexer.last_goaway().map(|sent| sent + RECONNECT_PAUSE);
+    let pause_end = service.multiplexer.reconnects().pause_end(&info, Instant::now());
+    let connection = connection.with_handshake_after(pause_end);
     let requests = service_fn(move |request| service.serve(request, Some(&info)));
     let serving = builder.serve_connection(TokioIo::new(connection), requests);
     let serving = connections.watch(serving.into_owned());
     tokio::spawn(async move {
-        if let Some(end) = pause_end.filter(|end| *end > Instant::now()) {
-            sleep_until(end).await;
-        }
         if let Err(error) = serving.await {
             traffic.report_end(&*error);
         }

@@ -9,7 +9,7 @@
 //!
 //! At a member that is not ready, a call takes the `diversion` first. If the member lacks what the
 //! call `needs`, the `forwarder` passes the call to a ready voter. Without such a voter, `failover`
-//! refuses the call so that its client tries another member.
+//! refuses the call so that its client tries another member, and `reconnects` slows its return.
 
 mod answer;
 pub(super) mod audit;
@@ -23,6 +23,7 @@ pub(super) mod methods;
 mod needs;
 pub(super) mod observer;
 pub(super) mod origin;
+mod reconnects;
 mod request_body;
 pub(super) mod response_body;
 pub(super) mod router;

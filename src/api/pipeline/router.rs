@@ -1,7 +1,7 @@
 //! Passes each request of the client port to its handler: gRPC and HTTP share one listener.
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{self, Poll};
 use std::time::Duration;
 
@@ -18,7 +18,6 @@ use crate::api::etcd::error::to_status;
 use crate::handlers::{Error, Server};
 use crate::net::listener::{Arrival, ClientConnection, ForwardedClient};
 use crate::node::RequestError;
-use crate::os::sync::MutexExt;
 use crate::proto::timeout::{TIMEOUT_HEADER, parse_timeout};
 use crate::telemetry::metrics::{RpcKind, Rpcs};
 
@@ -29,6 +28,7 @@ use super::forwarder::{Forwarder, Upstream};
 use super::methods::{AUDITED, LEARNER, LONG, METHODS, Method, OWN, WATCH};
 use super::needs::Needs;
 use super::observer::{CallLogs, Observer};
+use super::reconnects::Reconnects;
 
 /// The target of a request. It is decided once, and all checks and the dispatch follow it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,7 +66,7 @@ struct Shared {
     pages: Routes,
     behind_gateway: bool,
     forwarder: Option<Forwarder>,
-    last_goaway: Arc<Mutex<Option<Instant>>>,
+    reconnects: Arc<Reconnects>,
 }
 
 /// What the router knows of a call from its headers and its connection.
@@ -97,7 +97,7 @@ impl Multiplexer {
             pages,
             behind_gateway: true,
             forwarder,
-            last_goaway: Arc::default(),
+            reconnects: Arc::default(),
         };
         let gateway = Self { shared: Arc::new(calls.clone()) };
         let not_found = || async { (StatusCode::NOT_FOUND, "404 page not found\n") };
@@ -114,9 +114,8 @@ impl Multiplexer {
         self.shared.context.decode_bytes_max()
     }
 
-    /// When a call last sent its client to another member with a `GOAWAY`.
-    pub(super) fn last_goaway(&self) -> Option<Instant> {
-        *self.shared.last_goaway.locked()
+    pub(super) fn reconnects(&self) -> &Reconnects {
+        &self.shared.reconnects
     }
 
     pub(super) fn serve(
@@ -230,7 +229,7 @@ impl Shared {
             Destination::Nowhere(reason) => return Err(to_status(reason)),
         });
         if let (Retry::ByGoAway, Some(connection)) = (retry, connection) {
-            *self.last_goaway.locked() = Some(Instant::now());
+            self.reconnects.pause(connection, failover.method, Instant::now());
             connection.goaway.send(reason.message()).await;
         }
         Err(failover.repeatable(reason))

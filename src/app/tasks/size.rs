@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use crate::config::Pod;
-use crate::handlers::PeerReports;
+use crate::handlers::{PeerReports, Server};
 use crate::node::{Handle, LoadHistory, RequestError};
 use crate::os::threads::off_loop;
 use crate::raft::{Change, NodeId};
@@ -22,7 +22,8 @@ use crate::start::pod::size::{self, PodMember, PodState};
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) async fn follow(pod: Pod, handle: Handle, peers: Arc<dyn PeerReports>) {
+pub(crate) async fn follow(pod: Pod, server: Server, peers: Arc<dyn PeerReports>) {
+    let handle = server.handle();
     let mut known_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
     let mut failure = None;
     loop {
@@ -40,7 +41,7 @@ pub(crate) async fn follow(pod: Pod, handle: Handle, peers: Arc<dyn PeerReports>
         let misses_last = handle.status().leader_confirmed
             && peers.contacts().iter().any(|peer| Some(peer.id) == last && !peer.reached);
         if is_deleted || misses_last {
-            let latest = remove_surplus(&pod, &handle, &*peers, members).await.err();
+            let latest = remove_surplus(&pod, &server, &*peers, members).await.err();
             let latest = latest.map(|why| why.to_string());
             if let Some(why) = latest.as_ref().filter(|_| latest != failure) {
                 warn!(why, "the members of surplus pods are not removed yet");
@@ -53,10 +54,11 @@ pub(crate) async fn follow(pod: Pod, handle: Handle, peers: Arc<dyn PeerReports>
 
 async fn remove_surplus(
     pod: &Pod,
-    handle: &Handle,
+    server: &Server,
     peers: &dyn PeerReports,
     mut members: Vec<PodMember>,
 ) -> Result<(), RequestError> {
+    let handle = server.handle();
     let declared = declared_last(pod, members.iter().map(|one| one.ordinal).collect()).await;
     let Some(last) = declared.filter(|last| members.iter().any(|one| one.ordinal > *last)) else {
         return Ok(());
@@ -65,6 +67,7 @@ async fn remove_surplus(
         .await;
     let surplus = size::surplus(last, &members);
     if !surplus.is_empty() {
+        join_all(surplus.iter().map(|id| server.drain(*id))).await;
         handle.change_membership(surplus.into_iter().map(Change::Remove).collect()).await?;
         info!("removed the members of the pods after {}", pod.address.name_of(last));
     }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, mpsc, oneshot, watch};
-use tokio::time::timeout_at;
+use tokio::time::{sleep, timeout_at};
 
 use crate::kv;
 use crate::node::clock::Watchdog;
@@ -28,11 +28,15 @@ use crate::raft::{Change, Configuration, Index, NodeId};
 use crate::telemetry::stages::{self, Stage};
 
 use super::admission::Admission;
+use super::drain::Drain;
 use super::large_writes::LargeWrites;
 use super::leadership::Leadership;
 use super::reply::{Applied, ReplyChannels};
 use super::store_gate::{StoreGate, assert_may_lock};
 use super::{proposal_batcher, read_batcher};
+
+/// How often a drain looks for the end of the writes in progress.
+const DRAIN_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Limits on clients' requests.
 #[derive(Clone, Copy, Debug)]
@@ -77,6 +81,7 @@ pub struct Handle<S = SharedStore> {
     entry_times: EntryTimes,
     leadership: Arc<Leadership>,
     freshness: Arc<Freshness>,
+    drain: Arc<Drain>,
     created: Instant,
 }
 
@@ -122,6 +127,7 @@ impl Handle {
             entry_times: EntryTimes::default(),
             leadership: Arc::default(),
             freshness: Arc::default(),
+            drain: Arc::default(),
             created: Instant::now(),
         }
     }
@@ -289,6 +295,7 @@ impl<S> Handle<S> {
             entry_times: self.entry_times.clone(),
             leadership: Arc::clone(&self.leadership),
             freshness: Arc::clone(&self.freshness),
+            drain: Arc::clone(&self.drain),
             created: self.created,
         }
     }
@@ -528,6 +535,22 @@ impl<S> Handle<S> {
     /// [`RequestError::Stopped`] if it has stopped already.
     pub async fn begin_stop(&self) -> Result<(), RequestError> {
         self.requests.send(Event::Stop).await.map_err(|_| RequestError::Stopped)
+    }
+
+    /// Sends the new calls of clients to other members for a while, and waits for the writes and
+    /// the reads in progress.
+    pub(crate) async fn drain(&self) {
+        self.drain.begin(Instant::now());
+        sleep(DRAIN_INTERVAL).await;
+        while self.is_draining() && self.status().proposals_pending > 0 {
+            sleep(DRAIN_INTERVAL).await;
+        }
+        // After an error, the earlier reads have failed too.
+        let _ = self.read_index().await;
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        self.drain.is_active(Instant::now)
     }
 
     /// Notified when a command is refused because the data has reached its quota.

@@ -1,6 +1,7 @@
 //! The side of the node that runs on its callers' threads: the handle, admission control, batching.
 
 pub mod admission;
+mod drain;
 pub mod handle;
 pub mod large_writes;
 pub(crate) mod leadership;

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::time::Sleep;
+use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::transport::server::Connected;
 
 use crate::net::tunnel::Tunnel;
@@ -93,6 +93,8 @@ pub struct Connection<I> {
     is_flushing: bool,
     /// Whether a `GOAWAY` is begun, so that nothing else may be written.
     is_within_goaway: bool,
+    /// Delays the first write of HTTP/2.
+    handshake_pause: Option<Pin<Box<Sleep>>>,
     ping: Option<PingTimer>,
     timeouts: Timeouts,
     /// Whether its failure was counted.
@@ -159,6 +161,7 @@ impl<I> Connection<I> {
             unread: None,
             is_flushing: false,
             is_within_goaway: false,
+            handshake_pause: None,
             ping: None,
             timeouts,
             has_failed: false,
@@ -176,6 +179,13 @@ impl<I> Connection<I> {
         self
     }
 
+    /// Completes no HTTP/2 handshake before `time`, so that gRPC's libraries send no call until
+    /// then. HTTP/1 does not wait.
+    pub(crate) fn with_handshake_after(mut self, time: Option<Instant>) -> Self {
+        self.handshake_pause = time.map(sleep_until).map(Box::pin);
+        self
+    }
+
     pub(crate) fn traffic(&self) -> Traffic {
         self.slot.traffic().clone()
     }
@@ -190,6 +200,7 @@ impl<I> Connection<I> {
             Protocol::Http1 => {
                 self.writes_vectored = true;
                 self.filter = None;
+                self.handshake_pause = None;
             }
             Protocol::Http2 => {
                 self.slot.set_http2(self.is_local);
@@ -371,6 +382,10 @@ impl<I> Connection<I> {
 
     fn poll_may_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.slot.check()?;
+        if let Some(pause) = &mut self.handshake_pause {
+            ready!(pause.as_mut().poll(cx));
+            self.handshake_pause = None;
+        }
         if self.is_within_goaway { self.poll_goaway(cx) } else { Poll::Ready(Ok(())) }
     }
 

@@ -98,7 +98,7 @@ impl Desk {
         while let Ok(job) = self.jobs.try_recv() {
             let Job::Apply(entries) = job else { panic!("only entries were given") };
             let mut applier = self.applier.lock().expect("nobody panicked");
-            apply(&mut applier, entries.into_iter(), Instant::now(), &self.to_callers);
+            apply(&mut applier, entries.into_iter(), Instant::now(), &self.to_callers, None);
             drop(applier);
             self.send_replies();
             self.handle.job_done();
@@ -212,7 +212,7 @@ fn unknown_command_halts_apply_before_its_entry() {
     batch.extend(next);
     let batch = desk.handle.apply_at_once(batch).expect_err("the thread says what is wrong");
     let mut applier = desk.applier.lock().expect("nobody panicked");
-    let halted = apply(&mut applier, batch.into_iter(), Instant::now(), &desk.to_callers);
+    let halted = apply(&mut applier, batch.into_iter(), Instant::now(), &desk.to_callers, None);
     assert_eq!(halted, Some(Index(2)));
     assert_eq!(applier.applied.index, Index(1));
     assert_eq!(applier.halted.expect("it halted").id.index, Index(2));

@@ -1,0 +1,39 @@
+//! The state of a member between the announcement of its removal and the removal (ADR 51).
+
+use std::sync::{Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+use crate::os::sync::MutexExt;
+
+/// A drain ends by itself, because the leader may refuse the removal.
+const DURATION: Duration = Duration::from_secs(5);
+
+/// When the latest drain began. Empty until the first, so that an ordinary call takes no lock.
+#[derive(Default)]
+pub(super) struct Drain(OnceLock<Mutex<Instant>>);
+
+impl Drain {
+    pub(super) fn begin(&self, now: Instant) {
+        *self.0.get_or_init(|| Mutex::new(now)).locked() = now;
+    }
+
+    pub(super) fn is_active(&self, now: impl FnOnce() -> Instant) -> bool {
+        self.0.get().is_some_and(|began| now() < *began.locked() + DURATION)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn drain_ends_by_itself_and_can_begin_again() {
+        let (drain, start) = (Drain::default(), Instant::now());
+        for began in [start, start + 2 * DURATION] {
+            assert!(!drain.is_active(|| began));
+            drain.begin(began);
+            assert!(drain.is_active(|| began + DURATION / 2));
+            assert!(!drain.is_active(|| began + DURATION));
+        }
+    }
+}
