@@ -49,6 +49,8 @@ async fn starting_member_forwards_calls_and_no_probe() {
     client.kv().put(put("healthy", &large)).await.expect("written");
     let found = client.kv().range(range("healthy", "")).await.expect("read").into_inner();
     assert_eq!((found.header.unwrap().member_id, &found.kvs[0].value), (2, &large.into()));
+    let oversized = client.kv().put(put("key", &"v".repeat(3 << 20))).await;
+    assert_eq!(oversized.expect_err("too large").code(), Code::ResourceExhausted);
 
     assert!(client.serves("").await && !client.serves("ready").await);
     assert_eq!(client.status().await.expect("a status").header.unwrap().member_id, 3);

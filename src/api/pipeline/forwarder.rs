@@ -131,7 +131,7 @@ impl Forwarder {
                 self.0.send_replace(State::CutOff);
                 search.await
             };
-            info!(to = id.get(), "forwarding the calls of clients until this member can serve");
+            info!(to = id.get(), "forwarding the calls of clients to a ready voter");
             self.0.send_replace(State::Connected(Upstream(channel)));
             // The health service sends only changes.
             drop(health.message().await);

@@ -30,7 +30,8 @@ pub(super) enum Needs {
 }
 
 impl Needs {
-    /// Reads the request's message where that decides, and puts the message back.
+    /// Reads the request's single message, and puts the message back. So an oversized message gets
+    /// its own error here, and does not break a stream of the tunnel.
     pub(super) async fn of(method: &Method, request: &mut Request<Body>) -> Result<Self, Status> {
         let of_read = |is_serializable| if is_serializable { Self::Data } else { Self::Quorum };
         Ok(match method.name {
@@ -53,7 +54,8 @@ impl Needs {
                 let pb::MemberListRequest { linearizable } = decode(peek(request).await?)?;
                 if linearizable { Self::Quorum } else { Self::Membership }
             }
-            _ => Self::Quorum,
+            "LeaseKeepAlive" => Self::Quorum,
+            _ => peek(request).await.map(|_| Self::Quorum)?,
         })
     }
 }

@@ -69,7 +69,7 @@ async fn an_idle_keep_alive_ends_when_the_member_stops() {
     let nothing = tokio_stream::pending::<pb::LeaseKeepAliveRequest>();
     let opened = LeaseClient::new(node.client).lease_keep_alive(nothing).await;
     let mut answers = opened.expect("it is served").into_inner();
-    node.status.send_modify(|status| Arc::make_mut(status).shutting_down = true);
+    node.server.end_streams();
     let end = tokio::time::timeout(Duration::from_secs(20), answers.next()).await;
     end.expect("it ends").expect("a reason").expect_err("the member stops");
 }

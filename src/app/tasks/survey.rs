@@ -428,7 +428,7 @@ fn log_finding(config: &NodeConfig, finding: Finding, theirs: &Report) {
              it has to be rebuilt"
         }
         Finding::Ahead => {
-            "this member lacks entries that it acknowledged to a peer. It refuses clients, and is \
+            "this member lacks entries that it acknowledged to a peer. It serves no data, and is \
              rebuilt as soon as the other members are a quorum without it"
         }
         Finding::Contradicts => {

@@ -198,6 +198,7 @@ impl Server {
     ) -> Result<Envelope, Error> {
         if !matches!(caller.credentials, Credentials::Member) {
             self.wait_for_root().await?;
+            self.wait_for_start().await?;
         }
         let mut envelope = Envelope::from(command);
         if matches!(caller.credentials, Credentials::Member) {

@@ -232,7 +232,8 @@ pub(super) const REBUILDING: Card = Card {
     kind: "rebuilding",
     severity: Severity::Warning,
     title: "A member is being rebuilt, or joins",
-    effect: "That member refuses clients until it has the cluster's data.",
+    effect: "Until that member has the cluster's data, it forwards its clients' calls to a ready \
+             voter, or refuses them if it reaches none.",
     remedy: "Start any member that is down, because the rebuild needs a leader. Then wait, and \
              stop no member meanwhile.",
     command: Some("raft-node health --cluster"),
@@ -254,7 +255,7 @@ pub(super) const REPLICA: Card = Card {
     kind: "replica",
     severity: Severity::Warning,
     title: "A replica is away, behind or nearly full",
-    effect: "Only the clients of that replica: they get old data or errors. The voters do not \
+    effect: "Only the clients of that replica: they may get old data or errors. The voters do not \
              depend on it.",
     remedy: "Start that replica, repair the network to it, or give it as much memory as the voters \
              have. It catches up by itself. If its machine is lost, remove it.",
