@@ -184,7 +184,7 @@ def next_line(process):
 def repairs(site):
     peers = ",".join(f"{member}={site.links[member].address}" for member in (1, 2, 3))
     first = site.links[1].address
-    settings = dict.fromkeys((1, 2, 3), {"PEERS": peers}) | {
+    settings = {member: {"PEERS": peers} for member in (1, 2, 3)} | {
         4: {"JOIN": first},
         5: {"JOIN": first, "REPLACES": 2},
     }

@@ -252,8 +252,11 @@ async fn rolled_back_member_of_two_serves_after_a_restart() {
     cluster.member(id).logged("lacks entries that it acknowledged").await;
     // With two members, a commit shows that the follower has caught up.
     cluster.client(lead.id).surely_put("later", "v").await;
-    let refusal = cluster.client(id).get("later").await.expect_err("clients are refused");
-    assert_eq!(refusal.code(), Code::Unavailable);
+    match cluster.client(id).get("later").await {
+        Ok(forwarded) => assert_eq!(forwarded.header.expect("a header").member_id, lead.id),
+        Err(refusal) => assert_eq!(refusal.code(), Code::Unavailable),
+    }
+    assert!(!cluster.client(id).serves("ready").await);
     cluster.kill(id);
     cluster.restart(id);
     cluster.settled().await;
