@@ -3,13 +3,14 @@
 
 use std::fmt::{Display, Write as _};
 use std::io;
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
 use bytesize::ByteSize;
 use rustix::fs::{Access, access};
 
-use crate::config::NodeConfig;
+use crate::config::{NodeConfig, Pod};
 use crate::etcd::data_dir::History;
 use crate::etcd::launcher::{Action, DryRun, RevertFlags};
 use crate::net::tls::Port;
@@ -17,10 +18,12 @@ use crate::output::{exit, log};
 use crate::start::StartError;
 use crate::start::capacity::{loading_bytes, planned_bytes};
 use crate::start::cause::Cause;
+use crate::start::pod;
 use crate::start::security::Security;
 
 use super::preview::{Content, Preview, preview};
 use super::revert::{self, Outcome, Reverted};
+use super::takeover;
 
 #[derive(Default)]
 struct Report {
@@ -41,6 +44,7 @@ pub(crate) fn check(
         Action::Report => {
             report.section("Settings", &dry_run.fates);
             match &dry_run.config {
+                Ok(config @ NodeConfig { pod: Some(pod), .. }) => report.pod(config, pod, load),
                 Ok(config) => {
                     report.certificates(config, load(config));
                     report.directory(config, preview(config));
@@ -71,6 +75,31 @@ impl Report {
 
     fn refuse(&mut self, why: &impl Display) {
         self.refusals.extend(why.to_string().lines().map(str::to_owned));
+    }
+
+    /// The dry run for a pod of the chart, which takes the place of a pod of etcd.
+    fn pod(
+        &mut self,
+        config: &NodeConfig,
+        pod: &Pod,
+        load: impl FnOnce(&NodeConfig) -> Result<Security, StartError>,
+    ) {
+        // Only a start writes a derived secret.
+        let peer_secret_file =
+            config.peer_secret_file.clone().filter(|_| !pod::derives_secret(config));
+        let security = load(&NodeConfig { peer_secret_file, ..config.clone() });
+        if let Ok(Security { peers: Some(port), .. }) = &security {
+            self.refusals.extend(takeover::handshake_fault(port, config.peer_advertise.host()));
+        }
+        self.certificates(config, security);
+        if config.etcd_data_dir.is_none() {
+            return;
+        }
+        let preview = pod::check_layout(config, pod).and_then(|()| preview(config));
+        if let Ok(Preview::Due(content)) = &preview {
+            self.refusals.extend(takeover::faults(config, pod, content));
+        }
+        self.directory(config, preview);
     }
 
     fn certificates(&mut self, config: &NodeConfig, security: Result<Security, StartError>) {
@@ -115,7 +144,7 @@ impl Report {
             Ok(Preview::Due(content)) => {
                 self.members(&content);
                 let mut lines = self.data(config, &content);
-                if access(directory, Access::WRITE_OK).is_err() {
+                if config.pod.is_none() && access(directory, Access::WRITE_OK).is_err() {
                     lines.push(format!("this process may not write to {shown}; the member must"));
                 }
                 self.section("Data", &lines);
@@ -199,12 +228,26 @@ impl Report {
                 self.section("Verdict: reverted already; nothing was changed", &notes);
                 exit::CLEAN
             }
+            Ok(Outcome::Needless { discarded }) => self.needless(discarded.as_deref()),
             Err(error @ revert::Error::Refused(_)) => self.not_reverted(&error),
             Err(error @ revert::Error::Failed { .. }) => {
                 self.section("Verdict: failed; do not start etcd", &[error.to_string()]);
                 exit::DISK
             }
         }
+    }
+
+    fn needless(&mut self, discarded: Option<&Path>) -> u8 {
+        let state = discarded.map_or_else(
+            || "raft-node has never imported this directory, and nothing was changed".to_owned(),
+            |path| format!("the import was never used, and is now in {}", path.display()),
+        );
+        let advice = "if other members report `reverted`, etcd cannot connect them with this one. \
+            Start etcd on those members if raft-node has served clients, and else on the majority. \
+            Replace the rest with `etcdctl member remove` and `member add`";
+        let title = "Verdict: nothing to revert; etcd's own files are in place";
+        self.section(title, &[state, advice.to_owned()]);
+        exit::CLEAN
     }
 
     fn not_reverted(&mut self, why: &impl Display) -> u8 {

@@ -14,6 +14,7 @@ mod outcome;
 mod path_argument;
 mod preview;
 pub mod revert;
+mod takeover;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

@@ -48,12 +48,16 @@ pub(crate) enum Answer {
 pub(crate) type Call = (Report, oneshot::Sender<Report>);
 
 /// The implementation of the service.
-pub(crate) struct SurveyService(mpsc::Sender<Call>);
+pub(crate) struct SurveyService {
+    calls: mpsc::Sender<Call>,
+    /// What a caller is told in place of a report.
+    refusal: &'static str,
+}
 
 impl SurveyService {
     /// The service, which passes its calls to `calls`.
-    pub(crate) fn server(calls: mpsc::Sender<Call>) -> SurveyServer<Self> {
-        SurveyServer::new(Self(calls)).max_decoding_message_size(BYTES_MAX)
+    pub(crate) fn server(calls: mpsc::Sender<Call>, refusal: &'static str) -> SurveyServer<Self> {
+        SurveyServer::new(Self { calls, refusal }).max_decoding_message_size(BYTES_MAX)
     }
 }
 
@@ -67,8 +71,10 @@ impl Survey for SurveyService {
         let report = decode(report, &metadata)?;
         check_caller(&extensions, report.id.get(), || Some(report.address.clone()))?;
         let (reply, own) = oneshot::channel();
-        self.0.try_send((report, reply)).map_err(|_| Status::unavailable("too many surveys"))?;
-        let own = own.await.map_err(|_| Status::unavailable("stopping"))?;
+        self.calls
+            .try_send((report, reply))
+            .map_err(|_| Status::unavailable("too many surveys"))?;
+        let own = own.await.map_err(|_| Status::unavailable(self.refusal))?;
         let mut metadata = MetadataMap::new();
         let own = encode(own, Direction::Response, &mut metadata);
         Ok(Response::from_parts(metadata, own, Extensions::new()))

@@ -137,7 +137,7 @@ pub(crate) fn start(
     let ((calls, called), (rejections, rejected)) =
         (mpsc::channel(QUEUE_MAX), mpsc::channel(QUEUE_MAX));
     tokio::spawn(run(parts, member, called, rejected));
-    (SurveyService::server(calls), rejections)
+    (SurveyService::server(calls, "stopping"), rejections)
 }
 
 /// Surveys until there is a verdict, or the driver has ended.

@@ -2,6 +2,9 @@
 
 use std::path::Path;
 
+use crate::node::survey::FIRST_INDEX;
+use crate::raft::{Entry, Index, Payload};
+use crate::start::import::Outcome;
 use crate::start::import::decision::{Decision as Import, Refusal as Conflict};
 
 use super::Error;
@@ -15,6 +18,8 @@ pub struct Facts {
     /// Whether there are files of etcd that are not retired.
     pub has_etcds_data: bool,
     pub has_own_data: bool,
+    /// See [`is_import_unused`].
+    pub is_import_unused: bool,
     /// Whether an earlier way back has ended here.
     pub was_reverted: bool,
     pub names_backup: bool,
@@ -23,6 +28,11 @@ pub struct Facts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
     Revert,
+    /// Nothing was imported, so etcd continues with its own files.
+    NotImported,
+    /// The member's directory is set aside, and etcd continues with its own files. Other members
+    /// may not have imported, and would not know the new id that a revert gives.
+    DiscardImport,
     /// The command is repeated, perhaps with other flags.
     Done,
     /// etcd's files may have writes that the member lacks.
@@ -33,7 +43,6 @@ pub enum Decision {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     EtcdIsRunning,
-    NotImported,
     BackupOverEtcd,
     NoData,
 }
@@ -42,13 +51,6 @@ impl Refusal {
     pub(super) fn at(self, directory: &Path) -> Error {
         let why = match self {
             Self::EtcdIsRunning => "etcd is running on this directory",
-            Self::NotImported => {
-                "it has only etcd's own data, which raft-node never imported, so there is nothing \
-                 to revert. If etcd has run on them since the way back, or if no member was \
-                 swapped, just start etcd, and take this command out of any init container. But \
-                 if the others ran raft-node without this member, start etcd on the others, and \
-                 replace this member with `etcdctl member remove` and `member add`"
-            }
             Self::BackupOverEtcd => {
                 "it has data of etcd, which may be newer than the backup. To keep them, start etcd \
                  with any --wal-dir of the earlier revert. To use the backup, move `member` and \
@@ -66,6 +68,15 @@ impl Refusal {
     }
 }
 
+/// Whether a member has neither seen a commit since the import, nor holds an entry that a client
+/// could rely on. `applied` and `entries` are those of its log.
+pub fn is_import_unused(import: &Outcome, applied: Index, entries: &[Entry]) -> bool {
+    // A release that records no checksum leaves stale files of etcd in place.
+    import.store_checksum.is_some()
+        && applied <= Index(import.last.index).max(FIRST_INDEX.next())
+        && entries.iter().all(|entry| matches!(entry.payload, Payload::Noop))
+}
+
 pub fn decide(facts: Facts) -> Decision {
     let is_etcds = facts.has_etcds_data && matches!(facts.import, Import::Import | Import::Repeat);
     match facts.import {
@@ -73,7 +84,10 @@ pub fn decide(facts: Facts) -> Decision {
         Import::Refuse(why) => Decision::Conflict(why),
         _ if is_etcds && facts.was_reverted => Decision::Done,
         _ if is_etcds && facts.names_backup => Decision::Refuse(Refusal::BackupOverEtcd),
-        _ if is_etcds => Decision::Refuse(Refusal::NotImported),
+        _ if is_etcds => Decision::NotImported,
+        Import::Resume if facts.has_etcds_data && facts.is_import_unused && !facts.names_backup => {
+            Decision::DiscardImport
+        }
         _ if facts.has_own_data || facts.names_backup => Decision::Revert,
         _ => Decision::Refuse(Refusal::NoData),
     }
@@ -81,8 +95,10 @@ pub fn decide(facts: Facts) -> Decision {
 
 #[cfg(test)]
 mod tests {
-    use super::Decision::{Done, Refuse, Revert};
+    use super::Decision::{DiscardImport, Done, NotImported, Refuse, Revert};
     use super::*;
+    use crate::raft::EntryId;
+    use crate::start::import::Position;
 
     #[test]
     fn only_data_that_etcd_lacks_are_reverted() {
@@ -91,11 +107,13 @@ mod tests {
             import: Import::Skip,
             has_etcds_data: false,
             has_own_data: false,
+            is_import_unused: false,
             was_reverted: false,
             names_backup: false,
         };
         let swapped = Facts { import: Import::Resume, has_own_data: true, ..empty };
         let of_etcd = Facts { import: Import::Import, has_etcds_data: true, ..empty };
+        let unused = Facts { has_etcds_data: true, is_import_unused: true, ..swapped };
         let ran_again = Conflict::EtcdRanAgain;
         for (facts, expected) in [
             (swapped, Revert),
@@ -108,11 +126,36 @@ mod tests {
             (Facts { was_reverted: true, ..empty }, Refuse(Refusal::NoData)),
             (Facts { import: Import::ResumeEmpty, ..empty }, Refuse(Refusal::NoData)),
             (Facts { names_backup: true, ..empty }, Revert),
-            (of_etcd, Refuse(Refusal::NotImported)),
+            (of_etcd, NotImported),
+            (Facts { is_etcd_running: true, ..of_etcd }, Refuse(Refusal::EtcdIsRunning)),
+            (unused, DiscardImport),
+            (Facts { has_own_data: false, ..unused }, DiscardImport),
+            (Facts { has_etcds_data: false, ..unused }, Revert),
+            (Facts { names_backup: true, ..unused }, Revert),
             (Facts { was_reverted: true, ..of_etcd }, Done),
             (Facts { names_backup: true, ..of_etcd }, Refuse(Refusal::BackupOverEtcd)),
         ] {
             assert_eq!(decide(facts), expected, "{facts:?}");
         }
+    }
+
+    #[test]
+    fn import_is_used_from_the_first_commit_or_change() {
+        let last = Position { term: 2, index: 30 };
+        let import = Outcome { cluster_id: 7, last, members: vec![], store_checksum: Some(1) };
+        let entry = |payload| Entry { id: EntryId::default(), payload };
+        for (applied, entries, expected) in [
+            (0, vec![], true),
+            (30, vec![entry(Payload::Noop)], true),
+            (31, vec![entry(Payload::Noop)], false),
+            (30, vec![entry(Payload::Noop), entry(Payload::Config(<_>::default()))], false),
+        ] {
+            assert_eq!(
+                is_import_unused(&import, Index(applied), &entries),
+                expected,
+                "{entries:?}"
+            );
+        }
+        assert!(!is_import_unused(&Outcome { store_checksum: None, ..import }, Index(0), &[]));
     }
 }

@@ -25,8 +25,8 @@ use crate::start::import::way_back::{Record, WAL_FLAG};
 use crate::start::json_file;
 
 use super::settings::{OF_REVERT, default_wal_dir, resolved, wal_dir_needed};
-use super::source::{Source, is_of_member};
-use super::{Error, KEPT};
+use super::source::{Source, is_of_member, lock};
+use super::{DISCARDED, Error, KEPT, bitnami};
 
 /// Holds the new files until they are verified, in etcd's `--data-dir` and in its `--wal-dir`.
 const STAGING: &str = "reverting.tmp";
@@ -138,12 +138,33 @@ pub(super) fn install(
     let retired =
         retired.and_then(|()| EtcdFiles::of(&RealFileSystem, config, directory).replace_by_note());
     retired.map_err(failed("etcd's old files cannot be moved away"))?;
+    bitnami::update_files(directory, source.directory.member_id)
+        .map_err(failed("the files of Bitnami's image cannot be updated"))?;
     let placed = place(directory, &staging, &staged_log, &wal_dir).and_then(|()| clean());
     placed.map_err(failed("etcd's new files cannot be moved into place"))?;
     let used = Record { is_https: source.directory.cluster.is_https, ..Record::of(config) };
     let kept =
         set_aside(config, directory, &used).map_err(failed("raft-node's data cannot be moved"))?;
     Ok((footprint, kept))
+}
+
+/// Returns to the state before the import, and returns the new place of the member's directory. The
+/// marker moves first, because a marker without that directory means that data were lost.
+pub(super) fn discard(config: &NodeConfig, directory: &Path) -> Result<PathBuf, Error> {
+    let _lock = lock(&config.data_dir)?;
+    check(config, directory)?;
+    let (aside, marker) =
+        (unused_name(&RealFileSystem, directory, DISCARDED), marker_path(directory));
+    let move_aside = || {
+        if let Some(name) = marker.file_name().filter(|_| marker.exists()) {
+            fs::rename(&marker, config.data_dir.join(name))?;
+            sync_directory(directory)?;
+        }
+        fs::rename(&config.data_dir, &aside)?;
+        sync_directory(directory)
+    };
+    move_aside().map_err(|source| Error::Failed { step: "the import cannot be moved", source })?;
+    Ok(aside)
 }
 
 /// Returns to the state before the `earlier` run. The member's directory comes first, so that an

@@ -8,6 +8,7 @@
 //! No member contacts another. Each keeps its term, its vote and its log, so etcd's own election
 //! finds the member with every acknowledged write.
 
+mod bitnami;
 pub mod decision;
 mod install;
 mod read_only;
@@ -40,6 +41,8 @@ use source::Source;
 
 /// Where the member's own directory goes.
 const KEPT: &str = "raft-node.reverted";
+/// Where the directory of an unused import goes.
+const DISCARDED: &str = "raft-node.discarded";
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
@@ -86,6 +89,11 @@ pub(crate) enum Outcome {
     Now(Box<Reverted>),
     /// By an earlier run. What etcd needs beyond its usual flags.
     Already(Vec<String>),
+    /// etcd's own files hold all that this member had.
+    Needless {
+        /// The new place of an import that was never used.
+        discarded: Option<PathBuf>,
+    },
 }
 
 /// Goes back with the member's own data, or with those of a backup.
@@ -112,11 +120,15 @@ pub(crate) fn revert(config: &NodeConfig, flags: &RevertFlags) -> Result<Outcome
     let (config, wal_dir) = (&config, config.etcd_wal_dir.as_deref());
     let (etcd, files) =
         (Paths::new(directory, wal_dir), ImportFiles::read(&RealFileSystem, config, &own)?);
+    let has_etcds_data = etcd.has_data().map_err(|error| Error::refused(error.to_string()))?;
     let facts = Facts {
         is_etcd_running: etcd.is_in_use(),
         import: decide_import(files.facts),
-        has_etcds_data: etcd.has_data().map_err(|error| Error::refused(error.to_string()))?,
+        has_etcds_data,
         has_own_data,
+        is_import_unused: has_etcds_data
+            && config.data_dir != directory
+            && source::is_import_unused(&config.data_dir, &own, &files),
         was_reverted: kept.is_some(),
         names_backup: flags.backup.is_some(),
     };
@@ -126,20 +138,35 @@ pub(crate) fn revert(config: &NodeConfig, flags: &RevertFlags) -> Result<Outcome
         Decision::Conflict(why) => {
             return Err(Error::Refused(Cause::of_conflict(why, &files).explain(config)));
         }
+        Decision::NotImported => {
+            return check_no_other_directory(config, flags)
+                .map(|()| Outcome::Needless { discarded: None });
+        }
+        Decision::DiscardImport => {
+            return Ok(Outcome::Needless { discarded: Some(install::discard(config, directory)?) });
+        }
         Decision::Refuse(why) => {
-            let found = source::other_directories(config, flags).into_iter().next();
-            return Err(match found.filter(|_| why == Refusal::NoData) {
-                Some(found) => Error::refused(format!(
-                    "the member's data are in {0}. Give this command and etcd --data-dir={0}",
-                    found.display()
-                )),
-                None => why.at(directory),
-            });
+            if why == Refusal::NoData {
+                check_no_other_directory(config, flags)?;
+            }
+            return Err(why.at(directory));
         }
     }
-    let is_https = flags.is_https.or(recorded.as_ref().map(|one| one.record.is_https));
+    let source = read_source(config, flags, directory, recorded.as_ref())?;
+    write(config, directory, source, None)
+}
+
+/// Reads the data, and refuses unless the peers' scheme and the place of etcd's log are certain.
+fn read_source(
+    config: &NodeConfig,
+    flags: &RevertFlags,
+    directory: &Path,
+    recorded: Option<&Recorded>,
+) -> Result<Source, Error> {
+    let wal_dir = config.etcd_wal_dir.as_deref();
+    let is_https = flags.is_https.or(recorded.map(|one| one.record.is_https));
     let source = source::read(config, flags, is_https.unwrap_or(false))?;
-    match &recorded {
+    match recorded {
         Some(recorded) => recorded.check(directory, wal_dir, flags.is_https)?,
         None => install::check_wal_flag(config, directory)?,
     }
@@ -152,7 +179,16 @@ pub(crate) fn revert(config: &NodeConfig, flags: &RevertFlags) -> Result<Outcome
              --wal-dir, add that flag too"
         )));
     }
-    write(config, directory, source, None)
+    Ok(source)
+}
+
+fn check_no_other_directory(config: &NodeConfig, flags: &RevertFlags) -> Result<(), Error> {
+    source::other_directories(config, flags).first().map_or(Ok(()), |found| {
+        Err(Error::refused(format!(
+            "the member's data are in {0}. Give this command and etcd --data-dir={0}",
+            found.display()
+        )))
+    })
 }
 
 /// Refuses the member's own directory within etcd's, where etcd's usual flags would find no data.

@@ -13,16 +13,17 @@ use crate::etcd::data_dir::{NewDirectory, Position};
 use crate::etcd::launcher::RevertFlags;
 use crate::kv::{Envelope, LogPosition, Machine};
 use crate::node::replay::{Replayed, replay};
-use crate::raft::{Configuration, DirectoryId, Entry, EntryId, NodeId, Payload};
+use crate::raft::{Configuration, DirectoryId, Entry, EntryId, Index, NodeId, Payload};
 use crate::start::cause::Cause;
+use crate::start::directory::Directory;
 use crate::start::file_system::RealFileSystem;
-use crate::start::import::{crossed, store_checksum};
+use crate::start::import::{ImportFiles, crossed, store_checksum};
 use crate::start::known_members::KnownMembers;
 use crate::storage::{self, Disk, Fence, Options, PeerDirectories, RealDisk};
 
 use super::read_only::ReadOnly;
 use super::settings::Recorded;
-use super::{Error, KEPT};
+use super::{DISCARDED, Error, KEPT, decision};
 
 /// For a member whose data are unfit, while those of the others may be.
 const REMEDY: &str = "Start raft-node on the members that are not reverted, write a key, stop \
@@ -71,9 +72,25 @@ pub(super) fn is_of_member(directory: &Path) -> bool {
 /// Further places in which a member with `RAFT_*` variables has left its data.
 pub(super) fn other_directories(config: &NodeConfig, flags: &RevertFlags) -> Vec<PathBuf> {
     let children = config.etcd_data_dir.iter().flat_map(std::fs::read_dir).flatten().flatten();
-    let children = children.filter(|one| !one.file_name().to_string_lossy().starts_with(KEPT));
+    let is_set_aside = |name: &str| name.starts_with(KEPT) || name.starts_with(DISCARDED);
+    let children = children.filter(|one| !is_set_aside(&one.file_name().to_string_lossy()));
     let all = flags.native_dir.clone().into_iter().chain(children.map(|child| child.path()));
     all.filter(|path| *path != config.data_dir && is_of_member(path)).collect()
+}
+
+/// [`decision::is_import_unused`] for the member's `own` directory at `path`. False if unknown.
+pub(super) fn is_import_unused(path: &Path, own: &Directory, files: &ImportFiles) -> bool {
+    let Some(record) = files.record.as_ref().filter(|_| path.is_dir() && own.damage.is_none())
+    else {
+        return false;
+    };
+    if !own.has_history {
+        return decision::is_import_unused(&record.outcome, Index(0), &[]);
+    }
+    let opened = RealDisk::open(path).ok().and_then(|disk| open(&ReadOnly(disk)).ok());
+    opened.is_some_and(|(Replayed { applied, restored, .. }, ..)| {
+        decision::is_import_unused(&record.outcome, applied.index, &restored.entries)
+    })
 }
 
 fn unfit(why: &str) -> Error {
@@ -273,7 +290,7 @@ fn open(disk: &ReadOnly) -> Result<(Replayed<ReadOnly>, NodeId, u64), String> {
 }
 
 /// None if no member has ever run in the directory.
-fn lock(directory: &Path) -> Result<Option<File>, Error> {
+pub(super) fn lock(directory: &Path) -> Result<Option<File>, Error> {
     let path = directory.join("lock");
     let failed = |why| Error::refused(format!("{}: {why}. Run as its owner", path.display()));
     let file = match File::open(&path) {

@@ -95,6 +95,17 @@ pub struct DryRun {
     pub(crate) config: Result<NodeConfig, String>,
 }
 
+impl DryRun {
+    /// A pod of the chart starts without the launcher, so its variables count as they are.
+    fn of_pod(environment: Environment) -> Self {
+        let pairs = environment.into_iter().map(|(name, value)| (name.into(), value));
+        let config = NodeConfig::for_this_process(pairs).map_err(|faults| faults.to_string());
+        let mut fates = vec!["the RAFT_* variables of this pod".to_owned()];
+        fates.extend(config.iter().flat_map(|config| config.warnings.clone()));
+        Self { action: Action::Report, fates, config }
+    }
+}
+
 /// Translates the `arguments` after the program's name, and the `environment`. The error has one
 /// line for each fault.
 pub fn launch(
@@ -119,6 +130,9 @@ fn launch_in(
     match command {
         Command::Help => return Ok(Launch::Help(help())),
         Command::Version => return Ok(Launch::Version),
+        Command::Check if flags.is_empty() && environment.contains_key("RAFT_POD_VOLUME") => {
+            return Ok(Launch::Check(Box::new(DryRun::of_pod(environment))));
+        }
         Command::Run | Command::Check | Command::Revert(_) | Command::PrintEnv => {}
     }
     bitnami::add_config_file(&mut flags, &environment, root);

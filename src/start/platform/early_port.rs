@@ -104,11 +104,13 @@ fn routes(
     shown: &Shown,
     calls: mpsc::Sender<Call>,
 ) -> Routes {
-    let surveys = SurveyService::server(calls);
+    let surveys = |refusal| SurveyService::server(calls, refusal);
     let routes = match shown {
         Shown::Vacancy => return vacancy::routes(&config.peer_advertise),
-        Shown::Offer(witness) => ImportService::waiting(witness.copy.offer, surveys),
-        Shown::Inquiry(_) => Routes::new(surveys),
+        Shown::Offer(witness) => {
+            ImportService::waiting(witness.copy.offer, surveys("it waits to import etcd's data"))
+        }
+        Shown::Inquiry(_) => Routes::new(surveys("starting")),
     };
     match security.client.secret.clone() {
         Some(secret) => transport::guard(routes, secret),

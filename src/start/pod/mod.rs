@@ -17,7 +17,8 @@ use super::file_system::FileSystem;
 
 pub use decision::{Answer, Decision, Facts, Roster, Seat, Volume, Wait, decide};
 pub use volume::ChosenMember;
-pub(super) use volume::{derive_secret, derives_secret};
+pub(super) use volume::derive_secret;
+pub(crate) use volume::{BITNAMI_RECORD, check_layout, derives_secret, may_write};
 
 /// Checks the volume, and writes the file that `Security` reads from it.
 pub(crate) fn prepare(config: &NodeConfig) -> Result<(), StartError> {

@@ -7,6 +7,8 @@ use std::num::NonZeroU64;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
 use sha2::{Digest, Sha256};
 use tracing::warn;
 
@@ -21,6 +23,8 @@ use super::decision::Seat;
 const BITNAMI: &str = "data";
 /// The record of the member, on a volume that has no directory of etcd.
 const OWN: &str = "member.env";
+/// The record of the member, beside a directory of etcd.
+pub(crate) const BITNAMI_RECORD: &str = "bitnami.env";
 const SECRET: &str = "peer-secret";
 /// The current secret, and those that other pods use until they restart.
 const SECRETS_MAX: usize = 4;
@@ -37,7 +41,7 @@ pub struct ChosenMember {
 
 impl ChosenMember {
     fn path(config: &NodeConfig, pod: &Pod) -> PathBuf {
-        pod.volume.join(if config.etcd_data_dir.is_some() { "bitnami.env" } else { OWN })
+        pod.volume.join(if config.etcd_data_dir.is_some() { BITNAMI_RECORD } else { OWN })
     }
 
     pub(in crate::start) fn seat(&self) -> Option<Seat> {
@@ -86,7 +90,7 @@ impl ChosenMember {
 }
 
 /// Refuses settings that would leave the data in the other layout unused.
-pub(super) fn check_layout(config: &NodeConfig, pod: &Pod) -> Result<(), StartError> {
+pub(crate) fn check_layout(config: &NodeConfig, pod: &Pod) -> Result<(), StartError> {
     if config.etcd_data_dir.is_some() && !config.awaits_import() && pod.volume.join(OWN).exists() {
         return Err(refusal(
             "this volume has a member of a release without Bitnami's values. To continue with it, \
@@ -99,12 +103,13 @@ pub(super) fn check_layout(config: &NodeConfig, pod: &Pod) -> Result<(), StartEr
     let Ok(found) = std::fs::metadata(&directory) else { return Ok(()) };
     let shown = directory.display();
     if config.etcd_data_dir.is_some() {
-        return rustix::fs::access(&directory, rustix::fs::Access::WRITE_OK).map_err(|_| {
-            let (user, owner) = (rustix::process::getuid().as_raw(), found.uid());
-            refusal(format!(
-                "user {user} cannot write to {shown}: set podSecurityContext.runAsUser to {owner}"
-            ))
-        });
+        if may_write(&directory) {
+            return Ok(());
+        }
+        let (user, owner) = (rustix::process::getuid().as_raw(), found.uid());
+        return Err(refusal(format!(
+            "user {user} cannot write to {shown}: set podSecurityContext.runAsUser to {owner}"
+        )));
     }
     if config.data_dir.starts_with(&directory) {
         return Ok(());
@@ -118,6 +123,12 @@ pub(super) fn check_layout(config: &NodeConfig, pod: &Pod) -> Result<(), StartEr
         "{why}. To continue with it, uninstall this release, and install it with raftNodeImage \
          (deploy/helm/README.md). To begin empty, delete the claims"
     )))
+}
+
+/// Whether this user has the permission to write to `directory`. The dry run mounts the volume
+/// read-only, and Linux reports such a mount only after it has checked the permission.
+pub(crate) fn may_write(directory: &Path) -> bool {
+    matches!(access(directory, Access::WRITE_OK), Ok(()) | Err(Errno::ROFS))
 }
 
 /// Moves the member's directory to `name` on the volume, in place of an earlier one. Returns the
@@ -142,7 +153,7 @@ pub(super) fn set_aside(
     Ok(Some(aside))
 }
 
-pub(in crate::start) fn derives_secret(config: &NodeConfig) -> bool {
+pub(crate) fn derives_secret(config: &NodeConfig) -> bool {
     config.pod.as_ref().is_some_and(|pod| config.peer_secret_file == Some(pod.volume.join(SECRET)))
 }
 

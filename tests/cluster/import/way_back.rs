@@ -41,6 +41,49 @@ fn assert_reverted(host: &Host, command: &str) {
     assert_eq!(code, 0, "{report}");
 }
 
+fn assert_nothing_to_revert(host: &Host, cause: &str) {
+    let (code, report) = host.run("--revert");
+    assert!(
+        code == 0 && report.contains("nothing to revert") && report.contains(cause),
+        "{report}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
+async fn import_without_a_leader_is_discarded() {
+    let mut deployment = Deployment::of_etcd(3, &[]).await;
+    deployment.hosts[0].client().surely_put("key", "value").await;
+    deployment.stop(Signal::TERM).await;
+    for host in &mut deployment.hosts {
+        host.flags.push("--election-timeout=40000".to_owned());
+        host.start_swapped();
+        host.flags.pop();
+    }
+    let have_records = async || {
+        deployment
+            .hosts
+            .iter()
+            .all(|host| host.marker().exists())
+            .then_some(())
+            .ok_or_else(String::new)
+    };
+    eventually("the import", have_records).await;
+    deployment.stop(Signal::KILL).await;
+    for host in &mut deployment.hosts {
+        assert_nothing_to_revert(host, "never used");
+        assert_nothing_to_revert(host, "never imported");
+        host.start_etcd();
+    }
+    deployment.healthy().await;
+    deployment.hosts[0].client().surely_put("back", "yes").await;
+    deployment.stop(Signal::TERM).await;
+    deployment.start_swapped().await;
+    for key in ["key", "back"] {
+        assert!(deployment.hosts[2].client().sure_value(key).await.is_some(), "{key}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
 async fn crash_under_load_loses_no_acknowledged_write() {
@@ -90,7 +133,9 @@ async fn refusal_changes_nothing_and_a_backup_needs_no_directory() {
     let of_etcd = format!("--revert={}", save(host, "etcd.db"));
     assert!(host.run("--revert").1.contains("etcd is running"));
     host.stop(Signal::TERM).await;
-    assert_refused(host, "--revert", "never imported");
+    let before = files(&host.data_dir);
+    assert_nothing_to_revert(host, "never imported");
+    assert_eq!(files(&host.data_dir), before);
 
     host.start_swapped();
     host.client().surely_put("key", "saved").await;

@@ -207,17 +207,34 @@ impl World {
     /// `raft-node etcd --revert` at a stopped member. Returns whether etcd may be started.
     pub(super) fn revert(&mut self, at: usize) -> bool {
         let (held, volume) = (self.describe(at), self.hosts[at].volume.clone());
+        let is_import_unused = held.import.record.as_ref().is_some_and(|record| {
+            if !held.own.has_history && held.own.damage.is_none() {
+                return revert::is_import_unused(&record.outcome, EntryId::default().index, &[]);
+            }
+            store::inspect(&volume.disk().fork(), self.options()).is_some_and(|log| {
+                revert::is_import_unused(&record.outcome, log.applied.index, &log.restored.entries)
+            })
+        });
         let decision = revert::decide(revert::Facts {
             is_etcd_running: false,
             import: import::decision::decide(held.import.facts),
             has_etcds_data: volume.etcd().is_some(),
             has_own_data: held.own.owner.is_some(),
+            is_import_unused,
             was_reverted: volume.etcd().is_some_and(|data| data.is_reverted),
             names_backup: false,
         });
+        if decision == Decision::DiscardImport {
+            self.tell(|| format!("{at} discards its import"));
+            volume.delete(MARKER);
+            volume.delete(DATA_DIR);
+        }
         let is_fit = decision == Decision::Revert && held.own.fence.is_none();
         let Some(data) = is_fit.then(|| self.as_etcd(at)).flatten() else {
-            return decision == Decision::Done;
+            return matches!(
+                decision,
+                Decision::Done | Decision::NotImported | Decision::DiscardImport
+            );
         };
         self.tell(|| format!("{at} is reverted at {:?}", data.last));
         self.keep_data(at);

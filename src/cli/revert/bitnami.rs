@@ -1,0 +1,63 @@
+//! The files in which the scripts of Bitnami's image remember a member, up to chart 10.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt, fchown};
+use std::path::Path;
+
+use crate::os::durable::sync_directory;
+use crate::start::pod::BITNAMI_RECORD;
+
+/// In etcd's data directory. The image exits at its start if the cluster lacks this member.
+const MEMBER_ID: &str = "member_id";
+/// Beside etcd's data directory. If the file records a removal, the image deletes the data.
+const REMOVAL_LOG: &str = "member_removal.log";
+
+/// Makes the files describe the reverted member. Does nothing in the directory of a plain etcd.
+pub(super) fn update_files(directory: &Path, member_id: u64) -> io::Result<()> {
+    let (id_file, volume) = (directory.join(MEMBER_ID), directory.join(".."));
+    // A volume that the chart has filled lacks the file, and older images need it.
+    if !id_file.exists() && !volume.join(BITNAMI_RECORD).exists() {
+        return Ok(());
+    }
+    // A new file, so that root follows no link of the directory's owner.
+    remove(&id_file)?;
+    let mut file = File::create_new(id_file)?;
+    writeln!(file, "{member_id:x}")?;
+    if rustix::process::geteuid().is_root() {
+        let owner = directory.metadata()?;
+        fchown(&file, Some(owner.uid()), Some(owner.gid()))?;
+    }
+    file.sync_all()?;
+    sync_directory(directory)?;
+    remove(&volume.join(REMOVAL_LOG))
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    if path.exists() {
+        fs::remove_file(path)?;
+        path.parent().map_or(Ok(()), sync_directory)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_change_only_on_a_volume_of_bitnami() {
+        for (present, expected_id) in
+            [("data/member_id", Some("ab\n")), (BITNAMI_RECORD, Some("ab\n")), ("data/other", None)]
+        {
+            let volume = tempfile::tempdir().unwrap();
+            let [directory, log] = ["data", REMOVAL_LOG].map(|name| volume.path().join(name));
+            fs::create_dir(&directory).unwrap();
+            fs::write(volume.path().join(present), "8e9e05c52164694d\n").unwrap();
+            fs::write(&log, "Member 1 removed from cluster 2").unwrap();
+            update_files(&directory, 0xab).unwrap();
+            assert_eq!(fs::read_to_string(directory.join(MEMBER_ID)).ok().as_deref(), expected_id);
+            assert_eq!(log.exists(), expected_id.is_none(), "{present}");
+        }
+    }
+}
