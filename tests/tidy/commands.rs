@@ -59,6 +59,7 @@ const ROWS: &[Row] = &[
     ("deploy/README.md", CONSOLE, Typed(".ci/engines")),
     ("deploy/README.md", "docker build", Untyped(".ci/swap builds the image under another name")),
     ("deploy/helm/README.md", "delete pod,pvc", Typed("tests/deploy/chart/run.py")),
+    ("deploy/helm/README.md", "RELEASE", Typed("tests/deploy/chart/takeover.py")),
     ("deploy/helm/README.md", "```sh", REGISTRY),
 ];
 

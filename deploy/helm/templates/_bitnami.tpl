@@ -1,5 +1,6 @@
 {{/*
-Translates the values of Bitnami's etcd chart into `.Settings`. No other template knows them.
+Translates the values of Bitnami's etcd chart into `.Settings`. Only the files `_bitnami*.tpl` know
+those values.
 */}}
 {{- define "raft-node.translate" -}}
 {{- $s := .Settings }}
@@ -7,30 +8,42 @@ Translates the values of Bitnami's etcd chart into `.Settings`. No other templat
 {{- fail (print "replicaCount and auth.rbac are values of Bitnami's chart. Set replicas and"
   " auth.rootPassword instead, or set raftNodeImage to stand in for that chart") }}
 {{- end }}
-{{- /* Bitnami's chart evaluates these as templates, and also takes them as text. */}}
-{{- range $key, $value := pick $s "affinity" "nodeSelector" "tolerations" "topologySpreadConstraints"
-  "podLabels" "podAnnotations" "commonLabels" "extraEnvVars" "extraVolumes" "extraVolumeMounts"
-  "initContainers" "sidecars" }}
-{{- $text := tpl (kindIs "string" $value | ternary $value (toYaml $value)) $ }}
-{{- $_ := set $s $key (print "value:" (nindent 2 $text) | fromYaml).value }}
-{{- end }}
+{{- include "raft-node.evaluate" (list . $s "affinity" "nodeSelector" "tolerations"
+  "topologySpreadConstraints" "podLabels" "podAnnotations" "commonLabels" "commonAnnotations"
+  "extraEnvVars" "extraVolumes" "extraVolumeMounts" "initContainers" "sidecars" "hostAliases") }}
+{{- include "raft-node.translateTls" . }}
 {{- include "raft-node.refuseUnsafe" . }}
 {{- include "raft-node.listIgnored" . }}
 {{- $_ := set $s "replicas" ($s.replicas | default $s.replicaCount | default 1) }}
 {{- if gt (int $s.replicas) 9 }}{{ fail "a cluster has at most 9 members: lower replicaCount" }}{{ end }}
-{{- include "raft-node.translateNames" . }}
+{{- $_ := set $s.passed "labels" ($s.commonLabels | default dict) }}
+{{- $_ := set $s.passed "annotations" ($s.commonAnnotations | default dict) }}
+{{- include "raft-node.translateImage" . }}
 {{- include "raft-node.translateLogin" . }}
 {{- include "raft-node.translateVariables" . }}
 {{- include "raft-node.translatePod" . }}
+{{- include "raft-node.translateResources" . }}
+{{- include "raft-node.translateVolumePermissions" . }}
+{{- include "raft-node.translateService" . }}
+{{- include "raft-node.translateNetworkPolicy" . }}
+{{- include "raft-node.translateMetrics" . }}
 {{- include "raft-node.translateObjects" . }}
 {{- end }}
 
-{{/* Parents call this for the name of the Secret. Other charts define it too, and alike. */}}
-{{- define "common.names.fullname" -}}
-{{- $name := .Values.nameOverride | default .Chart.Name }}
-{{- $release := regexReplaceAll "(-?[^a-z\\d\\-])+-?" (lower .Release.Name) "-" }}
-{{- $joined := contains $name $release | ternary $release (printf "%s-%s" $release $name) }}
-{{- .Values.fullnameOverride | default $joined | trunc 63 | trimSuffix "-" }}
+{{/*
+Takes a list: the chart's context, a map, and some of its keys. Bitnami's chart evaluates those
+values as templates, and also takes them as text.
+*/}}
+{{- define "raft-node.evaluate" -}}
+{{- $values := index . 1 }}
+{{- range $key := slice . 2 }}
+{{- with get $values $key }}
+{{- $text := tpl (kindIs "string" . | ternary . (toYaml .)) (first $) }}
+{{- $_ := set $values $key (print "value:" (nindent 2 $text) | fromYaml).value }}
+{{- else }}
+{{- $_ := unset $values $key }}
+{{- end }}
+{{- end }}
 {{- end }}
 
 {{/* Values without which the cluster would be less secure, or lose data. */}}
@@ -48,7 +61,7 @@ Translates the values of Bitnami's etcd chart into `.Settings`. No other templat
   (list "auth.client.enableAuthentication or caFilename"
     (and $client.secureTransport (or $client.enableAuthentication $client.caFilename) (ne $s.tls.client.clientAuth "required"))
     "also set tls.client.clientAuth=required")
-  (list "auth.peer.secureTransport" (and $peer.secureTransport (not (include "raft-node.peerSecret" .)))
+  (list "auth.peer.secureTransport" (and $peer.secureTransport (not $peer.useAutoTLS) (not (include "raft-node.peerSecret" .)))
     (print "also set tls.peer.existingSecret " $secret))
   (list "disasterRecovery.enabled" ($s.disasterRecovery).enabled
     "set it to false, and set backup.enabled or archive.url. Copy the snapshots first: an upgrade deletes their claim")
@@ -62,8 +75,10 @@ Translates the values of Bitnami's etcd chart into `.Settings`. No other templat
   (list "extraVolumeClaimTemplates" $s.extraVolumeClaimTemplates "remove it: a member has one volume")
   (list "containerPorts" (or (ne (int ($ports.client | default 2379)) 2379) (ne (int ($ports.peer | default 2380)) 2380))
     "remove it, and restore a backup into a new release: the members' ports are 2379 and 2380")
-  (list "networkPolicy.allowExternalEgress=false" (and $s.networkPolicy.enabled (eq (toString $s.networkPolicy.allowExternalEgress) "false"))
-    "remove it, and put a policy of your own for the egress into extraDeploy") }}
+  (list "namespaceOverride" (and .Release.IsUpgrade (not $s.present) $s.namespaceOverride (ne $s.namespaceOverride .Release.Namespace))
+    "restore a backup into a new release in that namespace: the members run in the release's namespace")
+  (list "replicaCount=0" (eq (toString $s.replicaCount) "0")
+    "keep the number of members, and stop their pods with `kubectl scale statefulset NAME --replicas=0`") }}
 {{- if index . 1 }}{{ $faults = append $faults (printf "%s: %s" (first .) (last .)) }}{{ end }}
 {{- end }}
 {{- $unsafe := "^ETCD_.*(TLS|CERT|KEY_FILE|CA_FILE|CRL|CIPHER|AUTH_TOKEN$|PASSWORD|WHITELIST|_DIR$|CONFIG_FILE|FORCE_NEW)" }}
@@ -90,16 +105,20 @@ Translates the values of Bitnami's etcd chart into `.Settings`. No other templat
     terminationGracePeriodSeconds antiAffinity affinity podAntiAffinityPreset nodeAffinityPreset
     nodeSelector tolerations topologySpreadConstraints priorityClassName schedulerName
     runtimeClassName podLabels commonLabels podAnnotations podSecurityContext securityContext
-    containerSecurityContext`
+    containerSecurityContext resourcesPreset commonAnnotations hostAliases shareProcessNamespace
+    automountServiceAccountToken containerPorts`
   "auth" "rootPassword existingSecret existingSecretKey rbac client peer"
   "tls" "client peer"
   "image" "pullPolicy pullSecrets"
   "persistence" "enabled size storageClass accessModes annotations labels selector"
   "service" `type annotations port peerPort ports nodePorts clusterIP loadBalancerIP loadBalancerClass
-    loadBalancerSourceRanges externalTrafficPolicy`
+    loadBalancerSourceRanges externalTrafficPolicy externalIPs sessionAffinity sessionAffinityConfig
+    extraPorts clientPortNameOverride peerPortNameOverride headless`
   "serviceAccount" "create name annotations"
-  "networkPolicy" "enabled clients allowExternal extraIngress"
-  "metrics" "enabled"
+  "networkPolicy" `enabled clients allowExternal allowExternalEgress extraIngress extraEgress
+    ingressNSMatchLabels ingressNSPodMatchLabels`
+  "volumePermissions" "enabled resources resourcesPreset"
+  "metrics" "enabled useSeparateEndpoint podMonitor"
   "pdb" "create" }}
 {{- if contains "raft-node" (.Values.image.repository | default "" | base) }}
 {{- $_ := set $known "image" "pullPolicy pullSecrets registry repository tag" }}
@@ -121,8 +140,11 @@ Translates the values of Bitnami's etcd chart into `.Settings`. No other templat
 {{- $name := include "common.names.fullname" (dict "Values" $s "Chart" $chart "Release" .Release) }}
 {{- $_ := set $s "fullnameOverride" $name }}
 {{- $_ := set $s "app" (dict "name" ($s.nameOverride | default $chart.Name) "component" "etcd") }}
-{{- $_ := set $s.passed "labels" ($s.commonLabels | default dict) }}
-{{- /* The parent's `image` names an image of etcd, in whole or by its tag alone. */}}
+{{- end }}
+
+{{/* The parent's `image` names an image of etcd, in whole or by its tag alone. */}}
+{{- define "raft-node.translateImage" -}}
+{{- $s := .Settings }}
 {{- if not (contains "raft-node" ($s.image.repository | default "" | base)) }}
 {{- $_ := set $s.image "repository" "raft-node" }}
 {{- $_ := set $s.image "tag" "" }}
@@ -168,6 +190,38 @@ it does not: so that counts only where there is no password.
 {{- end }}
 {{- end }}
 
+{{/* Bitnami's Secrets have keys of the user's choice. This chart's own `tls` wins. */}}
+{{- define "raft-node.translateTls" -}}
+{{- $s := .Settings }}
+{{- $env := dict }}
+{{- range $port, $theirs := pick $s.auth "client" "peer" }}
+{{- $own := get $s.tls $port }}
+{{- if and ($theirs).secureTransport (not (or $own.existingSecret $own.issuerRef)) }}
+{{- $secret := tpl ($theirs.existingSecret | default "") $ }}
+{{- $ca := dict "key" ($theirs.caFilename | default "ca.crt") "path" "ca.crt" }}
+{{- $pair := list
+  (dict "key" ($theirs.certFilename | default "cert.pem") "path" "tls.crt")
+  (dict "key" ($theirs.certKeyFilename | default "key.pem") "path" "tls.key") }}
+{{- if $theirs.useAutoTLS }}
+{{- if eq $port "peer" }}{{ $_ := set $env "RAFT_PEER_TLS_SELF_SIGNED" "true" }}{{ end }}
+{{- else if eq $port "peer" }}
+{{- $_ := mergeOverwrite $own (dict "existingSecret" $secret "items" (append $pair $ca)) }}
+{{- else }}
+{{- /* With a CA, etcd demands a certificate. Only `enableAuthentication` makes its name a user. */}}
+{{- if or $theirs.enableAuthentication $theirs.caFilename }}
+{{- $_ := set $own "clientAuth" "required" }}
+{{- if not $theirs.enableAuthentication }}{{ $_ := set $env "RAFT_TLS_CERT_USERS" "false" }}{{ end }}
+{{- end }}
+{{- $_ := set $own "existingSecret" $secret }}
+{{- $_ := set $own "sources" (list
+  (dict "secret" (dict "name" $secret "items" $pair))
+  (dict "secret" (dict "name" $secret "items" (list $ca) "optional" (eq $own.clientAuth "none")))) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- $_ := set $s "env" (mergeOverwrite $env ($s.env | default dict)) }}
+{{- end }}
+
 {{- define "raft-node.translateVariables" -}}
 {{- $s := .Settings }}
 {{- $names := dict
@@ -199,59 +253,14 @@ it does not: so that counts only where there is no password.
 {{- range $key, $limit := dict "RAFT_MAX_REQUEST_BYTES" 16777216 "RAFT_MAX_TXN_OPS" 32768 }}
 {{- if gt (get $env $key | int64) $limit }}{{ $_ := set $env $key $limit }}{{ end }}
 {{- end }}
+{{- /* etcd keeps a revision for each nanosecond of such a time, which in effect is all of them. */}}
+{{- if and (eq (toString $env.RAFT_AUTO_COMPACTION_MODE) "revision")
+  (regexMatch "^([0-9.]+(ms|s|m|h))+$" (toString $env.RAFT_AUTO_COMPACTION_RETENTION)) }}
+{{- $_ := set $env "RAFT_AUTO_COMPACTION_RETENTION" "0" }}
+{{- end }}
 {{- if has $env.RAFT_LOG (list "panic" "fatal") }}{{ $_ := set $env "RAFT_LOG" "error" }}{{ end }}
 {{- if $env.RAFT_HEARTBEAT_INTERVAL_MS }}{{ $_ := merge $env (dict "RAFT_ELECTION_TIMEOUT_MIN_MS" 1000) }}{{ end }}
 {{- $_ := set $s "env" (mergeOverwrite $env ($s.env | default dict)) }}
-{{- end }}
-
-{{- define "raft-node.translatePod" -}}
-{{- $s := .Settings }}
-{{- $pod := $s.podSecurityContext | default dict }}
-{{- $container := $s.containerSecurityContext | default dict }}
-{{- /* Before version 6, one `securityContext` had the settings of both. */}}
-{{- $_ := mergeOverwrite $pod (pick $s.securityContext "enabled" "fsGroup") }}
-{{- $context := omit $s.securityContext "enabled" "fsGroup" }}
-{{- if ne (toString $container.enabled) "false" }}
-{{- range $key, $value := omit $container "enabled" }}{{ $_ := set $context $key $value }}{{ end }}
-{{- end }}
-{{- $adapts := dig "compatibility" "openshift" "adaptSecurityContext" "auto" $s.global }}
-{{- $isOpenShift := .Capabilities.APIVersions.Has "security.openshift.io/v1" }}
-{{- $assignsIds := or (eq $adapts "force") (and (eq $adapts "auto") $isOpenShift) }}
-{{- range list "runAsUser" "runAsGroup" "fsGroup" }}
-{{- /* The user of Bitnami's image owns etcd's files. */}}
-{{- if eq (get $pod . | int) 65532 }}{{ $_ := set $pod . 1001 }}{{ end }}
-{{- if $assignsIds }}{{ $_ := unset $pod . }}{{ $_ := unset $context . }}{{ end }}
-{{- end }}
-{{- if eq (toString $pod.enabled) "false" }}{{ $_ := unset $pod "fsGroup" }}{{ end }}
-{{- if has "0" (list (toString $pod.runAsUser) (toString $context.runAsUser)) }}
-{{- $_ := unset $pod "runAsNonRoot" }}
-{{- end }}
-{{- $_ := set $s "podSecurityContext" (omit $pod "enabled") }}
-{{- $_ := set $s "securityContext" $context }}
-{{- /* No limit, because etcd's data may need more than any default. */}}
-{{- $_ := set $s "resources" ($s.resources | default (fromYaml "requests: {cpu: 100m, memory: 256Mi}")) }}
-{{- if eq (toString $s.podAntiAffinityPreset) "hard" }}{{ $_ := set $s "antiAffinity" "required" }}{{ end }}
-{{- with $s.nodeAffinityPreset }}
-{{- $term := dict "matchExpressions" (list (dict "key" .key "operator" "In" "values" .values)) }}
-{{- $_ := set $s.passed "nodeAffinity" (get (dict
-  "hard" (dict "requiredDuringSchedulingIgnoredDuringExecution" (dict "nodeSelectorTerms" (list $term)))
-  "soft" (dict "preferredDuringSchedulingIgnoredDuringExecution" (list (dict "weight" 1 "preference" $term)))
-  ) (toString .type)) }}
-{{- end }}
-{{- /* A short period would end a pod that the quorum needs. */}}
-{{- if lt (int $s.terminationGracePeriodSeconds) 300 }}
-{{- if $s.terminationGracePeriodSeconds }}
-{{- $_ := set $s "ignored" (append $s.ignored "terminationGracePeriodSeconds below 300") }}
-{{- end }}
-{{- $_ := unset $s "terminationGracePeriodSeconds" }}
-{{- end }}
-{{- $_ := set $s.passed "pod" (pick $s "schedulerName" "runtimeClassName" "initContainers") }}
-{{- $_ := set $s.passed "containers" $s.sidecars }}
-{{- $_ := set $s "podLabels" (merge ($s.podLabels | default dict) $s.passed.labels) }}
-{{- if ($s.metrics).enabled }}
-{{- $scrape := dict "prometheus.io/scrape" "true" "prometheus.io/port" "2381" }}
-{{- $_ := set $s "podAnnotations" (merge ($s.podAnnotations | default dict) $scrape) }}
-{{- end }}
 {{- end }}
 
 {{- define "raft-node.translateObjects" -}}
@@ -260,27 +269,7 @@ it does not: so that counts only where there is no password.
 {{- /* The label cannot change, so no tool can roll the pods between etcd and raft-node (ADR 54). */}}
 {{- $labels := merge (dict "raft-node/replaces" "etcd") ($s.persistence.labels | default dict) }}
 {{- $_ := set $s.passed "claim" (dict "annotations" $s.persistence.annotations "labels" $labels) }}
-{{- with $s.service }}
-{{- if eq (toString .enabled) "false" }}{{ $_ := set . "type" "ClusterIP" }}{{ end }}
-{{- $_ := set . "annotations" (tpl (toYaml (.annotations | default dict)) $ | fromYaml) }}
-{{- $_ := set $s.passed "clientPort" ((.ports).client | default .port) }}
-{{- $_ := set $s.passed "peerPort" ((.ports).peer | default .peerPort | default 2380) }}
-{{- $_ := set $s.passed "service" (pick . "clusterIP") }}
-{{- if ne .type "ClusterIP" }}
-{{- $_ := set $s.passed "nodePort" ((.nodePorts).client | default (.nodePorts).clientPort) }}
-{{- $_ := merge $s.passed.service (pick . "externalTrafficPolicy") }}
-{{- end }}
-{{- if eq .type "LoadBalancer" }}
-{{- $_ := merge $s.passed.service (pick . "loadBalancerIP" "loadBalancerClass" "loadBalancerSourceRanges") }}
-{{- end }}
-{{- end }}
 {{- if eq (toString ($s.pdb).create) "false" }}{{ $_ := set $s.podDisruptionBudget "enabled" false }}{{ end }}
-{{- if eq (toString $s.networkPolicy.allowExternal) "false" }}
-{{- $label := dict (print (include "raft-node.name" .) "-client") "true" }}
-{{- $from := dict "podSelector" (dict "matchLabels" $label) }}
-{{- $_ := set $s.networkPolicy "clients" (append ($s.networkPolicy.clients | default list) $from) }}
-{{- end }}
-{{- $_ := set $s.passed "ingress" $s.networkPolicy.extraIngress }}
 {{- $objects := list }}
 {{- range $s.extraDeploy }}
 {{- $objects = append $objects (tpl (kindIs "string" . | ternary . (toYaml .)) $) }}

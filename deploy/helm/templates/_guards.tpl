@@ -5,7 +5,11 @@ cluster worse off, or would not do what the values ask for.
 {{- define "raft-node.guard" -}}
 {{- include "raft-node.guardLayout" . }}
 {{- if .Settings.present }}
+{{- if ne (first .Settings.present.spec.template.spec.containers).name "raft-node" }}
+{{- include "raft-node.guardRestore" . }}
 {{- include "raft-node.guardTakeover" . }}
+{{- end }}
+{{- include "raft-node.guardSelector" . }}
 {{- include "raft-node.guardShrink" . }}
 {{- end }}
 {{- include "raft-node.guardRestore" . }}
@@ -32,41 +36,14 @@ cluster worse off, or would not do what the values ask for.
 {{- end }}
 {{- end }}
 
-{{/*
-Helm would change the Services, and then fail on the StatefulSet. And etcd's pods must all stop,
-because their successors can only import together.
-*/}}
-{{- define "raft-node.guardTakeover" -}}
-{{- $s := .Settings }}
-{{- $name := include "raft-node.name" . }}
-{{- $spec := $s.present.spec }}
-{{- $container := first $spec.template.spec.containers }}
-{{- $isEtcd := ne $container.name "raft-node" }}
-{{- $count := int $spec.replicas }}
-{{- if and $isEtcd (lt $s.replicas $count) }}
-{{- fail (print "etcd has " $count " members, and the import needs them. Upgrade with replicaCount="
-  $count ", and shrink afterwards") }}
-{{- end }}
+{{/* A selector cannot change. Helm would change the Services, and then fail on the StatefulSet. */}}
+{{- define "raft-node.guardSelector" -}}
 {{- $selector := dict "matchLabels" (include "raft-node.selector" . | fromYaml) }}
-{{- if or $isEtcd (not (deepEqual $spec.selector $selector)) }}
-{{- $kubectl := print "\n  kubectl --namespace " .Release.Namespace }}
-{{- $patch := print $kubectl " patch statefulset " $name " --type=json --patch=" }}
-{{- $steps := "" }}
-{{- if eq (dig "persistentVolumeClaimRetentionPolicy" "whenDeleted" "" $spec) "Delete" }}
-{{- $steps = print $patch `'[{"op":"remove","path":"/spec/persistentVolumeClaimRetentionPolicy"}]'` }}
-{{- end }}
-{{- /* Before version 11, that hook removes the member of a pod that stops. */}}
-{{- if and $isEtcd ($container.lifecycle).preStop }}
-{{- $steps = print $steps $patch `'[{"op":"remove","path":"/spec/template/spec/containers/0/lifecycle"}]'` }}
-{{- $steps = print $steps $kubectl " rollout status statefulset " $name }}
-{{- end }}
-{{- $steps = print $steps $kubectl " delete statefulset " $name " --cascade=foreground" }}
-{{- $data := $spec.volumeClaimTemplates | empty | ternary
-  "The pods have no claims, so their data will be lost: restore a backup (deploy/helm/README.md)"
-  "The claims stay, and the new pods continue with their data" }}
-{{- fail (print "the StatefulSet " $name " cannot be updated in place. Nothing was changed. Save a"
-  " backup, run these commands, and repeat the upgrade at once: the cluster is down in between. "
-  $data ".\n" $steps "\n") }}
+{{- if not (deepEqual .Settings.present.spec.selector $selector) }}
+{{- fail (print "the StatefulSet " (include "raft-node.name" .) " cannot be updated in place. Nothing was"
+  " changed. Save a backup, run these commands, and repeat the upgrade at once: the cluster is down in"
+  " between. " (include "raft-node.fateOfData" .) "\n" (include "raft-node.keepClaimsCommand" .) "\n  "
+  (include "raft-node.deleteCommand" .) "\n") }}
 {{- end }}
 {{- end }}
 
@@ -79,11 +56,7 @@ because their successors can only import together.
   $s.declared " replicas first, and shrink once the update has ended") }}
 {{- end }}
 {{- $last := include "raft-node.lastPod" . }}
-{{- $isReady := false }}
-{{- range lookup "v1" "Pod" .Release.Namespace $last | dig "status" "conditions" list }}
-{{- $isReady = or $isReady (and (eq .type "Ready") (eq .status "True")) }}
-{{- end }}
-{{- if not $isReady }}
+{{- if not (include "raft-node.isReady" (lookup "v1" "Pod" .Release.Namespace $last)) }}
 {{- fail (print "the pod " $last " is to stay, and is not ready. Repair that pod before you shrink") }}
 {{- end }}
 {{- end }}

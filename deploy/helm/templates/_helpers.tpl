@@ -64,7 +64,7 @@ http{{ if include "raft-node.clientSecret" . }}s{{ end }}://
 {{/* What all pods have in common. */}}
 {{- define "raft-node.pod" -}}
 enableServiceLinks: false
-automountServiceAccountToken: false
+automountServiceAccountToken: {{ .Settings.passed.mountsToken | default false }}
 securityContext: {{ toJson .Settings.podSecurityContext }}
 {{- with .Settings.image.pullSecrets }}
 imagePullSecrets: {{ toJson . }}
@@ -101,7 +101,11 @@ terminationMessagePolicy: FallbackToLogsOnError
 {{- end }}
 {{- with include "raft-node.clientSecret" . }}
 - name: tls
+  {{- with $.Settings.tls.client.sources }}
+  projected: {sources: {{ toJson . }}}
+  {{- else }}
   secret: {secretName: {{ quote . }}, optional: false}
+  {{- end }}
 {{- end }}
 {{- end }}
 
@@ -124,5 +128,12 @@ storageClassName: {{ eq . "-" | ternary "" . | quote }}
 {{- if $value }}
 {{ $key }}: {{ toJson $value }}
 {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes a pod. Empty unless the pod is ready. */}}
+{{- define "raft-node.isReady" -}}
+{{- range dig "status" "conditions" list . }}
+{{- if and (eq .type "Ready") (eq .status "True") }}yes{{ end }}
 {{- end }}
 {{- end }}

@@ -16,16 +16,18 @@ result is complete without them.
 {{- $_ := set $s "global" ($s.global | default dict) }}
 {{- $_ := set $s "clusterDomain" ($s.clusterDomain | default "cluster.local") }}
 {{- /* What only Bitnami's values can set. */}}
-{{- $_ := set $s "passed" (dict "pod" dict "service" dict "claim" dict "labels" dict) }}
-{{- $_ := set $s "isDropIn" (not (not (or $s.raftNodeImage $s.replicaCount (hasKey $s.auth "rbac")))) }}
+{{- $_ := set $s "passed" (dict "pod" dict "service" dict "claim" dict "labels" dict "annotations" dict) }}
+{{- $_ := set $s "isDropIn" (not (not (or $s.raftNodeImage (hasKey $s "replicaCount") (hasKey $s.auth "rbac")))) }}
 {{- $_ := set $s "hasBitnamisNames" (or $s.isDropIn (eq true (($s.bitnami).enabled | default false))) }}
+{{- if $s.isDropIn }}
+{{- include "raft-node.translateNames" . }}
+{{- end }}
+{{- $_ := set $s "present" (lookup "apps/v1" "StatefulSet" .Release.Namespace (include "raft-node.name" .)) }}
 {{- if $s.isDropIn }}
 {{- include "raft-node.translate" . }}
 {{- else }}
 {{- include "raft-node.defaultResources" $s }}
 {{- end }}
-{{- $name := include "raft-node.name" . }}
-{{- $_ := set $s "present" (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
 {{- include "raft-node.findClaims" . }}
 {{- include "raft-node.findSize" . }}
 {{- include "raft-node.applyGlobals" . }}

@@ -15,7 +15,7 @@ RAFT_PEER_LISTEN: 0.0.0.0:{{ include "raft-node.peerPort" . }}
 RAFT_PEER_ADVERTISE: $(POD).{{ include "raft-node.domain" . }}:{{ include "raft-node.peerPort" . }}
 RAFT_CLIENT_LISTEN: 0.0.0.0:2379
 RAFT_CLIENT_ADVERTISE: $(POD).{{ include "raft-node.domain" . }}:2379
-RAFT_METRICS_LISTEN: 0.0.0.0:2381
+RAFT_METRICS_LISTEN: 0.0.0.0:2381{{ with .Settings.passed.metricsPort }},0.0.0.0:{{ . }}{{ end }}
 RAFT_LOG_FORMAT: json
 {{- if include "raft-node.authSecret" . }}
 RAFT_ROOT_PASSWORD_FILE: /auth/password

@@ -9,13 +9,18 @@ metadata:
 spec:
   podSelector:
     matchLabels: {{- include "raft-node.selector" . | nindent 6 }}
+  {{- with .Settings.passed.egress }}
+  policyTypes: [Ingress, Egress]
+  egress: {{ toJson . }}
+  {{- else }}
   policyTypes: [Ingress]
+  {{- end }}
   ingress:
     - ports: [{port: peer}]
       from:
         - podSelector:
             matchLabels: {{- include "raft-node.selector" . | nindent 14 }}
-    - ports: [{port: metrics}]
+    - ports: [{port: metrics}{{ with .Settings.passed.metricsPort }}, {port: {{ . }}}{{ end }}]
     - ports: [{port: client}]
       {{- with .Settings.networkPolicy.clients }}
       from:

@@ -1,13 +1,18 @@
 {{- include "raft-node.resolve" . }}
 {{- $name := include "raft-node.name" . }}
-{{- $peerSecret := include "raft-node.peerSecret" . }}
 {{- $hasBackupClaims := and .Settings.backup.enabled (not .Settings.backup.volume) }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
-  labels: {{- include "raft-node.labels" . | nindent 4 }}
-  annotations: {raft-node/replicas: {{ quote .Settings.replicas }}}
+  labels:
+    {{- include "raft-node.labels" . | nindent 4 }}
+    # The rollback to etcd selects by this label, so that it cannot delete etcd's StatefulSet.
+    raft-node/set: {{ quote $name }}
+  annotations:
+    raft-node/replicas: {{ quote .Settings.replicas }}
+    {{- include "raft-node.fields" (dict "raft-node/ignored-preset" .Settings.ignoredPreset) | indent 4 }}
+    {{- include "raft-node.fields" .Settings.passed.annotations | indent 4 }}
 spec:
   serviceName: {{ include "raft-node.headless" . }}
   replicas: {{ .Settings.replicas }}
@@ -17,157 +22,7 @@ spec:
   minReadySeconds: {{ .Settings.minReadySeconds }}
   selector:
     matchLabels: {{- include "raft-node.selector" . | nindent 6 }}
-  template:
-    metadata:
-      {{- $selector := include "raft-node.selector" . | fromYaml }}
-      labels: {{ merge (dict) $selector (.Settings.podLabels | default dict) | toJson }}
-      {{- with .Settings.podAnnotations }}
-      annotations: {{ toJson . }}
-      {{- end }}
-    spec:
-      {{- include "raft-node.pod" . | nindent 6 }}
-      {{- include "raft-node.fields" .Settings.passed.pod | indent 6 }}
-      {{- $grace := .Settings.terminationGracePeriodSeconds | default 604800 }}
-      terminationGracePeriodSeconds: {{ int $grace }}
-      {{- with .Settings.topologySpreadConstraints }}
-      topologySpreadConstraints: {{ toJson . }}
-      {{- end }}
-      {{- $apart := dict "topologyKey" "kubernetes.io/hostname" }}
-      {{- $_ := set $apart "labelSelector" (dict "matchLabels" $selector) }}
-      affinity:
-        {{- if .Settings.affinity }}
-        {{- toYaml .Settings.affinity | nindent 8 }}
-        {{- else }}
-        {{- include "raft-node.fields" (pick .Settings.passed "nodeAffinity") | indent 8 }}
-        {{- if eq .Settings.antiAffinity "required" }}
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution: [{{ toJson $apart }}]
-        {{- else }}
-        podAntiAffinity:
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - {weight: 100, podAffinityTerm: {{ toJson $apart }}}
-        {{- end }}
-        {{- end }}
-      containers:
-        - name: raft-node
-          {{- include "raft-node.container" . | nindent 10 }}
-          resources: {{ toJson .Settings.resources }}
-          command: [raft-node]
-          lifecycle:
-            preStop:
-              exec:
-                command:
-                  - raft-node
-                  - hold
-                  - {{ $name }}-ready.{{ .Release.Namespace }}.svc
-                  - {{ int .Settings.minReadySeconds | quote }}
-          ports:
-            - {name: client, containerPort: 2379}
-            - {name: metrics, containerPort: 2381}
-            - {name: peer, containerPort: {{ include "raft-node.peerPort" . }}}
-          env:
-            - name: POD
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            # For the values in `env`, as `$(POD_IP)`.
-            - name: POD_IP
-              valueFrom: {fieldRef: {fieldPath: status.podIP}}
-            - name: RAFT_POD_UID
-              valueFrom: {fieldRef: {fieldPath: metadata.uid}}
-            - name: RAFT_POD_INITIAL_REPLICAS
-              {{- if .Settings.initialReplicas }}
-              valueFrom: {configMapKeyRef: {name: {{ $name }}-initial, key: replicas}}
-              {{- else }}
-              value: "1"
-              {{- end }}
-            - name: RAFT_JOIN
-              valueFrom: {configMapKeyRef: {name: {{ $name }}, key: addresses}}
-            {{- $variables := include "raft-node.variables" . | fromYaml }}
-            {{- range $key, $value := mergeOverwrite $variables .Settings.env }}
-            - name: {{ quote $key }}
-              {{- if kindIs "map" $value }}
-              valueFrom: {{ toJson $value }}
-              {{- else }}
-              {{- /* Helm would print a large number with an exponent. */}}
-              value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}
-              {{- end }}
-            {{- end }}
-          {{- $sources := .Settings.envFrom | default list }}
-          {{- with (.Settings.archive).credentialsSecret }}
-          {{- $sources = append $sources (dict "secretRef" (dict "name" .)) }}
-          {{- end }}
-          {{- with $sources }}
-          envFrom: {{ toJson . }}
-          {{- end }}
-          # A member that fails a probe is not held by the hook.
-          startupProbe:
-            httpGet: {port: metrics, path: /livez}
-            periodSeconds: 2
-            timeoutSeconds: 5
-            failureThreshold: 300
-            terminationGracePeriodSeconds: 15
-          readinessProbe:
-            httpGet: {port: metrics, path: /readyz}
-            periodSeconds: 2
-            timeoutSeconds: 5
-            failureThreshold: 2
-          livenessProbe:
-            httpGet: {port: metrics, path: /livez}
-            periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 6
-            terminationGracePeriodSeconds: 15
-          volumeMounts:
-            - {name: data, mountPath: /data}
-            {{- include "raft-node.credentialMounts" . | indent 12 }}
-            {{- if $peerSecret }}
-            - {name: peer-tls, mountPath: /peer-tls, readOnly: true}
-            {{- end }}
-            {{- if .Settings.backup.enabled }}
-            - {name: backup, mountPath: /backup}
-            {{- end }}
-            {{- if (.Settings.archive).keySecret }}
-            - {name: archive-keys, mountPath: /archive-keys, readOnly: true}
-            {{- end }}
-            {{- if .Settings.restore.file }}
-            - {name: restore, mountPath: /restore, readOnly: true}
-            {{- end }}
-            {{- $needsTmp := true }}
-            {{- range .Settings.extraVolumeMounts }}
-            {{- $needsTmp = and $needsTmp (ne (clean .mountPath) "/tmp") }}
-            - {{ toJson . }}
-            {{- end }}
-            {{- if $needsTmp }}
-            # For `etcdctl snapshot save /tmp/FILE`.
-            - {name: raft-node-tmp, mountPath: /tmp}
-            {{- end }}
-        {{- range .Settings.passed.containers }}
-        - {{ toJson . }}
-        {{- end }}
-      volumes:
-        - {name: raft-node-tmp, emptyDir: {}}
-        {{- include "raft-node.credentialVolumes" . | indent 8 }}
-        {{- with $peerSecret }}
-        - name: peer-tls
-          secret: {secretName: {{ quote . }}}
-        {{- end }}
-        {{- if not .Settings.persistence.enabled }}
-        - {name: data, emptyDir: {}}
-        {{- end }}
-        {{- if and .Settings.backup.enabled .Settings.backup.volume }}
-        - name: backup
-          {{- toYaml .Settings.backup.volume | nindent 10 }}
-        {{- end }}
-        {{- with (.Settings.archive).keySecret }}
-        - name: archive-keys
-          secret: {secretName: {{ quote . }}}
-        {{- end }}
-        {{- if .Settings.restore.file }}
-        - name: restore
-          {{- toYaml .Settings.restore.volume | nindent 10 }}
-        {{- end }}
-        {{- with .Settings.extraVolumes }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+  template: {{- include "raft-node.memberPod" . | nindent 4 }}
   {{- if or .Settings.persistence.enabled $hasBackupClaims }}
   volumeClaimTemplates:
     {{- if .Settings.persistence.enabled }}

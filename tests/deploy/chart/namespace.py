@@ -191,10 +191,10 @@ class Namespace:
         self.name = "store-etcd"
         domain = f"store-etcd-headless.{self.namespace}.svc.cluster.local"
         names = [f"{self.name}-{ordinal}" for ordinal in range(replicas)]
-        members = ",".join(f"{name}=http://{name}.{domain}:2380" for name in names)
+        members = ",".join(f"{name}={self.scheme}://{name}.{domain}:2380" for name in names)
         template = string.Template(Path(__file__).with_name("bitnami.yaml").read_text())
         return template.substitute(
-            replicas=replicas, domain=domain, members=members, selector=selector
+            replicas=replicas, domain=domain, members=members, selector=selector, scheme=self.scheme
         )
 
     def run_bitnami(self, replicas: int, removed: int | None = None) -> None:

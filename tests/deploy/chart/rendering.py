@@ -35,6 +35,8 @@ class Release:
         self.pod = self.set["template"]["spec"]
         self.container = self.pod["containers"][0]
         self.env = {one["name"]: one.get("value") for one in self.container["env"]}
+        self.service = self.objects.get("Service/store-etcd")
+        self.policy = self.objects.get("NetworkPolicy/store-etcd", {}).get("spec")
         self.claim = self.set["volumeClaimTemplates"][0]["spec"]
 
 
@@ -109,6 +111,44 @@ def bitnamis_values_are_translated():
         ("networkPolicy: {allowExternal: false}",
          lambda one: one.objects["NetworkPolicy/store-etcd"]["spec"]["ingress"][2]["from"][1],
          {"podSelector": {"matchLabels": {"store-etcd-client": "true"}}}),
+        ("networkPolicy: {allowExternal: false, ingressNSMatchLabels: {a: true}, "
+         "ingressNSPodMatchLabels: {b: c}}", lambda one: one.policy["ingress"][2]["from"][2],
+         {"namespaceSelector": {"matchLabels": {"a": "true"}},
+          "podSelector": {"matchLabels": {"b": "c"}}}),
+        ("networkPolicy: {ingressNSMatchLabels: {a: b}}",
+         lambda one: ("from" in one.policy["ingress"][2], "egress" in one.policy), (False, False)),
+        ("networkPolicy: {allowExternalEgress: true}", lambda one: one.policy["egress"], [{}]),
+        ("networkPolicy: {allowExternalEgress: false, extraEgress: '- ports: [{port: 443}]'}",
+         lambda one: one.policy["egress"][2:], [{"ports": [{"port": 443}]}]),
+        ("resourcesPreset: micro", lambda one: one.container["resources"]["limits"],
+         {"cpu": "375m", "memory": "384Mi", "ephemeral-storage": "2Gi"}),
+        ("resourcesPreset: micro, resources: {limits: {memory: 2Gi}}",
+         lambda one: one.container["resources"], {"limits": {"memory": "2Gi"}}),
+        ("volumePermissions: {enabled: true}, containerSecurityContext: {runAsUser: 1000650000}",
+         lambda one: one.pod["initContainers"][0]["command"][2], "1000650000:1001"),
+        ("volumePermissions: {enabled: false}", lambda one: "initContainers" in one.pod, False),
+        ("autoCompactionMode: revision, autoCompactionRetention: 1h",
+         lambda one: one.env["RAFT_AUTO_COMPACTION_RETENTION"], "0"),
+        ("automountServiceAccountToken: true",
+         lambda one: one.pod["automountServiceAccountToken"], True),
+        ("service: {externalIPs: [192.0.2.1], clientPortNameOverride: grpc}",
+         lambda one: (one.service["spec"]["externalIPs"], one.service["spec"]["ports"][0]["name"]),
+         (["192.0.2.1"], "grpc")),
+        ("commonAnnotations: {a: b}", lambda one: one.service["metadata"]["annotations"], {"a": "b"}),
+        ("metrics: {useSeparateEndpoint: true}",
+         lambda one: (one.env["RAFT_METRICS_LISTEN"], one.service["spec"]["ports"][2]["port"]),
+         ("0.0.0.0:2381,0.0.0.0:9090", 9090)),
+        ("metrics: {enabled: true, podMonitor: {enabled: true, interval: 5s}}",
+         lambda one: one.objects["PodMonitor/store-etcd"]["spec"]["podMetricsEndpoints"],
+         [{"port": "metrics", "interval": "5s"}]),
+        ("auth: {client: {secureTransport: true, existingSecret: a, enableAuthentication: true}}",
+         lambda one: (one.env["RAFT_TLS_CLIENT_AUTH"], "RAFT_TLS_CERT_USERS" in one.env),
+         ("required", False)),
+        ("auth: {client: {secureTransport: true, existingSecret: a, caFilename: ca.pem}}",
+         lambda one: (one.env["RAFT_TLS_CLIENT_AUTH"], one.env["RAFT_TLS_CERT_USERS"]),
+         ("required", "false")),
+        ("auth: {client: {secureTransport: false, existingSecret: a}}",
+         lambda one: "RAFT_TLS_CERT_FILE" in one.env, False),
         ("extraDeploy: [{apiVersion: v1, kind: ConfigMap, metadata: {name: more}}]",
          lambda one: "ConfigMap/more" in one.objects, True),
     ]:  # fmt: skip
@@ -136,12 +176,39 @@ def unsafe_values_fail_with_a_remedy():
          "auth.rbac", "extraEnvVars: [{name: ETCD_SNAPSHOT_COUNT, value: '5'}]"),
         ("auth: {rbac: {allowNoneAuthentication: false}}", "set auth.rbac.create",
          "auth: {rbac: {allowNoneAuthentication: false, create: true}}"),
+        ("replicaCount: 0", "kubectl scale", "replicaCount: 1"),
+        ("resourcesPreset: huge", "choose none, 2xlarge", "resourcesPreset: none"),
+        ("revertToEtcd: true, persistence: {enabled: false}", "Rollback", "revertToEtcd: true"),
         ("replicaCount: 11", "at most 9", "replicaCount: 9"),
         ("backup: {enable: true}", "enable", "backup: {enabled: true}"),
     ]:  # fmt: skip
         done = helm(PARENTS["inference"], f"etcd: {{{refused}}}")
         assert done.returncode and remedy in done.stderr, (refused, done.stderr)
         dependency(accepted)
+
+
+def named_templates_give_the_mounted_secret():
+    names = ("secretName", "secretPasswordKey", "clientProtocol", "serviceAccountName")
+    reads = {name: f'{{{{ include "etcd.{name}" .Subcharts.etcd }}}}' for name in names}
+    for auth in [
+        {"rbac": {"existingSecretPasswordKey": "unused"}},
+        {"rbac": {"existingSecret": "{{ .Release.Name }}-root"}},
+        {"rbac": {"existingSecret": "a", "existingSecretPasswordKey": "b"}},
+        {"existingSecret": "a"},
+        {"rootPassword": "a"},
+    ]:
+        release = Release(PARENTS["gateway"], yaml.dump({"reads": reads, "etcd": {"auth": auth}}))
+        found, secret = release.objects["ConfigMap/client"]["data"], release.pod["volumes"][1]["secret"]
+        expected = [secret["secretName"], secret["items"][0]["key"], "http", "default"]
+        assert [found[name] for name in names] == expected, auth
+
+
+def only_an_upgrade_refuses_the_revert_and_another_namespace():
+    for name, value in [("revertToEtcd", "true"), ("namespaceOverride", "other")]:
+        values = f"{name}: {value}"
+        done = helm(PARENTS["inference"], f"etcd: {{{values}}}", ("template", "--is-upgrade"))
+        assert done.returncode and name in done.stderr, done.stderr
+        dependency(values)
 
 
 def notes_list_ignored_values():
@@ -218,6 +285,8 @@ for test in (
     parents_find_what_they_rely_on,
     bitnamis_values_are_translated,
     unsafe_values_fail_with_a_remedy,
+    named_templates_give_the_mounted_secret,
+    only_an_upgrade_refuses_the_revert_and_another_namespace,
     notes_list_ignored_values,
     own_values_keep_their_meaning,
     globals_count,

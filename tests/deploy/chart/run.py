@@ -12,14 +12,14 @@ import shutil
 import signal
 import subprocess
 import sys
-import tempfile
 import time
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import images
+import takeover
 from namespace import (
     CHART,
     HOLD_S,
@@ -33,14 +33,12 @@ from namespace import (
     run,
     until,
 )
-from parent import make_parent
+from steps import OUR_IMAGE, SCRATCH, assert_commands_work, parent_chart, under_load
 
 PLAIN_IMAGE = "--set=image.tag=latest"
 TAKE_OVER = f"--values={CHART}/ci/bitnami-values.yaml"
 SAME_NAME = "--set=fullnameOverride=store-etcd"
 RELEASES = {"0.2.0": "9b9d9b0", "0.3.0": "77bbb127", "0.4.0": "a9044437"}
-OUR_IMAGE = "--set=etcd.raftNodeImage=raft-node:etcd"
-SCRATCH = Path(tempfile.mkdtemp(dir=os.environ["KUBELET_DIR"]))
 
 
 def previous_release(space: Namespace, version: str = "0.2.0") -> Path:
@@ -53,11 +51,6 @@ def previous_release(space: Namespace, version: str = "0.2.0") -> Path:
 
 def previous_chart(space: Namespace, version: str = "0.2.0") -> str:
     return str(previous_release(space, version) / "helm")
-
-
-def parent_chart(space: Namespace, name: str) -> str:
-    space.name = "store-etcd"
-    return make_parent(name, SCRATCH / f"{space.namespace}-{name}")
 
 
 def certificates(space: Namespace) -> Path:
@@ -75,25 +68,6 @@ def certificates(space: Namespace) -> Path:
     space.scheme = "https"
     space.login = f"--cacert={client}/ca.pem --cert={client}/cert.pem --key={client}/key.pem"
     return script.parent
-
-
-@contextlib.contextmanager
-def under_load(space: Namespace) -> Iterator[None]:
-    """Checks afterwards that no acknowledged write is missing."""
-    with Writer(lambda number: attempt(f"{space.client()} put load/{number} x")[0] == 0) as writer:
-        yield
-        writer.progress()
-    found = set(space.etcdctl("get load/ --prefix --keys-only").split())
-    assert {f"load/{number}" for number in writer.acknowledged} <= found
-
-
-def assert_commands_work(execute: Callable[[str], tuple[int, str]]) -> None:
-    assert execute("raft-node health") == (0, "SERVING")
-    code, output = execute("raft-node inspect")
-    assert code == 0, output
-    # A busy machine can earn advice.
-    _, output = execute("raft-node doctor")
-    assert re.match(r"\S+ sees ", output), output
 
 
 def hold_last_pod(space: Namespace, delete: Callable[[], object]) -> None:
@@ -236,92 +210,6 @@ def dependency_forms_a_cluster_with_a_password(space: Namespace) -> None:
     space.helm("install", OUR_IMAGE, "--set=etcd.replicaCount=1", chart=chart)
     space.has(1)
     space.helm_test()
-
-
-def install_etcd(space: Namespace, replicas: int, labels: dict[str, str]) -> None:
-    """A release with real etcd, which stands for one with Bitnami's chart."""
-    folder = SCRATCH / f"{space.namespace}-etcd"
-    (folder / "templates").mkdir(parents=True)
-    (folder / "Chart.yaml").write_text("{apiVersion: v2, name: etcd, version: 1.0.0}")
-    labels = {"name": "etcd", "instance": "store", **labels}
-    selector = json.dumps({f"app.kubernetes.io/{key}": value for key, value in labels.items()})
-    (folder / "templates/etcd.yaml").write_text(space.bitnami_manifest(replicas, selector))
-    space.release(f"install store {folder}")
-    space.begin(replicas)
-
-
-def go_back_to_etcd(space: Namespace) -> None:
-    """By the README's steps."""
-    readme, ordinals = Path(CHART, "README.md").read_text(), list(space.pods())
-    [stop] = re.findall(r"1\. Run `kubectl (delete statefulset NAME [^`]*)`", readme)
-    [revert] = re.findall(r"`(raft-node etcd --revert [^`]*)`", readme)
-    spec = space.get(f"statefulset {space.name}")["spec"]["template"]["spec"]
-    space.kubectl(stop.replace("NAME", space.name))
-    for pod in (f"{space.name}-{ordinal}" for ordinal in ordinals):
-        container = {key: spec["containers"][0][key] for key in ("name", "image", "securityContext")}
-        container["command"] = revert.replace("POD", pod).split()
-        container["volumeMounts"] = [{"name": "data", "mountPath": "/data"}]
-        once = {
-            "restartPolicy": "Never",
-            "securityContext": spec["securityContext"],
-            "containers": [container],
-            "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": f"data-{pod}"}}],
-        }
-        metadata = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "revert"}}
-        space.kubectl("create -f -", json.dumps({**metadata, "spec": once}))
-        space.kubectl("wait pod/revert --for=jsonpath={.status.phase}=Succeeded --timeout=2m")
-        space.kubectl("delete pod revert")
-    space.release("rollback store 1")
-
-
-def bitnami_release_is_taken_over_by_the_printed_steps(space: Namespace) -> None:
-    install_etcd(space, 3, {})
-    hook = {"name": "etcd", "lifecycle": {"preStop": {"exec": {"command": ["true"]}}}}
-    retention = {"persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete"}}
-    patch = {"spec": {"template": {"spec": {"containers": [hook]}}, **retention}}
-    space.kubectl(f"patch statefulset store-etcd --patch='{json.dumps(patch)}'")
-    space.has(3)
-    chart, members = parent_chart(space, "vectors"), space.members()
-    with under_load(space):
-        fewer = space.helm(
-            "upgrade", OUR_IMAGE, "--set=etcd.replicaCount=1", chart=chart, succeeds=False
-        )
-        assert "replicaCount=3" in fewer, fewer
-        refusal = space.helm("upgrade", OUR_IMAGE, chart=chart, succeeds=False)
-        space.etcdctl("put during refusal")
-        steps = re.findall(r"^ +(kubectl .*)$", refusal, re.MULTILINE)
-        assert len(steps) == 4, refusal
-        for step in steps:
-            run(step)
-        # Too few pods wait for the others.
-        space.helm("upgrade", OUR_IMAGE, "--set=etcd.replicaCount=1", chart=chart)
-        space.logs(0, "not ready")
-        space.helm("upgrade", OUR_IMAGE, chart=chart)
-        space.has(3)
-        assert space.members().keys() == members.keys()
-        assert_commands_work(lambda command: space.exec(0, command))
-        go_back_to_etcd(space)
-        space.has(3)
-
-
-def no_tool_rolls_between_etcd_and_raft_node(space: Namespace) -> None:
-    install_etcd(space, 1, {"component": "etcd"})
-    chart = parent_chart(space, "inference")
-    values = [OUR_IMAGE, "--set=etcd.persistence.size=8Gi"]
-    with under_load(space):
-        manifest = space.helm("template", "--skip-tests", *values, chart=chart)
-        assert "Forbidden" in space.kubectl("apply --dry-run=server -f -", manifest, succeeds=False)
-        refusal = space.helm("upgrade", *values, chart=chart, succeeds=False)
-        [step] = re.findall(r"^ +(kubectl .*)$", refusal, re.MULTILINE)
-        run(step)
-        space.helm("upgrade", *values, chart=chart)
-        space.has(1)
-        pods = space.uids()
-        space.release("rollback store 1", succeeds=False)
-        space.has(1)
-        space.helm("upgrade", *values, "--set=etcd.replicaCount=3", chart=chart)
-        space.has(3)
-    assert pods < space.uids()
 
 
 def chart_0_3_is_upgraded_and_rolled_back(space: Namespace) -> None:
@@ -676,11 +564,10 @@ TESTS = [
     members_follow_upgrades_and_rollbacks,
     members_follow_rendered_manifests,
     dependency_forms_a_cluster_with_a_password,
-    bitnami_release_is_taken_over_by_the_printed_steps,
+    *takeover.TESTS,
     chart_0_3_is_upgraded_and_rolled_back,
     chart_0_4_is_upgraded_and_rolled_back,
     failed_upgrade_costs_no_voter,
-    no_tool_rolls_between_etcd_and_raft_node,
     longest_names_resolve,
     update_keeps_the_quorum,
     previous_release_on_bitnami_volumes_is_upgraded,

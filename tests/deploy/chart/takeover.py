@@ -1,0 +1,335 @@
+"""The takeover from Bitnami's chart, and the rollback, with the commands that users get."""
+
+import json
+import re
+import shlex
+from pathlib import Path
+
+from namespace import CHART, MIN_READY_S, PATIENT, Namespace, run, until
+from steps import SCRATCH, assert_commands_work, parent_chart, under_load
+
+WRONG_IMAGE = "raft-node:misspelt"
+
+
+def printed_commands(message: str) -> list[str]:
+    return re.findall(r"^ +(kubectl .*)$", message, re.MULTILINE)
+
+
+class Takeover:
+    """A release with real etcd, which stands for one with Bitnami's chart, and its next chart."""
+
+    def __init__(self, space: Namespace, replicas: int, **labels: str) -> None:
+        self.space, self.replicas = space, replicas
+        self.folder = SCRATCH / f"{space.namespace}-takeover"
+        old = self.folder / "old"
+        (old / "templates").mkdir(parents=True)
+        (old / "Chart.yaml").write_text("{apiVersion: v2, name: etcd, version: 1.0.0}")
+        labels = {"name": "etcd", "instance": "store", **labels}
+        selector = json.dumps({f"app.kubernetes.io/{key}": value for key, value in labels.items()})
+        (old / "templates/etcd.yaml").write_text(space.bitnami_manifest(replicas, selector))
+        space.release(f"install store {old}")
+        space.begin(replicas)
+        self.chart = parent_chart(space, "inference")
+        self.values = {
+            "raftNodeImage": "raft-node:etcd",
+            "replicaCount": replicas,
+            "persistence": {"size": "8Gi"},
+            "minReadySeconds": MIN_READY_S,
+            "env": PATIENT,
+        }
+        (self.folder / "kubeconfig").write_text(run("kubectl config view --raw"))
+        self.type(f"kubectl config set-context --current --namespace={space.namespace}")
+
+    def type(self, line: str, succeeds: bool = True) -> str:
+        """Runs a line in a shell in the namespace. The line may have the README's placeholders."""
+        (self.folder / "values.yaml").write_text(json.dumps({"etcd": self.values}))
+        words = {"RELEASE": "store", "CHART": self.chart, "VALUES": "values.yaml"}
+        for word, value in {**words, "NAME": self.space.name, "REVISION": "1"}.items():
+            line = re.sub(rf"\b{word}\b", value, line)
+        shell = f"env --chdir={self.folder} KUBECONFIG=kubeconfig sh -c {shlex.quote(line)}"
+        return run(shell, succeeds=succeeds)
+
+    def readme(self, heading: str) -> list[str]:
+        """The commands in a section of the README."""
+        section = Path(CHART, "README.md").read_text().split(f"# {heading}\n")[1].split("\n#")[0]
+        return "".join(re.findall(r"```sh\n(.*?)```", section, re.DOTALL)).splitlines()
+
+    def upgrade(self, succeeds: bool = True) -> str:
+        return self.type("helm upgrade RELEASE CHART --values VALUES", succeeds)
+
+    def assert_refused(self, cause: str) -> None:
+        refusal = self.upgrade(succeeds=False)
+        assert cause in refusal and "delete statefulset" not in refusal, refusal
+        self.space.etcdctl("put after refusal")
+
+    def assert_check_fails(self, cause: str) -> None:
+        """etcd also keeps serving for a user who goes on regardless."""
+        pods = self.space.uids()
+        check, stop = printed_commands(self.upgrade(succeeds=False))
+        report = self.type(check, succeeds=False)
+        assert cause in report, report
+        self.type(stop, succeeds=False)
+        self.space.etcdctl("put after check")
+        assert self.space.uids() == pods
+
+    def stop_etcd(self) -> None:
+        refusal = self.upgrade(succeeds=False)
+        for command in printed_commands(refusal):
+            self.type(command)
+        assert not self.space.pods(), refusal
+
+    def finish(self) -> None:
+        self.stop_etcd()
+        self.upgrade()
+        self.assert_runs("raft-node")
+
+    def assert_runs(self, program: str) -> None:
+        self.space.has(self.replicas)
+        assert self.space.pods()[0]["spec"]["containers"][0]["name"] == program
+
+    def roll_back(self, verdict: str) -> None:
+        output = "\n".join(self.type(line) for line in self.readme("Rollback"))
+        assert output.count(f"Verdict: {verdict}") == self.replicas, output
+        self.assert_runs("etcd")
+
+    def store_member_ids(self) -> None:
+        for name, member in self.space.members().items():
+            (self.space.volume(int(name[-1])) / "data/member_id").write_text(f"{member}\n")
+
+    def restart_pod(self) -> None:
+        self.space.kubectl(f"delete pod {self.space.name}-1")
+        self.assert_runs("etcd")
+
+
+def takeover_waits_for_a_broken_pod_and_a_missing_voter(space: Namespace) -> None:
+    takeover = Takeover(space, 3)
+    with under_load(space):
+        added = space.etcdctl("member add absent --peer-urls=http://absent.invalid:2380").split()[1]
+        takeover.assert_check_fails(f"etcdctl member remove {added}")
+        space.etcdctl(f"member remove {added}", repeated="member not found")
+
+        space.kubectl("delete pvc data-store-etcd-2 --wait=false")
+        space.kubectl("delete pod store-etcd-2")
+        space.logs(2, "has already been bootstrapped")
+        takeover.assert_refused("store-etcd-2 is not ready")
+        space.etcdctl(f"member remove {space.members()['store-etcd-2']}", repeated="not found")
+        space.run_only(0, 1)
+        space.kubectl("delete pvc data-store-etcd-2")
+        space.settle(2)
+        takeover.finish()
+
+
+def takeover_waits_for_the_image_and_the_quota(space: Namespace) -> None:
+    takeover = Takeover(space, 3)
+    with under_load(space):
+        takeover.values["raftNodeImage"] = WRONG_IMAGE
+        takeover.assert_check_fails("ErrImagePull")
+        takeover.values["raftNodeImage"] = "raft-node:etcd"
+        space.kubectl("delete pod --selector=raft-node/check")
+
+        # Room for etcd's pods, and for one more of their size.
+        space.kubectl("create quota team --hard=limits.memory=1536Mi,services=3")
+        until("the quota counts", lambda: space.get("quota team")["status"].get("used"))
+        takeover.assert_refused("demands limits.memory")
+        takeover.values["resourcesPreset"] = "small"
+        takeover.assert_refused("limits.memory by 768Mi")
+        takeover.values["resourcesPreset"] = "micro"
+        takeover.assert_refused("services by 1")
+        space.kubectl("patch quota team --patch='spec: {hard: {services: 4}}'")
+        takeover.finish()
+
+
+def takeover_checks_settings_policies_and_size(space: Namespace) -> None:
+    takeover = Takeover(space, 1)
+    fitting = takeover.values
+    for number in range(52):
+        space.etcdctl(f"put large/{number}", "x" * 1_000_000)
+    labels = "app.kubernetes.io/name=etcd app.kubernetes.io/instance=store"
+    space.kubectl("create serviceaccount own")
+    space.kubectl("create secret generic own --from-literal=etcd-root-password=a")
+    space.kubectl(f"label serviceaccount/own secret/own {labels}")
+    for name in ("deny", "store-etcd"):
+        policy = {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy"}
+        policy |= {"metadata": {"name": name}, "spec": {"policyTypes": ["Egress"]}}
+        space.kubectl("create -f -", json.dumps(policy))
+    takeover.assert_refused("allowExternalEgress")
+    fitting["networkPolicy"] = {"allowExternalEgress": True}
+    for values, cause in [
+        ({"persistence": {"enabled": False}}, "persistence.enabled=true"),
+        ({"serviceAccount": {"name": "own"}}, "serviceAccount.create=true"),
+        ({"auth": {"existingSecret": "own"}}, "would delete the Secret own"),
+        ({"tls": {"peer": {"issuerRef": {"name": "ca"}}}}, "does not exist"),
+        ({"backup": {"enabled": True}}, "backup.volume"),
+        ({"serviceMonitor": {"enabled": True}}, "operator is not installed"),
+    ]:
+        takeover.values = fitting | values
+        takeover.assert_refused(cause)
+    for values, cause in [
+        ({"resourcesPreset": "nano"}, "the quota is"),
+        ({"env": {"RAFT_MAX_TXN_OPS": "it's `many`"}}, "it's `many`"),
+        ({"podSecurityContext": {"runAsUser": 7, "fsGroup": 7}}, "runAsUser to 1001"),
+        ({"volumePermissions": {"enabled": True}}, "PodSecurity"),
+        ({"sidecars": [{"name": "unconfined", "image": "raft-node:etcd"}]}, "PodSecurity"),
+    ]:
+        takeover.values = fitting | values
+        takeover.assert_check_fails(cause)
+
+    space.kubectl("delete networkpolicy store-etcd")
+    space.kubectl(f"label namespace {space.namespace} pod-security.kubernetes.io/enforce-")
+    sidecar = {"name": "more", "image": "docker.io/local/pause:1"}
+    takeover.values = fitting | {
+        "resourcesPreset": "micro",
+        "volumePermissions": {"enabled": True},
+        "sidecars": [sidecar],
+        "serviceAccount": {"create": True},
+        "auth": {"rootPassword": "new"},
+        "backup": {"enabled": True, "volume": {"emptyDir": {}}},
+    }
+    takeover.finish()
+
+
+def rollback_works_from_each_step(space: Namespace) -> None:
+    takeover = Takeover(space, 3)
+    takeover.store_member_ids()
+    with under_load(space):
+        takeover.stop_etcd()
+        takeover.roll_back("nothing to revert")
+
+        takeover.stop_etcd()
+        # One pod waits for the others.
+        takeover.values["replicaCount"] = 1
+        takeover.upgrade()
+        space.logs(0, "not ready")
+        takeover.values["replicaCount"] = 3
+        takeover.roll_back("nothing to revert")
+
+        takeover.stop_etcd()
+        takeover.values["raftNodeImage"] = WRONG_IMAGE
+        takeover.upgrade()
+        until("three failed pulls", lambda: space.kubectl("get pods").count("ImagePull") == 3)
+        takeover.values["raftNodeImage"] = "raft-node:etcd"
+        takeover.upgrade()
+        takeover.assert_runs("raft-node")
+        space.etcdctl("put after takeover")
+        space.release("rollback store 1", succeeds=False)
+        takeover.roll_back("reverted")
+        takeover.restart_pod()
+
+
+def takeover_keeps_tls_and_logins(space: Namespace) -> None:
+    folder, service = SCRATCH / f"{space.namespace}-tls", f"{space.namespace}.svc.cluster.local"
+    names = f"DNS:store-etcd,DNS:store-etcd.{service},DNS:*.store-etcd-headless.{service}"
+    issue = f"enter {folder}; authority ca ca; issue ca tls root subjectAltName={names}"
+    run(f"bash -efc '. deploy/tls/authority.sh; {issue}'")
+    space.kubectl(f"create secret generic etcd-tls --from-file={folder}/tls")
+    settings = ["ETCD_EXPERIMENTAL_PEER_SKIP_CLIENT_SAN_VERIFICATION=true", "ETCDCTL_USER=root:old"]
+    for flag, variable, file in [
+        ("CERT", "CERT_FILE", "cert"), ("KEY", "KEY_FILE", "key"), ("CACERT", "TRUSTED_CA_FILE", "ca")
+    ]:  # fmt: skip
+        variables = [f"ETCDCTL_{flag}", f"ETCD_{variable}", f"ETCD_PEER_{variable}"]
+        settings += [f"{name}=/tls/{file}.pem" for name in variables]
+        space.login += f" --{flag.lower()}={folder}/tls/{file}.pem"
+    space.kubectl("create configmap etcd-settings --from-env-file=/dev/stdin", "\n".join(settings))
+    space.scheme, certificate = "https", space.login
+    takeover = Takeover(space, 3)
+    takeover.store_member_ids()
+    space.enable_authentication("old")
+    space.login += certificate
+    tls = {"secureTransport": True, "existingSecret": "etcd-tls", "caFilename": "ca.pem"}
+    takeover.values["auth"] = {"client": tls, "rbac": {"create": True, "rootPassword": "old"}}
+    with under_load(space):
+        takeover.assert_check_fails("TLS is on between")
+        takeover.values["auth"]["peer"] = tls
+        takeover.finish()
+        assert_commands_work(lambda command: space.exec(0, command))
+        takeover.roll_back("reverted")
+        takeover.restart_pod()
+
+
+def takeover_first_removes_what_loses_members(space: Namespace) -> None:
+    takeover = Takeover(space, 2)
+    hook = {"preStop": {"exec": {"command": ["true"]}}}
+    container = {"name": "etcd", "lifecycle": hook, "readinessProbe": None}
+    retention = {"persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete"}}
+    patch = {"spec": {"template": {"spec": {"containers": [container]}}, **retention}}
+    space.kubectl(f"patch statefulset store-etcd --patch='{json.dumps(patch)}'")
+    space.has(2)
+    fitting = takeover.values
+    with under_load(space):
+        takeover.values = fitting | {"replicaCount": 1}
+        takeover.assert_refused("replicaCount=2")
+        takeover.values = fitting | {"podAntiAffinityPreset": "hard"}
+        takeover.assert_refused("share a node")
+        takeover.values = fitting
+        keep_claims, _, _, check, stop = printed_commands(takeover.upgrade(succeeds=False))
+        takeover.type(check)
+        assert "would lose members or claims" in takeover.type(stop, succeeds=False)
+        takeover.type(keep_claims)
+        assert "would lose members or claims" in takeover.type(stop, succeeds=False)
+        takeover.finish()
+
+
+def takeover_needs_no_running_etcd(space: Namespace) -> None:
+    takeover = Takeover(space, 1)
+    space.kubectl(f"set image statefulset/store-etcd etcd={WRONG_IMAGE}")
+    until("a failed pull", lambda: "ImagePull" in space.kubectl("get pods"))
+    takeover.finish()
+    pods = space.uids()
+    space.release("rollback store 1", succeeds=False)
+    takeover.values["replicaCount"] = 3
+    takeover.upgrade()
+    space.has(3)
+    assert pods < space.uids()
+
+
+def takeover_works_by_rendering_alone(space: Namespace) -> None:
+    takeover = Takeover(space, 1, component="etcd")
+    space.kubectl("delete secret --selector=owner=helm")
+    apply = "helm template RELEASE CHART --values VALUES --skip-tests | kubectl apply -f -"
+    [check] = takeover.readme("From Bitnami's chart")
+    with under_load(space):
+        assert "Forbidden" in takeover.type(f"{apply} --dry-run=server", succeeds=False)
+        takeover.values["auth"] = {"rbac": {"create": True}}
+        assert "generated password" in takeover.type(check, succeeds=False)
+        del takeover.values["auth"]
+        for command in printed_commands(takeover.type(check, succeeds=False)):
+            takeover.type(command)
+        takeover.type(apply)
+        takeover.assert_runs("raft-node")
+
+
+def only_a_rendered_password_is_immutable(space: Namespace) -> None:
+    values = "--set=raftNodeImage=raft-node:etcd"
+    assert "immutable" not in space.helm("install", values, "--dry-run=server")
+    for is_first in (True, False):
+        secret = space.helm("template", values, "--show-only=templates/secret.yaml")
+        space.kubectl("apply -f -", secret, succeeds=is_first)
+
+
+def preset_that_chart_0_4_ignored_sets_no_limit(space: Namespace) -> None:
+    def has_limit(preset: str) -> bool:
+        values = f"--set=raftNodeImage=raft-node:etcd,resourcesPreset={preset},replicaCount=2"
+        self_signed = "--set=auth.peer.secureTransport=true,auth.peer.useAutoTLS=true"
+        space.release(f"upgrade --install store {CHART} {values} {self_signed} --force-conflicts")
+        pod = space.get("statefulset store-etcd")["spec"]["template"]["spec"]
+        return "limits" in pod["containers"][0]["resources"]
+
+    space.name = "store-etcd"
+    assert not has_limit("none")
+    space.settle(2)
+    space.kubectl("label statefulset store-etcd --overwrite app.kubernetes.io/version=0.4.0")
+    assert [has_limit(preset) for preset in ("micro", "micro", "nano")] == [False, False, True]
+
+
+TESTS = [
+    rollback_works_from_each_step,
+    takeover_waits_for_the_image_and_the_quota,
+    takeover_keeps_tls_and_logins,
+    takeover_waits_for_a_broken_pod_and_a_missing_voter,
+    takeover_checks_settings_policies_and_size,
+    takeover_first_removes_what_loses_members,
+    takeover_needs_no_running_etcd,
+    takeover_works_by_rendering_alone,
+    only_a_rendered_password_is_immutable,
+    preset_that_chart_0_4_ignored_sets_no_limit,
+]
