@@ -242,9 +242,9 @@ impl Report {
             || "raft-node has never imported this directory, and nothing was changed".to_owned(),
             |path| format!("the import was never used, and is now in {}", path.display()),
         );
-        let advice = "if other members report `reverted`, etcd cannot connect them with this one. \
-            Start etcd on those members if raft-node has served clients, and else on the majority. \
-            Replace the rest with `etcdctl member remove` and `member add`";
+        let advice = "if raft-node has served clients without this member, these files are stale: \
+            start etcd on the others, and replace this member with `etcdctl member remove` and \
+            `member add`";
         let title = "Verdict: nothing to revert; etcd's own files are in place";
         self.section(title, &[state, advice.to_owned()]);
         exit::CLEAN

@@ -43,7 +43,12 @@
 {{- $_ := set $s.passed "mountsToken" (eq (toString $s.automountServiceAccountToken) "true") }}
 {{- $_ := set $s.passed "initContainers" $s.initContainers }}
 {{- $_ := set $s.passed "containers" $s.sidecars }}
-{{- $_ := set $s "podLabels" (merge ($s.podLabels | default dict) $s.passed.labels) }}
+{{- $_ := set $s "podLabels" (merge ($s.podLabels | default dict) $s.passed.labels (include "raft-node.labels" . | fromYaml)) }}
+{{- /* Bitnami's pods have this volume, and users mount it. */}}
+{{- $scratch := `"name":"empty-dir"` }}
+{{- if and (contains $scratch (list $s.sidecars $s.initContainers $s.extraVolumeMounts | toJson)) (not (contains $scratch (toJson $s.extraVolumes))) }}
+{{- $_ := set $s "extraVolumes" (append ($s.extraVolumes | default list) (dict "name" "empty-dir" "emptyDir" dict)) }}
+{{- end }}
 {{- end }}
 
 {{/* Takes the name of one of Bitnami's presets. The result is empty for `none`. */}}

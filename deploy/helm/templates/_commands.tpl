@@ -8,7 +8,6 @@
 {{- /* The hash keeps a check of other values from counting. */}}
 {{- $suffix := print "-check-" (sha256sum $pod | trunc 5) }}
 {{- $check := dict "chart" . "suffix" $suffix "pod" (replace `"@POD@-check"` (printf `"@POD@%s"` $suffix) $pod)
-  "status" `--for=jsonpath='{.status.containerStatuses[?(@.name=="raft-node")]`
   "selector" (print "--selector=raft-node/check=" $name) }}
 {{- $preparation := include "raft-node.keepClaimsCommand" . }}
 {{- /* Before version 11, that hook removes the member of a pod that stops. */}}
@@ -19,7 +18,7 @@
 {{- end }}
 {{- $_ := set $check "needsPreparation" $preparation -}}
 the StatefulSet {{ $name }} is etcd's, and cannot be updated in place. Nothing was changed.
-Save a backup, and run these commands in their order. Each command is one line.
+Save a backup, and run these commands in their order, in bash or zsh. Each command is one line.
 {{- with $preparation }}
 
 Keep etcd from losing members or claims when it stops:
@@ -42,22 +41,19 @@ Then repeat the upgrade at once, with the same values. The cluster is down in be
 {{- $s := .chart.Settings }}
 {{- $kubectl := include "raft-node.kubectl" .chart }}
 {{- $pod := print `"pod/$pod` .suffix `"` }}
-{{- $wait := print $kubectl " wait " $pod " >/dev/null " .status }}
+{{- $wait := print $kubectl " wait " $pod " >/dev/null " }}
 {{- $steps := list
   (print (include "raft-node.printCommand" .pod) " | " $kubectl " create --filename=-")
-  (print $wait ".containerID}' --timeout=90s")
-  (print $wait ".state.terminated.reason}' --timeout=30m")
+  (print $wait (include "raft-node.forContainer" (list "raft-node" "containerID")) " --timeout=90s")
+  (print $wait (include "raft-node.forContainer" (list "raft-node" "state.terminated.reason")) " --timeout=30m")
   (print $kubectl " logs " $pod " --container=raft-node")
-  (print $wait ".state.terminated.exitCode}'=0 --timeout=0 2>&1") }}
-{{- /* The user's own containers must not run beside etcd, so they are only submitted for admission. */}}
-{{- if or $s.passed.containers $s.passed.initContainers }}
-{{- $whole := fromYaml .pod }}
-{{- $_ := set $whole.spec "containers" (concat $whole.spec.containers ($s.passed.containers | default list)) }}
-{{- $_ := set $whole.spec "initContainers" $s.passed.initContainers }}
-{{- $steps = prepend $steps (print (include "raft-node.printCommand" (toJson $whole)) " | " $kubectl " create --dry-run=server --filename=-") }}
+  (print $wait (include "raft-node.forContainer" (list "raft-node" "state.terminated.exitCode")) "=0 --timeout=0 2>&1") }}
+{{- range rest (fromYaml .pod).spec.containers }}
+{{- $steps = append $steps (print $wait (include "raft-node.forContainer" (list .name "containerID")) " --timeout=90s") }}
 {{- end }}
 {{- /* A quota is credited only once the whole pod has ended. */}}
 {{- $steps = append $steps (print "{ " $kubectl " wait " $pod " --for=jsonpath='{.status.phase}'=Succeeded >/dev/null 2>&1; sleep 1; }") }}
+{{- $steps = append $steps (print $kubectl " label " $pod " raft-node/verdict=passed >/dev/null") }}
 {{- $failure := print $kubectl " events --types=Warning --for " $pod ` 2>/dev/null; echo "The check has failed at $pod. Leave etcd running."; exit 1` }}
 {{- $kubectl }} delete pod {{ .selector }} >/dev/null && (for pod in {{ join " " $s.etcd.names }}; do {{ join " && " $steps }}
 {{- "" }} || { {{ $failure }}; }; done; echo "The check has passed.")
@@ -67,7 +63,7 @@ Then repeat the upgrade at once, with the same values. The cluster is down in be
 {{- $etcd := .chart.Settings.etcd }}
 {{- $kubectl := include "raft-node.kubectl" .chart }}
 {{- $checks := print (join (print .suffix " ") $etcd.names) .suffix }}
-{{- $steps := list (print $kubectl " wait pod " $checks " " .status ".state.terminated.exitCode}'=0 --timeout=0") }}
+{{- $steps := list (print $kubectl " wait pod " $checks " --for=jsonpath='{.metadata.labels.raft-node/verdict}'=passed --timeout=0") }}
 {{- if $etcd.isRunning }}
 {{- $steps = append $steps (print $kubectl " wait pod " (join " " $etcd.names) " --for=condition=Ready --timeout=10s") }}
 {{- /* Without a probe, a pod is ready even if its data belong to another cluster. */}}
@@ -89,6 +85,11 @@ Then repeat the upgrade at once, with the same values. The cluster is down in be
 {{- end }}
 {{- $steps = append $steps (print $kubectl " delete pod " .selector) }}
 {{- append $steps (include "raft-node.deleteCommand" .chart) | join " && " }}
+{{- end }}
+
+{{/* A flag of `kubectl wait`. Takes a list: a container's name, and a field of its status. */}}
+{{- define "raft-node.forContainer" -}}
+--for=jsonpath='{.status.containerStatuses[?(@.name=="{{ first . | replace "'" "" }}")].{{ last . }}}'
 {{- end }}
 
 {{/* Takes JSON, and prints it with the shell's `$pod` for `@POD@`. All else stays text. */}}

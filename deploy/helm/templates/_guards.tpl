@@ -11,6 +11,8 @@ cluster worse off, or would not do what the values ask for.
 {{- end }}
 {{- include "raft-node.guardSelector" . }}
 {{- include "raft-node.guardShrink" . }}
+{{- else if and .Release.IsUpgrade (not .Settings.claims) }}
+{{- include "raft-node.guardName" . }}
 {{- end }}
 {{- include "raft-node.guardRestore" . }}
 {{- end }}
@@ -33,6 +35,21 @@ cluster worse off, or would not do what the values ask for.
 {{- fail (print $name " has the claims of Bitnami's chart. To continue with their data, set"
   " raftNodeImage (deploy/helm/README.md), or keep bitnami.enabled in a release that has it. To begin"
   " empty, choose another name, or delete that chart's release and claims") }}
+{{- end }}
+{{- end }}
+
+{{/* Under another name, Helm would delete etcd's StatefulSet, and an empty cluster would begin. */}}
+{{- define "raft-node.guardName" -}}
+{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
+{{- $annotations := .metadata.annotations | default dict }}
+{{- $isEtcd := contains `"mountPath":"/bitnami/etcd"` (first .spec.template.spec.containers | toJson) }}
+{{- $isOfRelease := eq (get $annotations "meta.helm.sh/release-name") $.Release.Name }}
+{{- if and $isEtcd $isOfRelease (not (get $annotations "helm.sh/resource-policy")) }}
+{{- fail (print "this release runs etcd as " .metadata.name ", and the upgrade would begin an empty cluster as "
+  (include "raft-node.name" $) ". To take etcd's data over, set raftNodeImage, give a dependency the alias"
+  " etcd, and keep nameOverride and fullnameOverride. To run both, annotate etcd's StatefulSet with"
+  " helm.sh/resource-policy=keep") }}
+{{- end }}
 {{- end }}
 {{- end }}
 

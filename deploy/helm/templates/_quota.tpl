@@ -61,11 +61,20 @@ that while those pods run.
 {{/* How many objects the upgrade adds, by a quota's name for them. */}}
 {{- define "raft-node.addedObjects" -}}
 {{- $s := .Settings }}
-{{- $added := dict "pods" (sub $s.replicas (len $s.etcd.pods)) }}
-{{- range $kind, $suffixes := dict "Service" (list "" "-ready" "-last") "ConfigMap" (list "") }}
-{{- $key := print (lower $kind) "s" }}
-{{- range $suffixes }}
-{{- if not (lookup "v1" $kind $.Release.Namespace (print (include "raft-node.name" $) .)) }}
+{{- $name := include "raft-node.name" . }}
+{{- /* Helm stores the upgrade in a Secret, and a rollback in another. */}}
+{{- $added := dict "pods" (sub $s.replicas (len $s.etcd.pods)) "secrets" (.Release.IsUpgrade | ternary 2 0) }}
+{{- range $key, $objects := dict
+  "services" (dict "kind" "Service" "names" (list $name (print $name "-ready") (print $name "-last")))
+  "configmaps" (dict "kind" "ConfigMap" "names" (list $name (and $s.initialReplicas (print $name "-initial"))))
+  "secrets" (dict "kind" "Secret" "names" (list (and $s.auth.rootPassword (include "raft-node.authSecret" .))))
+  "serviceaccounts" (dict "kind" "ServiceAccount" "names" (list (include "raft-node.serviceAccount" .)))
+  "networkpolicies.networking.k8s.io" (dict "api" "networking.k8s.io/v1" "kind" "NetworkPolicy"
+    "names" (list (and $s.networkPolicy.enabled $name)))
+  "poddisruptionbudgets.policy" (dict "api" "policy/v1" "kind" "PodDisruptionBudget"
+    "names" (list (and $s.podDisruptionBudget.enabled (ge $s.replicas 3) $name))) }}
+{{- range compact $objects.names }}
+{{- if not (lookup ($objects.api | default "v1") $objects.kind $.Release.Namespace .) }}
 {{- $_ := set $added $key (get $added $key | add1) }}
 {{- end }}
 {{- end }}
@@ -97,7 +106,7 @@ The quota {{ $quota.metadata.name }} demands {{ $key }}. Set resources, or resou
 {{- if and $added (gt $lack 0) }}
 {{- $amount := divf $lack 1000 }}
 {{- if regexMatch "memory|storage" $key }}{{ $amount = printf "%.0fMi" (divf $amount 1048576 | ceil) }}{{ end }}
-The quota {{ $quota.metadata.name }} has no room for the members. Raise its {{ $key }} by {{ $amount }}.
+The quota {{ $quota.metadata.name }} has no room for the takeover. Raise its {{ $key }} by {{ $amount }}.
 {{- end }}
 {{- end }}
 {{- end }}

@@ -43,6 +43,11 @@ etcd has {{ $count }} members, and the import needs them. Upgrade with replicaCo
 {{- if and $s.etcd.hasClaims (not $s.persistence.enabled) }}
 The members would not mount etcd's claims. Set persistence.enabled=true.
 {{- end }}
+{{- range $s.etcd.container.env }}
+{{- if and (eq .name "ETCD_CLUSTER_DOMAIN") (ne .value (include "raft-node.domain" $)) }}
+etcd's pods are in the domain {{ .value }}. Keep clusterDomain as it was.
+{{- end }}
+{{- end }}
 {{- $nodes := list }}
 {{- range $name := $s.etcd.isRunning | empty | ternary list $s.etcd.names }}
 {{- $pod := get $s.etcd.pods $name | default dict }}
@@ -73,6 +78,11 @@ The upgrade would delete the ServiceAccount {{ . }}. Set serviceAccount.create=t
 The Secret {{ . }} does not exist. Create it. If an issuerRef is to create it, use an existingSecret until after the takeover.
 {{- else if include "raft-node.isOfEtcdsChart" (list $ "Secret" .) }}
 The upgrade would delete the Secret {{ . }}. Annotate it with helm.sh/resource-policy=keep.
+{{- end }}
+{{- end }}
+{{- with and $s.isDropIn $s.auth.rootPassword (lookup "v1" "Secret" $namespace $name | dig "data" $s.auth.existingSecretKey "") }}
+{{- if ne (b64dec .) $s.auth.rootPassword }}
+The upgrade would replace the password in the Secret {{ $name }}, and not root's. Keep that password until after the takeover.
 {{- end }}
 {{- end }}
 {{- if and $s.auth.isGenerated .Release.IsInstall }}

@@ -13,10 +13,10 @@ registries, policies and nodes accept or refuse them.
 {{- /* With the members' name, the Services would select the pod. */}}
 {{- $_ := set $pod.metadata.labels "app.kubernetes.io/name" (print "raft-node-" $task) }}
 {{- $_ := set $pod.metadata.labels (print "raft-node/" $task) (include "raft-node.name" $chart) }}
-{{- $spec := omit $pod.spec "initContainers" "topologySpreadConstraints" "terminationGracePeriodSeconds" }}
+{{- $spec := omit $pod.spec "initContainers" "topologySpreadConstraints" }}
 {{- $_ := set $spec "restartPolicy" "Never" }}
 {{- $_ := set $spec "affinity" (pick $spec.affinity "nodeAffinity") }}
-{{- $_ := set $spec "containers" (list (omit (first $spec.containers) "lifecycle")) }}
+{{- $_ := set $spec "containers" (list (first $spec.containers)) }}
 {{- set $pod "spec" $spec | toJson }}
 {{- end }}
 
@@ -71,6 +71,11 @@ that the upgrade creates.
 {{- $init := omit (include "raft-node.volumePermissions" . | fromYaml) "volumeMounts" }}
 {{- $_ := set $init "command" (list "chown" "--help") }}
 {{- $_ := set $pod.spec "initContainers" (list (set $init "resources" $container.resources)) }}
+{{- end }}
+{{- /* The user's own containers are admitted and pulled, but must not do their work beside etcd. */}}
+{{- range concat ($s.passed.initContainers | default list) ($s.passed.containers | default list) }}
+{{- $idle := set (omit . "args" "env" "lifecycle" "ports" "restartPolicy") "command" (list "true") }}
+{{- $_ := set $pod.spec "containers" (append $pod.spec.containers $idle) }}
 {{- end }}
 {{- toJson $pod }}
 {{- end }}

@@ -108,7 +108,8 @@ pub(crate) fn check_layout(config: &NodeConfig, pod: &Pod) -> Result<(), StartEr
         }
         let (user, owner) = (rustix::process::getuid().as_raw(), found.uid());
         return Err(refusal(format!(
-            "user {user} cannot write to {shown}: set podSecurityContext.runAsUser to {owner}"
+            "user {user} cannot write to {shown}: set podSecurityContext.runAsUser to {owner}, \
+             and any runAsUser of the container too"
         )));
     }
     if config.data_dir.starts_with(&directory) {

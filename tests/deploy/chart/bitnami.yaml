@@ -54,6 +54,7 @@ spec:
             - {name: ETCD_ADVERTISE_CLIENT_URLS, value: "$scheme://$$(ETCD_NAME).$domain:2379"}
             - {name: ETCD_INITIAL_ADVERTISE_PEER_URLS, value: "$scheme://$$(ETCD_NAME).$domain:2380"}
             - {name: ETCD_INITIAL_CLUSTER, value: "$members"}
+            - {name: ETCD_CLUSTER_DOMAIN, value: $domain}
             - {name: ETCD_LISTEN_METRICS_URLS, value: "http://0.0.0.0:9090"}
             - {name: ETCDCTL_ENDPOINTS, value: "$scheme://store-etcd:2379"}
           readinessProbe:

@@ -111,8 +111,8 @@ def bitnamis_values_are_translated():
         ("networkPolicy: {allowExternal: false}",
          lambda one: one.objects["NetworkPolicy/store-etcd"]["spec"]["ingress"][2]["from"][1],
          {"podSelector": {"matchLabels": {"store-etcd-client": "true"}}}),
-        ("networkPolicy: {allowExternal: false, ingressNSMatchLabels: {a: true}, "
-         "ingressNSPodMatchLabels: {b: c}}", lambda one: one.policy["ingress"][2]["from"][2],
+        (("networkPolicy: {allowExternal: false, ingressNSMatchLabels: {a: true}, "
+          "ingressNSPodMatchLabels: {b: c}}"), lambda one: one.policy["ingress"][2]["from"][2],
          {"namespaceSelector": {"matchLabels": {"a": "true"}},
           "podSelector": {"matchLabels": {"b": "c"}}}),
         ("networkPolicy: {ingressNSMatchLabels: {a: b}}",

@@ -52,7 +52,8 @@ class Takeover:
     def readme(self, heading: str) -> list[str]:
         """The commands in a section of the README."""
         section = Path(CHART, "README.md").read_text().split(f"# {heading}\n")[1].split("\n#")[0]
-        return "".join(re.findall(r"```sh\n(.*?)```", section, re.DOTALL)).splitlines()
+        blocks = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
+        return "".join(blocks).replace("&&\n", "&&").splitlines()
 
     def upgrade(self, succeeds: bool = True) -> str:
         return self.type("helm upgrade RELEASE CHART --values VALUES", succeeds)
@@ -128,14 +129,15 @@ def takeover_waits_for_the_image_and_the_quota(space: Namespace) -> None:
         space.kubectl("delete pod --selector=raft-node/check")
 
         # Room for etcd's pods, and for one more of their size.
-        space.kubectl("create quota team --hard=limits.memory=1536Mi,services=3")
+        space.kubectl("create quota team --hard=limits.memory=1536Mi,services=3,secrets=2")
         until("the quota counts", lambda: space.get("quota team")["status"].get("used"))
         takeover.assert_refused("demands limits.memory")
         takeover.values["resourcesPreset"] = "small"
         takeover.assert_refused("limits.memory by 768Mi")
         takeover.values["resourcesPreset"] = "micro"
         takeover.assert_refused("services by 1")
-        space.kubectl("patch quota team --patch='spec: {hard: {services: 4}}'")
+        takeover.assert_refused("secrets by 1")
+        space.kubectl("patch quota team --patch='spec: {hard: {services: 4, secrets: 3}}'")
         takeover.finish()
 
 
@@ -159,6 +161,8 @@ def takeover_checks_settings_policies_and_size(space: Namespace) -> None:
         ({"serviceAccount": {"name": "own"}}, "serviceAccount.create=true"),
         ({"auth": {"existingSecret": "own"}}, "would delete the Secret own"),
         ({"tls": {"peer": {"issuerRef": {"name": "ca"}}}}, "does not exist"),
+        ({"nameOverride": "other"}, "would begin an empty cluster"),
+        ({"clusterDomain": "other.local"}, "Keep clusterDomain"),
         ({"backup": {"enabled": True}}, "backup.volume"),
         ({"serviceMonitor": {"enabled": True}}, "operator is not installed"),
     ]:
@@ -176,11 +180,19 @@ def takeover_checks_settings_policies_and_size(space: Namespace) -> None:
 
     space.kubectl("delete networkpolicy store-etcd")
     space.kubectl(f"label namespace {space.namespace} pod-security.kubernetes.io/enforce-")
+    takeover.values = fitting | {"initContainers": [{"name": "first", "image": WRONG_IMAGE}]}
+    takeover.assert_check_fails("ErrImagePull")
+    space.kubectl("annotate statefulset store-etcd helm.sh/resource-policy=keep")
+    takeover.type("helm upgrade RELEASE CHART --set etcd.nameOverride=other --dry-run=server")
     sidecar = {"name": "more", "image": "docker.io/local/pause:1"}
+    sidecar["volumeMounts"] = [{"name": "empty-dir", "mountPath": "/tmp"}]
+    # The plain image has no `true`.
+    plain = {"name": "first", "image": "raft-node:latest", "imagePullPolicy": "Never", "args": ["-V"]}
     takeover.values = fitting | {
         "resourcesPreset": "micro",
         "volumePermissions": {"enabled": True},
         "sidecars": [sidecar],
+        "initContainers": [plain],
         "serviceAccount": {"create": True},
         "auth": {"rootPassword": "new"},
         "backup": {"enabled": True, "volume": {"emptyDir": {}}},
@@ -291,7 +303,10 @@ def takeover_works_by_rendering_alone(space: Namespace) -> None:
         assert "Forbidden" in takeover.type(f"{apply} --dry-run=server", succeeds=False)
         takeover.values["auth"] = {"rbac": {"create": True}}
         assert "generated password" in takeover.type(check, succeeds=False)
-        del takeover.values["auth"]
+        space.kubectl("create secret generic store-etcd --from-literal=etcd-root-password=old")
+        takeover.values["auth"]["rbac"]["rootPassword"] = "new"
+        assert "replace the password" in takeover.type(check, succeeds=False)
+        takeover.values["auth"]["rbac"]["rootPassword"] = "old"
         for command in printed_commands(takeover.type(check, succeeds=False)):
             takeover.type(command)
         takeover.type(apply)
