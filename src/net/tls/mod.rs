@@ -27,7 +27,7 @@ mod server;
 mod server_name;
 mod settings;
 #[cfg(test)]
-mod testing;
+pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 mod verify;
