@@ -1,19 +1,22 @@
 {{- include "raft-node.resolve" . }}
 {{- $s := .Settings }}
 {{- $name := include "raft-node.name" . }}
-{{- $isStuck := and $s.present (gt (int $s.present.spec.replicas) 1)
-  (ne (first $s.present.spec.template.spec.containers).image $s.image.reference) }}
-{{- range $place := $isStuck | empty | ternary 0 (dig "spec" "replicas" 0 $s.present) | int | until }}
-{{- $pod := lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name (include "raft-node.firstOrdinal" $ | add $place)) }}
-{{- /* Only a pod that has never run is certain to have no data outside its claim. */}}
-{{- $hasRun := ne (dig "status" "phase" "" $pod) "Pending" }}
-{{- $isFailing := false }}
+{{- $spec := dig "spec" dict $s.present }}
+{{- $isStuck := and (gt (int $spec.replicas) 1)
+  (ne (first $spec.template.spec.containers).image $s.image.reference)
+  (ne (dig "persistentVolumeClaimRetentionPolicy" "whenDeleted" "" $spec) "Delete") }}
+{{- range $isStuck | ternary (int $spec.replicas) 0 | until }}
+{{- $ordinal := include "raft-node.firstOrdinal" $ | add . }}
+{{- $pod := lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name $ordinal) }}
+{{- /* A pod without a claim loses its data, unless it has never run. */}}
+{{- $keepsData := or $spec.volumeClaimTemplates (eq (dig "status" "phase" "" $pod) "Pending") }}
+{{- $isDown := false }}
 {{- range dig "status" "containerStatuses" list $pod }}
-{{- if eq .name "raft-node" }}{{ $isFailing = not .state.running }}{{ end }}
+{{- if eq .name "raft-node" }}{{ $isDown = not .state.running }}{{ end }}
 {{- end }}
-{{- $isStuck = and $isStuck $isFailing (or $s.present.spec.volumeClaimTemplates (not $hasRun)) }}
+{{- $isStuck = and $isStuck $isDown $keepsData }}
 {{- end }}
-{{- if and $isStuck (ne (dig "spec" "persistentVolumeClaimRetentionPolicy" "whenDeleted" "" $s.present) "Delete") }}
+{{- if $isStuck }}
 # No member runs, and the image changes. A rolling update would replace one pod, which cannot become
 # ready alone. Helm deletes the StatefulSet to make room for this hook, and then creates it anew.
 apiVersion: apps/v1
@@ -30,7 +33,8 @@ spec:
   selector:
     matchLabels: {{- include "raft-node.selector" . | nindent 6 }}
   {{- $template := include "raft-node.memberPod" . | fromYaml }}
-  {{- $_ := set $template.spec "containers" (list (omit (first $template.spec.containers) "volumeMounts")) }}
+  {{- $container := omit (first $template.spec.containers) "volumeMounts" }}
+  {{- $_ := set $template.spec "containers" (list $container) }}
   {{- $_ := unset $template.spec "initContainers" }}
   template: {{ toJson $template }}
 {{- end }}

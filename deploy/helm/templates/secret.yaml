@@ -9,9 +9,10 @@ metadata:
   # The claims outlive the release, and nobody else has their password.
   annotations: {helm.sh/resource-policy: keep}
   {{- end }}
-{{- /* One of these objects exists in any cluster. The first takes no rights beyond the namespace. */}}
+{{- /* Any cluster has one of these objects. The first needs no rights beyond the namespace. */}}
 {{- if and $.Settings.auth.isGenerated (not (or
-  (lookup "v1" "ConfigMap" $.Release.Namespace "kube-root-ca.crt") (lookup "v1" "Namespace" "" "default"))) }}
+  (lookup "v1" "ConfigMap" $.Release.Namespace "kube-root-ca.crt")
+  (lookup "v1" "Namespace" "" "default"))) }}
 # Each rendering without a cluster generates another password, and only the first one is root's.
 immutable: true
 {{- end }}

@@ -11,7 +11,9 @@ metadata:
     raft-node/set: {{ quote $name }}
   annotations:
     raft-node/replicas: {{ quote .Settings.replicas }}
-    {{- include "raft-node.fields" (dict "raft-node/ignored-preset" .Settings.ignoredPreset) | indent 4 }}
+    {{- with .Settings.ignoredPreset }}
+    raft-node/ignored-preset: {{ quote . }}
+    {{- end }}
     {{- include "raft-node.fields" .Settings.passed.annotations | indent 4 }}
 spec:
   serviceName: {{ include "raft-node.headless" . }}

@@ -2,10 +2,9 @@
 
 use std::path::Path;
 
-use crate::node::survey::FIRST_INDEX;
 use crate::raft::{Entry, Index, Payload};
-use crate::start::import::Outcome;
 use crate::start::import::decision::{Decision as Import, Refusal as Conflict};
+use crate::start::import::{Outcome, snapshot_index};
 
 use super::Error;
 
@@ -73,7 +72,7 @@ impl Refusal {
 pub fn is_import_unused(import: &Outcome, applied: Index, entries: &[Entry]) -> bool {
     // A release that records no checksum leaves stale files of etcd in place.
     import.store_checksum.is_some()
-        && applied <= Index(import.last.index).max(FIRST_INDEX.next())
+        && applied <= snapshot_index(import)
         && entries.iter().all(|entry| matches!(entry.payload, Payload::Noop))
 }
 

@@ -8,7 +8,7 @@ use tracing::{info, warn};
 use crate::api::etcd::convert;
 use crate::backup::Footprint;
 use crate::config::NodeConfig;
-use crate::etcd::data_dir::{self, DataDir, History, Paths};
+use crate::etcd::data_dir::{self, DataDir, History, Outcome, Paths};
 use crate::kv::Machine;
 use crate::node::replay::{self, Replayed};
 use crate::node::survey::FIRST_INDEX;
@@ -149,6 +149,12 @@ pub(crate) fn load(etcd: &DataDir, history: History) -> Result<Machine, StartErr
     etcd.load(history, |txn| convert::txn(txn).ok()).map_err(refusal)
 }
 
+/// The index of the imported snapshot. An index above the first tells the other members that the
+/// cluster has data.
+pub(crate) fn snapshot_index(outcome: &Outcome) -> Index {
+    Index(outcome.last.index).max(FIRST_INDEX.next())
+}
+
 /// Writes the snapshot into a blank directory. `term` is etcd's.
 fn write_snapshot<D: Disk>(
     blank: &mut Replayed<D>,
@@ -159,9 +165,8 @@ fn write_snapshot<D: Disk>(
     assert!(blank.is_blank(), "existing data is never replaced");
     // An interrupted import may have left other members.
     blank.config = Bootstrap::imported(&record.outcome).first;
-    // Clients that remember the cluster's id and term must not see the term decrease. An index
-    // above the first tells the other members that the cluster has data.
-    let index = Index(record.outcome.last.index).max(FIRST_INDEX.next());
+    // Clients that remember the cluster's id and term must not see the term decrease.
+    let index = snapshot_index(&record.outcome);
     blank.restart_with(EntryId { term: Term(term.max(1)), index }, machine)
 }
 

@@ -44,7 +44,7 @@ pub use copy::EtcdCopy;
 pub(crate) use copy::crossed;
 pub use install::EtcdDirectory;
 pub(super) use install::install;
-pub(crate) use install::{OpenCopy, load};
+pub(crate) use install::{OpenCopy, load, snapshot_index};
 pub use record::ImportRecord;
 pub(crate) use record::marker_path;
 pub use stale::EtcdFiles;
