@@ -80,7 +80,8 @@ Then repeat the upgrade at once, with the same values. The cluster is down in be
 {{- $objects = print $objects " pod/" (join " pod/" $etcd.names) }}
 {{- $fields = print $fields `{..containers[?(@.name=="` $etcd.container.name `")].lifecycle}` }}
 {{- end }}
-{{- $steps = append $steps (print "{ ! " $kubectl " get " $objects " --output=jsonpath='" $fields "' | grep -qE 'Delete|preStop'"
+{{- $steps = append $steps (print "found=$(" $kubectl " get " $objects " --output=jsonpath='" $fields "')") }}
+{{- $steps = append $steps (print `{ ! echo "$found" | grep -qE 'Delete|preStop'`
   ` || ! echo "etcd would lose members or claims. Run the first commands."; }`) }}
 {{- end }}
 {{- $steps = append $steps (print $kubectl " delete pod " .selector) }}
