@@ -114,6 +114,7 @@ pub use types::{
     LeaseState, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, Response,
     ResponseOp, SortOrder, SortTarget, TxnRequest, TxnResponse,
 };
+pub(crate) use watch::SparseChanges;
 pub use watch::{ChangeReader, Compacted, History, KeySet, KeySetIndex, RevisionReader};
 
 // The names of release 0.1.0.

@@ -1,6 +1,6 @@
-//! When a watch that is behind searches the index for its revisions, instead of scanning them all.
+//! When a watch that is behind searches the index for its changes, instead of scanning them all.
 
-use crate::kv::{KeySet, Store};
+use crate::kv::{KeySet, SparseChanges, Store};
 
 /// A search may visit this many entries of the index for each change that a step may scan.
 const VISITS_PER_CHANGE: usize = 16;
@@ -15,22 +15,22 @@ pub(super) struct Search {
 }
 
 impl Search {
-    /// The revisions from `from` on that the next step has to read. None if it has to scan.
-    pub(super) fn revisions(
+    /// The changes from revision `from` on that the next step reads. None if it has to scan.
+    pub(super) fn changes(
         &mut self,
         store: &Store,
         keys: &KeySet,
         from: i64,
         step_changes: usize,
-    ) -> Option<Vec<i64>> {
+    ) -> Option<SparseChanges> {
         if self.scans_left > 0 {
             self.scans_left -= 1;
             return None;
         }
-        let revisions = store.sparse_revisions(keys, from, VISITS_PER_CHANGE * step_changes);
-        if revisions.is_none() {
+        let changes = store.sparse_changes(keys, from, VISITS_PER_CHANGE * step_changes);
+        if changes.is_none() {
             self.scans_left = SCANS_AFTER_FAILURE;
         }
-        revisions
+        changes
     }
 }

@@ -379,8 +379,9 @@ impl WatchStream {
         let from = watcher.next();
         let read = self.hub.handle().with_store(|store| {
             watcher.owner.check(store, &watcher.keys)?;
-            let revisions = behind.search.revisions(store, &watcher.keys, from, step_changes);
-            Ok(store.history_among(revisions, &watcher.keys, from, prev_kv, changes_max, bytes_max))
+            let keys = &watcher.keys;
+            let sparse = behind.search.changes(store, keys, from, step_changes);
+            Ok(store.history_among(sparse.as_ref(), keys, from, prev_kv, changes_max, bytes_max))
         });
         let read = match read {
             Ok(read) => read,

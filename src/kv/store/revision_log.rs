@@ -136,6 +136,14 @@ impl RevisionLog {
         self.span(main).map_or(0, |(begin, end)| end.wrapping_sub(begin) as usize)
     }
 
+    /// The number of changes of revision `main` and of all later ones.
+    pub(crate) fn count_from(&self, main: i64) -> usize {
+        if main <= self.first {
+            return self.len();
+        }
+        self.span(main).map_or(0, |(begin, _)| self.end().wrapping_sub(begin) as usize)
+    }
+
     /// The positions at which revision `main` begins and ends.
     fn span(&self, main: i64) -> Option<(u32, u32)> {
         let place = usize::try_from(main.checked_sub(self.first)?).ok()?;
@@ -193,6 +201,7 @@ mod tests {
         assert_eq!(changes.get(at(3, 2)), None);
         assert_eq!(changes.get(at(5, 0)), None);
         assert_eq!([1, 2, 3, 4, 5].map(|main| changes.count(main)), [0, 1, 2, 1, 0]);
+        assert_eq!([1, 2, 3, 4, 5].map(|main| changes.count_from(main)), [4, 4, 3, 1, 0]);
         changes.pop();
         changes.pop();
         assert_eq!(changes.front(), Some((at(3, 1), Change::Of(9))));

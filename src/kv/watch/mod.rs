@@ -31,6 +31,8 @@ use super::store::revision::Revision;
 use super::store::revision_log::Change;
 use super::types::Event;
 
+pub(crate) use sparse::SparseChanges;
+
 /// The keys of a watch, as etcd defines them: one key, a range, or all keys from one on. Clones
 /// share the bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -304,11 +306,11 @@ impl Store {
         self.history_among(None, keys, from, prev_kv, changes_max, bytes_max)
     }
 
-    /// Like [`history`](Self::history). If the [`sparse_revisions`](Self::sparse_revisions) of
+    /// Like [`history`](Self::history). If the [`sparse_changes`](Self::sparse_changes) of
     /// `keys` are given, all others are skipped, and do not count for `changes_max`.
     pub(crate) fn history_among(
         &self,
-        revisions: Option<Vec<i64>>,
+        sparse: Option<&SparseChanges>,
         keys: &KeySet,
         from: i64,
         prev_kv: bool,
@@ -328,19 +330,23 @@ impl Store {
             }
             None => {}
         }
-        let mut revisions = revisions.map(Vec::into_iter);
-        let mut first_from = |from: i64| match &mut revisions {
-            Some(revisions) => revisions.next().unwrap_or(self.revision() + 1),
+        let first_from = |from: i64| match sparse {
+            Some(sparse) => sparse.first_from(from).unwrap_or(self.revision() + 1),
             None => from,
         };
         let (mut events, mut next, mut next_is_large) = (Vec::new(), first_from(from), false);
         let (mut changes, mut bytes) = (0, 0);
         while next <= self.revision() && changes < changes_max && bytes < bytes_max {
-            let next_changes = self.changes.count(next);
+            let listed = sparse.map(|sparse| sparse.of(next));
+            let next_changes = listed.map_or_else(|| self.changes.count(next), <[_]>::len);
             let begin = events.len();
-            if next_changes <= changes_max {
-                let wanted = |key: &[u8]| keys.contains(key);
-                events.extend(self.events_above(compacted, next, prev_kv, wanted));
+            let mut wanted = |key: &[u8]| keys.contains(key);
+            match listed {
+                _ if next_changes > changes_max => {}
+                Some(listed) => events.extend(listed.iter().filter_map(|at| {
+                    self.event(compacted, *at, self.changes.get(*at)?, prev_kv, &mut wanted)
+                })),
+                None => events.extend(self.events_above(compacted, next, prev_kv, wanted)),
             }
             let next_bytes = events[begin..].iter().map(Event::size_bytes).sum::<usize>();
             next_is_large =

@@ -2,25 +2,50 @@
 //!
 //! After the restart of a member, thousands of watches resume at once, and most have missed little
 //! or nothing. Each key lists its versions, and each leaf of the index has its last write. So the
-//! index names the revisions that such a watch has to read.
+//! index names the changes that such a watch has to read.
 
 use std::ops::Bound;
 
-use super::{KeySet, Store};
+use crate::kv::store::key_index::Version;
 
-/// Changes are sparse if there is at most one in this many revisions. A scan finds denser ones
-/// faster.
-const REVISIONS_PER_CHANGE: usize = 16;
+use super::{KeySet, Revision, Store};
+
+/// The changes of a set of keys are sparse if they are at most this fraction of all changes. A scan
+/// finds denser ones faster.
+const SPARSE_PART: usize = 16;
+
+/// All changes of a set of keys from some revision on, in order.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct SparseChanges(pub(super) Vec<Revision>);
+
+impl SparseChanges {
+    /// The first revision from `from` on that has one of these changes.
+    pub(super) fn first_from(&self, from: i64) -> Option<i64> {
+        self.0.get(self.count_before(from)).map(|at| at.main)
+    }
+
+    /// Those of revision `main`.
+    pub(super) fn of(&self, main: i64) -> &[Revision] {
+        &self.0[self.count_before(main)..self.count_before(main + 1)]
+    }
+
+    fn count_before(&self, main: i64) -> usize {
+        self.0.partition_point(|at| at.main < main)
+    }
+}
 
 impl Store {
-    /// The revisions from `from` on that changed one of `keys`, in order. None if they are not
-    /// sparse, or if the search would visit more than `visits_max` leaves, keys and versions.
-    pub(crate) fn sparse_revisions(
+    /// The changes of `keys` from revision `from` on. None if they are not sparse, or if the search
+    /// would visit more than `visits_max` leaves, keys and versions.
+    pub(crate) fn sparse_changes(
         &self,
         keys: &KeySet,
         from: i64,
         visits_max: usize,
-    ) -> Option<Vec<i64>> {
+    ) -> Option<SparseChanges> {
+        if from > self.revision() {
+            return None;
+        }
         let bounds = match keys {
             KeySet::One(key) => (Bound::Included(&**key), Bound::Included(&**key)),
             KeySet::Range(range) => {
@@ -28,8 +53,8 @@ impl Store {
                 (Bound::Included(&*range.start), end)
             }
         };
-        let changes_max = usize::try_from(self.revision() - from).ok()? / REVISIONS_PER_CHANGE;
-        let (mut revisions, mut visits_left) = (Vec::new(), visits_max);
+        let changes_max = self.changes.count_from(from) / SPARSE_PART;
+        let (mut changes, mut visits_left) = (Vec::new(), visits_max);
         for span in self.index.spans(bounds) {
             visits_left = visits_left.checked_sub(1)?;
             if span.last_write() < from {
@@ -38,14 +63,13 @@ impl Store {
             for (_, slot) in span.entries() {
                 let versions = self.index.record(*slot).since(from);
                 visits_left = visits_left.checked_sub(1 + versions.len())?;
-                if revisions.len() + versions.len() > changes_max {
+                if changes.len() + versions.len() > changes_max {
                     return None;
                 }
-                revisions.extend(versions.map(|version| version.main));
+                changes.extend(versions.map(Version::revision));
             }
         }
-        revisions.sort_unstable();
-        revisions.dedup();
-        Some(revisions)
+        changes.sort_unstable();
+        Some(SparseChanges(changes))
     }
 }

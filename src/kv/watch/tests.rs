@@ -5,7 +5,9 @@ use proptest::prelude::*;
 use super::super::command::Command;
 use super::super::machine::{LogPosition, Machine};
 use super::super::snapshot::{SnapshotCursor, SnapshotLoader};
-use super::super::types::{CompactionRequest, DeleteRangeRequest, EventKind, PutRequest};
+use super::super::types::{
+    CompactionRequest, DeleteRangeRequest, EventKind, PutRequest, RequestOp, TxnRequest,
+};
 use super::*;
 
 fn keys(key: &[u8], range_end: &[u8]) -> Option<KeySet> {
@@ -23,6 +25,12 @@ fn put(machine: &mut Machine, key: &str, value: &str) {
         ..PutRequest::default()
     };
     machine.apply(next(machine), Command::Put(put)).expect("it is valid");
+}
+
+fn put_together(machine: &mut Machine, keys: impl Iterator<Item = String>) {
+    let put = |key: String| RequestOp::Put(PutRequest { key: key.into(), ..PutRequest::default() });
+    let txn = TxnRequest { success: keys.map(put).collect(), ..TxnRequest::default() };
+    machine.apply(next(machine), Command::Txn(txn)).expect("it is valid");
 }
 
 fn compact(machine: &mut Machine, revision: i64) {
@@ -226,8 +234,8 @@ fn large_revision_stays_readable_until_released() {
 fn history_in_steps(store: &Store, keys: &KeySet, mut from: i64, searches: bool) -> Vec<Event> {
     let mut events = Vec::new();
     while from <= store.revision() {
-        let revisions = store.sparse_revisions(keys, from, usize::MAX).filter(|_| searches);
-        let step = store.history_among(revisions, keys, from, true, 8, usize::MAX).unwrap();
+        let sparse = store.sparse_changes(keys, from, usize::MAX).filter(|_| searches);
+        let step = store.history_among(sparse.as_ref(), keys, from, true, 8, usize::MAX).unwrap();
         events.extend(step.events);
         from = step.next;
     }
@@ -258,6 +266,8 @@ proptest! {
                 let (key, range_end) = (name(key).into(), name(key + 3).into());
                 let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
                 machine.apply(next(&machine), Command::DeleteRange(delete)).unwrap();
+            } else if key % 3 == 0 {
+                put_together(&mut machine, [7, 0, 300, 2].into_iter().map(|up| name(key + up)));
             } else {
                 put(&mut machine, &name(key), "value");
             }
@@ -284,7 +294,19 @@ fn search_skips_unwritten_leaves_and_gives_up_on_dense_changes() {
     put(&mut machine, "quiet/5000", "again");
     (0..100).for_each(|_| put(&mut machine, "busy", ""));
     let (store, quiet) = (machine.store(), keys(b"quiet/", b"\0").unwrap());
-    assert_eq!(store.sparse_revisions(&quiet, from, 500), Some(vec![from]));
-    assert_eq!(store.sparse_revisions(&quiet, from, 100), None);
-    assert_eq!(store.sparse_revisions(&keys(b"busy", b"").unwrap(), from, 500), None);
+    let only = SparseChanges(vec![Revision { main: from, sub: 0 }]);
+    assert_eq!(store.sparse_changes(&quiet, from, 500), Some(only));
+    assert_eq!(store.sparse_changes(&quiet, from, 100), None);
+    assert_eq!(store.sparse_changes(&keys(b"busy", b"").unwrap(), from, 500), None);
+}
+
+#[test]
+fn narrow_watch_reads_only_its_own_changes_of_transactions() {
+    let mut machine = Machine::new();
+    (0..10).for_each(|_| put_together(&mut machine, (0..100).map(|key| format!("{key:02}"))));
+    let (store, one) = (machine.store(), keys(b"42", b"").unwrap());
+    let sparse = store.sparse_changes(&one, 1, usize::MAX).expect("one change in a hundred");
+    let step = store.history_among(Some(&sparse), &one, 1, false, 20, usize::MAX).unwrap();
+    assert_eq!((step.events.len(), step.next), (10, store.revision() + 1));
+    assert_eq!(store.sparse_changes(&keys(b"0", b"5").unwrap(), 1, usize::MAX), None);
 }
