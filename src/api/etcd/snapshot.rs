@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{self, Stream};
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
@@ -89,7 +89,7 @@ impl Snapshots {
             whole: false,
             total_bytes: 0,
             sent_bytes: 0,
-            hash: Some(Sha256::new()),
+            hash: Some(Context::new(&SHA256)),
         })
     }
 }
@@ -150,7 +150,7 @@ struct Sending {
     total_bytes: u64,
     sent_bytes: u64,
     /// The hash of the file so far; `None` after it was sent.
-    hash: Option<Sha256>,
+    hash: Option<Context>,
 }
 
 impl Sending {
@@ -170,8 +170,8 @@ impl Sending {
             tokio::task::yield_now().await;
         }
         let (blob, remaining_bytes) = if self.ready.is_empty() {
-            let sum = self.hash.take().map(Sha256::finalize);
-            (Bytes::copy_from_slice(&sum.expect("it was there")), 0)
+            let sum = self.hash.take().map(Context::finish);
+            (Bytes::copy_from_slice(sum.expect("it was there").as_ref()), 0)
         } else {
             let blob = self.ready.split_to(BLOB_BYTES.min(self.ready.len())).freeze();
             hash.update(&blob);

@@ -2,7 +2,8 @@
 //! contains them.
 //!
 //! The index is ordered by key, and sorting all keys at once would need memory for all of them. So
-//! each pass over the index collects a share of the changes, the oldest that are left.
+//! each pass over the index collects a share of the changes, the oldest that are left. The scan
+//! keeps the order, in four bytes for each key, so that a second reading sorts nothing.
 //!
 //! Like every scan it runs in steps, and pins its revision.
 
@@ -35,6 +36,8 @@ pub struct LiveScan {
     pin: Pin,
     gathered_max: usize,
     has_deletions: bool,
+    /// The numbers of the records that were visited, in order.
+    order: Vec<u32>,
     stage: Stage,
 }
 
@@ -60,6 +63,10 @@ enum Stage {
         more: bool,
         last: Option<Revision>,
     },
+    /// Visits the records again, from this position in the order.
+    Repeat {
+        next: usize,
+    },
     Done,
 }
 
@@ -84,7 +91,8 @@ impl LiveScan {
     /// Like [`new`](Self::new), but collects up to `gathered_max` keys in one pass.
     pub(crate) fn within(store: &Store, gathered_max: usize) -> Self {
         let (revision, pin) = (store.revision, store.pins.pin(store.revision));
-        Self { revision, pin, gathered_max, has_deletions: false, stage: Stage::gather(None) }
+        let (order, stage) = (Vec::new(), Stage::gather(None));
+        Self { revision, pin, gathered_max, has_deletions: false, order, stage }
     }
 
     /// Like [`new`](Self::new), and also visits the keys that the last revision deleted, with
@@ -118,7 +126,13 @@ impl LiveScan {
 
     /// Starts again, at the same revision.
     pub fn rewind(&mut self) {
-        self.stage = Stage::gather(None);
+        self.stage = match self.stage {
+            Stage::Repeat { .. } | Stage::Done => Stage::Repeat { next: 0 },
+            Stage::Gather { .. } | Stage::Visit { .. } => {
+                self.order.clear();
+                Stage::gather(None)
+            }
+        };
     }
 
     /// Reads up to `keys_max` more keys, and calls `visit` with those that are next in order, each
@@ -135,6 +149,18 @@ impl LiveScan {
     ) -> Result<bool, SnapshotError> {
         self.pin.check(&store.pins)?;
         let (main, has_deletions) = (self.revision, self.has_deletions);
+        let mut bytes = 0;
+        // Returns whether the step has room for more.
+        let mut visit_record = |number: u32, expected: Option<Revision>| {
+            let record = store.index.numbered(number);
+            let version = record.and_then(|record| visible(record, main, has_deletions));
+            let version = version.expect("what lives at a pinned revision stays");
+            let is_expected = expected.is_none_or(|at| at == version.revision());
+            assert!(is_expected, "a record keeps its number");
+            visit(version.sub, version.to_key_value());
+            bytes += version.content_bytes();
+            bytes < STEP_BYTES
+        };
         match &mut self.stage {
             Stage::Gather { above, next, least, more } => {
                 let begin = match next.take() {
@@ -165,22 +191,27 @@ impl LiveScan {
                 self.stage = Stage::Visit { left, more: *more, last: None };
             }
             Stage::Visit { left, more, last } => {
-                let mut bytes = 0;
                 for _ in 0..keys_max.max(1) {
                     let Some(Reverse((at, number))) = left.pop() else { break };
-                    let record = store.index.numbered(number);
-                    let version = record.and_then(|record| visible(record, main, has_deletions));
-                    let version = version.expect("what lives at a pinned revision stays");
-                    assert_eq!(version.revision(), at, "a record keeps its number");
-                    visit(version.sub, version.to_key_value());
+                    self.order.push(number);
                     *last = Some(at);
-                    bytes += version.content_bytes();
-                    if bytes >= STEP_BYTES {
+                    if !visit_record(number, Some(at)) {
                         break;
                     }
                 }
                 if left.is_empty() {
                     self.stage = if *more { Stage::gather(*last) } else { Stage::Done };
+                }
+            }
+            Stage::Repeat { next } => {
+                for number in self.order[*next..].iter().take(keys_max.max(1)) {
+                    *next += 1;
+                    if !visit_record(*number, None) {
+                        break;
+                    }
+                }
+                if *next == self.order.len() {
+                    self.stage = Stage::Done;
                 }
             }
             Stage::Done => {}
