@@ -37,7 +37,7 @@ use frame::{HEADER_BYTES, Place, SECTOR_BYTES};
 use options::Options;
 use record::{LogRecord, Start};
 use segment::{SEAL_BYTES, Unsealed};
-use spare::{SpareJob, SpareSegment, Zeros};
+use spare::{RecentSyncs, SpareJob, SpareSegment};
 use state::{LogState, Volume};
 
 /// A group that holds a hard state and nothing else.
@@ -72,9 +72,6 @@ pub(super) struct Active<D: Disk> {
     pub marked_bytes: u64,
     /// The end of the last group that holds more than such a marker.
     pub content_bytes: u64,
-    /// The number of syncs by this process. None if the segment was begun before the process
-    /// started.
-    pub syncs: Option<u64>,
     /// The segment before, until the first sync of this one.
     pub predecessor: Option<Unsealed<D>>,
 }
@@ -108,8 +105,8 @@ pub(super) struct SpareSegments<D: Disk> {
     pub awaited: Option<SpareKind>,
     /// Which is made first, if both are missing.
     pub preferred: SpareKind,
-    /// How the next segment is zeroed.
-    pub zeros: Zeros,
+    /// Decides how the next segment is zeroed.
+    pub recent_syncs: RecentSyncs,
     /// Files to be zeroed again.
     pub recyclable: Vec<String>,
     /// A counter for file names.
@@ -268,7 +265,7 @@ impl<D: Disk> Wal<D> {
             name,
             reuse,
             bytes: self.options.spare_bytes(self.active.place.segment),
-            zeros: self.spares.zeros,
+            zeros: self.spares.recent_syncs.zeros(&self.options),
             left_bytes: self.options.reserve_bytes(),
             sealed: self.sealed.back().map(|sealed| segment::name(sealed.number)),
         })
@@ -435,10 +432,6 @@ impl<D: Disk> Wal<D> {
         let blank = self.next_segment(room_bytes)?;
         mark(Mark::SegmentRolled);
         self.sync_active()?;
-        let sync_bytes =
-            self.active.syncs.and_then(|syncs| self.active.durable_bytes.checked_div(syncs));
-        let is_large = sync_bytes.is_some_and(|bytes| bytes >= self.options.large_sync_bytes);
-        self.spares.zeros = if is_large { Zeros::Allocated } else { Zeros::Written };
         self.sealed.push_back(Sealed {
             number: self.active.place.segment,
             last: self.state.last.index,
@@ -491,7 +484,8 @@ impl<D: Disk> Wal<D> {
         mark(Mark::UrgentSegment);
         let bytes = room_bytes.next_multiple_of(SECTOR_BYTES as u64);
         let bytes = bytes.max(self.options.urgent_segment_bytes);
-        SpareJob::new(&self.disk, self.spares.next_name(), bytes).run()
+        let zeros = self.spares.recent_syncs.zeros(&self.options);
+        SpareJob { zeros, ..SpareJob::new(&self.disk, self.spares.next_name(), bytes) }.run()
     }
 
     fn sync_active(&mut self) -> Result<(), Error> {
@@ -505,7 +499,8 @@ impl<D: Disk> Wal<D> {
         let synced = self.active.file.sync_data();
         mutate!(SyncRetried if synced.is_err() => let synced = self.active.file.sync_data());
         synced.context("sync", || self.path())?;
-        self.active.syncs = self.active.syncs.map(|syncs| syncs + 1);
+        let sync_bytes = self.active.place.offset_bytes - self.active.durable_bytes;
+        self.spares.recent_syncs.add(sync_bytes, &self.options);
         self.active.durable_bytes = self.active.place.offset_bytes;
         self.active.predecessor.take().map_or(Ok(()), |full| full.seal(&self.disk))
     }
@@ -576,7 +571,6 @@ pub(super) fn begin_segment<D: Disk>(
         durable_bytes: 0,
         marked_bytes: 0,
         content_bytes: end_bytes,
-        syncs: Some(0),
         predecessor: None,
     })
 }

@@ -22,7 +22,7 @@ pub struct Options {
     pub urgent_segment_bytes: u64,
     /// Released segments that are kept for reuse.
     pub recycled_max: usize,
-    /// If the syncs of a segment had this many bytes on average, the zeros of the next spare are
+    /// If the recent syncs had this many bytes on average, the zeros of the next spare are
     /// allocated and not written.
     pub large_sync_bytes: u64,
 }

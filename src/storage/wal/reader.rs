@@ -21,7 +21,7 @@ use super::frame::Place;
 use super::options::Options;
 use super::record::{LogRecord, Start};
 use super::segment::{self, GroupReader, Next, SEAL_BYTES, Unsealed};
-use super::spare::{self, Zeros};
+use super::spare::{self, RecentSyncs};
 use super::state::{LogState, Volume};
 use super::{Active, Sealed, SpareKind, SpareSegments, Wal};
 
@@ -201,7 +201,7 @@ impl<D: Disk> WalReader<D> {
             reserve_is_short: false,
             awaited: None,
             preferred: SpareKind::Next,
-            zeros: Zeros::Written,
+            recent_syncs: RecentSyncs::default(),
             recyclable: Vec::new(),
             counter: self
                 .spare_names
@@ -228,7 +228,6 @@ impl<D: Disk> WalReader<D> {
                 durable_bytes: end_bytes,
                 marked_bytes: self.marked_bytes,
                 content_bytes: self.content_bytes,
-                syncs: None,
                 predecessor: None,
             },
             disk: self.disk,

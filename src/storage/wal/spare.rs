@@ -12,6 +12,7 @@ use crate::storage::error::{Context, Error, is_full};
 use crate::testpoints::{Mark, mark, mutate};
 
 use super::frame::SECTOR_BYTES;
+use super::options::Options;
 
 /// The size of one write of zeros. Linux caches a file in pieces as large as the writes that made
 /// them, and every later write and sync walks through all blocks of its piece.
@@ -34,6 +35,31 @@ pub(crate) enum Zeros {
     Written,
     /// The file system marks the blocks as blank, if it can. Each sync of the log removes marks.
     Allocated,
+}
+
+/// A moving average of the size of the log's syncs.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RecentSyncs {
+    average_bytes: u64,
+}
+
+impl RecentSyncs {
+    const WINDOW: u64 = 4;
+
+    /// A sync counts as at most two large ones, so that one large value among small ones does not
+    /// slow down a whole segment.
+    pub(super) fn add(&mut self, bytes: u64, options: &Options) {
+        let bytes = bytes.min(options.large_sync_bytes.saturating_mul(2));
+        self.average_bytes = (self.average_bytes * (Self::WINDOW - 1) + bytes) / Self::WINDOW;
+    }
+
+    pub(super) fn zeros(self, options: &Options) -> Zeros {
+        if self.average_bytes >= options.large_sync_bytes {
+            Zeros::Allocated
+        } else {
+            Zeros::Written
+        }
+    }
 }
 
 /// The work of making a blank segment, on any thread: takes as long as writing one.
@@ -132,4 +158,24 @@ pub(crate) fn blank(file: &impl DiskFile, from: u64, to: u64) -> std::io::Result
         }
     }
     file.sync_data()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zeros_are_allocated_only_while_most_syncs_are_large() {
+        let (options, mut recent) = (Options::default(), RecentSyncs::default());
+        for (count, bytes, expected) in [
+            (1000, 500, Zeros::Written),
+            (1, 4 << 20, Zeros::Written),
+            (10, 100_000, Zeros::Allocated),
+            (1, 500, Zeros::Allocated),
+            (10, 500, Zeros::Written),
+        ] {
+            (0..count).for_each(|_| recent.add(bytes, &options));
+            assert_eq!(recent.zeros(&options), expected, "after {count} syncs of {bytes} bytes");
+        }
+    }
 }
