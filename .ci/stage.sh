@@ -94,15 +94,20 @@ need_release() {
     export "$1=$FOLDER/raft-node"
 }
 
-build_release() (
+need_commit() {
     git cat-file -e "$1^{commit}" 2>/dev/null || [[ -z ${CI:-} ]] || git fetch --quiet --unshallow
+}
+
+build_release() (
+    need_commit "$1"
     use_target tests "$scratch/releases-target"
     EARLIER_TARGET=$CARGO_TARGET_DIR .ci/earlier-release "$scratch/built-$1" "$1"
     mkdir "$2"
     find "$scratch/built-$1" -name raft-node -exec mv {} "$2" \;
 )
 
-need_previous_release() { need_release PREVIOUS_NODE a9044437; }
+PREVIOUS_RELEASE=a9044437
+need_previous_release() { need_release PREVIOUS_NODE "$PREVIOUS_RELEASE"; }
 
 # ---- tools
 

@@ -1,7 +1,8 @@
 //! Counts the instructions per operation of the hot paths: `just instructions [WORKLOAD]`.
 //!
-//! Times depend on the load of the machine; valgrind's counts do not. To see what a change costs,
-//! count before and after it, with the same compiler.
+//! Times depend on the load of the machine; valgrind's counts do not. `PREVIOUS_INSTRUCTIONS` may
+//! name this program as built from another commit, with the same compiler. Then a workload fails if
+//! it takes over 5 % more instructions than there.
 //!
 //! Each workload runs twice, with few operations and with many, and the difference counts. So it
 //! does not include what a process does once.
@@ -13,12 +14,14 @@ mod consensus;
 mod requests;
 mod workloads;
 
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use workloads::WORKLOADS;
 
 const FEW: u64 = 200;
 const MANY: u64 = 1200;
+const GROWTH_PERCENT_MAX: u64 = 5;
 
 fn main() -> Result<(), String> {
     // `.ci/run` gives every suite this flag.
@@ -43,21 +46,39 @@ fn print_counts(only: &str) -> Result<(), String> {
     if selected.is_empty() {
         return Err(format!("{only} matches none of {}", all.join(", ")));
     }
+    let own = std::env::current_exe().expect("this program");
+    let previous = std::env::var_os("PREVIOUS_INSTRUCTIONS").map(PathBuf::from);
+    let mut slower = Vec::new();
     for name in selected {
-        println!("{name:20} {:>8}", count(name)?);
+        let now = count(&own, name)?;
+        let Some(previous) = &previous else {
+            println!("{name:20} {now:>8}, not compared: PREVIOUS_INSTRUCTIONS is not set");
+            continue;
+        };
+        let before = count(previous, name)?;
+        println!("{name:20} {now:>8}, {:.3} of {before}", now as f64 / before as f64);
+        slower.extend(is_regression(now, before).then_some(name));
     }
-    Ok(())
+    if slower.is_empty() {
+        return Ok(());
+    }
+    Err(format!("over {GROWTH_PERCENT_MAX} % more instructions: {}", slower.join(", ")))
 }
 
-/// Instructions of one operation.
-fn count(name: &str) -> Result<u64, String> {
-    let (few, many) = (instructions(name, FEW)?, instructions(name, MANY)?);
+const fn is_regression(now: u64, before: u64) -> bool {
+    100 * now > (100 + GROWTH_PERCENT_MAX) * before
+}
+
+const _: () = assert!(is_regression(1051, 1000) && !is_regression(1050, 1000));
+
+/// Instructions of one operation in `program`.
+fn count(program: &Path, name: &str) -> Result<u64, String> {
+    let (few, many) = (instructions(program, name, FEW)?, instructions(program, name, MANY)?);
     Ok((many - few) / (MANY - FEW))
 }
 
 /// Instructions of a process that makes so many operations.
-fn instructions(name: &str, operations: u64) -> Result<u64, String> {
-    let program = std::env::current_exe().expect("this program");
+fn instructions(program: &Path, name: &str, operations: u64) -> Result<u64, String> {
     let output = Command::new("valgrind")
         .args(["--tool=cachegrind", "--cache-sim=no", "--cachegrind-out-file=/dev/null"])
         .arg(program)
