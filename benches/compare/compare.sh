@@ -35,8 +35,8 @@ positive ROUNDS "$rounds"
 duration_s=${DURATION_S:-10}
 connections=${CONNECTIONS:-3}
 systems=${SYSTEMS:-etcd raft-node}
-parts=${PARTS:-clientv3 kubernetes lists requests memory watches watchers resume leases expiry
-  keys large churn members floors failover}
+parts=${PARTS:-quiet clientv3 kubernetes lists requests memory watches watchers resume leases expiry
+  keys large churn members threads floors failover}
 keys=${KEYS:-10000000}
 leases=${LEASES:-100000}
 results=${RESULTS:-$(mktemp)}
@@ -73,12 +73,34 @@ clientv3() {
     -duration-s "$duration_s" -label "$system" "$@" | tee -a "$results" >&2
 }
 
+measure_quiet() {
+  start_cluster "$system"
+  # The work of the start is not to be measured.
+  sleep 3
+  clientv3 quiet
+}
+
+# What a request costs by the number of threads of the client port.
+measure_threads() {
+  [[ $system == raft-node ]] || return 0
+  local threads
+  for threads in 1 2 4 8 15; do
+    MEMBER_VARIABLES=("RAFT_CLIENT_THREADS=$threads")
+    start_cluster "$system"
+    load put 64 "$connections" all --note "$threads threads"
+    load get 64 "$connections" all --note "$threads threads"
+    stop_cluster
+  done
+  MEMBER_VARIABLES=()
+}
+
 measure_clientv3() {
   local clients
   start_cluster "$system"
-  for clients in 16 64 256; do
+  for clients in 1 16 64 256; do
     clientv3 -clients "$clients" put
   done
+  clientv3 -clients 1 get
   clientv3 -clients 64 get
   clientv3 -clients 256 get
   clientv3 event

@@ -1,6 +1,6 @@
 // A load generator on etcd's own Go client, which Kubernetes uses too.
 //
-//	clientv3 [OPTIONS] put|get|update|list|event
+//	clientv3 [OPTIONS] put|get|update|list|event|quiet
 //
 // It prints one line of JSON for `raft-drill summary`, and fails at the first wrong response.
 package main
@@ -76,11 +76,11 @@ func main() {
 	// The generator shares its cores with the members, so it collects garbage less often.
 	debug.SetGCPercent(800)
 	loads := map[string]func() (string, figures){
-		"put": put, "get": get, "update": update, "list": list, "event": event,
+		"put": put, "get": get, "update": update, "list": list, "event": event, "quiet": quiet,
 	}
 	load, known := loads[flag.Arg(0)]
 	if !known || flag.NArg() != 1 || *clients < 1 || *connections < 1 || *keys < *clients {
-		fmt.Fprintln(os.Stderr, "usage: clientv3 [OPTIONS] put|get|update|list|event")
+		fmt.Fprintln(os.Stderr, "usage: clientv3 [OPTIONS] put|get|update|list|event|quiet")
 		fmt.Fprintln(os.Stderr, "It needs a connection, a client, and a key for each client.")
 		flag.PrintDefaults()
 		os.Exit(2)
