@@ -21,6 +21,7 @@ use crate::net::listener::{
 };
 use crate::net::tunnel::Tunnel;
 
+use super::batching::batching;
 use super::forwarder::client_of;
 use super::service::ClientService;
 
@@ -117,12 +118,13 @@ fn start(
     service: ClientService,
 ) {
     let info = connection.connect_info();
-    let traffic = info.traffic.clone();
+    let (client, traffic) = (info.clone(), info.traffic.clone());
     let pause_end = service.multiplexer.reconnects().pause_end(&info, Instant::now());
     let connection = connection.with_handshake_after(pause_end);
     let requests = service_fn(move |request| service.serve(request, Some(&info)));
     let serving = builder.serve_connection(TokioIo::new(connection), requests);
     let serving = connections.watch(serving.into_owned());
+    let serving = batching(serving, move || client.requests() > 1);
     tokio::spawn(async move {
         if let Err(error) = serving.await {
             traffic.report_end(&*error);

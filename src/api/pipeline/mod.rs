@@ -13,6 +13,7 @@
 
 mod answer;
 pub(super) mod audit;
+mod batching;
 mod compression;
 mod diversion;
 mod failover;

@@ -1,0 +1,45 @@
+//! Lets the responses of one connection share a write, on a runtime with several threads.
+//!
+//! Such a runtime runs a woken task next. Each response wakes its connection, and so would get a
+//! system call of its own. A runtime with one thread runs its tasks in order, and needs no help.
+
+use std::future::poll_fn;
+use std::task::Poll;
+
+use futures_util::FutureExt;
+use tokio::runtime::{Handle, RuntimeFlavor};
+
+/// Runs `connection`. While it `is_busy`, each of its turns comes after the other ready tasks.
+pub(super) fn batching<F: Future>(
+    connection: F,
+    is_busy: impl Fn() -> bool,
+) -> impl Future<Output = F::Output> {
+    let has_threads = Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
+    let (mut connection, mut yields) = (Box::pin(connection), false);
+    poll_fn(move |cx| {
+        yields = has_threads && !yields && is_busy();
+        if yields {
+            // A task that wakes itself goes to the end of the queue.
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        connection.poll_unpin(cx)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn only_a_busy_connection_yields() {
+        assert_eq!(batching(async { 7 }, || false).now_or_never(), Some(7));
+        assert_eq!(batching(async { 7 }, || true).now_or_never(), None);
+        assert_eq!(batching(async { 7 }, || true).await, 7);
+    }
+
+    #[tokio::test]
+    async fn no_connection_yields_on_a_single_thread() {
+        assert_eq!(batching(async { 7 }, || true).now_or_never(), Some(7));
+    }
+}
