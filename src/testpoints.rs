@@ -61,6 +61,7 @@ instruments! {
         QuorumLost = "a leader stepped down after losing contact with its quorum",
         ReadBeforeFirstCommit = "a read waited for the first commit of its leader's term",
         ReadConfirmedByRequest = "a follower's request for a read index completed the quorum",
+        KeepAliveConfirmedByRequest = "a follower's lease request completed the quorum",
         RivalOutranked = "two members requested pre-votes, and the one with priority refused",
         ShorterLogRefused = "a candidate was refused because its log is not up to date",
         SnapshotFailed = "a snapshot did not arrive",
@@ -291,6 +292,8 @@ instruments! {
 
         // Starts on empty, old and cloned directories.
         ConfiguredUnasked = "a member surveys only the addresses in its log",
+        DisconnectionUnsurveyed = "the survey stays slow after a connection has ended",
+        PeerNewsIgnored = "the survey stays slow after the report of a caller has changed",
         FirstRoundSkipped = "a member takes part before its first survey is answered",
         CallersUnheard = "an empty member forms a cluster before others can have called it",
         FormationIgnored = "empty members form a cluster whatever their policy says",

@@ -21,7 +21,7 @@ use super::host::Host;
 use super::peer_calls;
 use super::remedies::Remedies;
 use super::round_trips::RoundTrips;
-use crate::app::tasks::survey::{Rejection, SharedDirectories};
+use crate::app::tasks::survey::{LinkEvent, SharedDirectories};
 
 /// Receives what the transport reports, and passes it to the driver and to the list of members.
 #[derive(Clone)]
@@ -29,7 +29,7 @@ pub(crate) struct DriverInbox {
     events: mpsc::Sender<Event<ReplyChannels>>,
     members: Members,
     directories: SharedDirectories,
-    rejections: mpsc::Sender<Rejection>,
+    links: mpsc::Sender<LinkEvent>,
     remedies: Arc<Remedies>,
     host: Host,
     round_trips: Arc<RoundTrips>,
@@ -40,13 +40,13 @@ impl DriverInbox {
         events: mpsc::Sender<Event<ReplyChannels>>,
         members: Members,
         directories: SharedDirectories,
-        rejections: mpsc::Sender<Rejection>,
+        links: mpsc::Sender<LinkEvent>,
         remedies: Remedies,
         round_trips: RoundTrips,
         host: Host,
     ) -> Self {
         let (remedies, round_trips) = (Arc::new(remedies), Arc::new(round_trips));
-        Self { events, members, directories, rejections, remedies, host, round_trips }
+        Self { events, members, directories, links, remedies, host, round_trips }
     }
 
     /// The membership for nodes that want to join. It notices members that have lost their data.
@@ -78,7 +78,7 @@ impl Inbox for DriverInbox {
             Delivery::PeerReached { peer, address } => {
                 self.members.note_change();
                 // Fails only if the member ends.
-                let _ = self.rejections.send((peer, None)).await;
+                let _ = self.links.send(LinkEvent::Accepted(peer)).await;
                 Event::PeerReached { peer, address }
             }
             Delivery::PeerLost(peer) => Event::PeerLost(peer),
@@ -87,13 +87,17 @@ impl Inbox for DriverInbox {
                 return;
             }
             Delivery::Rejected { by, why } => {
-                let _ = self.rejections.send((by, Some(why))).await;
+                let _ = self.links.send(LinkEvent::Rejected(by, why)).await;
                 return;
             }
             Delivery::SnapshotSent { to, upto, ok } => Event::SnapshotSent { to, upto, ok },
         };
         // Fails only if the driver has ended, and then the process ends too.
         drop(self.events.send(event).await);
+    }
+
+    async fn disconnected(&self, peer: NodeId) {
+        let _ = self.links.send(LinkEvent::Ended(peer)).await;
     }
 
     fn round_trip(&self, peer: NodeId, took: Duration) {

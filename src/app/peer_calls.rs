@@ -42,7 +42,12 @@ pub(super) async fn answer(
     peer: LeaseReply,
 ) {
     let (reply, times) = oneshot::channel();
-    let event = Event::LeaseTimes { requests: api::lease_requests(questions), reply };
+    let event = Event::ForwardedLeaseTimes {
+        requests: api::lease_requests(questions),
+        reply,
+        follower: peer.sender(),
+        term: peer.term(),
+    };
     // Fails only if the driver has ended, and then the process ends too.
     drop(driver.send(event).await);
     if let Ok(Ok(times)) = times.await {
@@ -77,6 +82,15 @@ impl LeaderCalls for CallsByTransport {
         leader: NodeId,
         requests: Vec<LeaseRequest>,
     ) -> BoxFuture<'static, Result<Vec<Option<LeaseTime>>, RequestError>> {
+        self.lease_times_in(Term(0), leader, requests)
+    }
+
+    fn lease_times_in(
+        &self,
+        term: Term,
+        leader: NodeId,
+        requests: Vec<LeaseRequest>,
+    ) -> BoxFuture<'static, Result<Vec<Option<LeaseTime>>, RequestError>> {
         let calls = self.0.get().cloned();
         let question = |LeaseRequest { lease, keep_alive }| wire::LeaseQuestion {
             lease: lease.0,
@@ -85,7 +99,7 @@ impl LeaderCalls for CallsByTransport {
         let questions = requests.into_iter().map(question).collect();
         Box::pin(async move {
             let calls = calls.ok_or(RequestError::ConnectionLost)?;
-            let times = calls.lease_times(leader, questions).await;
+            let times = calls.lease_times_in(term, leader, questions).await;
             let times = times.map_err(|status| failure(&status))?;
             let time = |time: wire::LeaseTime| {
                 let wire::LeaseTime { found, granted_ttl_s, remaining_s } = time;

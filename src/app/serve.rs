@@ -62,6 +62,9 @@ use crate::start::{Identity, import};
 /// Maximum number of long lists queued for sorting or freeing.
 pub(super) const RESPONSE_WORK_MAX: usize = 64;
 
+/// With more threads, fewer responses share a write, so each request costs more.
+const DEFAULT_CLIENT_THREADS_MAX: usize = 4;
+
 /// The consensus thread's links to the peers.
 pub(super) struct Network {
     pub(super) messages: mpsc::Sender<Event<ReplyChannels>>,
@@ -127,12 +130,12 @@ impl Consensus {
                     client: client.clone(),
                     transport: transport_config.clone(),
                 };
-                let (surveys, rejections) = survey::start(survey, member);
+                let (surveys, links) = survey::start(survey, member);
                 let inbox = DriverInbox::new(
                     messages,
                     members.clone(),
                     directories,
-                    rejections,
+                    links,
                     remedies,
                     round_trips,
                     host,
@@ -541,16 +544,31 @@ pub(super) fn allowed_names(config: &NodeConfig) -> api::Names {
         .narrowed(allowed_origins.clone(), plain_http_hosts.clone())
 }
 
-/// The runtime for clients. By default it leaves one core to consensus. A single thread takes a
-/// third less CPU time per request than several: there is no work stealing, and no thread wakes
-/// another.
+/// The number of threads for clients. By default they leave one core to consensus.
+fn client_threads(configured: usize, cores: usize) -> usize {
+    if configured == 0 { (cores - 1).clamp(1, DEFAULT_CLIENT_THREADS_MAX) } else { configured }
+}
+
+/// The runtime for clients. A single thread takes the least CPU time per request: there is no work
+/// stealing, and no thread wakes another.
 fn clients_runtime(configured: usize) -> Builder {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let threads = if configured == 0 { cores - 1 } else { configured };
+    let threads = client_threads(configured, cores);
     if threads <= 1 {
         return Builder::new_current_thread();
     }
     let mut builder = Builder::new_multi_thread();
     builder.worker_threads(threads).thread_name("clients");
     builder
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_default_of_client_threads_has_a_ceiling() {
+        assert_eq!([1, 2, 3, 5, 6, 64].map(|cores| client_threads(0, cores)), [1, 1, 2, 4, 4, 4]);
+        assert_eq!(client_threads(15, 2), 15);
+    }
 }

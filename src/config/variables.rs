@@ -306,7 +306,7 @@ pub static VARIABLES: [Variable; 104] = [
     fixed(
         "RAFT_CLIENT_THREADS",
         "0",
-        "worker threads of the client port; `0`: one less than the cores, and at least one",
+        "worker threads of the client port; `0`: one less than the cores, from one to four",
     ),
     fixed(
         "RAFT_CLIENT_CONNECTIONS_MAX",

@@ -6,11 +6,12 @@
 
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
 use crate::kv::{Alarm, AlarmAction, AlarmKind, AlarmRequest, AlarmResponse};
 use crate::node::space::Raiser;
+use crate::os::timer::next_multiple;
 use crate::raft::NodeId;
 
 use super::{Caller, Consistency, Error, Outcome, Server};
@@ -61,7 +62,8 @@ impl Server {
             } else {
                 POLL_INTERVAL
             };
-            has_refused |= timeout(pause, handle.space().refused().notified()).await.is_ok();
+            let refusal = handle.space().refused().notified();
+            has_refused |= timeout_at(next_multiple(pause), refusal).await.is_ok();
             handle.space().sweep();
             if handle.store_gate().when_open(|| handle.free_held_history(false)).await {
                 warn!("a backup or long read has kept too many compacted versions, and ends");

@@ -14,6 +14,7 @@ use tracing::{debug, warn};
 
 use crate::kv::{AlarmKind, HashCheckRequest, HashCheckScan, HashReportRequest, Store};
 use crate::node::RequestError;
+use crate::os::timer::sleep_aligned;
 use crate::raft::Index;
 
 use super::read::STEP_KEYS;
@@ -33,7 +34,7 @@ impl Server {
         let (mut began, mut own) = (Instant::now(), None);
         while !self.differs() && !self.replica_differs(own).await {
             let committed = self.handle().status().commit;
-            tokio::time::sleep(POLL_INTERVAL).await;
+            sleep_aligned(POLL_INTERVAL).await;
             let take_check = || self.handle().take_hash_check();
             if let Some(scan) = self.handle().store_gate().when_open(take_check).await {
                 own = self.report(scan).await;

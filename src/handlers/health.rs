@@ -8,8 +8,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
+use tokio::time::timeout_at;
 
 use crate::node::{Handle, NoStore, Status};
+use crate::os::timer::next_multiple;
 
 /// How often the monitor checks whether the event loop of the node hangs.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -44,7 +46,7 @@ impl HealthMonitor {
             self.look();
             self.look_for_leader(&mut led);
             // A driver that hangs publishes no status.
-            let next = tokio::time::timeout(POLL_INTERVAL, statuses.changed()).await;
+            let next = timeout_at(next_multiple(POLL_INTERVAL), statuses.changed()).await;
             if let Ok(Err(_)) = next {
                 return self.set_stopping();
             }

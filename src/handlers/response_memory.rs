@@ -28,6 +28,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::os::sync::MutexExt;
+use crate::os::timer::sleep_aligned;
 
 use super::per_connection::PerConnection;
 use super::{ConnectionId, Error};
@@ -260,7 +261,7 @@ impl ResponseMemory {
     /// Cancels responses that their clients do not read. Never returns.
     pub async fn cancel_stalled(self) {
         loop {
-            tokio::time::sleep(STALL_LOOK_INTERVAL).await;
+            sleep_aligned(STALL_LOOK_INTERVAL).await;
             let in_progress = std::mem::take(&mut *self.shared.in_progress.locked());
             for outgoing in in_progress {
                 let Some(response) = outgoing.upgrade() else { continue };

@@ -12,14 +12,13 @@
 //! the peers. While nothing is in progress, the loop sleeps through ticks that have no effect.
 
 use std::collections::BTreeMap;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, watch};
-use tokio::time::sleep_until;
 use tracing::{info, warn};
 
+use crate::os::timer::DeadlineTimer;
 use crate::raft::{Index, Message, NodeId, Role, SoftState};
 use crate::storage::Disk;
 use crate::telemetry::metrics::{Metrics, mirror};
@@ -41,6 +40,10 @@ use super::workers::{applier, persister};
 
 /// Maximum number of events from one source per iteration, so that no source starves the others.
 const BURST_MAX: usize = 256;
+
+/// A lone request moves the timer to the next tick and back, which is cheaper than a wake-up. After
+/// more moves within one tick, the timer stays at the next tick, because each is a system call.
+const TIMER_MOVES_MAX: u32 = 3;
 
 /// Sends messages to the peers.
 pub trait PeerSender {
@@ -188,21 +191,27 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
     pub async fn run(mut self) {
         // The first effect is the table of peers.
         self.perform();
-        let mut timer = pin!(sleep_until(self.ticker.after(0).into()));
+        let mut timer = DeadlineTimer::new(self.ticker.after(0).into());
+        let mut moves_in_tick = 0;
         loop {
-            let Inboxes { completions, peers, clients } = &mut self.inboxes;
             let idle_ticks = self.ticker.sleepable(self.engine.idle_ticks());
-            // Moving the timer earlier costs a system call. So a timer set for the next tick is
-            // kept, even if the member is idle between two requests of a single client.
             let (next_tick, wake) = (self.ticker.after(0), self.ticker.after(idle_ticks));
-            if ![next_tick, wake].contains(&timer.deadline().into()) {
-                timer.set(sleep_until(wake.into()));
+            let is_kept = moves_in_tick >= TIMER_MOVES_MAX && timer.deadline() == next_tick.into();
+            if !is_kept && timer.deadline() != wake.into() {
+                timer.set(wake.into());
+                moves_in_tick += 1;
+                // The indexes in the status would be stale for the whole sleep.
+                if idle_ticks > 0 {
+                    self.update_figures();
+                    self.publish(true);
+                }
             }
+            let Inboxes { completions, peers, clients } = &mut self.inboxes;
             let first = tokio::select! {
                 biased;
                 Some(event) = completions.recv() => Some(event),
                 Some(event) = peers.recv() => Some(event),
-                () = &mut timer => None,
+                () = timer.expired() => None,
                 request = clients.recv() => match request {
                     Some(event) => Some(event),
                     None => return,
@@ -220,6 +229,8 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             self.tick(ticks);
             let ticked = slept + ticks > 0;
             if ticked {
+                moves_in_tick = 0;
+                self.persister.tick();
                 self.check_periodically();
             }
             self.perform();
@@ -237,9 +248,6 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             let tick = if late == 0 { Event::Tick } else { Event::LateTick };
             self.engine.handle(tick);
         }
-        if ticks > 0 {
-            self.persister.tick();
-        }
     }
 
     /// Polls the state that no event reports. Also called for ticks that were slept through: a
@@ -248,11 +256,15 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         let (least, longest) = self.engine.election_ticks();
         let seconds = self.timeouts.report(least, longest);
         self.metrics.election_timeout_seconds.set(seconds);
-        mirror(&self.metrics.leases.renewed, self.engine.leases_renewed());
         let short = self.disk_space.is_short();
         if std::mem::replace(&mut self.disk_space_short, short) != short {
             self.engine.handle(Event::DiskSpaceShort(short));
         }
+        self.update_figures();
+    }
+
+    fn update_figures(&mut self) {
+        mirror(&self.metrics.leases.renewed, self.engine.leases_renewed());
         self.update_match_indexes();
     }
 

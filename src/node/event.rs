@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::kv::{LeaseChange, LeaseId};
 use crate::raft::{
     Change, Configuration, Entry, EntryId, Index, Message, NodeId, Notice, Persist, PersistSeq,
-    SnapshotMeta, SoftState,
+    SnapshotMeta, SoftState, Term,
 };
 
 use super::client::reply::{Replies, Reply};
@@ -71,6 +71,18 @@ pub enum Event<T: Replies> {
         requests: Vec<LeaseRequest>,
         /// Returned by [`Effect::LeaseTimes`] or [`Effect::Fail`].
         reply: T::LeaseTimes,
+    },
+    /// Like `LeaseTimes`, from a follower. The request confirms the leader like a reply to a
+    /// heartbeat (ADR 25).
+    ForwardedLeaseTimes {
+        /// Which leases.
+        requests: Vec<LeaseRequest>,
+        /// Returned by [`Effect::LeaseTimes`] or [`Effect::Fail`].
+        reply: T::LeaseTimes,
+        /// The sender.
+        follower: NodeId,
+        /// The sender's term after all of `requests` had reached it. Zero confirms nothing.
+        term: Term,
     },
     /// The state machine has halted before an entry that this version does not understand, until a
     /// snapshot replaces that.

@@ -5,6 +5,7 @@ pub(crate) mod durable;
 pub(crate) mod sync;
 pub(crate) mod tcp;
 pub(crate) mod threads;
+pub(crate) mod timer;
 
 use std::ffi::OsStr;
 use std::fs::File;

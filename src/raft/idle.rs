@@ -30,6 +30,7 @@ impl RaftNode {
         };
         let at_rest = leader.transfer.is_none()
             && !leader.reads.has_queued()
+            && !leader.reads.is_narrow()
             && !config.is_joint()
             && config.is_member(self.config.id)
             && leader.peers.iter().all(rests);

@@ -32,7 +32,7 @@ use crate::proto::raft::diagnostics_client::DiagnosticsClient;
 use crate::proto::raft::leadership_client::LeadershipClient;
 use crate::proto::raft::tunnel_client::TunnelClient;
 use crate::proto::raft::{forward_reply, forward_request};
-use crate::raft::types::NodeId;
+use crate::raft::types::{NodeId, Term};
 
 /// The initial retry timeout; doubles with each retry.
 const RETRY_TIMEOUT: Duration = Duration::from_millis(500);
@@ -46,14 +46,24 @@ pub struct LeaseReply {
     peer: Arc<Peer>,
     route: wire::Route,
     id: u64,
+    term: Term,
     _place: OwnedSemaphorePermit,
 }
 
 impl LeaseReply {
     /// The reply handle for request `id` of `peer`. None if the peer has too many pending requests.
-    fn new(peers: &Peers, peer: &Arc<Peer>, id: u64) -> Option<Self> {
+    fn new(peers: &Peers, peer: &Arc<Peer>, id: u64, term: Term) -> Option<Self> {
         let place = peer.pending_calls.take_place()?;
-        Some(Self { peer: Arc::clone(peer), route: peers.route(peer.id), id, _place: place })
+        Some(Self { peer: Arc::clone(peer), route: peers.route(peer.id), id, term, _place: place })
+    }
+
+    pub(crate) fn sender(&self) -> NodeId {
+        self.peer.id
+    }
+
+    /// The term in which the request was sent, or zero.
+    pub(crate) fn term(&self) -> Term {
+        self.term
     }
 
     /// Sends `times`, in the order of the request.
@@ -75,8 +85,8 @@ impl Received {
                 peer.count_received(&message);
                 inbox.deliver(Delivery::Message(message)).await;
             }
-            Self::LeaseRequest(wire::AskLeaseTimes { id, questions }) => {
-                if let Some(reply) = LeaseReply::new(peers, peer, id) {
+            Self::LeaseRequest(wire::AskLeaseTimes { id, questions }, term) => {
+                if let Some(reply) = LeaseReply::new(peers, peer, id, term) {
                     inbox.lease_times(questions, reply);
                 }
             }
@@ -102,11 +112,21 @@ impl PeerCalls {
         leader: NodeId,
         questions: Vec<wire::LeaseQuestion>,
     ) -> Result<Vec<wire::LeaseTime>, Status> {
+        self.lease_times_in(Term(0), leader, questions).await
+    }
+
+    /// Like [`Self::lease_times`], and confirms to `leader` that this member is still in `term`.
+    pub(crate) async fn lease_times_in(
+        &self,
+        term: Term,
+        leader: NodeId,
+        questions: Vec<wire::LeaseQuestion>,
+    ) -> Result<Vec<wire::LeaseTime>, Status> {
         let peer = self.peer(leader)?;
         let (id, mut reply) = peer.pending_calls.register();
         let request = wire::AskLeaseTimes { id, questions };
         let body = Some(forward_request::Body::AskLeaseTimes(request));
-        let frame = wire::ForwardRequest { route: Some(self.0.route(peer.id)), term: 0, body };
+        let frame = wire::ForwardRequest { route: Some(self.0.route(peer.id)), term: term.0, body };
         let size = frame.encoded_len();
         let mut patience = RETRY_TIMEOUT;
         loop {
@@ -231,7 +251,7 @@ impl PeerCalls {
     fn channel(&self, peer: &Peer) -> Result<Channel, Status> {
         let config = &self.0.config;
         let address = peer.addr().ok_or_else(|| Status::unavailable("no address is known"))?;
-        let endpoint = dial::endpoint(config, address).map_err(Status::unavailable)?;
+        let endpoint = dial::for_calls(config, address).map_err(Status::unavailable)?;
         let dialled = || config.dialer.to_member(peer.id.get()).connect_lazily(&endpoint);
         Ok(peer.pending_calls.channel(dialled))
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use crate::net::dial::Gauge;
 use crate::os::sync::MutexExt;
+use crate::os::timer::sleep_aligned;
 use crate::raft::types::NodeId;
 
 /// A peer that is silent for longer counts as unreachable. Members exchange frames twice a second,
@@ -110,7 +111,7 @@ impl Contact {
 async fn standstill(frames: impl Fn() -> u64, moved_bytes: impl Fn() -> u64, limit: Duration) {
     let (mut seen, mut steps, mut since_bytes) = (frames(), 0, None);
     while steps < SILENCE_STEPS {
-        tokio::time::sleep(limit / SILENCE_STEPS).await;
+        sleep_aligned(limit / SILENCE_STEPS).await;
         let before = std::mem::replace(&mut seen, frames());
         if seen != before {
             (steps, since_bytes) = (0, None);

@@ -8,6 +8,7 @@ use super::encode::{Call, Frame};
 use crate::proto::raft as wire;
 use crate::proto::raft::detour::Frame as Detoured;
 use crate::raft::message::Message;
+use crate::raft::types::Term;
 
 /// Maximum number of leases in one request. No member sends more.
 const LEASES_MAX: usize = 4096;
@@ -77,8 +78,8 @@ fn detour(frame: Frame) -> Option<wire::Detour> {
 pub enum Received {
     /// A message of Raft.
     Message(Message),
-    /// A lease request.
-    LeaseRequest(wire::AskLeaseTimes),
+    /// A lease request, and its sender's term.
+    LeaseRequest(wire::AskLeaseTimes, Term),
     /// The reply to one.
     LeaseReply(wire::LeaseTimesAnswer),
 }
@@ -171,7 +172,7 @@ fn forward_request(decoder: &Decoder, frame: wire::ForwardRequest) -> Result<Rec
             if count > max {
                 return Err(Error::TooMany { what: "leases", count, max });
             }
-            Ok(Received::LeaseRequest(request))
+            Ok(Received::LeaseRequest(request, Term(frame.term)))
         }
         _ => decoder.forward_request(frame).map(Received::Message),
     }

@@ -1,5 +1,7 @@
 //! Connects to a peer, and describes a failure in one line.
 
+use std::time::Duration;
+
 use tonic::Status;
 use tonic::transport::Endpoint;
 
@@ -11,6 +13,9 @@ use crate::raft::types::NodeId;
 use super::Config;
 use super::large_messages::{self, PeerChannel};
 
+/// The silence after which the last resort begins: see [`super::WINDOW_TIMEOUT`].
+const LAST_RESORT_AFTER: Duration = Duration::from_mins(1);
+
 /// Connects to the member `id` at `addr`, within the configured time. The caller judges by the
 /// `gauge` whether the connection lives.
 pub async fn connect(
@@ -19,8 +24,7 @@ pub async fn connect(
     addr: Option<&str>,
     gauge: &Gauge,
 ) -> Result<RaftClient<PeerChannel>, String> {
-    let endpoint = endpoint(config, addr.ok_or("no address is known")?)?;
-    let endpoint = endpoint.keep_alive_timeout(super::WINDOW_TIMEOUT);
+    let endpoint = for_streams(config, addr.ok_or("no address is known")?)?;
     let dialer = config.dialer.to_member(id.get()).with_gauge(gauge.clone());
     let connected = dialer.connect(&endpoint, config.dial_timeout).await;
     let channel = connected.map_err(|error| error.to_string())?;
@@ -29,14 +33,25 @@ pub async fn connect(
         .max_encoding_message_size(config.frame_bytes_max))
 }
 
-/// The settings of a connection to `addr`, an address as the log has it.
-pub fn endpoint(config: &Config, addr: &str) -> Result<Endpoint, String> {
+/// The settings of a connection that the control lane ends if the peer is dead.
+pub(super) fn for_streams(config: &Config, addr: &str) -> Result<Endpoint, String> {
+    Ok(endpoint(config, addr)?
+        .http2_keep_alive_interval(LAST_RESORT_AFTER)
+        .keep_alive_timeout(super::WINDOW_TIMEOUT))
+}
+
+/// The settings of a connection for short calls. It is probed only while a call waits.
+pub(super) fn for_calls(config: &Config, addr: &str) -> Result<Endpoint, String> {
+    Ok(endpoint(config, addr)?
+        .http2_keep_alive_interval(config.keepalive_interval)
+        .keep_alive_timeout(config.keepalive_timeout))
+}
+
+/// The settings of any connection to `addr`, an address as the log has it.
+fn endpoint(config: &Config, addr: &str) -> Result<Endpoint, String> {
     let parsed = addr.parse::<HostPort>().map_err(|why| format!("the address {addr:?} {why}"))?;
     let endpoint = config.dialer.endpoint(&parsed, config.dial_timeout);
     Ok(endpoint
-        .http2_keep_alive_interval(config.keepalive_interval)
-        .keep_alive_timeout(config.keepalive_timeout)
-        .keep_alive_while_idle(true)
         .initial_stream_window_size(super::STREAM_WINDOW_BYTES)
         .initial_connection_window_size(super::CONNECTION_WINDOW_BYTES)
         .max_frame_size(super::HTTP2_FRAME_BYTES)

@@ -33,13 +33,14 @@
 //!
 //! # Timeouts
 //!
-//! An HTTP/2 ping waits behind the data of its connection, so its timeout would end a transfer on
-//! a slow link. A connection ends only when nothing moves (ADR 52):
+//! The frames of the control lane show whether a peer is alive. An HTTP/2 ping waits behind the
+//! data of its connection, so its timeout would end a transfer on a slow link. A connection ends
+//! only when nothing moves (ADR 52):
 //!
 //! | what has failed | who notices it |
 //! |---|---|
 //! | the peer, or its path | the dialling side: no frame comes, and no transfer moves (`contact`) |
-//! | the path of a transfer alone | the dialling side's kernel: no byte is acknowledged |
+//! | the path of one connection | the dialling side's kernel: no byte is acknowledged |
 //! | the dialling side | the peer port: no byte moves |
 //! | the disk of a snapshot's receiver | the receiver |
 //!
@@ -101,6 +102,7 @@ use tonic::transport::Server;
 use tracing::info;
 
 use crate::net::dial::Dialer;
+use crate::net::listener::PEER_PING_INTERVAL;
 use crate::net::tunnel::Tunnel;
 use crate::proto::raft::LeaseQuestion;
 use crate::proto::raft::raft_server::RaftServer;
@@ -212,6 +214,11 @@ impl Introduction {
 pub trait Inbox: Clone + Send + Sync + 'static {
     /// Takes a report. It waits while the queue is full, which slows the peer down.
     fn deliver(&self, delivery: Delivery) -> impl Future<Output = ()> + Send;
+
+    /// The control connection that this member has opened to `peer` has ended.
+    fn disconnected(&self, _peer: NodeId) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
+    }
 
     /// Takes a measured round-trip time to `peer`.
     fn round_trip(&self, _peer: NodeId, _took: Duration) {}
@@ -528,7 +535,7 @@ impl Transport {
 /// A server with the limits of the peer port. It cannot set `TCP_NODELAY` on the connections of a
 /// listener that it is given: the listener must do that, or each reply waits up to 40 ms for an
 /// acknowledgement.
-pub fn server_builder(config: &Config) -> Server {
+pub fn server_builder(_config: &Config) -> Server {
     Server::builder()
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -537,6 +544,6 @@ pub fn server_builder(config: &Config) -> Server {
         .http2_max_header_list_size(HEADERS_BYTES_MAX)
         .http2_max_local_error_reset_streams(Some(ERROR_RESETS_MAX))
         .http2_max_pending_accept_reset_streams(Some(PENDING_RESETS_MAX))
-        .http2_keepalive_interval(Some(config.keepalive_interval))
+        .http2_keepalive_interval(Some(PEER_PING_INTERVAL))
         .http2_keepalive_timeout(Some(WINDOW_TIMEOUT))
 }

@@ -59,16 +59,10 @@ impl PeerClient {
         }
     }
 
-    /// A channel for repeated calls, which connects whenever it has to. Without keepalives, the
-    /// connection to a host that has lost power would never end.
-    pub(crate) fn channel(&self, addr: &HostPort, dial: Duration, keepalive: Duration) -> Channel {
-        let endpoint = self
-            .dialer
-            .endpoint(addr, dial)
-            .http2_keep_alive_interval(keepalive)
-            .keep_alive_timeout(keepalive)
-            .keep_alive_while_idle(true);
-        self.dialer.connect_lazily(&endpoint)
+    /// A channel for repeated calls, which connects whenever it has to. The caller drops it after a
+    /// failure, because the connection to a host that has lost power never ends.
+    pub(crate) fn channel(&self, addr: &HostPort, dial: Duration) -> Channel {
+        self.dialer.connect_lazily(&self.dialer.endpoint(addr, dial))
     }
 
     fn metadata(&self) -> MetadataMap {

@@ -19,6 +19,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Status, Streaming};
 use tracing::{debug, info, warn};
 
+use crate::os::timer::sleep_aligned;
 use crate::proto::raft as wire;
 use crate::proto::raft::raft_client::RaftClient;
 use crate::raft::message::Message;
@@ -197,6 +198,9 @@ impl<I: Inbox> Outbound<I> {
         };
         self.peer.beats.close_any();
         self.peer.forwards.close_any();
+        if matches!(end, End::Broke { .. }) {
+            self.inbox.disconnected(self.peer.id).await;
+        }
         end
     }
 
@@ -313,11 +317,11 @@ impl<I: Inbox> Outbound<I> {
         let half = self.peers.config.ping_interval / 2;
         loop {
             self.ping();
-            tokio::time::sleep(half).await;
+            sleep_aligned(half).await;
             if !self.peer.contact.has_recent_message(self.peers.now_us()) {
                 self.ping();
             }
-            tokio::time::sleep(half).await;
+            sleep_aligned(half).await;
         }
     }
 

@@ -23,10 +23,12 @@ use crate::raft::types::NodeId;
 use super::decode::Decoder;
 use super::peers::{Peer, Peers};
 use super::server::{Service, connection_of, first};
-use super::{Inbox, WINDOW_TIMEOUT, dial, metadata};
+use super::{Inbox, dial, metadata};
 
 /// How often a tunnel checks that its peer is still reached.
 const CONTACT_INTERVAL: Duration = Duration::from_millis(100);
+/// Longer than the limit of the control lane, because a tunnel's data can starve that lane.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// Drains this member's clients before its removal.
 pub(crate) type Drain = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
@@ -75,8 +77,8 @@ pub(super) async fn open(peers: &Peers, member: NodeId) -> io::Result<Tunnel> {
     let config = &peers.config;
     let peer = peers.peer(member).filter(|peer| peer.is_connected());
     let peer = peer.ok_or(io::ErrorKind::NotConnected)?;
-    let endpoint = dial::endpoint(config, peer.addr().ok_or(io::ErrorKind::NotConnected)?);
-    let endpoint = endpoint.map_err(io::Error::other)?.keep_alive_timeout(WINDOW_TIMEOUT);
+    let endpoint = dial::for_streams(config, peer.addr().ok_or(io::ErrorKind::NotConnected)?);
+    let endpoint = endpoint.map_err(io::Error::other)?;
     let dialer = config.dialer.to_member(member.get());
     let channel = dialer.connect(&endpoint, config.dial_timeout).await.map_err(io::Error::other)?;
     let route = Some(peers.route(member));
@@ -97,8 +99,14 @@ fn inbound(
 ) -> BoxStream<'static, io::Result<Bytes>> {
     let decoder = Decoder { cluster: peers.config.cluster, me: peers.config.me, peer: peer.id };
     let loss = async move {
-        while peer.is_reached() && !peer.is_removed() {
-            sleep(CONTACT_INTERVAL).await;
+        let disconnection = async {
+            while peer.is_reached() && !peer.is_removed() {
+                sleep(CONTACT_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            () = disconnection => {}
+            _ = peer.contact.silence(SILENCE_MAX) => {}
         }
     };
     let data = move |frame: Result<TunnelFrame, Status>| {

@@ -5,6 +5,8 @@
 //! which is possible because the cluster id does not depend on addresses.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -45,6 +47,7 @@ const OPEN: State =
 struct Link {
     addr: String,
     state: watch::Sender<State>,
+    reads: Arc<AtomicU64>,
     task: JoinHandle<()>,
 }
 
@@ -97,6 +100,11 @@ impl Net {
         }
     }
 
+    /// The reads of all links so far. While members are idle, each is one message.
+    pub fn reads(&self) -> u64 {
+        self.links.values().map(|link| link.reads.load(Ordering::Relaxed)).sum()
+    }
+
     /// Restores all links.
     pub fn heal(&self) {
         for link in self.links.values() {
@@ -114,8 +122,9 @@ impl Link {
         let listener = TcpListener::bind(("127.0.0.1", super::free_port())).await.expect("bind");
         let addr = listener.local_addr().expect("an address").to_string();
         let (state, watch) = watch::channel(OPEN);
-        let task = tokio::spawn(accept(listener, target, watch));
-        Self { addr, state, task }
+        let reads = Arc::default();
+        let task = tokio::spawn(accept(listener, target, watch, Arc::clone(&reads)));
+        Self { addr, state, reads, task }
     }
 }
 
@@ -125,17 +134,27 @@ impl Drop for Link {
     }
 }
 
-async fn accept(listener: TcpListener, target: String, state: watch::Receiver<State>) {
+async fn accept(
+    listener: TcpListener,
+    target: String,
+    state: watch::Receiver<State>,
+    reads: Arc<AtomicU64>,
+) {
     loop {
         let Ok((caller, _)) = listener.accept().await else {
             continue;
         };
-        tokio::spawn(connection(caller, target.clone(), state.clone()));
+        tokio::spawn(connection(caller, target.clone(), state.clone(), Arc::clone(&reads)));
     }
 }
 
 /// One connection, until either side closes it or the link is cut.
-async fn connection(caller: TcpStream, target: String, state: watch::Receiver<State>) {
+async fn connection(
+    caller: TcpStream,
+    target: String,
+    state: watch::Receiver<State>,
+    reads: Arc<AtomicU64>,
+) {
     let mut until_cut = state.clone();
     let pumps = async {
         // A silent network lets no handshake through either.
@@ -149,8 +168,8 @@ async fn connection(caller: TcpStream, target: String, state: watch::Receiver<St
         let (requests, replies_out) = caller.into_split();
         let (replies, requests_out) = dialled.into_split();
         tokio::select! {
-            () = pump(requests, requests_out, state.clone(), |state| state.there) => {}
-            () = pump(replies, replies_out, state, |state| state.back) => {}
+            () = pump(requests, requests_out, state.clone(), &reads, |state| state.there) => {}
+            () = pump(replies, replies_out, state, &reads, |state| state.back) => {}
         }
     };
     tokio::select! {
@@ -165,12 +184,14 @@ async fn pump(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
     mut state: watch::Receiver<State>,
+    reads: &AtomicU64,
     way: fn(&State) -> Way,
 ) {
     let (pieces, mut on_their_way) = mpsc::channel::<(Instant, Vec<u8>)>(PIECES_MAX);
     let reader = async move {
         let mut piece = vec![0; PIECE_BYTES];
         while let Ok(count) = from.read(&mut piece).await {
+            reads.fetch_add(1, Ordering::Relaxed);
             if count == 0 || pieces.send((Instant::now(), piece[..count].to_vec())).await.is_err() {
                 return;
             }

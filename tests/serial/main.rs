@@ -4,6 +4,7 @@
 mod console;
 mod contacts;
 mod elections;
+mod idle;
 mod leases;
 mod membership;
 mod memory;
@@ -34,6 +35,7 @@ fn main() {
         contacts::followers_stay_in_contact_while_idle,
         contacts::leader_reports_match_index_of_dead_follower,
         elections::a_host_that_stalls_causes_no_election,
+        idle::idle_cluster_keeps_its_message_budget,
         leases::lease_survives_failover_and_expires_without_keep_alive,
         leases::thawed_leader_revokes_no_lease_renewed_at_successor,
         membership::a_cluster_grows_to_five_and_shrinks_to_three_under_load,

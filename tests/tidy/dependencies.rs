@@ -49,14 +49,14 @@ const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
     ("raft", &[]),
     ("kv", &[]),
     ("storage", &[RAFT_TYPES, &["raft::peer_claim", "os"]]),
-    ("node", &[METRICS, &["raft", "kv", "storage", "archive::feed"]]),
+    ("node", &[METRICS, &["raft", "kv", "storage", "archive::feed", "os::timer"]]),
     (
         "handlers",
         &[
             NODE_HANDLE,
             RAFT_TYPES,
             RAFT_CHANGES,
-            &["kv", "net::address", "net::budget", "net::tls::keys"],
+            &["kv", "net::address", "net::budget", "net::tls::keys", "os::timer"],
         ],
     ),
     (
@@ -77,7 +77,7 @@ const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
             RAFT_TYPES,
             RAFT_CHANGES,
             METRICS,
-            &["raft::message", "raft::peer_claim", "proto", "net"],
+            &["raft::message", "raft::peer_claim", "proto", "net", "os::timer"],
         ],
     ),
     ("net", &[METRICS, &["os"]]),

@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::handlers::Server;
 use crate::node::clock;
 use crate::node::status::conditions::Conditions;
+use crate::os::timer::sleep_aligned;
 use crate::start::security::Security;
 use crate::telemetry::metrics::Metrics;
 use crate::transport::PeerCalls;
@@ -38,6 +39,6 @@ pub(crate) async fn record(
         });
         handle.conditions().archive = archive;
         handle.conditions().snapshot_bytes = calls.get().map_or(0, PeerCalls::snapshot_bytes);
-        tokio::time::sleep(INTERVAL).await;
+        sleep_aligned(INTERVAL).await;
     }
 }

@@ -7,10 +7,10 @@
 
 use std::time::Duration;
 
-use tokio::time::{MissedTickBehavior, interval};
 use tracing::info;
 
 use crate::config::NodeConfig;
+use crate::os::timer::sleep_aligned;
 
 const EVERY: Duration = Duration::from_secs(1);
 
@@ -42,10 +42,8 @@ pub(crate) fn follow_limit(config: &NodeConfig, write_memory_bytes: usize) {
 
 /// Makes the allocator purge free pages once a second. Never returns.
 pub(crate) async fn give_back() {
-    let mut turns = interval(EVERY);
-    turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        turns.tick().await;
+        sleep_aligned(EVERY).await;
         mimalloc::collect(false);
     }
 }

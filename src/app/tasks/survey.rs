@@ -9,19 +9,20 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::{Instant, sleep_until};
 use tonic::transport::Channel;
 use tracing::{error, warn};
 
 use crate::api::peer::survey::{self, Answer, Call, SurveyService};
 use crate::config::NodeConfig;
 use crate::node::survey::{
-    Finding, Lineage, Local, Participation, Report, SURVEY_RETRY_MS, Settings, Source, Stall,
+    Due, Finding, Lineage, Local, Participation, Report, SURVEY_RETRY_MS, Settings, Source, Stall,
     Survey, Verdict,
 };
 use crate::node::{Event, Handle, NoStore, ReplyChannels, ViewReply};
 use crate::os::sync::MutexExt;
 use crate::os::threads::off_loop;
+use crate::os::timer::next_multiple;
 use crate::proto::raft::survey_server::SurveyServer;
 use crate::raft::peer_claim::PeerRejection;
 use crate::raft::{EntryId, Index, NodeId};
@@ -30,8 +31,12 @@ use crate::storage::{PeerDirectories, RealDisk};
 use crate::telemetry::log_detail::detail;
 use crate::transport::{self, CallTimeouts, Callee, PeerClient};
 
-/// The capacity of the task's queues for calls and for rejections.
+/// The capacity of the task's queues for calls and for changes of connections.
 pub(crate) const QUEUE_MAX: usize = 64;
+/// How often the task looks for due surveys.
+const LOOK_INTERVAL: Duration = Duration::from_millis(SURVEY_RETRY_MS);
+/// The same while the survey is at rest. Events end the rest at once.
+const RESTING_LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a fenced member tries to tell the others why it stops.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long an empty member waits before it says what it waits for.
@@ -43,8 +48,12 @@ const LOGGED_MAX: usize = 256;
 /// A sentinel for the current commit index.
 const LATEST: Index = Index(u64::MAX);
 
-/// A peer that refuses this member's connections, and why; or with `None`, one that accepts them.
-pub(crate) type Rejection = (NodeId, Option<PeerRejection>);
+/// What became of the control connection that this member dials to a peer.
+pub(crate) enum LinkEvent {
+    Accepted(NodeId),
+    Rejected(NodeId, PeerRejection),
+    Ended(NodeId),
+}
 
 /// The members' directory ids, which the transport checks and the survey reports.
 pub(crate) type SharedDirectories = Arc<Mutex<PeerDirectories<RealDisk>>>;
@@ -98,18 +107,8 @@ impl Member {
     }
 }
 
-/// One address that is surveyed.
-struct Target {
-    channel: Channel,
-    /// `None` while an exchange is in progress.
-    due: Option<Instant>,
-    /// The commit index at the previous attempt. When a partition heals, Raft may be faster than
-    /// the survey; the entry to compare is the last one from before that.
-    probe: Index,
-}
-
-/// An address, when it was asked, and its answer.
-type Exchanged = (String, Instant, Answer);
+/// An address, and its answer.
+type Exchanged = (String, Answer);
 
 struct Task {
     config: NodeConfig,
@@ -117,7 +116,7 @@ struct Task {
     member: Member,
     disk: RealDisk,
     began: Instant,
-    targets: BTreeMap<String, Target>,
+    channels: BTreeMap<String, Channel>,
     exchanges: FuturesUnordered<BoxFuture<'static, Exchanged>>,
     participation: Participation,
     floor: EntryId,
@@ -129,15 +128,15 @@ struct Task {
     stalled: Option<(Instant, Option<Stall>)>,
 }
 
-/// Starts the task. Returns the service for the peer port, and where rejections go.
+/// Starts the task. Returns the service for the peer port, and where link events go.
 pub(crate) fn start(
     parts: SurveyParts,
     member: Member,
-) -> (SurveyServer<SurveyService>, mpsc::Sender<Rejection>) {
-    let ((calls, called), (rejections, rejected)) =
+) -> (SurveyServer<SurveyService>, mpsc::Sender<LinkEvent>) {
+    let ((calls, called), (links, link_events)) =
         (mpsc::channel(QUEUE_MAX), mpsc::channel(QUEUE_MAX));
-    tokio::spawn(run(parts, member, called, rejected));
-    (SurveyService::server(calls, "stopping"), rejections)
+    tokio::spawn(run(parts, member, called, link_events));
+    (SurveyService::server(calls, "stopping"), links)
 }
 
 /// Surveys until there is a verdict, or the driver has ended.
@@ -145,7 +144,7 @@ async fn run(
     parts: SurveyParts,
     member: Member,
     mut calls: mpsc::Receiver<Call>,
-    mut rejections: mpsc::Receiver<Rejection>,
+    mut links: mpsc::Receiver<LinkEvent>,
 ) -> Option<()> {
     let SurveyParts { config, settings, disk, verdict } = parts;
     let (stored, began) = (settings.lineage.clone(), Instant::now());
@@ -155,7 +154,7 @@ async fn run(
         member,
         disk,
         began,
-        targets: BTreeMap::new(),
+        channels: BTreeMap::new(),
         exchanges: FuturesUnordered::new(),
         participation: Participation::Waiting,
         floor: EntryId::default(),
@@ -164,24 +163,34 @@ async fn run(
         logged: BTreeMap::new(),
         stalled: None,
     };
-    let mut ticks = tokio::time::interval(Duration::from_millis(SURVEY_RETRY_MS));
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let handle = &task.member.handle;
+    let (mut statuses, mut members) = (handle.watch_status(), handle.member_registry().changes());
+    let (mut next_look, mut is_at_rest) = (began, false);
     while task.survey.verdict().is_none() {
         let local = tokio::select! {
-            now = ticks.tick() => task.ask_due(now).await?,
+            () = sleep_until(next_look) => {
+                let now = std::mem::replace(&mut next_look, next_multiple(RESTING_LOOK_INTERVAL));
+                task.ask_due(now).await?
+            }
             Some(exchanged) = task.exchanges.next() => task.on_exchanged(exchanged).await?,
             Some((theirs, reply)) = calls.recv() => {
                 let local = task.on_report(Source::Called, &theirs).await?;
                 drop(reply.send(task.survey.report(&local)));
                 local
             }
-            Some((by, why)) = rejections.recv() => task.on_rejection(by, why).await?,
+            Some(event) = links.recv() => task.on_link(event).await?,
+            Ok(()) = statuses.changed(), if is_at_rest => task.local(LATEST).await?,
+            Ok(()) = members.changed(), if is_at_rest => task.local(LATEST).await?,
         };
         task.follow(&local).await?;
+        is_at_rest = task.survey.is_at_rest(&local.log);
+        if !is_at_rest {
+            next_look = next_look.min(next_multiple(LOOK_INTERVAL));
+        }
         task.report_conditions();
         task.report_stall(&local);
     }
-    drop((calls, rejections));
+    drop((calls, links));
     verdict.send_replace(task.end().await);
     Some(())
 }
@@ -195,67 +204,40 @@ impl Task {
     async fn ask_due(&mut self, now: Instant) -> Option<Local> {
         let local = self.local(LATEST).await?;
         let addresses = self.survey.addresses(&local.log);
-        self.targets.retain(|address, _| addresses.contains(address));
-        for address in addresses {
-            let Some(target) = self.target(&address, now) else {
-                self.survey.on_silence(&address);
-                continue;
-            };
-            if target.due.take_if(|due| *due <= now).is_some() {
-                let probe = std::mem::replace(&mut target.probe, local.log.committed.index);
-                let channel = target.channel.clone();
-                let own = self.survey.request(&self.local(probe).await?, &address);
-                self.exchanges.push(self.exchange(address, now, channel, own));
-            }
+        self.channels.retain(|address, _| addresses.contains(address));
+        let now_ms = (now - self.began).as_millis() as u64;
+        for Due { address, probe } in self.survey.begin_due(&local.log, now_ms) {
+            let own = self.survey.request(&self.local(probe).await?, &address);
+            self.begin_exchange(address, own);
         }
         Some(local)
     }
 
-    /// `None` if the address in the log is malformed.
-    fn target(&mut self, address: &str, now: Instant) -> Option<&mut Target> {
-        if !self.targets.contains_key(address) {
-            let transport::Config { dial_timeout, keepalive_timeout, .. } = self.member.transport;
-            let channel =
-                self.member.client.channel(&address.parse().ok()?, dial_timeout, keepalive_timeout);
-            let target = Target { channel, due: Some(now), probe: LATEST };
-            self.targets.insert(address.to_owned(), target);
-        }
-        self.targets.get_mut(address)
-    }
-
-    fn exchange(
-        &self,
-        address: String,
-        now: Instant,
-        channel: Channel,
-        own: Report,
-    ) -> BoxFuture<'static, Exchanged> {
+    fn begin_exchange(&mut self, address: String, own: Report) {
+        let Ok(host) = address.parse() else { return self.survey.on_silence(&address) };
         let (client, timeout) = (self.member.client.clone(), self.member.transport.dial_timeout);
+        let channel = self.channels.entry(address.clone());
+        let channel = channel.or_insert_with(|| client.channel(&host, timeout)).clone();
         let timeouts = CallTimeouts { dial: timeout, response: timeout };
         let exchange = move |channel, metadata| survey::exchange(channel, metadata, own);
-        Box::pin(async move {
+        self.exchanges.push(Box::pin(async move {
             let theirs = client.call_peer(Callee::Channel(channel), timeouts, exchange).await;
-            (address, now, theirs.into())
-        })
+            (address, theirs.into())
+        }));
     }
 
-    async fn on_exchanged(&mut self, (address, asked, theirs): Exchanged) -> Option<Local> {
-        let local = match &theirs {
-            Answer::Report(theirs) => self.on_report(Source::Asked(&address), theirs).await?,
-            Answer::Unsupported => {
-                self.survey.on_unsupported(&address);
-                self.local(LATEST).await?
+    async fn on_exchanged(&mut self, (address, theirs): Exchanged) -> Option<Local> {
+        match theirs {
+            Answer::Report(theirs) => {
+                return self.on_report(Source::Asked(&address), &theirs).await;
             }
+            Answer::Unsupported => self.survey.on_unsupported(&address),
             Answer::Silence => {
+                self.channels.remove(&address);
                 self.survey.on_silence(&address);
-                self.local(LATEST).await?
             }
-        };
-        let pause_ms = Survey::pause_ms(&local.log, &address, matches!(theirs, Answer::Report(_)));
-        if let Some(target) = self.targets.get_mut(&address) {
-            target.due = Some(asked + Duration::from_millis(pause_ms));
         }
-        Some(local)
+        self.local(LATEST).await
     }
 
     async fn on_report(&mut self, from: Source<'_>, theirs: &Report) -> Option<Local> {
@@ -315,10 +297,22 @@ impl Task {
         }
     }
 
-    async fn on_rejection(&mut self, by: NodeId, why: Option<PeerRejection>) -> Option<Local> {
-        if self.survey.on_rejection(by, why)
-            && let Some(why) = why
-        {
+    async fn on_link(&mut self, event: LinkEvent) -> Option<Local> {
+        let local = self.local(LATEST).await?;
+        match event {
+            LinkEvent::Accepted(peer) => drop(self.survey.on_rejection(peer, None)),
+            LinkEvent::Rejected(peer, why) => self.on_rejection(peer, why),
+            LinkEvent::Ended(peer) => {
+                // The survey's own connection may be dead too, which would cost one attempt.
+                self.channels.retain(|address, _| local.log.peers.get(&peer) != Some(address));
+                self.survey.on_disconnection(peer);
+            }
+        }
+        Some(local)
+    }
+
+    fn on_rejection(&mut self, by: NodeId, why: PeerRejection) {
+        if self.survey.on_rejection(by, Some(why)) {
             let meaning = match why {
                 PeerRejection::Removed => "this member was removed from the cluster",
                 PeerRejection::ClusterLeft => "the peer belongs to a forced new cluster",
@@ -327,7 +321,6 @@ impl Task {
             };
             warn!(peer = by.get(), ?why, "a peer rejects this member: {meaning}");
         }
-        self.local(LATEST).await
     }
 
     /// Carries out what has been decided so far.
@@ -394,10 +387,9 @@ impl Task {
         let own = self.survey.report(&local);
         if own.superseded_by.is_some() || own.is_rolled_back {
             self.exchanges.clear();
-            for (address, target) in &self.targets {
-                let (channel, own) = (target.channel.clone(), self.survey.request(&local, address));
-                let told = self.exchange(address.clone(), self.began, channel, own);
-                self.exchanges.push(told);
+            for address in self.survey.addresses(&local.log) {
+                let own = self.survey.request(&local, &address);
+                self.begin_exchange(address, own);
             }
             drop(tokio::time::timeout(FAREWELL_TIMEOUT, self.exchanges.count()).await);
         }

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::node::{Handle, LeaseRequest, LeaseTime, RequestError};
 use crate::os::sync::MutexExt;
-use crate::raft::NodeId;
+use crate::raft::{NodeId, Term};
 
 use super::super::Error;
 
@@ -50,6 +50,16 @@ pub trait LeaderCalls: Send + Sync {
     /// Sends the requests to `leader`, which handles them like its own [`Handle::lease_times`].
     fn lease_times(&self, leader: NodeId, requests: Vec<LeaseRequest>)
     -> BoxFuture<'static, Times>;
+
+    /// The same, and confirms to `leader` that this member is still in `term`.
+    fn lease_times_in(
+        &self,
+        _term: Term,
+        leader: NodeId,
+        requests: Vec<LeaseRequest>,
+    ) -> BoxFuture<'static, Times> {
+        self.lease_times(leader, requests)
+    }
 }
 
 /// A request, and where its reply goes.
@@ -206,11 +216,19 @@ async fn call_leader(shared: &Shared, requests: Vec<LeaseRequest>) -> Times {
     }
     let calls = shared.calls.as_ref().ok_or(RequestError::NotLeader)?;
     let mut statuses = handle.watch_status();
+    // A member that is not ready may have lost a later term with its disk, so it confirms nothing.
+    let call = if status.ready {
+        calls.lease_times_in(status.term, leader, requests)
+    } else {
+        calls.lease_times(leader, requests)
+    };
     tokio::select! {
-        times = calls.lease_times(leader, requests) => times,
-        _ = statuses.wait_for(|status| status.leader != Some(leader)) => {
+        // The late reply of a deposed leader must not win.
+        biased;
+        _ = statuses.wait_for(|now| (now.leader, now.term) != (status.leader, status.term)) => {
             Err(RequestError::LeaderChanged)
         }
+        times = call => times,
     }
 }
 

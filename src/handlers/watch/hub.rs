@@ -5,11 +5,12 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
-use tokio::time::{MissedTickBehavior, sleep};
+use tokio::time::sleep_until;
 
 use crate::kv::RevisionReader;
 use crate::node::{Handle, RequestError};
 use crate::os::sync::MutexExt;
+use crate::os::timer::next_multiple;
 
 use super::super::health::is_leaderless;
 use super::super::{ConnectionId, Error};
@@ -120,20 +121,16 @@ impl Hub {
     /// Delivers new events until the member stops.
     pub async fn run(self) {
         let mut revisions = self.handle().revisions();
-        let mut look = tokio::time::interval(POLL_INTERVAL);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut next_look = next_multiple(POLL_INTERVAL);
         let mut led = Instant::now();
         loop {
             let (idle, unused) = {
                 let synced = &self.shared.state.locked().synced;
                 (synced.count == 0, synced.streams.is_empty())
             };
-            let is_due = async {
-                if unused {
-                    sleep(IDLE_POLL_INTERVAL).await;
-                }
-                look.tick().await
-            };
+            if !unused {
+                next_look = next_look.min(next_multiple(POLL_INTERVAL));
+            }
             tokio::select! {
                 // While there are no watches, writes do not wake this task.
                 changed = revisions.changed(), if !idle => {
@@ -143,7 +140,8 @@ impl Hub {
                     self.deliver_new().await;
                 }
                 () = self.shared.joined.notified() => self.deliver_new().await,
-                _ = is_due => {
+                () = sleep_until(next_look) => {
+                    next_look = next_multiple(IDLE_POLL_INTERVAL);
                     self.handle().store_gate().when_open(|| self.look_at_member(&mut led)).await;
                 }
             }

@@ -12,6 +12,11 @@ use crate::os::tcp::tcp_bytes;
 /// `TCP_USER_TIMEOUT`: the kernel ends a connection whose bytes stay unacknowledged for so long.
 pub(super) const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(20);
 
+/// TCP keepalive applies that limit to an idle connection. It sends nothing on a working one, which
+/// the peer port pings sooner.
+pub(super) const PROBE_AFTER: Duration = Duration::from_secs(10);
+pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+
 /// Follows the latest connection that was dialled with it. Clones share that.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Gauge(Arc<Mutex<Option<(SocketAddr, SocketAddr)>>>);

@@ -186,6 +186,8 @@ async fn tcp(
     connector.set_nodelay(true);
     #[cfg(target_os = "linux")]
     connector.set_tcp_user_timeout(gauge.is_some().then_some(gauge::UNACKNOWLEDGED_MAX));
+    connector.set_keepalive(gauge.is_some().then_some(gauge::PROBE_AFTER));
+    connector.set_keepalive_interval(gauge.is_some().then_some(gauge::PROBE_INTERVAL));
     // Divided among the addresses, so that a dead one leaves time for the others.
     connector.set_connect_timeout(Some(patience));
     let stream = connector.call(uri).await.map_err(io::Error::other)?.into_inner();

@@ -35,5 +35,5 @@ pub(crate) use descriptors::{ConnectionLimits, raise_descriptor_limit};
 pub(crate) use goaway::Arrival;
 pub(crate) use shedding::Shortage;
 pub(crate) use socket::{Encryption, Socket};
-pub(crate) use timers::{PING_INTERVAL, StallTimer};
+pub(crate) use timers::{PEER_PING_INTERVAL, PING_INTERVAL, StallTimer};
 pub(crate) use traffic::{Direction, Progress, Traffic};

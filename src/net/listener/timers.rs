@@ -14,6 +14,11 @@ pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// The silence after which that ping is certainly on its way.
 pub(super) const PINGED_AFTER: Duration = PING_INTERVAL.saturating_add(Duration::from_secs(5));
 
+/// The same two times for the peer port. Members call each other every 5 s, so the port pings only
+/// connections that nobody uses.
+pub(crate) const PEER_PING_INTERVAL: Duration = Duration::from_secs(6);
+pub(super) const PEER_PINGED_AFTER: Duration = Duration::from_secs(7);
+
 /// How many times a timer looks for progress within its timeout.
 const STEPS: u32 = 10;
 

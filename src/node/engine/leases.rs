@@ -4,6 +4,7 @@
 //! once that is confirmed and applied, no other leader had been elected when the request arrived,
 //! and one elected since gives every lease its remaining time plus an election timeout. So a reply
 //! is valid within that timeout of the request. Later the request fails, and its sender repeats it.
+//! If a follower's request confirms the leader, the same holds from when that follower sent it.
 //!
 //! The lessor's expiries and checkpoints are proposed to the core directly, before the proposals of
 //! clients, and only on the leader itself: another leader has its own clock.
@@ -15,7 +16,7 @@ use crate::kv::{
 };
 use crate::node::client::reply::{Replies, Reply};
 use crate::raft::{Entry, Index, Payload, Proposal, RequestId, Role, SoftState};
-use crate::testpoints::mutate;
+use crate::testpoints::{Mark, mark, mutate};
 
 use super::super::error::RequestError;
 use super::super::event::{Effect, LeaseRequest};
@@ -125,8 +126,14 @@ impl<T: Replies> Engine<T> {
         self.leases.lessor.renewed()
     }
 
-    /// A caller requests the remaining time of leases.
-    pub(super) fn lease_times(&mut self, requests: Vec<LeaseRequest>, reply: T::LeaseTimes) {
+    /// A caller requests the remaining time of leases. A follower's request may bring its own
+    /// `read_index`.
+    pub(super) fn lease_times(
+        &mut self,
+        requests: Vec<LeaseRequest>,
+        reply: T::LeaseTimes,
+        read_index: Option<Index>,
+    ) {
         if self.halted_before().is_some() {
             return self.fail([Reply::LeaseTimes(reply)], RequestError::ApplyHalted);
         }
@@ -135,6 +142,10 @@ impl<T: Replies> Engine<T> {
         };
         let pending = Box::new(PendingLeaseRequest { requests, reply, asked: self.now, term });
         mutate!(KeepAliveUnconfirmed => return self.leases.confirmed(*pending));
+        if read_index.is_some_and(|index| index <= self.applied) {
+            mark(Mark::KeepAliveConfirmedByRequest);
+            return self.leases.confirmed(*pending);
+        }
         self.add_read(ReadWaiter::Leases(pending));
     }
 

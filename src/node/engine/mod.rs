@@ -263,7 +263,11 @@ impl<T: Replies> Engine<T> {
                 self.leases.changed(leases);
                 self.on_applied(index, data_bytes);
             }
-            Event::LeaseTimes { requests, reply } => self.lease_times(requests, reply),
+            Event::LeaseTimes { requests, reply } => self.lease_times(requests, reply, None),
+            Event::ForwardedLeaseTimes { requests, reply, follower, term } => {
+                let read_index = self.raft.read_index_confirmed_by(follower, term);
+                self.lease_times(requests, reply, read_index);
+            }
             Event::ApplyHalted { before } => self.apply_halted(before),
             Event::Shrunk { data_bytes } => self.data_is(data_bytes),
             Event::DiskSpaceShort(short) => self.snapshots.disk_space_short = short,

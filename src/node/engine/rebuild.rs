@@ -32,7 +32,9 @@ impl<T: Replies> Engine<T> {
         let reply = match event {
             Event::Propose { reply, .. } => Reply::Proposal(reply),
             Event::Read { reply } | Event::Change { reply, .. } => Reply::Done(reply),
-            Event::LeaseTimes { reply, .. } => Reply::LeaseTimes(reply),
+            Event::LeaseTimes { reply, .. } | Event::ForwardedLeaseTimes { reply, .. } => {
+                Reply::LeaseTimes(reply)
+            }
             other => return Some(other),
         };
         self.fail([reply], RequestError::NoLeader);

@@ -13,6 +13,18 @@ use super::{Rollback, SETTLE_MS, Survey, Suspicion, compare, succession, witness
 impl Survey {
     /// Another process has sent its report. `local` was taken after that, with its probe.
     pub fn on_report(&mut self, local: &Local, from: Source, theirs: &Report) -> Option<Finding> {
+        if let Source::Asked(address) = from {
+            self.schedule.on_outcome(address, Some(theirs.process));
+        }
+        let is_news = self.is_news(theirs);
+        let finding = self.evaluate(local, from, theirs);
+        if is_news || finding.is_some() {
+            self.schedule.on_news();
+        }
+        finding
+    }
+
+    fn evaluate(&mut self, local: &Local, from: Source, theirs: &Report) -> Option<Finding> {
         let asked = match from {
             Source::Asked(address) => Some(address),
             Source::Called => None,

@@ -19,6 +19,7 @@
 //! | `participation` | when the member takes part, and votes |
 //! | `peers` | whole data means service |
 //! | `rejections` | peers that answer no survey count by their refusals |
+//! | `schedule` | when each address is surveyed |
 
 mod bootstrap;
 mod clones;
@@ -29,6 +30,7 @@ mod peers;
 mod rejections;
 mod report;
 mod rivals;
+mod schedule;
 mod succession;
 #[cfg(test)]
 mod tests;
@@ -45,21 +47,21 @@ use crate::testpoints::mutate;
 use clones::Clones;
 use peers::Peers;
 use rivals::Rivals;
+use schedule::Schedule;
 
 pub(crate) use crate::storage::{Ancestry, Force, RestorePoint};
 pub use bootstrap::Formation;
 pub(crate) use report::FIRST_INDEX;
 pub use report::{Answers, LogView, Probe, Report};
+pub use schedule::Due;
 pub use types::{Finding, Lineage, Local, Participation, Settings, Source, Stall, Verdict};
 
 /// The time between two surveys of an address that answers.
 pub const SURVEY_INTERVAL_MS: u64 = 500;
 /// The time between two surveys of an address that does not answer.
 pub const SURVEY_RETRY_MS: u64 = 250;
-/// The time between two surveys of a replica by a member that has a leader. Each member surveys all
-/// others, which would keep a cluster with many replicas busy. A replica still surveys the voters
-/// often, so an emptied voter hears of its data in time.
-const REPLICA_INTERVAL_MS: u64 = 5000;
+/// The time between two surveys of a peer while nothing changes.
+const SLOW_INTERVAL_MS: u64 = 5000;
 /// How long a member listens before it forms a cluster, or elects after a stop of all. The members
 /// that know its address survey it within this time, even if it knows none of them.
 const LISTEN_MS: u64 = SURVEY_INTERVAL_MS + SURVEY_RETRY_MS;
@@ -81,6 +83,7 @@ pub struct Survey {
     peers: Peers,
     clones: Clones,
     rivals: Rivals,
+    schedule: Schedule,
     rejections: BTreeMap<NodeId, PeerRejection>,
     /// When this member last had a leader.
     led_ms: Option<u64>,
@@ -127,6 +130,7 @@ impl Survey {
             peers: Peers::default(),
             clones: Clones::default(),
             rivals: Rivals::default(),
+            schedule: Schedule::default(),
             rejections: BTreeMap::new(),
             led_ms: None,
             displaced_ms: None,
@@ -156,16 +160,6 @@ impl Survey {
         logged.into_iter().chain([&self.settings.address])
     }
 
-    /// The time from one survey of `address` to the next.
-    pub fn pause_ms(log: &LogView, address: &str, has_answered: bool) -> u64 {
-        let is_there = |id| log.peers.get(&id).is_some_and(|known| known == address);
-        match has_answered {
-            _ if log.has_leader && log.config.replicas().any(is_there) => REPLICA_INTERVAL_MS,
-            true => SURVEY_INTERVAL_MS,
-            false => SURVEY_RETRY_MS,
-        }
-    }
-
     /// To be stored when it changes.
     pub fn lineage(&self) -> &Lineage {
         &self.settings.lineage
@@ -193,6 +187,7 @@ impl Survey {
 
     /// `address` did not answer.
     pub fn on_silence(&mut self, address: &str) {
+        self.schedule.on_outcome(address, None);
         self.rivals.forget(address);
         self.forget_answer(address);
     }
@@ -212,12 +207,20 @@ impl Survey {
     /// A peer has refused a connection of this member for good, or with `None` has accepted one.
     /// Returns whether that is a change.
     pub fn on_rejection(&mut self, by: NodeId, why: Option<PeerRejection>) -> bool {
+        if why.is_none() {
+            self.schedule.on_connection(by, true);
+        }
         let known = self.rejections.remove(&by);
         self.rejections.extend(why.map(|why| (by, why)));
         known != why
     }
 
-    /// Updates the verdict from the member's own state, and from the time that has passed.
+    /// The connection that `peer` had accepted has ended.
+    pub fn on_disconnection(&mut self, peer: NodeId) {
+        self.schedule.on_connection(peer, false);
+    }
+
+    /// Updates the verdict and the pace from the member's own state, and from the time.
     pub fn check(&mut self, local: &Local) {
         let Local { now_ms, log, .. } = local;
         self.peers.retain(log, *now_ms);
@@ -233,6 +236,7 @@ impl Survey {
             self.verdict =
                 self.due_fence(local).map(Verdict::Fenced).or_else(|| self.refusal(local));
         }
+        self.update_schedule(local);
     }
 
     fn due_fence(&self, Local { now_ms, log, .. }: &Local) -> Option<Fence> {

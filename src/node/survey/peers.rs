@@ -75,6 +75,10 @@ impl Peers {
         self.reports.values().find(|report| report.id == id)
     }
 
+    pub(super) fn of_process(&self, process: u64) -> Option<&Report> {
+        self.reports.values().find(|report| report.process == process)
+    }
+
     pub(super) fn ids(&self) -> BTreeSet<NodeId> {
         self.reports.values().map(|report| report.id).collect()
     }

@@ -139,7 +139,25 @@ pub struct Report {
     pub answers: BTreeMap<NodeId, Answers>,
 }
 
+/// A report without what changes with every write or every survey.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Outline(Report);
+
 impl Report {
+    pub(super) fn outline(mut self) -> Outline {
+        self.answers.values_mut().for_each(|answers| answers.count = 0);
+        Outline(Self {
+            targets: BTreeSet::new(),
+            revision: 0,
+            is_unused: false,
+            last: EntryId { index: Index(0), ..self.last },
+            committed: EntryId { index: Index(0), ..self.committed },
+            probe: None,
+            acknowledged: BTreeMap::new(),
+            ..self
+        })
+    }
+
     /// The request of a process that is in no cluster yet, and only wants the callee's report.
     pub fn inquiry(id: NodeId, address: String) -> Self {
         Self {

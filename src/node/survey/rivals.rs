@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use crate::testpoints::mutate;
 
 use super::report::Report;
-use super::{REPLICA_INTERVAL_MS, SETTLE_MS, witness};
+use super::{SETTLE_MS, SLOW_INTERVAL_MS, witness};
 
 /// Any host can claim to be a rival, and each one is reported to all peers.
 const RIVALS_MAX: usize = 4;
 /// Longer than the pause between two calls of a rival.
-const MEMORY_MS: u64 = REPLICA_INTERVAL_MS + SETTLE_MS;
+const MEMORY_MS: u64 = SLOW_INTERVAL_MS + SETTLE_MS;
 
 /// When each rival was last met, by its address.
 #[derive(Debug, Default)]

@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::kv::{LeaseChange, LeaseCheckpoint, LeaseId, LeaseRevokeRequest, LeaseState};
+use crate::node::LeaseRequest;
+use crate::raft::Term;
 
 /// The lessor's tick rate in these tests.
 const TICKS_PER_SECOND: u32 = 100;
@@ -76,4 +78,34 @@ fn no_lease_expires_before_earlier_terms_are_applied() {
     apply(&mut cluster, leader, vec![LeaseChange::Checkpointed(taken_back)]);
     cluster.tick(3 * TICKS_PER_SECOND);
     assert_eq!(revocations(&cluster), 0, "it has a thousand seconds left");
+}
+
+#[test]
+fn keep_alive_needs_no_round_only_from_a_voter_in_the_leaders_term() {
+    for (is_voter, term, is_applied, needs_round) in [
+        (true, 1, true, false),
+        (true, 0, true, true),
+        (true, 2, true, true),
+        (false, 1, true, true),
+        (true, 1, false, true),
+    ] {
+        let (mut cluster, leader) = cluster();
+        if is_applied {
+            let reset = LeaseCheckpoint { id: LeaseId(7), remaining_s: 0 };
+            apply(&mut cluster, leader, vec![LeaseChange::Checkpointed(reset)]);
+        }
+        let follower = id(if is_voter { leader % 3 + 1 } else { 9 });
+        let requests = vec![LeaseRequest { lease: LeaseId(7), keep_alive: true }];
+        let engine = cluster.members.get_mut(&id(leader)).expect("a member");
+        engine.handle(Event::ForwardedLeaseTimes {
+            requests,
+            reply: 0,
+            follower,
+            term: Term(term),
+        });
+        let effects = engine.flush();
+        let is_answered = effects.iter().any(|one| matches!(one, Effect::LeaseTimes(..)));
+        let has_round = effects.iter().any(|one| matches!(one, Effect::Send(_)));
+        assert_eq!((has_round, is_answered), (needs_round, !needs_round), "{follower} in {term}");
+    }
 }

@@ -5,6 +5,9 @@
 //! in a term, so a late or repeated reply confirms its own round and older ones, never a later one.
 //! Reads that arrive meanwhile share the next round, which does not wait for a slow one.
 //!
+//! A round goes only to the quorum that confirmed the last round first. If that quorum is slow, the
+//! round is extended to all voters (ADR 59).
+//!
 //! A forwarded read needs no round if its follower and the leader are a quorum, as two of three
 //! are. The request left the follower after the read began, and in the leader's term. So it shows
 //! what a reply to a heartbeat would: the follower had not voted for a later leader by then.
@@ -20,7 +23,7 @@ use super::message::{Body, Refusal};
 use super::node::RaftNode;
 use super::quorum;
 use super::ready::ReadState;
-use super::types::{Index, NodeId, RequestId};
+use super::types::{Index, NodeId, RequestId, Term};
 
 /// A forwarded read is dropped after this many election timeouts. A caller that still waits has
 /// repeated it long before. A request that was lost and one that a slow link delays look the same
@@ -66,6 +69,11 @@ impl RaftNode {
         }
     }
 
+    /// The read index for a request that `follower` sent in `term`, if that needs no round.
+    pub(crate) fn read_index_confirmed_by(&self, follower: NodeId, term: Term) -> Option<Index> {
+        (term == self.term && self.is_confirmed_by(follower)).then(|| self.log.committed())
+    }
+
     /// Whether the commit index is a read index for a request that `follower` sent in this term.
     fn is_confirmed_by(&self, follower: NodeId) -> bool {
         let serves = self.role.leader().is_some_and(|leader| leader.transfer.is_none());
@@ -104,12 +112,22 @@ impl RaftNode {
             }
             return;
         }
+        let asked = leader.reads.widen_if_slow();
         if leader.reads.start(committed).is_some() {
-            let voters: Vec<NodeId> = self.other_voters().collect();
-            for voter in voters {
-                self.send_heartbeat(voter);
-            }
+            self.send_read_round(&[]);
             self.release_reads();
+        } else if let Some(asked) = asked {
+            self.send_read_round(&asked);
+        }
+    }
+
+    /// Sends the latest round to its voters, except to those that were `asked` already.
+    fn send_read_round(&mut self, asked: &[NodeId]) {
+        let Some(leader) = self.role.leader() else { return };
+        let is_due = |voter: &NodeId| leader.reads.asks(*voter) && !asked.contains(voter);
+        let voters: Vec<NodeId> = self.other_voters().filter(is_due).collect();
+        for voter in voters {
+            self.send_heartbeat(voter);
         }
     }
 
@@ -123,6 +141,10 @@ impl RaftNode {
         });
         mutate!(ReadUnconfirmed => let confirmed = Some(own_round));
         let Some(confirmed) = confirmed else { return };
+        if confirmed == own_round {
+            let replied = leader.peers.iter().filter(|(_, one)| one.round_confirmed == own_round);
+            leader.reads.note_fastest(replied.map(|(id, _)| *id));
+        }
         for (id, index) in leader.reads.confirmed(confirmed) {
             self.release_read(id, index);
         }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::raft::types::{Index, RequestId};
+use crate::raft::types::{Index, NodeId, RequestId};
 use crate::testpoints::mutate;
 
 #[cfg(feature = "sim")]
@@ -16,6 +16,9 @@ const ROUNDS_MAX: usize = 16;
 /// by then, so only one round runs at a time, which maximises batching.
 const SPACING_TICKS: u32 = 2;
 
+/// One in this many rounds goes to all voters, since others may have become the fastest.
+const ROUNDS_PER_BROADCAST: u64 = 16;
+
 /// On a leader: the reads of the rounds in progress, and those of the next.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ReadRounds {
@@ -24,6 +27,8 @@ pub struct ReadRounds {
     /// Oldest first.
     current: VecDeque<Round>,
     queue: Vec<RequestId>,
+    /// The peers whose replies have confirmed the last round. Empty if that round was slow.
+    fastest: Vec<NodeId>,
 }
 
 /// A round in progress.
@@ -60,6 +65,33 @@ impl ReadRounds {
         }
     }
 
+    fn is_slow(&self) -> bool {
+        self.current.back().is_some_and(|latest| latest.ticks >= SPACING_TICKS)
+    }
+
+    /// Whether the latest round goes to `voter`.
+    pub(crate) fn asks(&self, voter: NodeId) -> bool {
+        self.fastest.is_empty() || self.fastest.contains(&voter)
+    }
+
+    /// Whether a round is in progress that has left out some voters.
+    pub(crate) fn is_narrow(&self) -> bool {
+        !self.fastest.is_empty() && !self.current.is_empty()
+    }
+
+    /// Extends a slow round to all voters. Returns those that it has asked already.
+    pub(crate) fn widen_if_slow(&mut self) -> Option<Vec<NodeId>> {
+        (self.is_narrow() && self.is_slow()).then(|| std::mem::take(&mut self.fastest))
+    }
+
+    /// `voters` have confirmed the latest round. If they were quick, the next asks only them.
+    pub(crate) fn note_fastest(&mut self, voters: impl Iterator<Item = NodeId>) {
+        if self.current.len() == 1 && !self.is_slow() {
+            self.fastest.clear();
+            self.fastest.extend(voters);
+        }
+    }
+
     /// Whether `id` waits already: the request was repeated.
     pub fn holds(&self, id: RequestId) -> bool {
         let in_round = self.current.iter().flat_map(|round| &round.reads);
@@ -76,12 +108,15 @@ impl ReadRounds {
 
     /// Starts a round if reads wait and the latest is over or slow.
     pub fn start(&mut self, committed: Index) -> Option<u64> {
-        let follows = self.current.back().is_none_or(|latest| latest.ticks >= SPACING_TICKS);
+        let follows = self.current.is_empty() || self.is_slow();
         if !follows || self.current.len() >= ROUNDS_MAX || self.queue.is_empty() {
             return None;
         }
         self.round += 1;
         mutate!(ReadRoundReused => self.round = 1);
+        if self.round.is_multiple_of(ROUNDS_PER_BROADCAST) {
+            self.fastest.clear();
+        }
         let reads = std::mem::take(&mut self.queue);
         self.current.push_back(Round { number: self.round, ticks: 0, index: committed, reads });
         Some(self.round)
@@ -158,7 +193,8 @@ impl ForwardedReads {
 impl ReadRounds {
     /// For fingerprints of the model checker.
     pub fn encode(&self, out: &mut StateEncoder<'_>) {
-        let Self { round, current, queue } = self;
+        let Self { round, current, queue, fastest } = self;
+        out.bag_of(fastest.iter(), |out, id| out.maybe_member(Some(*id)));
         out.number(*round);
         out.list_of(current.iter(), |out, Round { number, ticks, index, reads }| {
             out.number(*number);
@@ -185,7 +221,6 @@ impl ForwardedReads {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::types::NodeId;
 
     #[test]
     fn slow_round_does_not_delay_the_next() {

@@ -65,7 +65,8 @@ impl RaftNode {
             return;
         }
         let room = self.room_for(&entries);
-        let confirms = room > 0 || entries.is_empty();
+        let confirms =
+            if entries.is_empty() { !self.is_commit_notice(prev.index, commit) } else { room > 0 };
         entries.truncate(room);
         let upto = Index(prev.index.0 + entries.len() as u64);
         self.splice(entries);
@@ -75,6 +76,13 @@ impl RaftNode {
         }
         // Entries after `upto` have not been compared with the leader's log.
         self.log.commit_to(commit.min(upto));
+    }
+
+    /// Whether an empty append after `prev` only raises the commit index, and so needs no reply. If
+    /// it was meant as a probe, the leader repeats it after a heartbeat, without that effect.
+    fn is_commit_notice(&self, prev: Index, commit: Index) -> bool {
+        let is_acknowledged = self.role.follower().is_some_and(|own| own.confirmed >= prev);
+        is_acknowledged && commit.min(prev) > self.log.committed()
     }
 
     /// Whether any of `ids`, which are in the log of the leader `from`, contradicts what is

@@ -7,7 +7,7 @@ use libtest_mimic::Failed;
 
 use raft_node::testpoints::{self, Mutant};
 
-use crate::starts::{declared_size, operator, outsiders, pods, scenarios, snapshots};
+use crate::starts::{declared_size, operator, outsiders, pace, pods, scenarios, snapshots};
 use crate::{archive, catch_up, hostile, space, versions};
 
 type Trial = fn() -> Result<(), Failed>;
@@ -21,6 +21,8 @@ const TRIALS: &[(Mutant, Trial)] = &[
     (Mutant::ElectionsNotBackedOff, scenarios::slow_disks_elect_a_stable_leader),
     (Mutant::SlowTakenForHung, scenarios::slow_disks_elect_a_stable_leader),
     (Mutant::ConfiguredUnasked, scenarios::a_removed_founder_forms_no_second_cluster),
+    (Mutant::DisconnectionUnsurveyed, pace::slow_survey_notices_every_fault),
+    (Mutant::PeerNewsIgnored, pace::slow_survey_notices_every_fault),
     (Mutant::FirstRoundSkipped, scenarios::a_rolled_back_follower_is_reported_and_rebuilt),
     (Mutant::CallersUnheard, scenarios::an_emptied_founder_is_rebuilt),
     (Mutant::FormationIgnored, scenarios::bootstrap_policy_decides_when_a_cluster_forms),

@@ -18,6 +18,7 @@ mod neighbours;
 mod network;
 pub mod operator;
 pub mod outsiders;
+pub mod pace;
 pub mod pods;
 mod random;
 pub mod scenarios;
@@ -78,6 +79,8 @@ pub fn trials() -> impl Iterator<Item = Trial> {
         snapshots::replica_hands_committed_entries_over,
         snapshots::absent_replica_delays_no_start,
         snapshots::emptied_or_rolled_back_replica_stops_nobody,
+        pace::steady_cluster_surveys_rarely,
+        pace::slow_survey_notices_every_fault,
         pods::emptied_first_pod_waits_for_the_later_ones,
         pods::set_without_any_data_forms_a_new_cluster,
         pods::pod_keeps_data_that_another_history_does_not_list,

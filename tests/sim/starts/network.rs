@@ -1,7 +1,7 @@
 //! Connections, messages and surveys between the hosts.
 
 use raft_node::node::Event;
-use raft_node::node::survey::{Finding, Report, Source, Survey};
+use raft_node::node::survey::{Due, Finding, Report, Source};
 use raft_node::raft::peer_claim::{Claim, ClaimCheck, PeerRejection};
 use raft_node::raft::{Body, Message, NodeId};
 
@@ -105,6 +105,12 @@ impl World {
         let breaks = |a: usize, b: usize| breaks(a, b) || breaks(b, a);
         self.in_flight.retain(|(from, to, _)| !breaks(*from, *to));
         let broken: Vec<_> = self.connections.extract_if(.., |(a, b)| breaks(*a, *b)).collect();
+        for (dialler, acceptor) in &broken {
+            let peer = self.hosts[*acceptor].id;
+            if let Some(process) = &mut self.hosts[*dialler].process {
+                process.survey.on_disconnection(peer);
+            }
+        }
         for (at, other) in broken.into_iter().flat_map(|(a, b)| [(a, b), (b, a)]) {
             let peer = self.hosts[other].id;
             if let Some(process) = &mut self.hosts[at].process {
@@ -117,12 +123,16 @@ impl World {
     pub(super) fn survey(&mut self, at: usize, is_farewell: bool) {
         let (now, process) = (self.now, self.process(at));
         let (log, first) = (process.engine.view(LATEST), process.began + self.first_survey_ticks);
-        for address in process.survey.addresses(&log) {
-            let surveys = &mut self.process_mut(at).surveys;
-            let (due, probe) = *surveys.entry(address.clone()).or_insert((first, LATEST));
-            if due > now && !is_farewell {
-                continue;
-            }
+        let now_ms = (now - process.began) * TICK_MS;
+        let due = if is_farewell {
+            let addresses = process.survey.addresses(&log).into_iter();
+            addresses.map(|address| Due { address, probe: LATEST }).collect()
+        } else if first <= now {
+            self.process_mut(at).survey.begin_due(&log, now_ms)
+        } else {
+            return;
+        };
+        for Due { address, probe } in due {
             let own =
                 self.process(at).survey.request(&self.process(at).local(probe, now), &address);
             let to = self.reach(at, &address);
@@ -140,10 +150,9 @@ impl World {
                     None => self.process_mut(at).survey.on_silence(&address),
                 },
             }
-            let pause_ms = Survey::pause_ms(&log, &address, to.is_some());
-            let next = (now + pause_ms / TICK_MS, log.committed.index);
-            self.process_mut(at).surveys.insert(address, next);
+            self.record_survey(at, address);
         }
+        self.check_pace(at, &log);
     }
 
     /// Gives the report of the host `sender` to a process, and returns its own report.

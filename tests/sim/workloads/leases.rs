@@ -13,7 +13,7 @@ use raft_node::kv::{
     Command, Envelope, LeaseGrantRequest, LeaseId, LeaseRevokeRequest, LeaseState, Principal,
 };
 use raft_node::node::{self, Applied, Event, LeaseTime};
-use raft_node::raft::{self, Payload, Role};
+use raft_node::raft::{self, NodeId, Payload, Role, Term};
 
 use crate::faults::Fault;
 use crate::member::process::CallId;
@@ -79,6 +79,8 @@ pub enum LeaseAsked {
     Grant,
     /// A keep-alive.
     KeepAlive,
+    /// A keep-alive by way of a member that was in `term` then.
+    Forwarded { follower: NodeId, term: Term },
 }
 
 /// A keeper's request.
@@ -145,7 +147,14 @@ impl Simulator {
         }
         let at = self.lease_rng.pick(&leaders);
         let Lease { id, ttl_s, .. } = lease;
-        let asked = LeaseAsked::KeepAlive;
+        // Any ready member forwards, even one that follows another leader.
+        let engines = self.up().filter(|(other, _)| *other != at).map(|(_, one)| &one.engine);
+        let ready = engines.filter(|engine| engine.caught_up() && !engine.lacks_data());
+        let ways: Vec<_> = ready
+            .map(|one| LeaseAsked::Forwarded { follower: one.raft().id(), term: one.seen().term })
+            .chain([LeaseAsked::KeepAlive])
+            .collect();
+        let asked = ways[self.now_us as usize % ways.len()];
         self.put_question(at, LeaseRequest { keeper, id, ttl_s, asked, asked_us: self.now_us });
         if self.lease_rng.one_in(24) {
             self.keepers[keeper].lease = Some(Lease { kept: false, ..lease });
@@ -164,6 +173,7 @@ impl Simulator {
     /// Converts a keeper's request into an event for its member.
     pub fn lease_event(request: LeaseRequest, call_id: CallId) -> Event<CallId> {
         let LeaseRequest { id, ttl_s, asked, .. } = request;
+        let requests = vec![node::LeaseRequest { lease: id, keep_alive: true }];
         match asked {
             LeaseAsked::Grant => {
                 let ttl_s = ttl_s.cast_signed();
@@ -172,9 +182,9 @@ impl Simulator {
                 let envelope = Envelope { origin: Principal::Member, command };
                 Event::Propose { data: envelope.encode(), reply: call_id }
             }
-            LeaseAsked::KeepAlive => {
-                let requests = vec![node::LeaseRequest { lease: id, keep_alive: true }];
-                Event::LeaseTimes { requests, reply: call_id }
+            LeaseAsked::KeepAlive => Event::LeaseTimes { requests, reply: call_id },
+            LeaseAsked::Forwarded { follower, term } => {
+                Event::ForwardedLeaseTimes { requests, reply: call_id, follower, term }
             }
         }
     }

@@ -22,7 +22,7 @@ use crate::net::tunnel::Tunnel;
 use super::connections::ConnectionSlot;
 use super::flood_control::FloodControl;
 use super::frame_filter::{FrameFilter, PREFACE};
-use super::timers::{PingLimit, PingTimer, StallTimer};
+use super::timers::{PEER_PINGED_AFTER, PingLimit, PingTimer, StallTimer};
 use super::traffic::{Close, Direction, Traffic};
 
 /// Plain TCP, TLS, or another member's tunnel.
@@ -58,8 +58,8 @@ impl Timeouts {
     pub(crate) const PEERS: Self = Self {
         opening: Duration::from_secs(10),
         unread: Duration::from_secs(30),
-        // The transport pings after a second. The reply may take a few retransmissions.
-        ping: PingLimit { sent_after: Duration::from_secs(2), reply: Duration::from_secs(10) },
+        // The reply may take a few retransmissions.
+        ping: PingLimit { sent_after: PEER_PINGED_AFTER, reply: Duration::from_secs(10) },
     };
 }
 

@@ -1,6 +1,6 @@
 //! One running member: the production parts, with a disk whose syncs take a fixed time.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use raft_node::config::NodeConfig;
@@ -58,11 +58,29 @@ pub struct Process {
     /// The host whose report has stopped this process, and whether the process served then.
     pub witness: Option<(usize, bool)>,
     pub settings: Settings,
-    /// When each address is surveyed next, and the entry to compare then.
-    pub surveys: BTreeMap<String, (u64, Index)>,
+    /// The latest survey of each address.
+    pub surveys: BTreeMap<String, Surveyed>,
     pub snapshots: SnapshotStore<SimDisk>,
     wal: Wal<SimDisk>,
     syncs: VecDeque<(u64, PersistSeq)>,
+}
+
+/// What a survey has found at an address.
+pub struct Surveyed {
+    pub tick: u64,
+    /// The surveys of this address so far.
+    pub count: u64,
+    pub occupant: Option<Occupant>,
+    /// Since when `occupant` is out of date.
+    pub stale_since: Option<u64>,
+}
+
+/// A process, and a sample of what it reports.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Occupant {
+    pub process: u64,
+    pub has_leader: bool,
+    pub reached: BTreeSet<NodeId>,
 }
 
 /// What a process keeps from its start.

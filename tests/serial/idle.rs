@@ -1,0 +1,26 @@
+//! The budget for all periodic traffic between members (ADR 59).
+
+use std::time::{Duration, Instant};
+
+use harness::{Cluster, Options, eventually};
+
+/// The messages of three members in a second, replies included. A new periodic message has to fit.
+const HEARTBEATS: f64 = 80.0;
+const ALL_OTHERS_MAX: f64 = 30.0;
+
+/// The longest period of any message.
+const WINDOW: Duration = Duration::from_secs(6);
+
+/// A slow machine sends fewer messages, not more, so time does not decide this test.
+pub async fn idle_cluster_keeps_its_message_budget() {
+    let mut cluster = Cluster::start(Options::default().linked()).await;
+    cluster.settled().await;
+    eventually("the traffic to fall to its budget", async || {
+        let (began, before) = (Instant::now(), cluster.net().reads());
+        tokio::time::sleep(WINDOW).await;
+        let rate = (cluster.net().reads() - before) as f64 / began.elapsed().as_secs_f64();
+        let is_kept = (HEARTBEATS / 2.0..=HEARTBEATS + ALL_OTHERS_MAX).contains(&rate);
+        if is_kept { Ok(()) } else { Err(format!("{rate:.0} messages a second")) }
+    })
+    .await;
+}

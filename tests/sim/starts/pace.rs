@@ -1,0 +1,108 @@
+//! The slow pace of the survey misses nothing. Every run of this simulator checks two invariants,
+//! which continue those of [`splits`](super::splits):
+//!
+//! 8. If another process is at an address, or none any more, the address is surveyed as soon as at
+//!    the fast pace.
+//! 9. If the report at an address has changed, the address is surveyed within two fast intervals.
+//!
+//! A member with a leader owes neither to a replica.
+
+use libtest_mimic::Failed;
+use raft_node::node::survey::{LogView, SURVEY_INTERVAL_MS};
+
+use super::machine::process::{LATEST, Occupant, Surveyed, TICK_MS};
+use super::random::{assert_recovers, with_seeds};
+use super::scenarios::{SEEDS, ensure, roles};
+use super::world::World;
+
+const INTERVAL_TICKS: u64 = SURVEY_INTERVAL_MS / TICK_MS;
+
+impl World {
+    fn occupant(&self, from: usize, address: &str) -> Option<Occupant> {
+        let process = self.process(self.reach(from, address)?);
+        let report = process.survey.report(&process.local(LATEST, self.now));
+        let has_leader = report.has_leader == Some(true);
+        Some(Occupant { process: report.process, has_leader, reached: report.reached })
+    }
+
+    pub(super) fn record_survey(&mut self, at: usize, address: String) {
+        let (tick, occupant) = (self.now, self.occupant(at, &address));
+        let surveys = &mut self.process_mut(at).surveys;
+        let count = surveys.get(&address).map_or(0, |last| last.count) + 1;
+        surveys.insert(address, Surveyed { tick, count, occupant, stale_since: None });
+    }
+
+    /// The host has made the surveys that are due.
+    pub(super) fn check_pace(&mut self, at: usize, log: &LogView) {
+        let now = self.now;
+        for address in self.process(at).survey.addresses(log) {
+            let is_there = |id| log.peers.get(&id) == Some(&address);
+            let is_excused = log.has_leader && log.config.replicas().any(is_there);
+            let is_recent = now < self.process(at).surveys[&address].tick + INTERVAL_TICKS;
+            if is_excused || is_recent || self.reach(at, &address) == Some(at) {
+                continue;
+            }
+            let present = self.occupant(at, &address);
+            let last = self.process_mut(at).surveys.get_mut(&address).expect("it was surveyed");
+            last.stale_since = (present != last.occupant).then(|| last.stale_since.unwrap_or(now));
+            if present.map(|one| one.process) != last.occupant.as_ref().map(|one| one.process) {
+                self.ledger.violate(format!("8: host {at} misses a new process at {address}"));
+            } else if last.stale_since.is_some_and(|since| now > since + 2 * INTERVAL_TICKS) {
+                self.ledger.violate(format!("9: host {at} misses a change at {address}"));
+            }
+        }
+    }
+
+    fn survey_count(&self) -> u64 {
+        let processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
+        processes.flat_map(|process| process.surveys.values()).map(|last| last.count).sum()
+    }
+
+    /// Runs until the survey is slow, and then to a random point of its interval.
+    fn calm_down(&mut self) -> Result<(), Failed> {
+        self.until("a slow survey", |world| {
+            let mut processes = world.hosts.iter().filter_map(|host| host.process.as_ref());
+            processes.all(|one| one.survey.is_at_rest(&one.engine.view(LATEST)))
+        })?;
+        let delay_ms = self.rng.below(5000);
+        self.run_ms(delay_ms);
+        Ok(())
+    }
+}
+
+/// Each of three members calls two peers twice, and never itself, although clients write.
+pub fn steady_cluster_surveys_rarely() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let mut world = World::formed(seed, 3)?;
+        world.calm_down()?;
+        let before = world.survey_count();
+        world.run_ms(10_000);
+        let count = world.survey_count() - before;
+        ensure(count == 12, &format!("{count} surveys in 10 s"))
+    })
+}
+
+/// The leader is not at the broken link, so it learns of the fault only by its followers' calls.
+pub fn slow_survey_notices_every_fault() -> Result<(), Failed> {
+    with_seeds(SEEDS, |seed| {
+        let (mut world, members) = (World::formed(seed, 3)?, [0, 1, 2]);
+        world.calm_down()?;
+        let [_, one, other] = roles(&world)?;
+        world.cut(&[one], &[other]);
+        world.run_ms(3000);
+        world.heal();
+        let old = world.copy(one);
+        world.calm_down()?;
+        world.put_back(one, old);
+        world.until("a rebuild", |world| world.is_ready(one) && world.rebuilds(one) == 1)?;
+        world.calm_down()?;
+        world.wipe(other);
+        world.settle(&members)?;
+        world.calm_down()?;
+        let clone = world.clone_host(one);
+        world.cut(&[clone], &[one]);
+        world.until("the clone to stop", |world| world.fence(clone).is_some())?;
+        world.kill(clone);
+        assert_recovers(&mut world, &members)
+    })
+}
