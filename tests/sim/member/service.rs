@@ -178,6 +178,8 @@ impl Simulator {
 
     /// A read index that an operation waits for is applied.
     pub fn call_may_read(&mut self, at: usize, call_id: CallId) {
+        // A write that is tried again is judged by the present state, not by its first attempt's.
+        self.process(at).service.calls.get_mut(&call_id).expect("it is under way").applied = None;
         match self.reply_of(at, call_id) {
             Reply::Done(reply) => reply.send(Ok(())).expect("the operation waits"),
             Reply::Proposal(_) => unreachable!("a proposal waits for no read index"),
