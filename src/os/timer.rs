@@ -12,7 +12,12 @@ static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 /// The next multiple of `period` on the clock of this process. Periodic tasks that wait for such a
 /// time share one wake-up.
 pub(crate) fn next_multiple(period: Duration) -> Instant {
-    let (epoch, now) = (*EPOCH, Instant::now());
+    next_multiple_since(*EPOCH, period)
+}
+
+/// The next multiple of `period` after `epoch`.
+pub(crate) fn next_multiple_since(epoch: Instant, period: Duration) -> Instant {
+    let now = Instant::now();
     let past_ns = (now - epoch).as_nanos() % period.as_nanos().max(1);
     now + period - Duration::from_nanos(past_ns as u64)
 }

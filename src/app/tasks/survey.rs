@@ -22,7 +22,7 @@ use crate::node::survey::{
 use crate::node::{Event, Handle, NoStore, ReplyChannels, ViewReply};
 use crate::os::sync::MutexExt;
 use crate::os::threads::off_loop;
-use crate::os::timer::next_multiple;
+use crate::os::timer::next_multiple_since;
 use crate::proto::raft::survey_server::SurveyServer;
 use crate::raft::peer_claim::PeerRejection;
 use crate::raft::{EntryId, Index, NodeId};
@@ -169,7 +169,8 @@ async fn run(
     while task.survey.verdict().is_none() {
         let local = tokio::select! {
             () = sleep_until(next_look) => {
-                let now = std::mem::replace(&mut next_look, next_multiple(RESTING_LOOK_INTERVAL));
+                let now = next_look;
+                next_look = next_multiple_since(began, RESTING_LOOK_INTERVAL);
                 task.ask_due(now).await?
             }
             Some(exchanged) = task.exchanges.next() => task.on_exchanged(exchanged).await?,
@@ -185,7 +186,7 @@ async fn run(
         task.follow(&local).await?;
         is_at_rest = task.survey.is_at_rest(&local.log);
         if !is_at_rest {
-            next_look = next_look.min(next_multiple(LOOK_INTERVAL));
+            next_look = next_look.min(next_multiple_since(began, LOOK_INTERVAL));
         }
         task.report_conditions();
         task.report_stall(&local);
