@@ -49,8 +49,10 @@ save_backup_gently() {
   wait "$saver"
 }
 
-# serves NUMBER: whether the member answers a linearizable read.
+# serves NUMBER: whether the member answers a linearizable read from its own data. A member of
+# raft-node that is not ready would forward the read.
 serves() {
+  [[ $system == etcd ]] || ready "${CLIENT_PORTS[$1]}" || return 1
   curl --silent --fail --max-time 1 --output /dev/null --data '{"key":"AA=="}' \
     "http://127.0.0.1:${CLIENT_PORTS[$1]}/v3/kv/range"
 }
