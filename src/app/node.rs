@@ -174,7 +174,7 @@ impl Assembly<'_> {
         name_members(&handle.member_registry(), &attributes, id, replayed.restored.membership());
 
         // `archive` uploads what the applier feeds it.
-        let source = archive::Source {
+        let source = archive::ArchivedMember {
             handle: handle.clone(),
             machine: Arc::clone(&links.machine),
             disk: disk.clone(),

@@ -38,13 +38,16 @@ impl<D: Disk> Transfers<D> {
 }
 
 impl<D: Disk> Snapshots for Transfers<D> {
-    type Source = Source;
+    type Source = OpenSnapshot;
     type Sink = Sink<D>;
 
-    async fn newest(&self) -> io::Result<Option<(SnapshotMeta, Source)>> {
+    async fn newest(&self) -> io::Result<Option<(SnapshotMeta, OpenSnapshot)>> {
         let applier = Arc::clone(&self.applier);
         let (meta, sending) = off_loop(move || Ok(Sending::begin(&applier.locked()))).await?;
-        Ok(Some((meta, Source { sending: Some(sending), throttle: Throttle::new(&self.demand) })))
+        Ok(Some((
+            meta,
+            OpenSnapshot { sending: Some(sending), throttle: Throttle::new(&self.demand) },
+        )))
     }
 
     async fn receive(&self, meta: &SnapshotMeta) -> io::Result<Sink<D>> {
@@ -65,12 +68,12 @@ impl<D: Disk> Snapshots for Transfers<D> {
 }
 
 /// A snapshot that is being read. It moves to the blocking thread during each read.
-pub(super) struct Source {
+pub(super) struct OpenSnapshot {
     sending: Option<Sending>,
     throttle: Throttle,
 }
 
-impl SnapshotSource for Source {
+impl SnapshotSource for OpenSnapshot {
     async fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
         let sending = self.sending.take();
         let mut sending = sending.ok_or_else(|| io::Error::other("an earlier read failed"))?;

@@ -67,7 +67,7 @@ impl Node {
         let deadline = match shutdown {
             Shutdown::Graceful(grace) => {
                 let began = Instant::now();
-                hand_over(&handle, began + grace / 2);
+                transfer_leadership(&handle, began + grace / 2);
                 began + grace
             }
             Shutdown::Abandon => {
@@ -131,7 +131,7 @@ fn end_by(deadline: Instant, parts: [Part; 2]) -> Option<&'static str> {
 }
 
 /// Makes the member unready, and transfers leadership. Waits for that until `deadline`.
-fn hand_over(handle: &Handle, deadline: Instant) {
+fn transfer_leadership(handle: &Handle, deadline: Instant) {
     let mut status = handle.watch_status();
     let alone = !has_successor(&handle.members(), handle.status().node_id);
     let Ok(runtime) = Builder::new_current_thread().enable_time().build() else { return };
@@ -190,17 +190,17 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_mins(1);
+    const TIMEOUT: Duration = Duration::from_mins(1);
 
     #[test]
     fn hung_thread_is_named_and_not_awaited() {
         let (release, held) = channel::<()>();
-        let wait_for_release = move || held.recv_timeout(PATIENCE).unwrap_or_default();
+        let wait_for_release = move || held.recv_timeout(TIMEOUT).unwrap_or_default();
         let hung: Part = ("hung", Box::new(wait_for_release));
         let sound = || -> Part { ("sound", Box::new(|| ())) };
         assert_eq!(end_by(Instant::now(), [hung, sound()]), Some("hung"));
         drop(release);
-        assert_eq!(end_by(Instant::now() + PATIENCE, [sound(), sound()]), None);
+        assert_eq!(end_by(Instant::now() + TIMEOUT, [sound(), sound()]), None);
     }
 
     #[test]
@@ -209,10 +209,10 @@ mod tests {
         while handle.requests().try_send(Event::Stop).is_ok() {}
         let (tell, ended) = channel();
         thread::spawn(move || {
-            hand_over(&handle, Instant::now());
+            transfer_leadership(&handle, Instant::now());
             tell.send(())
         });
-        ended.recv_timeout(PATIENCE).expect("it returns");
+        ended.recv_timeout(TIMEOUT).expect("it returns");
     }
 
     #[test]

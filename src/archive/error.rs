@@ -121,7 +121,7 @@ impl Error {
 
 /// A restore that did not reach its target.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
+pub struct RestoreFailure {
     /// The cause.
     pub error: Error,
     /// The nearest restorable point before the target.
@@ -130,13 +130,13 @@ pub struct Failure {
     pub after: Option<Moment>,
 }
 
-impl From<Error> for Failure {
+impl From<Error> for RestoreFailure {
     fn from(error: Error) -> Self {
         Self { error, before: None, after: None }
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for RestoreFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.error.fmt(f)?;
         match (self.before, self.after) {

@@ -25,7 +25,7 @@ mod uploader;
 pub use bucket::Bucket;
 pub(crate) use bucket::{ObjectStorage, Usage};
 pub use catalog::{Catalog, Range};
-pub use error::{Error, Failure};
+pub use error::{Error, RestoreFailure};
 pub use feed::Feed;
 pub use format::keys::Keys;
 pub use format::name::{History, Writer};

@@ -11,7 +11,7 @@ use super::*;
 
 const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/archive-1");
 
-async fn restored_fixture(limits: Limits) -> Result<Restored, Failure> {
+async fn restored_fixture(limits: Limits) -> Result<Restored, RestoreFailure> {
     let key_file = Some(format!("{FIXTURE}/keys").into());
     let access = ArchiveAccess { key_file, ..<_>::default() };
     let url = ArchiveUrl::Directory(FIXTURE.into());

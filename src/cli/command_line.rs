@@ -15,7 +15,7 @@ use crate::output::exit;
 use super::client::Connection;
 use super::completions::completions;
 use super::kubernetes::{hold, shrink, smoke_test};
-use super::neighbour::{Uses, beside, stop};
+use super::local_member::{Uses, beside, stop};
 use super::outcome::{answer, complain};
 use super::{archive, doctor, health, inspect};
 

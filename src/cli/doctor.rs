@@ -15,8 +15,8 @@ use crate::start::directory::Directory;
 use crate::start::file_system::RealFileSystem;
 use crate::start::refusal;
 
-use super::client::{Access, Connection, Failure, variable};
-use super::neighbour::{Uses, beside, has_own_settings, own_dialer, runs_here};
+use super::client::{Access, Connection, StepFailure, variable};
+use super::local_member::{Uses, beside, has_own_settings, own_dialer, runs_here};
 use super::outcome::{block_on, complain};
 
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -67,7 +67,7 @@ pub(super) fn with_diagnosis(
 /// The error is the exit code, and its reason has been printed.
 fn ask_first(access: &Access) -> Result<Diagnosis, ExitCode> {
     let asked = access.first(async |address| match ask(&access.dialer, address).await {
-        Ok(diagnosis) => diagnosis.map_err(|why| Failure { why, is_lasting: false }),
+        Ok(diagnosis) => diagnosis.map_err(|why| StepFailure { why, is_lasting: false }),
         Err(cause) => Err(access.unanswered(address, &cause).await),
     });
     block_on(asked)?.map_err(|failure| complain(exit::UNHEALTHY, &failure.why))

@@ -13,7 +13,7 @@ use crate::output::exit;
 
 use super::client::{Access, Connection, variable};
 use super::doctor::with_diagnosis;
-use super::neighbour::{Uses, beside, has_own_settings, own_dialer, runs_here};
+use super::local_member::{Uses, beside, has_own_settings, own_dialer, runs_here};
 use super::outcome::{block_on, complain, say};
 
 /// Asks the node with this configuration whether `service` is healthy.

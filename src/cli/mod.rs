@@ -9,7 +9,7 @@ mod doctor;
 mod health;
 mod inspect;
 mod kubernetes;
-mod neighbour;
+mod local_member;
 mod outcome;
 mod path_argument;
 mod preview;

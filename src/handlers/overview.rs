@@ -147,7 +147,7 @@ struct Heard {
     report: Option<Arc<MemberReport>>,
     reported_at: Option<Instant>,
     load: LoadHistory,
-    failed: Option<Failure>,
+    failed: Option<FailedCalls>,
     outages: VecDeque<Outage>,
     lag: Lag,
     /// Whether a call is in progress.
@@ -156,7 +156,7 @@ struct Heard {
 
 /// The failed calls since the last report.
 #[derive(Debug)]
-struct Failure {
+struct FailedCalls {
     since: Instant,
     why: String,
     /// The member was not heard at all. A report that is only late is no outage.
@@ -172,7 +172,7 @@ impl Heard {
         report.events.splice(..0, known.take_while(|event| event.at_ms < first_ms).cloned());
         report.events.drain(..report.events.len().saturating_sub(PAST_MAX));
         (self.report, self.reported_at) = (Some(Arc::new(report)), Some(Instant::now()));
-        if let Some(Failure { since, is_outage: true, is_stop, .. }) = self.failed.take() {
+        if let Some(FailedCalls { since, is_outage: true, is_stop, .. }) = self.failed.take() {
             if self.outages.len() == PAST_MAX {
                 self.outages.pop_front();
             }
@@ -186,7 +186,7 @@ impl Heard {
         let now = Instant::now();
         let earlier = self.failed.take();
         let heard_at = unheard.and_then(|unheard| now.checked_sub(unheard));
-        self.failed = Some(Failure {
+        self.failed = Some(FailedCalls {
             since: heard_at.or(earlier.as_ref().map(|earlier| earlier.since)).unwrap_or(now),
             why,
             is_stop: has_stopped || earlier.as_ref().is_some_and(|earlier| earlier.is_stop),

@@ -17,11 +17,11 @@ pub const STEP_KEYS: usize = 512;
 
 /// A read in steps, which collects its results.
 trait Scan: Sized + Send + 'static {
-    type Failure: Into<Error>;
+    type StepError: Into<Error>;
     type Collected: Send + 'static;
 
     /// Reads some more keys. True if none are left.
-    fn step(&mut self, store: &Store) -> Result<bool, Self::Failure>;
+    fn step(&mut self, store: &Store) -> Result<bool, Self::StepError>;
 
     /// The size of the results so far.
     fn held_bytes(&self) -> u64;
@@ -37,7 +37,7 @@ trait Scan: Sized + Send + 'static {
 }
 
 impl Scan for RangeScan {
-    type Failure = kv::Error;
+    type StepError = kv::Error;
     type Collected = RangeResponse<Found>;
 
     fn step(&mut self, store: &Store) -> Result<bool, kv::Error> {
@@ -62,7 +62,7 @@ impl Scan for RangeScan {
 }
 
 impl Scan for TxnScan {
-    type Failure = kv::Error;
+    type StepError = kv::Error;
     type Collected = TxnResponse<Found>;
 
     fn step(&mut self, store: &Store) -> Result<bool, kv::Error> {
@@ -87,7 +87,7 @@ impl Scan for TxnScan {
 }
 
 impl Scan for AnswerScan {
-    type Failure = AnswerLost;
+    type StepError = AnswerLost;
     type Collected = Response<Found>;
 
     fn step(&mut self, store: &Store) -> Result<bool, AnswerLost> {
@@ -304,7 +304,7 @@ struct Unfinished<'a, S: Scan> {
 }
 
 impl<S: Scan> Unfinished<'_, S> {
-    fn step(&mut self, store: &Store) -> Result<bool, S::Failure> {
+    fn step(&mut self, store: &Store) -> Result<bool, S::StepError> {
         self.scan.as_mut().expect("it is here until it is taken").step(store)
     }
 

@@ -67,18 +67,18 @@ pub struct Inboxes {
 
 /// The queues, in the order in which they are read.
 #[derive(Clone, Copy)]
-enum Source {
+enum InputQueue {
     Completions,
     Peers,
     Clients,
 }
 
 impl Inboxes {
-    fn of(&mut self, source: Source) -> &mut mpsc::Receiver<Event<ReplyChannels>> {
+    fn of(&mut self, source: InputQueue) -> &mut mpsc::Receiver<Event<ReplyChannels>> {
         match source {
-            Source::Completions => &mut self.completions,
-            Source::Peers => &mut self.peers,
-            Source::Clients => &mut self.clients,
+            InputQueue::Completions => &mut self.completions,
+            InputQueue::Peers => &mut self.peers,
+            InputQueue::Clients => &mut self.clients,
         }
     }
 }
@@ -307,7 +307,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
     }
 
     fn drain_inboxes(&mut self) {
-        for source in [Source::Completions, Source::Peers, Source::Clients] {
+        for source in [InputQueue::Completions, InputQueue::Peers, InputQueue::Clients] {
             for _ in 0..BURST_MAX {
                 let Ok(event) = self.inboxes.of(source).try_recv() else { break };
                 self.take(event);

@@ -63,13 +63,13 @@ mod tests {
 
     #[test]
     fn a_runtime_ends_while_a_name_is_being_resolved() {
-        const PATIENCE: Duration = Duration::from_mins(1);
+        const TIMEOUT: Duration = Duration::from_mins(1);
         let runtime = runtime(Builder::new_current_thread()).expect("the system has room");
         let (start, started) = mpsc::channel();
         let (answer, answered) = mpsc::channel::<()>();
         let resolving = runtime.spawn_blocking(move || {
             start.send(()).expect("the test waits");
-            answered.recv_timeout(PATIENCE)
+            answered.recv_timeout(TIMEOUT)
         });
         started.recv().expect("it has a thread");
         end_runtime(runtime);

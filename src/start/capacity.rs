@@ -18,8 +18,8 @@ const LOADING_BYTES_PER_VERSION: u64 = 128;
 const ROUNDING_PART: u64 = 4;
 /// Four times what measuring needs for each key.
 const MEASURING_BYTES_PER_KEY: u64 = 256;
-/// The [surcharge](Sizes::surcharge) of a short key with a small value.
-const SURCHARGE_BYTES_PER_KEY: u64 = 160;
+/// The [surcharge](Sizes::extra_memory) of a short key with a small value.
+const EXTRA_MEMORY_BYTES_PER_KEY: u64 = 160;
 
 /// Data that do not fit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -55,7 +55,7 @@ impl Capacity {
     pub(crate) fn decide(self, footprint: &Footprint) -> Result<History, TooLarge> {
         let Footprint { history, live, .. } = *footprint;
         let quota_bytes =
-            self.quota.bytes(&Sizes { surcharge: surcharge_bytes(live), ..Sizes::default() });
+            self.quota.bytes(&Sizes { extra_memory: extra_memory_bytes(live), ..Sizes::default() });
         if live.bytes > quota_bytes {
             let (data, quota) = (ByteSize(live.bytes), ByteSize(quota_bytes));
             return Err(TooLarge::Quota { data, quota, planned: planned(footprint) });
@@ -98,8 +98,8 @@ pub(crate) fn quota(config: &NodeConfig) -> Quota {
     }
 }
 
-fn surcharge_bytes(live: Size) -> u64 {
-    SURCHARGE_BYTES_PER_KEY * live.versions + live.key_bytes
+fn extra_memory_bytes(live: Size) -> u64 {
+    EXTRA_MEMORY_BYTES_PER_KEY * live.versions + live.key_bytes
 }
 
 fn planned(footprint: &Footprint) -> ByteSize {
@@ -114,7 +114,7 @@ pub(crate) fn loading_bytes(size: Size) -> u64 {
 
 /// The memory to plan for serving data of this size.
 pub(crate) fn planned_bytes(size: Size) -> u64 {
-    loading_bytes(size).max(MemoryLimit::planned_bytes(size.bytes + surcharge_bytes(size)))
+    loading_bytes(size).max(MemoryLimit::planned_bytes(size.bytes + extra_memory_bytes(size)))
 }
 
 #[cfg(test)]

@@ -7,10 +7,10 @@ use super::error::StartError;
 use super::file_system::FileSystem;
 use super::import::ImportFiles;
 use super::known_members::KnownMembers;
+use super::misplaced;
 use super::pod::ChosenMember;
-use super::stray;
 
-pub use super::stray::Stray;
+pub use super::misplaced::Misplaced;
 
 /// The default describes a new machine.
 #[derive(Clone, Debug, Default)]
@@ -18,9 +18,9 @@ pub struct Description {
     pub own: Directory,
     pub import: ImportFiles,
     /// etcd's files where the settings do not expect them.
-    pub stray: Option<Stray>,
+    pub misplaced: Option<Misplaced>,
     /// The member that a pod has chosen.
-    pub seat: Option<ChosenMember>,
+    pub owner: Option<ChosenMember>,
     /// The members at the previous start in etcd's place.
     pub known: Option<KnownMembers>,
 }
@@ -29,13 +29,13 @@ impl Description {
     /// Writes nothing.
     pub fn read(fs: &impl FileSystem, config: &NodeConfig) -> Result<Self, StartError> {
         let own = Directory::at(fs, &config.data_dir)?;
-        let seat =
+        let owner =
             config.pod.as_ref().map(|pod| ChosenMember::read(fs, config, pod)).transpose()?;
         let import = match own.removed.filter(|_| config.pod.is_some()) {
             Some(_) => ImportFiles::default(),
             None => ImportFiles::read(fs, config, &own)?,
         };
-        let (stray, known) = (stray::find(fs, config), KnownMembers::read(fs, config));
-        Ok(Self { own, import, stray, seat: seat.flatten(), known })
+        let (misplaced, known) = (misplaced::find(fs, config), KnownMembers::read(fs, config));
+        Ok(Self { own, import, misplaced, owner: owner.flatten(), known })
     }
 }

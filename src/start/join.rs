@@ -89,11 +89,11 @@ pub(super) fn request<D: Disk>(
     Ok(request)
 }
 
-/// Acts on the `reply` with which the `sponsor` has accepted the `request`.
+/// Acts on the `reply` with which the `join_target` has accepted the `request`.
 pub(super) fn on_acceptance<D: Disk>(
     disk: &D,
     request: &wire::JoinRequest,
-    sponsor: &HostPort,
+    join_target: &HostPort,
     reply: wire::JoinReply,
 ) -> Result<Result<Bootstrap, Declined>, storage::Error> {
     let offered = (request.directory_id != 0).then_some(DirectoryId(request.directory_id));
@@ -103,7 +103,7 @@ pub(super) fn on_acceptance<D: Disk>(
         Ok(Some(directory)) => {
             storage::begin_again(disk, directory, Rejoined { cluster_id, term: Term(reply.term) })?;
             let term = reply.term;
-            info!(by = %sponsor, term, "this member begins again with an empty directory");
+            info!(by = %join_target, term, "this member begins again with an empty directory");
         }
         // The directory may have been made before the cluster got another id. The members then
         // tell this one that it has to begin again.
@@ -113,7 +113,7 @@ pub(super) fn on_acceptance<D: Disk>(
         reply.members.into_iter().filter_map(|one| Some((NodeId::new(one.id)?, one.address)));
     let peers: Vec<_> = peers.filter(|(id, at)| id.get() != request.id && !at.is_empty()).collect();
     let cluster = format!("{:016x}", reply.cluster);
-    info!(by = %sponsor, cluster, members = peers.len(), "joined");
+    info!(by = %join_target, cluster, members = peers.len(), "joined");
     Ok(Ok(Bootstrap::joined(cluster_id, peers)))
 }
 

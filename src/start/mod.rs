@@ -28,16 +28,16 @@ pub mod join;
 pub(crate) mod json_file;
 pub mod known_members;
 pub(crate) mod listeners;
+mod misplaced;
 pub mod platform;
 pub mod pod;
 pub mod remedy;
 mod restore;
 pub mod round;
 pub(crate) mod security;
-mod stray;
 
 pub(crate) use decision::refusal;
-pub use driver::{Failure, Opened, Start};
+pub use driver::{Opened, PhaseFailure, Start};
 pub use error::{NewClusterError, RestoreError, StartError};
 pub use identity::{Bootstrap, Identity};
 pub(crate) use platform::{Awaited, RealPlatform};

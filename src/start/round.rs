@@ -13,7 +13,7 @@ use crate::raft::NodeId;
 use crate::testpoints::mutate;
 
 use super::identity::Identity;
-use super::import::Witness;
+use super::import::Reporter;
 use super::join::Declined;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub enum Question {
     /// What does this pod hold? A pod that `is_vacant` tells the others so meanwhile.
     Pods { is_vacant: bool },
     /// Which copy of etcd's data does this member have? One that `offers` shows its own meanwhile.
-    Copies { own: Box<Witness>, offers: bool },
+    Copies { own: Box<Reporter>, offers: bool },
     /// Which members does this cluster have? Every release answers that.
     Members(Candidate),
     /// Does an etcd run here that has seen the member at this address start?
@@ -34,8 +34,8 @@ pub enum Question {
 /// What a start serves at its peer port, before there is a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Shown {
-    Vacancy,
-    Offer(Box<Witness>),
+    EmptyPod,
+    Offer(Box<Reporter>),
     Inquiry(Box<Report>),
 }
 
@@ -43,8 +43,8 @@ impl Shown {
     /// The response to the survey of `caller`, if there is one.
     pub fn answer(&self, caller: &Report) -> Option<Report> {
         match self {
-            Self::Vacancy => None,
-            Self::Offer(witness) => witness.answer(caller),
+            Self::EmptyPod => None,
+            Self::Offer(reporter) => reporter.answer(caller),
             Self::Inquiry(own) => Some(Report::clone(own)),
         }
     }
@@ -53,7 +53,7 @@ impl Shown {
 impl Question {
     pub(super) fn shown(&self) -> Option<Shown> {
         match self {
-            Self::Pods { is_vacant: true } => Some(Shown::Vacancy),
+            Self::Pods { is_vacant: true } => Some(Shown::EmptyPod),
             Self::Copies { own, offers: true } => Some(Shown::Offer(own.clone())),
             Self::Reports { inquiry, listens: true } => Some(Shown::Inquiry(inquiry.clone())),
             _ => None,
@@ -66,7 +66,7 @@ pub enum Answer {
     /// No answer, and why.
     Silence(String),
     /// The empty pod with this address.
-    Vacancy(String),
+    EmptyPod(String),
     Report(Box<Report>),
     Offer(Offer),
     /// A member of a cluster that has imported etcd's data.

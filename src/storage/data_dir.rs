@@ -210,7 +210,7 @@ fn remove_data<D: Disk>(disk: &D) -> Result<(), Error> {
         data.extract_if(.., |name| names.contains(&name.as_str())).collect()
     };
     let owner = take([identity_file::FILE, new_cluster::FILE]);
-    let fence = take([fence::FILE, fence::WITNESS_FILE]);
+    let fence = take([fence::FILE, fence::REPORTER_FILE]);
     for names in [owner, data, fence].iter().filter(|names| !names.is_empty()) {
         for name in names {
             disk.remove(name).context("remove", || disk.path(name))?;
@@ -232,7 +232,7 @@ fn is_data(name: &str) -> bool {
         || snapshot::is_snapshot(name)
         || TEXTS.contains(&name)
         || name == super::meta::replica_progress::FILE
-        || [fence::FILE, fence::WITNESS_FILE].contains(&name)
+        || [fence::FILE, fence::REPORTER_FILE].contains(&name)
         || [numbers::FOUNDED, numbers::FAMILY, numbers::FORCE_REFUSALS, numbers::FORCE_NONCE]
             .iter()
             .any(|file| file.name == name)

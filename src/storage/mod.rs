@@ -40,7 +40,7 @@ pub use disk::{Disk, DiskFile, RealDisk};
 pub use error::Error;
 pub use identity::Identity;
 pub use meta::ancestry::{Ancestry, Force, RestorePoint};
-pub use meta::fence::{Fence, FenceReason, Newer, Witness};
+pub use meta::fence::{Fence, FenceReason, Newer, Reporter};
 pub use meta::identity_file::read as identity;
 pub use meta::new_cluster::{NewCluster, read as new_cluster, write as record_new_cluster};
 pub use meta::numbers::{FAMILY, FORCE_REFUSALS, FOUNDED, NumberFile, REMOVED, SERVED_IN};

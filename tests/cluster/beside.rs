@@ -2,7 +2,7 @@
 
 use harness::steps::launcher::{Launched, directory};
 use harness::tls::Files;
-use harness::{Cluster, Member, Options, PATIENCE, eventually};
+use harness::{Cluster, Member, Options, TIMEOUT, eventually};
 
 /// Tells the members of this test from those of all others, which run the same executable.
 const MARK: (&str, &str) = ("RAFT_SLOW_REQUEST_MS", "56056");
@@ -40,7 +40,7 @@ async fn commands_find_the_flags_of_the_only_matching_member() {
 
     second.member.kill();
     assert_eq!(run(&first.member, MARK.1, "stop").0, Some(0));
-    assert!(first.member.exit(PATIENCE).await.success());
+    assert!(first.member.exit(TIMEOUT).await.success());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

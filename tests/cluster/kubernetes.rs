@@ -39,7 +39,7 @@ const CHANGES: usize = 300;
 const PAUSE: Duration = Duration::from_millis(4);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(20);
 /// A bound on how long the caches take to see the last change.
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 type Objects = BTreeMap<Bytes, KeyValue>;
 
@@ -502,8 +502,7 @@ async fn api_servers_change_list_watch_and_compact_through_the_loss_of_leaders()
     let (revision, objects) = server.list().await.expect("there is a leader");
     announce.send_replace(Some(revision));
     let (mut compared, mut progress, mut lists) = (0, 0, 0);
-    while let Some(cache) = tokio::time::timeout(PATIENCE, caches.join_next()).await.expect("soon")
-    {
+    while let Some(cache) = tokio::time::timeout(TIMEOUT, caches.join_next()).await.expect("soon") {
         let cache = cache.expect("every cache agrees with its events");
         assert_eq!(cache.objects, objects, "at {revision}");
         compared += cache.compare(&shared);

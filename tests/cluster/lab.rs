@@ -4,7 +4,7 @@ use std::process::Output;
 use std::time::Duration;
 
 use harness::lab::{self, Lab};
-use harness::{PATIENCE, eventually, http};
+use harness::{TIMEOUT, eventually, http};
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::net::TcpStream;
@@ -290,7 +290,7 @@ async fn balancer_leaves_a_silent_member() {
     }
     lab.order(&format!("fault silent node2 {LONG}")).expect("a fault");
     let stuck = connections[1].request("POST", "/v3/maintenance/status", "", "{}");
-    assert!(timeout(PATIENCE, stuck).await.expect("the connection is closed").is_err());
+    assert!(timeout(TIMEOUT, stuck).await.expect("the connection is closed").is_err());
     for _ in 0..3 {
         let status = served(&balancer, "maintenance/status", "{}").await;
         assert!(!status.contains(r#""member_id":"2""#), "{status}");

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use harness::steps::launcher::{Launched, directory, free_address, initial_cluster, voters};
 use harness::tls::Files;
-use harness::{Client, PATIENCE, etcd, eventually, http};
+use harness::{Client, TIMEOUT, etcd, eventually, http};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::auth_client::AuthClient;
 use tonic::Code;
@@ -249,7 +249,7 @@ async fn binary_named_etcd_notifies_systemd() {
     let root = directory();
     let (socket_path, program) = (root.path().join("notify"), root.path().join("etcd"));
     let socket = UnixDatagram::bind(&socket_path).expect("a socket");
-    socket.set_read_timeout(Some(PATIENCE)).expect("a time limit");
+    socket.set_read_timeout(Some(TIMEOUT)).expect("a time limit");
     let received = || {
         let mut buffer = [0; 64];
         let length = socket.recv(&mut buffer).expect("a notification");
@@ -261,11 +261,11 @@ async fn binary_named_etcd_notifies_systemd() {
     one.member.set("NOTIFY_SOCKET", &socket_path.display().to_string());
     one.member.start_after(&format!("set -- {}", one.flags));
     assert_eq!(received(), "READY=1");
-    one.client().with_deadline(PATIENCE).put("key", "value").await.expect("it is ready");
+    one.client().with_deadline(TIMEOUT).put("key", "value").await.expect("it is ready");
     assert!(one.member.data_dir.join("raft-node").is_dir());
     one.member.terminate();
     assert_eq!(received(), "STOPPING=1");
-    assert!(one.member.exit(PATIENCE).await.success());
+    assert!(one.member.exit(TIMEOUT).await.success());
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use harness::steps::launcher::{Launched, directory, free_address, initial_cluster, voters};
 use harness::tls::Files;
-use harness::{Client, PATIENCE, eventually, http};
+use harness::{Client, TIMEOUT, eventually, http};
 use raft_node::net::tls::client_config;
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::cluster_client::ClusterClient;
@@ -74,11 +74,11 @@ async fn log_goes_to_each_output_and_a_file_is_appended_to() {
         })
         .await;
         one.member.terminate();
-        assert!(one.member.exit(PATIENCE).await.success());
+        assert!(one.member.exit(TIMEOUT).await.success());
         assert_eq!(one.member.log().contains(READY), !more.is_empty());
     }
     one.start(&format!("--log-outputs {}", root.path().display()));
-    assert_eq!(one.member.exit(PATIENCE).await.code(), Some(78));
+    assert_eq!(one.member.exit(TIMEOUT).await.code(), Some(78));
     one.member.logged("RAFT_LOG_OUTPUTS").await;
 }
 
@@ -88,7 +88,7 @@ fn systemd_is_notified_in_the_abstract_namespace() {
     let name = root.path().display().to_string();
     let address = SocketAddr::from_abstract_name(&name).expect("a short name");
     let socket = UnixDatagram::bind_addr(&address).expect("a socket");
-    socket.set_read_timeout(Some(PATIENCE)).expect("a time limit");
+    socket.set_read_timeout(Some(TIMEOUT)).expect("a time limit");
     let mut one = Launched::plain(1, &root);
     one.member.set("NOTIFY_SOCKET", &format!("@{name}"));
     one.start("");
@@ -125,7 +125,7 @@ async fn member_serves_only_a_unix_socket_and_survives_a_kill() {
         assert_eq!(listed.expect("a list").into_inner().members[0].client_ur_ls, [url.as_str()]);
     }
     one.member.terminate();
-    assert!(one.member.exit(PATIENCE).await.success() && !path.exists());
+    assert!(one.member.exit(TIMEOUT).await.success() && !path.exists());
 }
 
 #[tokio::test]
@@ -258,7 +258,7 @@ async fn members_dial_with_separate_client_certificates() {
         format!("{cluster} --peer-client-cert-file {cert} --peer-client-key-file {key}")
     };
     all[0].start(&flags("elsewhere", &["elsewhere.test"]));
-    assert_eq!(all[0].member.exit(PATIENCE).await.code(), Some(78));
+    assert_eq!(all[0].member.exit(TIMEOUT).await.code(), Some(78));
     all[0].member.logged("RAFT_PEER_TLS_CALLER_NAMES").await;
     let unnamed = flags("unnamed", &[]);
     for one in &mut all {

@@ -4,7 +4,7 @@
 use std::fs;
 
 use harness::steps::kv::refused;
-use harness::{Cluster, Options, PATIENCE, eventually, http};
+use harness::{Cluster, Options, TIMEOUT, eventually, http};
 use raft_node::proto::etcdserverpb as pb;
 use tonic::Code;
 
@@ -19,7 +19,7 @@ async fn with_values(options: Options, count: usize) -> Cluster {
 }
 
 async fn is_refused(cluster: &mut Cluster, id: u64, setting: &str) {
-    assert_eq!(cluster.member(id).exit(PATIENCE).await.code(), Some(78));
+    assert_eq!(cluster.member(id).exit(TIMEOUT).await.code(), Some(78));
     cluster.member(id).logged(setting).await;
     cluster.client(1).surely_put("writes", "go on").await;
 }

@@ -8,7 +8,7 @@ use harness::steps::kv::refused;
 use harness::steps::leases::{grant, keep_alive};
 use harness::steps::users::{PUT, done, login, with_users};
 use harness::steps::watches;
-use harness::{Cluster, Load, Options, PATIENCE, eventually, free_port, http};
+use harness::{Cluster, Load, Options, TIMEOUT, eventually, free_port, http};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::raft::JoinRequest;
 use raft_node::proto::raft::replicas_client::ReplicasClient;
@@ -91,7 +91,7 @@ async fn seventeenth_replica_is_refused_and_a_learner_is_not() {
         client.timely(replicas.join(request)).await.expect("room for it");
     }
     cluster.join(18, &[1], &[("RAFT_ROLE", "replica")]);
-    assert_eq!(cluster.member(18).exit(PATIENCE).await.code(), Some(78));
+    assert_eq!(cluster.member(18).exit(TIMEOUT).await.code(), Some(78));
     cluster.member(18).logged("a cluster has at most 16 replicas").await;
     let add_learner = async || {
         let peer_ur_ls = vec![format!("http://{}", address())];
@@ -157,7 +157,7 @@ async fn cut_off_replica_tells_its_lag_and_can_continue_alone() {
     cluster.remove(1, 2).await;
     std::fs::remove_dir_all(&cluster.member(1).data_dir).expect("removed");
     cluster.restart(1);
-    assert_eq!(cluster.member(1).exit(harness::PATIENCE).await.code(), Some(78));
+    assert_eq!(cluster.member(1).exit(harness::TIMEOUT).await.code(), Some(78));
     cluster.member(1).logged("RAFT_NODE_ID=4").await;
 }
 

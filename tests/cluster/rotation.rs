@@ -10,7 +10,7 @@ use harness::steps::tls::{run, started};
 use harness::steps::users::{PUT, call, done, login, with_users};
 use harness::steps::watches;
 use harness::tls::Files;
-use harness::{Cluster, Options, PATIENCE, eventually};
+use harness::{Cluster, Options, TIMEOUT, eventually};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::auth_client::AuthClient;
 use raft_node::proto::raft::tunnel_client::TunnelClient;
@@ -190,7 +190,7 @@ async fn replica_without_a_voter_sends_clients_on_and_says_why() {
             .header("user-agent", "grpc-java-netty/1.70.0");
         let (response, mut body) = requests.send_request(request.body(()).unwrap(), false)?;
         body.send_data(Bytes::from_static(&[0; 5]), true)?;
-        tokio::time::timeout(PATIENCE, response).await.expect("an answer")
+        tokio::time::timeout(TIMEOUT, response).await.expect("an answer")
     };
     send("/grpc.health.v1.Health/Check").await.expect("a probe is answered");
     let error = send("/etcdserverpb.KV/Put").await.expect_err("the stream was not processed");

@@ -4,7 +4,7 @@
 use futures_util::future::join_all;
 use harness::http::Exchange;
 use harness::steps::users::{PUT, done, login, refused, with_users};
-use harness::{Cluster, Options, PATIENCE};
+use harness::{Cluster, Options, TIMEOUT};
 use raft_node::proto::etcdserverpb::AuthenticateRequest;
 use raft_node::proto::etcdserverpb::auth_client::AuthClient;
 
@@ -81,7 +81,7 @@ async fn queued_logins_retain_no_long_name_or_password() {
         tokio::spawn(async move { waiting.authenticate(login).await });
         let login =
             auth.authenticate(AuthenticateRequest { name: long.clone(), password: String::new() });
-        let refused = tokio::time::timeout(PATIENCE, login).await.expect("it does not wait");
+        let refused = tokio::time::timeout(TIMEOUT, login).await.expect("it does not wait");
         assert_eq!(refused.expect_err("unknown").code(), tonic::Code::InvalidArgument);
     }
     let grown = cluster.member(1).memory_bytes().saturating_sub(before);

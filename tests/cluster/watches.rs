@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use harness::steps::watches::{PATIENCE, end, everything, open};
+use harness::steps::watches::{TIMEOUT, end, everything, open};
 use harness::{Cluster, Options};
 use raft_node::proto::etcdserverpb as pb;
 use tonic::{Code, Streaming};
@@ -60,7 +60,7 @@ async fn watch_from_compacted_revision_gets_deletion_after_crash() {
         };
         let second = async |mut stream: Streaming<pb::WatchResponse>| {
             let answers = async { [stream.message().await, stream.message().await] };
-            let [created, next] = tokio::time::timeout(PATIENCE, answers).await.expect("in time");
+            let [created, next] = tokio::time::timeout(TIMEOUT, answers).await.expect("in time");
             assert!(created.expect("served").expect("told").created);
             next.expect("served").expect("told")
         };

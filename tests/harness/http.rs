@@ -22,9 +22,9 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::PATIENCE;
+use super::TIMEOUT;
 
-/// Shorter than [`PATIENCE`], so that a test that polls can try again.
+/// Shorter than [`TIMEOUT`], so that a test that polls can try again.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Body = BoxBody<Bytes, Infallible>;
@@ -219,7 +219,7 @@ impl Exchange {
     /// Reads the response to its end.
     pub async fn whole(&mut self) -> Answer {
         self.response().await;
-        let rest = timeout(PATIENCE, Answer::read(self.response.take().expect("it has come")));
+        let rest = timeout(TIMEOUT, Answer::read(self.response.take().expect("it has come")));
         let mut answer = rest.await.expect("the body in time").expect("the whole body");
         answer.body.insert_str(0, &String::from_utf8_lossy(&self.received));
         answer
@@ -227,7 +227,7 @@ impl Exchange {
 
     async fn response(&mut self) -> &mut Response<Incoming> {
         if let Some(pending) = self.pending.take() {
-            let response = timeout(PATIENCE, pending).await.expect("a response in time");
+            let response = timeout(TIMEOUT, pending).await.expect("a response in time");
             self.response = Some(response.expect("a response"));
         }
         self.response.as_mut().expect("the response is not read to its end twice")
@@ -235,7 +235,7 @@ impl Exchange {
 
     /// Reads the next frame of the body. False at its end.
     async fn read(&mut self) -> bool {
-        let Ok(frame) = timeout(PATIENCE, self.response().await.body_mut().frame()).await else {
+        let Ok(frame) = timeout(TIMEOUT, self.response().await.body_mut().frame()).await else {
             panic!("no more came after {}", self.received.escape_ascii());
         };
         let Some(frame) = frame else { return false };

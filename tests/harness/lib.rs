@@ -52,7 +52,7 @@ pub use ports::free_port;
 pub use stalls::despite_stalls;
 
 /// The timeout for conditions that should hold almost at once.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The polling interval for conditions.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
@@ -60,7 +60,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 /// Polls `look` until it succeeds, and returns its value. The error of `look` describes what it saw
 /// instead, for the failure message.
 pub async fn eventually<T>(what: &str, look: impl AsyncFnMut() -> Result<T, String>) -> T {
-    within(PATIENCE, what, look).await
+    within(TIMEOUT, what, look).await
 }
 
 /// [`eventually`], with another limit.

@@ -6,7 +6,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::TcpStream;
 
 /// For a member that is slow to accept.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Raises this process's limit of open files to the hard limit.
 pub fn take_descriptors() {
@@ -18,7 +18,7 @@ pub fn take_descriptors() {
 pub async fn connections(addr: &str, count: usize) -> Vec<TcpStream> {
     let mut held = Vec::new();
     for _ in 0..count {
-        let dial = tokio::time::timeout(PATIENCE, TcpStream::connect(addr));
+        let dial = tokio::time::timeout(TIMEOUT, TcpStream::connect(addr));
         held.push(dial.await.expect("connect in time").expect("connect"));
     }
     held

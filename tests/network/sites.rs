@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use harness::steps::watches;
-use harness::{Client, Cluster, Load, PATIENCE, despite_stalls, eventually};
+use harness::{Client, Cluster, Load, TIMEOUT, despite_stalls, eventually};
 use raft_node::proto::mvccpb::KeyValue;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -125,6 +125,6 @@ pub async fn watch_misses_nothing() {
     let history = collect(cluster.client(1)).await.await.expect("no panic");
     assert!(history.len() > 100, "{} events", history.len());
     for watcher in watchers {
-        assert_eq!(timeout(PATIENCE, watcher).await.expect("in time").expect("no panic"), history);
+        assert_eq!(timeout(TIMEOUT, watcher).await.expect("in time").expect("no panic"), history);
     }
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use harness::steps::leases::{grant, keep_alive, leases, put_under, time_left};
-use harness::{Client, Cluster, Options, PATIENCE, despite_stalls};
+use harness::{Client, Cluster, Options, TIMEOUT, despite_stalls};
 use raft_node::proto::etcdserverpb as pb;
 
 /// Renews a lease; `last` is the start of the last answered keep-alive. Returns an error if the
@@ -54,7 +54,7 @@ async fn outlive_the_leader() -> Result<(), String> {
     assert!(left.ttl > 3000, "{left:?}");
 
     // No more keep-alives from here on.
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     while asked_at.sure_value("short").await.is_some() {
         assert!(Instant::now() < until, "a lease that is let go ends");
         tokio::time::sleep(Duration::from_millis(100)).await;

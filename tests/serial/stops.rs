@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use harness::steps::logs::{lines, logged};
-use harness::{Cluster, Load, Options, PATIENCE, despite_stalls, http, in_time};
+use harness::{Cluster, Load, Options, TIMEOUT, despite_stalls, http, in_time};
 
 /// A hand-over takes milliseconds; without one, an election timeout would pass. The limit has a
 /// margin for busy machines.
@@ -82,7 +82,7 @@ pub async fn member_without_quorum_stops_within_grace_period() {
         let client = cluster.client(lead).clone();
         let write = tokio::spawn(async move { client.put("k", "v").await });
         let addr = cluster.member(lead).client_addr.clone();
-        in_time(PATIENCE, "the write to be pending", async || {
+        in_time(TIMEOUT, "the write to be pending", async || {
             let pending = http::gauge(&addr, "etcd_server_proposals_pending").await;
             (pending > 0).then_some(()).ok_or_else(String::new)
         })

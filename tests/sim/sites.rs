@@ -52,7 +52,7 @@ impl Sites {
 }
 
 /// What the task for priorities keeps in one process.
-pub struct Seat {
+pub struct PriorityState {
     preference: Preference,
     looked_us: u64,
     transfers: u64,
@@ -61,7 +61,7 @@ pub struct Seat {
     retry: (u64, u32),
 }
 
-impl Default for Seat {
+impl Default for PriorityState {
     fn default() -> Self {
         let preference = Preference::new(Duration::ZERO, 0);
         Self { preference, looked_us: 0, transfers: 0, was_outranked: false, retry: (0, 0) }
@@ -72,16 +72,17 @@ impl Simulator {
     /// Asks the leader `at` for a transfer.
     pub fn transfer(&mut self, at: usize, to: Option<NodeId>, is_outranked: bool) {
         if to != Some(Self::id(at)) {
-            let seat = &mut self.process(at).seat;
-            (seat.transfers, seat.was_outranked) = (seat.transfers + 1, is_outranked);
+            let priority_state = &mut self.process(at).priority_state;
+            (priority_state.transfers, priority_state.was_outranked) =
+                (priority_state.transfers + 1, is_outranked);
         }
         let call_id = self.open(at, What::Transfer);
         self.give(at, Event::Transfer { to, reply: call_id });
     }
 
     pub fn transfer_failed(&mut self, at: usize) {
-        let seat = &mut self.process(at).seat;
-        seat.transfers = seat.transfers.saturating_sub(1);
+        let priority_state = &mut self.process(at).priority_state;
+        priority_state.transfers = priority_state.transfers.saturating_sub(1);
     }
 
     /// One look of the task for priorities at the member `at`, which runs.
@@ -92,22 +93,24 @@ impl Simulator {
         }
         let is_ready = self.voter(at).is_some_and(|voter| voter.is_ready);
         let process = self.process(at);
-        let (seen, seat) = (process.engine.seen(), &mut process.seat);
+        let (seen, priority_state) = (process.engine.seen(), &mut process.priority_state);
         let leads = seen.role == Role::Leader;
         if priority.hands_over() {
-            return self.hand_over(at, leads);
+            return self.transfer_leadership(at, leads);
         }
-        let is_due = seat.preference.observe(Observation {
-            elapsed: Duration::from_micros(now_us - std::mem::replace(&mut seat.looked_us, now_us)),
+        let is_due = priority_state.preference.observe(Observation {
+            elapsed: Duration::from_micros(
+                now_us - std::mem::replace(&mut priority_state.looked_us, now_us),
+            ),
             term: seen.term,
             leads,
             is_ready,
-            transfers: seat.transfers,
-            was_outranked: seat.was_outranked,
+            transfers: priority_state.transfers,
+            was_outranked: priority_state.was_outranked,
         });
         let Some(leader) = seen.leader.filter(|_| is_due) else { return };
         if !priority::may_ask(Self::id(at), priority, leader, &self.poll(at)) {
-            return self.process(at).seat.preference.defer();
+            return self.process(at).priority_state.preference.defer();
         }
         let theirs = self.plan.sites.priority(Self::place(leader));
         assert!(theirs < priority, "member {at} with {priority:?} deposes one with {theirs:?}");
@@ -115,15 +118,15 @@ impl Simulator {
         self.transfer(Self::place(leader), Some(Self::id(at)), true);
     }
 
-    fn hand_over(&mut self, at: usize, leads: bool) {
-        let (due_us, tries) = self.process(at).seat.retry;
+    fn transfer_leadership(&mut self, at: usize, leads: bool) {
+        let (due_us, tries) = self.process(at).priority_state.retry;
         if !leads {
-            self.process(at).seat.retry = (0, 0);
+            self.process(at).priority_state.retry = (0, 0);
         } else if self.now_us >= due_us
             && let Some(to) = priority::successor(&self.poll(at))
         {
             let pause_us = 2 * self.plan.election_us() + (RETRY_US << tries.min(4));
-            self.process(at).seat.retry = (self.now_us + pause_us, tries + 1);
+            self.process(at).priority_state.retry = (self.now_us + pause_us, tries + 1);
             self.stats.priority_transfers += 1;
             self.transfer(at, Some(to), false);
         }
@@ -146,7 +149,7 @@ impl Simulator {
     fn voter(&self, at: usize) -> Option<Voter> {
         let member = &self.members[at];
         let process = member.process.as_ref().filter(|_| member.paused_until_us.is_none())?;
-        let (engine, preference) = (&process.engine, &process.seat.preference);
+        let (engine, preference) = (&process.engine, &process.priority_state.preference);
         let is_ready = engine.seen().leader.is_some()
             && engine.caught_up()
             && !(engine.lacks_data() || engine.stopping() || engine.disk_stalled())

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use harness::{Client, Cluster, Load, Options, PATIENCE, eventually, within};
+use harness::{Client, Cluster, Load, Options, TIMEOUT, eventually, within};
 
 /// Without a leader, a request waits a moment for one and is then refused.
 const REFUSED_WITHIN: Duration = Duration::from_secs(5);
@@ -77,7 +77,7 @@ async fn minority_refuses_writes_and_linearizable_reads() {
 
 /// Waits until a leader without a quorum reports that it has stepped down.
 async fn steps_down(leader: &Client) {
-    within(PATIENCE, "the leader to see that it leads nobody", async || {
+    within(TIMEOUT, "the leader to see that it leads nobody", async || {
         let status = leader.status().await.map_err(|status| status.to_string())?;
         if leader.serves("leader").await || leader.serves("ready").await || status.leader != 0 {
             return Err(format!("it takes {} for the leader", status.leader));

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use harness::{Cluster, Options, PATIENCE};
+use harness::{Cluster, Options, TIMEOUT};
 use tokio_stream::StreamExt;
 use tonic::transport::Channel;
 use tonic::{Code, Streaming};
@@ -38,7 +38,7 @@ async fn health_is_answered_on_both_ports() {
 
 /// The next status of a health watch.
 async fn next(watch: &mut Streaming<HealthCheckResponse>) -> Option<ServingStatus> {
-    let verdict = tokio::time::timeout(PATIENCE, watch.next()).await.expect("a verdict in time");
+    let verdict = tokio::time::timeout(TIMEOUT, watch.next()).await.expect("a verdict in time");
     verdict.and_then(Result::ok).map(|verdict| verdict.status())
 }
 

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use harness::steps::leases::{grant, put_under, time_left};
 use harness::steps::users::{PUT, call, done, login, with_users};
-use harness::{Cluster, Options, PATIENCE, eventually};
+use harness::{Cluster, Options, TIMEOUT, eventually};
 
 /// An expiry that finds no quorum is retried: no key outlives its lease permanently.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -23,7 +23,7 @@ async fn expired_lease_is_revoked_once_quorum_returns() {
     for id in &others {
         cluster.member(*id).thaw();
     }
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     while client.sure_value("leased").await.is_some() {
         assert!(Instant::now() < until, "the key outlives its lease");
         tokio::time::sleep(Duration::from_millis(100)).await;

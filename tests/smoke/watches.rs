@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use harness::steps::watches::{PATIENCE, everything, open};
+use harness::steps::watches::{TIMEOUT, everything, open};
 use harness::{Client, Cluster, Load, Options};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -92,7 +92,7 @@ async fn watchers_get_every_event_once_in_order_across_failover() {
     said.send_replace(Some(response.kvs[0].mod_revision));
     let mut all = Vec::new();
     for watcher in watchers {
-        let told = tokio::time::timeout(PATIENCE, watcher).await.expect("they are told in time");
+        let told = tokio::time::timeout(TIMEOUT, watcher).await.expect("they are told in time");
         all.push(told.expect("no watcher was told anything twice, or nothing"));
     }
     let upto = response.kvs[0].mod_revision;

@@ -12,14 +12,14 @@ const CLIENT_CLOSED_REQUEST: u16 = 499;
 
 /// The JSON object for an error.
 #[derive(Serialize)]
-struct Failure<'s> {
+struct ErrorBody<'s> {
     code: i32,
     message: &'s str,
 }
 
 /// The body of the response for `status`.
 pub(super) fn body(status: &Status) -> Vec<u8> {
-    let failure = Failure { code: status.code() as i32, message: status.message() };
+    let failure = ErrorBody { code: status.code() as i32, message: status.message() };
     serde_json::to_vec(&failure).expect("a number and a text")
 }
 

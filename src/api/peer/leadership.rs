@@ -53,7 +53,10 @@ impl Leadership for LeadershipService {
         confirmed.map_err(|why| {
             Status::permission_denied(format!("node {from} is not confirmed as {role}: {why}"))
         })?;
-        self.handle.hand_over(Some(target), chosen.is_none()).await.map_err(to_status)?;
+        self.handle
+            .request_leadership_transfer(Some(target), chosen.is_none())
+            .await
+            .map_err(to_status)?;
         Ok(Response::new(wire::TransferReply {}))
     }
 }

@@ -1,6 +1,7 @@
 //! The gRPC services of the peer port, except Raft itself, which `transport` serves.
 
 pub(crate) mod diagnostics;
+pub(crate) mod empty_pod;
 pub(crate) mod import;
 pub(crate) mod leader;
 pub(crate) mod leadership;
@@ -8,4 +9,3 @@ pub(crate) mod limits;
 pub(crate) mod membership;
 pub(crate) mod registration;
 pub(crate) mod survey;
-pub(crate) mod vacancy;

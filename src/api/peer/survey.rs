@@ -161,7 +161,7 @@ fn encode(
     let member = |(id, address): (NodeId, String)| wire::Address { id: id.get(), address };
     let mut details = wire::ReportDetails {
         targets: report.targets.into_iter().map(NodeId::get).collect(),
-        founder: report.is_founder,
+        founder: report.is_initial_member,
         forced_at: forces.last().map(|force| encode_entry(force.first)),
         has_leader: report.has_leader == Some(true),
         starting: report.is_starting,
@@ -190,7 +190,7 @@ fn encode(
         left: forces.iter().map(|force| force.left).collect(),
         directory: report.directory.0,
         process: report.process,
-        origin_ms: report.founded_ms,
+        origin_ms: report.origin_ms,
         superseded_by: report.superseded_by,
         rolled_back: report.is_rolled_back,
         unused: report.is_unused,
@@ -238,7 +238,7 @@ fn decode(report: wire::DirectoryReport, metadata: &MetadataMap) -> Result<Repor
         cluster_id: report.cluster,
         targets: ids(details.targets),
         family: report.family,
-        is_founder: details.founder,
+        is_initial_member: details.founder,
         ancestry: decode_ancestry(&ancestry),
         names_backup: ancestry.names_backup,
         revision: ancestry.revision,
@@ -249,7 +249,7 @@ fn decode(report: wire::DirectoryReport, metadata: &MetadataMap) -> Result<Repor
         members: members.take(ADDRESSES_MAX).collect(),
         directory: DirectoryId(report.directory),
         process: report.process,
-        founded_ms: report.origin_ms,
+        origin_ms: report.origin_ms,
         superseded_by: report.superseded_by,
         is_rolled_back: report.rolled_back,
         is_unused: report.unused,
@@ -281,7 +281,7 @@ mod tests {
             cluster_id: 7,
             targets: [three].into(),
             family: Some(8),
-            is_founder: false,
+            is_initial_member: false,
             ancestry: Ancestry {
                 restore: Some(RestorePoint { hash: 21, revision: 22 }),
                 forces: vec![
@@ -298,7 +298,7 @@ mod tests {
             members: [(two, "node2:5001".to_owned())].into(),
             directory: DirectoryId(10),
             process: 11,
-            founded_ms: 12,
+            origin_ms: 12,
             superseded_by: Some(0),
             is_rolled_back: true,
             is_unused: true,
@@ -326,7 +326,10 @@ mod tests {
     fn report_of_earlier_release_has_no_details() {
         let sent = encode(report(), Direction::Request, &mut MetadataMap::new());
         let read = decode(sent, &MetadataMap::new()).expect("valid");
-        assert_eq!((read.has_leader, read.is_founder, read.is_starting), (None, true, false));
+        assert_eq!(
+            (read.has_leader, read.is_initial_member, read.is_starting),
+            (None, true, false)
+        );
         assert!(read.targets.is_empty() && read.members.is_empty());
     }
 

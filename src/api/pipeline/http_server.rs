@@ -181,7 +181,7 @@ mod tests {
     use crate::node::Handle;
     use crate::telemetry::metrics::{Constants, Metrics, PortMetrics};
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     /// A service with one page, which waits twice at `barrier` before it responds.
     fn service(barrier: Arc<Barrier>) -> ClientService {
@@ -230,7 +230,7 @@ mod tests {
                 assert!(response.ends_with("done"), "{response}");
             };
             let both = async { tokio::join!(serving, asking) };
-            tokio::time::timeout(PATIENCE, both).await.expect("both end");
+            tokio::time::timeout(TIMEOUT, both).await.expect("both end");
         });
     }
 }

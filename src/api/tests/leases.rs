@@ -16,7 +16,7 @@ use crate::telemetry::metrics::Format;
 use super::auth::{enable, login, with_users};
 use super::{TestServer, assert_refused, member, put};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn grant(node: &TestServer, id: i64) {
     let mut leases = LeaseClient::new(node.client.clone());
@@ -61,7 +61,7 @@ async fn keep_alives_that_require_a_leader_end_without_one() {
     let mut patient = keep_alive(&node, &[], None).await;
     let mut led = keep_alive(&node, &[], Some(("hasleader", "true"))).await;
     node.status.send_modify(|status| Arc::make_mut(status).leader = None);
-    let end = tokio::time::timeout(PATIENCE, led.message()).await.expect("it ends");
+    let end = tokio::time::timeout(TIMEOUT, led.message()).await.expect("it ends");
     assert_refused(end, Code::Unavailable, "etcdserver: no leader");
     assert!(patient.message().now_or_never().is_none(), "this client does not require one");
 }
@@ -80,7 +80,7 @@ async fn a_keep_alive_shows_the_revision_at_which_it_arrived() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, arrives).await.expect("it arrives");
+    tokio::time::timeout(TIMEOUT, arrives).await.expect("it arrives");
     let written = KvClient::new(node.client.clone()).put(put("k", "v")).await.expect("done");
     assert_eq!(written.into_inner().header.expect("present").revision, 2);
     node.status.send_modify(|status| Arc::make_mut(status).leader = NodeId::new(1));

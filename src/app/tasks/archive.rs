@@ -44,7 +44,7 @@ pub(crate) struct Prepared {
 }
 
 /// The parts of a running member that the uploader reads.
-pub(crate) struct Source {
+pub(crate) struct ArchivedMember {
     pub(crate) handle: Handle,
     pub(crate) machine: Arc<RwLock<Machine>>,
     pub(crate) disk: RealDisk,
@@ -81,7 +81,7 @@ impl Prepared {
     pub(crate) fn start(
         self,
         feed: Arc<Feed>,
-        source: Source,
+        source: ArchivedMember,
         metrics: &Metrics,
     ) -> Result<Running, StartError> {
         let Archiving { interval, retention, verify_interval, .. } = self.archiving;
@@ -186,7 +186,7 @@ impl Running {
     }
 }
 
-impl archive::Member for Source {
+impl archive::Member for ArchivedMember {
     async fn leadership_change(&self, known: Option<u64>) -> Option<u64> {
         let term = |status: &Status| {
             let leads = status.role == Role::Leader && status.applied_at_start;

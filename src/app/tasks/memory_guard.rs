@@ -55,7 +55,7 @@ fn pause(ms: u64) -> Duration {
 
 /// The memory of the process. If the system does not say, the store's own estimate counts.
 fn in_use_bytes(resident: &io::Result<u64>, sizes: &Sizes) -> u64 {
-    *resident.as_ref().unwrap_or(&(IDLE_BYTES + sizes.used + sizes.held + sizes.surcharge))
+    *resident.as_ref().unwrap_or(&(IDLE_BYTES + sizes.used + sizes.held + sizes.extra_memory))
 }
 
 /// Watches the memory while a start reads the data directory, until the result is dropped. The
@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn unreadable_memory_use_counts_as_the_estimate_of_the_store() {
-        let sizes = Sizes { used: 100, held: 20, surcharge: 3, ..Sizes::default() };
+        let sizes = Sizes { used: 100, held: 20, extra_memory: 3, ..Sizes::default() };
         assert_eq!(in_use_bytes(&Ok(7), &sizes), 7);
         assert_eq!(in_use_bytes(&Err(io::ErrorKind::NotFound.into()), &sizes), IDLE_BYTES + 123);
     }

@@ -12,8 +12,8 @@ use crate::net::tls::PeerIdentity;
 use crate::node::Handle;
 use crate::os::threads::off_loop;
 use crate::start::file_system::RealFileSystem;
+use crate::start::import::rollback::{self, Record};
 use crate::start::import::stale::EtcdFiles;
-use crate::start::import::way_back::{self, Record};
 use crate::start::{Identity, json_file};
 
 /// Changes of users, leases and members make no revision.
@@ -38,7 +38,7 @@ pub(crate) fn start(runtime: &Runtime, config: &NodeConfig, identity: &Identity,
 /// Replaces any earlier record, which may name other settings.
 fn record_settings(config: &NodeConfig) {
     let [record, outdated] =
-        [way_back::FILE, way_back::WAL_FLAG].map(|name| config.data_dir.join(name));
+        [rollback::FILE, rollback::WAL_FLAG].map(|name| config.data_dir.join(name));
     match json_file::write(&RealFileSystem, &record, &Record::of(config)) {
         Ok(()) => drop(fs::remove_file(outdated)),
         Err(error) => {

@@ -16,8 +16,8 @@ use tracing::{error, warn};
 use crate::api::peer::survey::{self, Answer, Call, SurveyService};
 use crate::config::NodeConfig;
 use crate::node::survey::{
-    Due, Finding, Lineage, Local, Participation, Report, SURVEY_RETRY_MS, Settings, Source, Stall,
-    Survey, Verdict,
+    Due, Finding, Lineage, Local, Participation, Report, ReportSource, SURVEY_RETRY_MS, Settings,
+    Stall, Survey, Verdict,
 };
 use crate::node::{Event, Handle, NoStore, ReplyChannels, ViewReply};
 use crate::os::sync::MutexExt;
@@ -175,7 +175,7 @@ async fn run(
             }
             Some(exchanged) = task.exchanges.next() => task.on_exchanged(exchanged).await?,
             Some((theirs, reply)) = calls.recv() => {
-                let local = task.on_report(Source::Called, &theirs).await?;
+                let local = task.on_report(ReportSource::Called, &theirs).await?;
                 drop(reply.send(task.survey.report(&local)));
                 local
             }
@@ -230,7 +230,7 @@ impl Task {
     async fn on_exchanged(&mut self, (address, theirs): Exchanged) -> Option<Local> {
         match theirs {
             Answer::Report(theirs) => {
-                return self.on_report(Source::Asked(&address), &theirs).await;
+                return self.on_report(ReportSource::Asked(&address), &theirs).await;
             }
             Answer::Unsupported => self.survey.on_unsupported(&address),
             Answer::Silence => {
@@ -241,7 +241,7 @@ impl Task {
         self.local(LATEST).await
     }
 
-    async fn on_report(&mut self, from: Source<'_>, theirs: &Report) -> Option<Local> {
+    async fn on_report(&mut self, from: ReportSource<'_>, theirs: &Report) -> Option<Local> {
         let local = self.local(theirs.probe.map_or(LATEST, |probe| probe.id.index)).await?;
         let finding = self.survey.on_report(&local, from, theirs);
         self.record_fence(finding, theirs);
@@ -365,7 +365,7 @@ impl Task {
             }
             return;
         };
-        let is_empty = matches!(stall, Stall::Founders(_) | Stall::NoData);
+        let is_empty = matches!(stall, Stall::InitialMembers(_) | Stall::NoData);
         let (since, reported) = self.stalled.get_or_insert((Instant::now(), None));
         let is_lasting = since.elapsed() > if is_empty { EMPTY_NOTICE } else { LEADERLESS_NOTICE };
         if is_lasting && reported.replace(stall.clone()).as_ref() != Some(&stall) {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::archive::bucket::Bucket;
 use crate::archive::catalog::{Base, Catalog};
-use crate::archive::error::Failure;
+use crate::archive::error::RestoreFailure;
 use crate::archive::format::name::Label;
 use crate::archive::objects::Archive;
 use crate::archive::time::Moment;
@@ -105,7 +105,7 @@ pub async fn changes<B: Bucket>(
     limits: Limits,
     progress: &mut dyn FnMut(u64, u64),
     visit: &mut dyn FnMut(&Change<'_>),
-) -> Result<(Vec<(Moment, Moment)>, Option<Restored>), Failure> {
+) -> Result<(Vec<(Moment, Moment)>, Option<Restored>), RestoreFailure> {
     let (after, last) = window.indexes(catalog);
     let observe = &mut |applied: Applied<'_>| {
         let change = describe(applied);

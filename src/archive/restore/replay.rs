@@ -9,7 +9,7 @@ use futures_util::{StreamExt, stream};
 use crate::archive::base::{self, Snapshot};
 use crate::archive::bucket::Bucket;
 use crate::archive::catalog::{Base, Catalog, size_bytes};
-use crate::archive::error::{Error, Failure};
+use crate::archive::error::{Error, RestoreFailure};
 use crate::archive::format::name::{Kind, Name};
 use crate::archive::format::segment::{ArchivedEntry, Link, Point, Segment};
 use crate::archive::objects::Archive;
@@ -92,7 +92,7 @@ pub async fn restore<B: Bucket>(
     target: Target,
     limits: Limits,
     progress: &mut dyn FnMut(u64, u64),
-) -> Result<Restored, Failure> {
+) -> Result<Restored, RestoreFailure> {
     let ranges = catalog.ranges();
     if ranges.is_empty() {
         return Err(Error::NoBase(catalog.history.to_string()).into());
@@ -142,7 +142,7 @@ impl<B: Bucket> Replay<'_, B> {
         &mut self,
         bases: &[&Base],
         after: Option<Moment>,
-    ) -> Result<Restored, Failure> {
+    ) -> Result<Restored, RestoreFailure> {
         let mut warnings = Vec::new();
         for base in bases.iter().rev() {
             match self.load(base).await {
@@ -158,7 +158,7 @@ impl<B: Bucket> Replay<'_, B> {
             }
         }
         let error = warnings.into_iter().next().unwrap_or(Error::Empty);
-        Err(Failure { error, before: None, after })
+        Err(RestoreFailure { error, before: None, after })
     }
 
     async fn load(&mut self, base: &Base) -> Result<Machine, Error> {
@@ -188,7 +188,7 @@ impl<B: Bucket> Replay<'_, B> {
         base: &Base,
         mut state: Restored,
         after: Option<Moment>,
-    ) -> Result<Restored, Failure> {
+    ) -> Result<Restored, RestoreFailure> {
         let Err(error) = self.apply_chain(base, &mut state).await else { return Ok(state) };
         // The failure offers the nearest point that restores. After a mismatch only the base is
         // certain, because the replay may have gone wrong at any entry since.
@@ -198,7 +198,7 @@ impl<B: Bucket> Replay<'_, B> {
             _ => Moment { revision: state.end.revision, time_ms: state.time_ms },
         };
         let after = after.filter(|_| !matches!(error, Error::InexactTime(..)));
-        Err(Failure { error, before: Some(before), after })
+        Err(RestoreFailure { error, before: Some(before), after })
     }
 
     /// Invariant: `link` identifies the last entry applied, and a segment is applied only if it has

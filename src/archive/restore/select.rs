@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::archive::catalog::{Catalog, Range};
-use crate::archive::error::{Error, Failure};
+use crate::archive::error::{Error, RestoreFailure};
 use crate::archive::format::name::{History, Name};
 use crate::kv::is_ahead_of_clock;
 
@@ -64,7 +64,7 @@ pub fn select<'a>(
     catalogs: &'a [Catalog],
     target: Target,
     named: Option<&str>,
-) -> Result<&'a Catalog, Failure> {
+) -> Result<&'a Catalog, RestoreFailure> {
     let mut all: Vec<Span<'_>> = catalogs.iter().filter_map(Span::of).collect();
     // A leader that is deposed during its first upload leaves a history without data, and the next
     // leader takes the same number.

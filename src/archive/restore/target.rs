@@ -6,7 +6,7 @@ use std::fmt;
 use chrono::{DateTime, TimeZone};
 
 use crate::archive::catalog::Range;
-use crate::archive::error::{Error, Failure};
+use crate::archive::error::{Error, RestoreFailure};
 use crate::archive::format::name::Label;
 use crate::archive::time::{self, Assumption, Moment, Span, Utc};
 
@@ -85,7 +85,7 @@ impl Target {
     }
 
     /// The failure for a target that none of `ranges` contains.
-    pub(super) fn outside(self, ranges: &[Range]) -> Failure {
+    pub(super) fn outside(self, ranges: &[Range]) -> RestoreFailure {
         if ranges.is_empty() {
             return Error::Empty.into();
         }
@@ -94,7 +94,7 @@ impl Target {
             Self::Latest | Self::Time(_) => moment.time_ms,
         };
         let ends = ranges.iter().flat_map(|range| [range.from, range.to]);
-        Failure {
+        RestoreFailure {
             error: Error::Outside(self.to_string()),
             before: ends.clone().filter(|end| self.compare(*end).is_gt()).max_by_key(position),
             after: ends.filter(|end| self.compare(*end).is_lt()).min_by_key(position),

@@ -3,15 +3,15 @@
 //!
 //! A leader finds where to continue ([`resume`]), and then uploads segments ([`ship`]) while it
 //! writes bases ([`bases`]), verifies and deletes ([`upkeep`]), and looks for other clusters
-//! ([`neighbours`]). A follower only lists the archive ([`observe`]), so that every member can say
+//! ([`other_writers`]). A follower only lists the archive ([`observe`]), so that every member can say
 //! what is restorable.
 //!
 //! A listing costs as much as an upload. So the regular listings begin at the newest base or
 //! later, and the time between two listings of a whole history grows with the retention.
 
 mod bases;
-mod neighbours;
 mod observe;
+mod other_writers;
 mod resume;
 mod ship;
 mod spool;
@@ -210,7 +210,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
                 biased;
                 () = self.ship_until_taken_over() => may_continue = false,
                 never = self.keep_up(tip.history) => match never {},
-                never = self.watch_neighbours(tip.history) => match never {},
+                never = self.watch_other_writers(tip.history) => match never {},
             }
         }
     }

@@ -27,7 +27,7 @@ pub(super) enum Job {
     Keys,
     Upkeep,
     /// The search for other clusters.
-    Neighbours,
+    OtherWriters,
 }
 
 /// A successful verification.

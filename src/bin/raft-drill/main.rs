@@ -26,7 +26,7 @@ use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use drills::{failover, game_day, probe};
 use raft_node::cli::client::{Connection, TlsFlags, parse_endpoints, variable};
 use shared::cluster::member::Member;
-use shared::verdict::Failure;
+use shared::verdict::RunError;
 use shared::{grpc, output};
 use std::process::ExitCode;
 
@@ -139,26 +139,26 @@ fn main() -> ExitCode {
         return ExitCode::from(USAGE);
     }
     let outcome = match command {
-        Command::Put(args) => client::put(args).map_err(Failure::from),
-        Command::Get(args) => client::get(args).map_err(Failure::from),
-        Command::Leader(args) => client::leader(&args).map_err(Failure::from),
-        Command::Load(args) => load::run(&args).map_err(Failure::from),
+        Command::Put(args) => client::put(args).map_err(RunError::from),
+        Command::Get(args) => client::get(args).map_err(RunError::from),
+        Command::Leader(args) => client::leader(&args).map_err(RunError::from),
+        Command::Load(args) => load::run(&args).map_err(RunError::from),
         Command::Probe(args) => probe::run(&args),
         Command::Drill(args) => failover::run(&args),
         Command::GameDay(args) => game_day::run(&args),
         Command::Lab(args) => return lab::main(*args),
-        Command::Member(member) => member.exec().map_err(Failure::from),
-        Command::Fill(args) => bulk::run_fill(&args).map_err(Failure::from),
-        Command::Hash(args) => bulk::run_hash(&args).map_err(Failure::from),
-        Command::Watch(args) => watch::run(&args).map_err(Failure::from),
-        Command::Watchers(args) => watchers::run(&args).map_err(Failure::from),
-        Command::Echo(args) => echo::run(&args).map_err(Failure::from),
-        Command::Lease(args) => leases::run(&args).map_err(Failure::from),
+        Command::Member(member) => member.exec().map_err(RunError::from),
+        Command::Fill(args) => bulk::run_fill(&args).map_err(RunError::from),
+        Command::Hash(args) => bulk::run_hash(&args).map_err(RunError::from),
+        Command::Watch(args) => watch::run(&args).map_err(RunError::from),
+        Command::Watchers(args) => watchers::run(&args).map_err(RunError::from),
+        Command::Echo(args) => echo::run(&args).map_err(RunError::from),
+        Command::Lease(args) => leases::run(&args).map_err(RunError::from),
         Command::Idle(args) => {
             idle::run(&args);
             Ok(())
         }
-        Command::Summary(args) => summary::run(&args).map_err(Failure::from),
+        Command::Summary(args) => summary::run(&args).map_err(RunError::from),
         Command::Completions { shell } => {
             output::line(&raft_node::cli::completions(shell, Cli::command()));
             Ok(())

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bytesize::ByteSize;
 
 use crate::archive::{
-    self, Archive, Catalog, Error, Failure, Limits, ObjectStorage, Restored, Target, Usage,
+    self, Archive, Catalog, Error, Limits, ObjectStorage, RestoreFailure, Restored, Target, Usage,
 };
 use crate::config::{ArchiveUrl, NodeConfig};
 use crate::output::exit;
@@ -49,7 +49,7 @@ impl<'a> Listed<'a> {
         &self,
         target: Target,
         history: Option<&str>,
-    ) -> Result<(&Catalog, Restored), Failure> {
+    ) -> Result<(&Catalog, Restored), RestoreFailure> {
         let catalog = archive::select(&self.catalogs, target, history)?;
         remark(&format!("replaying {} up to {target}", self.describe(catalog)));
         let (read, mut shown) = (Cell::new(0), Instant::now());
@@ -73,7 +73,7 @@ impl<'a> Listed<'a> {
 
     /// Lists the archive again.
     pub(super) async fn refresh(&mut self) -> Result<(), Refusal> {
-        self.catalogs = self.archive.catalogs().await.map_err(Failure::from)?;
+        self.catalogs = self.archive.catalogs().await.map_err(RestoreFailure::from)?;
         Ok(())
     }
 

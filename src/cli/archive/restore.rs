@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use bytesize::ByteSize;
 
-use crate::archive::{self, BackupFile, Error, Failure, Moment, Restored, Target, Utc};
+use crate::archive::{self, BackupFile, Error, Moment, RestoreFailure, Restored, Target, Utc};
 use crate::output::exit;
 
 use super::listed::Listed;
@@ -41,7 +41,7 @@ pub(super) fn list(listed: &Listed<'_>) -> Result<(), Refusal> {
         }
     }
     if listed.catalogs.iter().all(|catalog| catalog.ranges().is_empty()) {
-        return Err(Failure::from(Error::Empty).into());
+        return Err(RestoreFailure::from(Error::Empty).into());
     }
     Ok(())
 }

@@ -5,7 +5,8 @@ use std::cell::Cell;
 use chrono::{Datelike, NaiveDate};
 
 use crate::archive::{
-    self, Catalog, Change, Error, Failure, KeyChange, Moment, Range, Restored, Target, Window,
+    self, Catalog, Change, Error, KeyChange, Moment, Range, RestoreFailure, Restored, Target,
+    Window,
 };
 
 use super::criteria::{AbsentUsers, user_word};
@@ -41,11 +42,13 @@ impl Listed<'_> {
     ) -> Result<(&Catalog, Range), Refusal> {
         let select = |target| archive::select(&self.catalogs, target, history);
         let catalog = match window.until.map(select) {
-            None | Some(Err(Failure { error: Error::Outside(_), .. })) => select(Target::Latest),
+            None | Some(Err(RestoreFailure { error: Error::Outside(_), .. })) => {
+                select(Target::Latest)
+            }
             Some(chosen) => chosen,
         }?;
         let (Some(first), Some(end)) = (catalog.ranges().first().copied(), catalog.end()) else {
-            return Err(Failure::from(Error::NoBase(catalog.history.to_string())).into());
+            return Err(RestoreFailure::from(Error::NoBase(catalog.history.to_string())).into());
         };
         let known = Range { from: first.from, to: end.moment() };
         let history = self.describe(catalog);
@@ -60,7 +63,7 @@ impl Listed<'_> {
         catalog: &Catalog,
         (window, filter): (Window, &Filter),
         mut visit: impl FnMut(&Change<'_>, ChangedKeys),
-    ) -> Result<Selection, Failure> {
+    ) -> Result<Selection, RestoreFailure> {
         let (read, mut slips) = (Cell::new(0), Slips::of(filter));
         let mut absent_users = AbsentUsers::of(&filter.criteria);
         let visit = &mut |change: &Change<'_>| {

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::io;
 
-use crate::archive::{Error, Failure};
+use crate::archive::{Error, RestoreFailure};
 use crate::cli::client;
 use crate::cli::outcome::deliver;
 use crate::output::{exit, log};
@@ -22,8 +22,8 @@ impl Refusal {
     }
 }
 
-impl From<Failure> for Refusal {
-    fn from(failure: Failure) -> Self {
+impl From<RestoreFailure> for Refusal {
+    fn from(failure: RestoreFailure) -> Self {
         let why = failure.to_string();
         match failure.error {
             Error::Outside(_)
@@ -40,8 +40,8 @@ impl From<Failure> for Refusal {
     }
 }
 
-impl From<client::Failure> for Refusal {
-    fn from(failure: client::Failure) -> Self {
+impl From<client::StepFailure> for Refusal {
+    fn from(failure: client::StepFailure) -> Self {
         Self::needs_attention(failure.why)
     }
 }

@@ -30,7 +30,7 @@ pub use flags::{Connection, TlsFlags, variable};
 /// How long an endpoint is tried alone, before the next one is tried beside it.
 const HEAD_START: Duration = Duration::from_millis(250);
 /// How long a closed port is dialled again, because its member may be starting.
-const START_PATIENCE: Duration = Duration::from_secs(2);
+const START_TIMEOUT: Duration = Duration::from_secs(2);
 const REDIAL_PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) const NO_PASSWORD: &str =
@@ -39,13 +39,13 @@ pub(crate) const NO_PASSWORD: &str =
 /// Why a step has failed, with the remedy if one is known.
 #[derive(Debug, thiserror::Error)]
 #[error("{why}")]
-pub struct Failure {
+pub struct StepFailure {
     pub(crate) why: String,
     /// Whether another attempt would fail in the same way.
     pub(crate) is_lasting: bool,
 }
 
-impl Failure {
+impl StepFailure {
     pub(crate) fn lasting(why: String) -> Self {
         Self { why, is_lasting: true }
     }
@@ -53,7 +53,7 @@ impl Failure {
 
 impl Access {
     /// Connects to the first member that serves, and logs in.
-    pub async fn connect(&self) -> Result<Client<'_>, Failure> {
+    pub async fn connect(&self) -> Result<Client<'_>, StepFailure> {
         self.first(|address| self.connect_to(address)).await
     }
 
@@ -62,9 +62,9 @@ impl Access {
     pub(crate) async fn first<'a, T, F>(
         &'a self,
         attempt: impl Fn(&'a HostPort) -> F,
-    ) -> Result<T, Failure>
+    ) -> Result<T, StepFailure>
     where
-        F: Future<Output = Result<T, Failure>>,
+        F: Future<Output = Result<T, StepFailure>>,
     {
         let attempt = &attempt;
         let attempts = (0..).zip(&self.addresses).map(|(place, address)| async move {
@@ -79,10 +79,10 @@ impl Access {
                 outcome => return outcome,
             }
         }
-        Err(Failure { why: failures.join("\n"), is_lasting: false })
+        Err(StepFailure { why: failures.join("\n"), is_lasting: false })
     }
 
-    async fn connect_to<'a>(&'a self, address: &'a HostPort) -> Result<Client<'a>, Failure> {
+    async fn connect_to<'a>(&'a self, address: &'a HostPort) -> Result<Client<'a>, StepFailure> {
         let endpoint = self.dialer.endpoint(address, self.dial_timeout);
         let mut endpoint = endpoint.timeout(self.command_timeout);
         if let Some(Keepalive { interval, timeout }) = self.keepalive {
@@ -92,7 +92,7 @@ impl Access {
         let channel = loop {
             match self.dialer.connect(&endpoint, self.dial_timeout).await {
                 Ok(channel) => break channel,
-                Err(error) if is_closed(&error.to_string()) && began.elapsed() < START_PATIENCE => {
+                Err(error) if is_closed(&error.to_string()) && began.elapsed() < START_TIMEOUT => {
                     sleep(REDIAL_PAUSE).await;
                 }
                 Err(error) => return Err(self.unanswered(address, &error.to_string()).await),
@@ -117,7 +117,7 @@ impl Access {
     }
 
     /// The failure of a connection to `address`, with the option that is missing.
-    pub(crate) async fn unanswered(&self, address: &HostPort, cause: &str) -> Failure {
+    pub(crate) async fn unanswered(&self, address: &HostPort, cause: &str) -> StepFailure {
         let remedy = match self.security {
             _ if is_closed(cause) => "Start the member, or name another with --endpoints",
             _ if cause.contains("Timeout expired") || cause.contains("deadline has elapsed") => {
@@ -137,7 +137,10 @@ impl Access {
             Security::Tls => "If the member demands a client certificate, add --cert and --key",
             Security::MutualTls => "Check --endpoints, and that the member trusts --cert",
         };
-        Failure { why: format!("{address} does not answer: {cause}. {remedy}"), is_lasting: false }
+        StepFailure {
+            why: format!("{address} does not answer: {cause}. {remedy}"),
+            is_lasting: false,
+        }
     }
 
     async fn speaks_tls(&self, address: &HostPort) -> bool {
@@ -173,9 +176,9 @@ pub struct Client<'a> {
 }
 
 impl Client<'_> {
-    async fn log_in(&mut self) -> Result<(), Failure> {
+    async fn log_in(&mut self) -> Result<(), StepFailure> {
         let Some((name, password)) = self.access.login.clone() else { return Ok(()) };
-        let password = password.ok_or_else(|| Failure::lasting(NO_PASSWORD.to_owned()))?;
+        let password = password.ok_or_else(|| StepFailure::lasting(NO_PASSWORD.to_owned()))?;
         let request = pb::AuthenticateRequest { name, password };
         match AuthClient::new(self.channel.clone()).authenticate(request).await {
             Ok(response) => self.token = response.into_inner().token.parse().ok(),
@@ -239,24 +242,24 @@ impl Client<'_> {
     }
 
     /// Explains the failure of a call that was to `verb`.
-    pub async fn check<R>(&self, verb: &str, outcome: Result<R, Status>) -> Result<R, Failure> {
+    pub async fn check<R>(&self, verb: &str, outcome: Result<R, Status>) -> Result<R, StepFailure> {
         match outcome {
             Ok(response) => Ok(response),
             Err(status) => Err(self.failure(verb, &status).await),
         }
     }
 
-    async fn failure(&self, verb: &str, status: &Status) -> Failure {
+    async fn failure(&self, verb: &str, status: &Status) -> StepFailure {
         // Only an error of the transport has a source.
         if let Some(cause) = status.source().map(describe) {
             if cause.contains("Timeout expired") {
                 let waited = humantime::format_duration(self.access.command_timeout);
                 let why = format!("cannot {verb} at {}: no answer in {waited}", self.address);
-                return Failure { why, is_lasting: false };
+                return StepFailure { why, is_lasting: false };
             }
             if self.has_answered {
                 let why = format!("cannot {verb}: the connection to {} broke", self.address);
-                return Failure { why, is_lasting: false };
+                return StepFailure { why, is_lasting: false };
             }
             return self.access.unanswered(self.address, &cause).await;
         }
@@ -271,7 +274,7 @@ impl Client<'_> {
             _ => "",
         };
         let cause = status.message().replace(char::is_control, " ");
-        Failure {
+        StepFailure {
             why: format!("cannot {verb} at {}: {cause}{remedy}", self.address),
             is_lasting: matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied),
         }

@@ -15,7 +15,7 @@ use crate::backup::{self, Content, OnDisk};
 use crate::output::exit;
 use crate::storage::{self, RealDisk, inspect};
 
-use super::neighbour::{Uses, beside};
+use super::local_member::{Uses, beside};
 use super::outcome::{answer, complain};
 
 use view::{BackupView, DamageView, DirectoryView, SegmentView, SnapshotView};

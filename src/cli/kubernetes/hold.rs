@@ -14,7 +14,7 @@ use http::Method;
 use serde::Deserialize;
 use tokio::time::timeout;
 
-use crate::cli::neighbour::{Uses, beside, log_of_member, own_dialer};
+use crate::cli::local_member::{Uses, beside, log_of_member, own_dialer};
 use crate::cli::outcome::{block_on, complain};
 use crate::config::{LogFormat, NodeConfig, PodAddress, reachable};
 use crate::net::address::HostPort;
@@ -35,7 +35,7 @@ pub(crate) struct Arguments {
 const TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Longer than an election.
-const PATIENCE_MIN: Duration = Duration::from_secs(5);
+const TIMEOUT_MIN: Duration = Duration::from_secs(5);
 /// Longer than the members take to follow a declared size. They may never do so, as after an
 /// upgrade that has failed.
 const SHRINK_WAIT: Duration = DNS_CACHE_MAX.saturating_mul(2);
@@ -73,7 +73,7 @@ enum Size {
 }
 
 #[derive(Clone, Debug)]
-struct Facts {
+struct HookFacts {
     /// Whether this member is a voter, and ready.
     is_ready: bool,
     /// If the DNS is down, a Service without addresses proves nothing.
@@ -92,7 +92,7 @@ enum Decision {
     Linger,
 }
 
-fn decide(Facts { is_ready, has_dns, size, others }: &Facts) -> Decision {
+fn decide(HookFacts { is_ready, has_dns, size, others }: &HookFacts) -> Decision {
     let voters = others.len() + 1;
     let remain = others.iter().filter(|one| one.is_settled && one.fate != Fate::Unknown).count();
     let is_wanted =
@@ -145,7 +145,7 @@ struct Member {
 impl Hook<'_> {
     async fn run(&self) {
         // The DNS also caches for this long that no pod is ready.
-        let patience = self.settling.max(PATIENCE_MIN);
+        let patience = self.settling.max(TIMEOUT_MIN);
         if let Some(Err(error)) = self.config.pod.as_ref().map(mark_deleted) {
             self.log(&format!("a scale-down cannot remove this member while it runs: {error}"));
         }
@@ -174,7 +174,7 @@ impl Hook<'_> {
         }
     }
 
-    async fn facts(&self, is_late: bool) -> Facts {
+    async fn facts(&self, is_late: bool) -> HookFacts {
         let own = PodAddress::parse(self.config.peer_advertise.as_str());
         let (addresses, staying) = (self.other_voters().await, resolve(self.service).await);
         let others = addresses.iter().map(|other| self.voter(other, own.as_ref(), &staying));
@@ -182,7 +182,7 @@ impl Hook<'_> {
         let has_dns = !staying.is_empty() || !resolve(KNOWN_NAME).await.is_empty();
         let size = self.size(&addresses, is_late).await;
         let is_ready = self.get(self.probes.ip(), "/readyz").await.is_some();
-        Facts { is_ready, has_dns, size, others }
+        HookFacts { is_ready, has_dns, size, others }
     }
 
     async fn size(&self, others: &[HostPort], is_late: bool) -> Size {
@@ -246,7 +246,7 @@ impl Hook<'_> {
         let address = reachable(SocketAddr::new(ip, self.probes.port()));
         // The address of a pod that is gone drops packets, and must not delay the others long.
         let (dialer, request) = (Dialer::plain(), (Method::GET, path, Bytes::new()));
-        let response = timeout(TIMEOUT, dialer.fetch(&address, request, PATIENCE_MIN)).await;
+        let response = timeout(TIMEOUT, dialer.fetch(&address, request, TIMEOUT_MIN)).await;
         let response = response.ok()?.ok().filter(|response| response.status().is_success())?;
         String::from_utf8(response.into_body().into()).ok()
     }
@@ -288,7 +288,8 @@ mod tests {
             (true, true, &[], Stop),
         ] {
             let others = others.iter().map(|&(is_settled, fate)| Voter { is_settled, fate });
-            let facts = Facts { is_ready, has_dns, size: Size::Stays, others: others.collect() };
+            let facts =
+                HookFacts { is_ready, has_dns, size: Size::Stays, others: others.collect() };
             assert_eq!(decide(&facts), expected, "{facts:?}");
         }
     }
@@ -306,7 +307,7 @@ mod tests {
             (Size::MayShrink, &[Stays, Stays], Stop),
         ] {
             let others = others.iter().map(|&fate| Voter { is_settled: true, fate }).collect();
-            let facts = Facts { is_ready: true, has_dns: true, size, others };
+            let facts = HookFacts { is_ready: true, has_dns: true, size, others };
             assert_eq!(decide(&facts), expected, "{facts:?}");
         }
     }

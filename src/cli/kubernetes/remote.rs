@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-use crate::cli::client::{Access, Failure, TlsFlags};
+use crate::cli::client::{Access, StepFailure, TlsFlags};
 use crate::cli::local_path;
 use crate::net::address::HostPort;
 
@@ -26,23 +26,23 @@ impl Remote {
         self.url.strip_prefix(scheme).and_then(|address| address.parse().ok()).ok_or(expected)
     }
 
-    pub(super) fn access(&self) -> Result<Access, Failure> {
-        let address = self.address().map_err(|why| Failure::lasting(why.to_owned()))?;
+    pub(super) fn access(&self) -> Result<Access, StepFailure> {
+        let address = self.address().map_err(|why| StepFailure::lasting(why.to_owned()))?;
         let [cacert, cert, key] =
             ["ca.crt", "tls.crt", "tls.key"].map(|name| Some(self.tls_dir.as_ref()?.join(name)));
         let tls = TlsFlags { cacert, cert, key, ..<_>::default() };
-        let mut access = Access::new(vec![address], &tls, None).map_err(Failure::lasting)?;
+        let mut access = Access::new(vec![address], &tls, None).map_err(StepFailure::lasting)?;
         access.login = self.password()?.map(|password| ("root".to_owned(), Some(password)));
         Ok(access)
     }
 
     /// Before an upgrade, the Secret that the upgrade creates does not exist yet.
-    fn password(&self) -> Result<Option<String>, Failure> {
+    fn password(&self) -> Result<Option<String>, StepFailure> {
         let Some(path) = &self.password_file else { return Ok(None) };
         match std::fs::read_to_string(path) {
             Ok(text) => Ok(Some(text.trim_end_matches(['\r', '\n']).to_owned())),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(Failure::lasting(format!("{}: {error}", path.display()))),
+            Err(error) => Err(StepFailure::lasting(format!("{}: {error}", path.display()))),
         }
     }
 }

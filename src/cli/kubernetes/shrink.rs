@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tokio::net::lookup_host;
 
-use crate::cli::client::Failure;
+use crate::cli::client::StepFailure;
 use crate::cli::outcome::{block_on, complain, say};
 use crate::config::PodAddress;
 use crate::output::exit;
@@ -30,7 +30,7 @@ pub(crate) struct Arguments {
 const POD_ADDRESS: &str = "expected a pod's address, such as store-3.members:5001";
 
 /// How long attempts are repeated without a removal.
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) fn run(Arguments { remote, last_pod, check }: &Arguments) -> ExitCode {
@@ -61,7 +61,7 @@ async fn shrink(remote: &Remote, last: &PodAddress, only_checks: bool) -> ExitCo
             say(&format!("there is no pod after {name}. The members were not checked: {why}"));
             return ExitCode::from(exit::CLEAN);
         }
-        if failure.is_lasting || progress.elapsed() > PATIENCE {
+        if failure.is_lasting || progress.elapsed() > TIMEOUT {
             let code = if failure.is_lasting { exit::CONFIGURATION } else { exit::UNHEALTHY };
             return complain(code, &format!("the pods after {name} have to stay: {why}"));
         }
@@ -86,7 +86,7 @@ async fn step(
     last: &PodAddress,
     only_checks: bool,
     is_shrinking: &mut bool,
-) -> Result<bool, Failure> {
+) -> Result<bool, StepFailure> {
     let access = remote.access()?;
     let mut client = access.connect().await?;
     let listed = client.members().await;
@@ -95,7 +95,7 @@ async fn step(
     *is_shrinking = true;
     let name = last.name_of(ordinal);
     if only_checks {
-        return Err(Failure::lasting(format!(
+        return Err(StepFailure::lasting(format!(
             "{name} is a member, and the chart's values have no `replicas`: set replicas to the \
              number of pods that you want"
         )));

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use bytes::Bytes;
 
-use crate::cli::client::{Access, Failure};
+use crate::cli::client::{Access, StepFailure};
 use crate::cli::doctor::{self, Failing};
 use crate::cli::outcome::{block_on, complain, say};
 use crate::output::exit;
@@ -34,10 +34,10 @@ pub(crate) fn run(Arguments { remote }: &Arguments) -> ExitCode {
     }
 }
 
-async fn use_a_key(remote: &Remote, access: &Access) -> Result<(), Failure> {
+async fn use_a_key(remote: &Remote, access: &Access) -> Result<(), StepFailure> {
     let mut client = access.connect().await?;
     if let Some(file) = remote.password_file.as_ref().filter(|_| !client.is_logged_in()) {
-        return Err(Failure::lasting(if file.exists() {
+        return Err(StepFailure::lasting(if file.exists() {
             "there is a root password, but authentication is off: the password counts only in a \
              new cluster. See \"Root's password\" in deploy/helm/README.md"
                 .to_owned()
@@ -57,7 +57,9 @@ async fn use_a_key(remote: &Remote, access: &Access) -> Result<(), Failure> {
     let deleted = client.call(request, delete).await;
     let found = client.check("read the key", read).await?.kvs;
     if found.first().is_none_or(|found| found.value != key) {
-        return Err(Failure::lasting(format!("the key {name} lacks the value that was written")));
+        return Err(StepFailure::lasting(format!(
+            "the key {name} lacks the value that was written"
+        )));
     }
     client.check(&format!("delete the key {name}"), deleted).await?;
     say(&format!("wrote, read and deleted the key {name}"));

@@ -10,7 +10,7 @@ use super::Error;
 
 #[derive(Clone, Copy, Debug)]
 #[allow(clippy::struct_excessive_bools, reason = "they are independent observations")]
-pub struct Facts {
+pub struct RollbackFacts {
     pub is_etcd_running: bool,
     /// What a start would do with etcd's files.
     pub import: Import,
@@ -76,7 +76,7 @@ pub fn is_import_unused(import: &Outcome, applied: Index, entries: &[Entry]) -> 
         && entries.iter().all(|entry| matches!(entry.payload, Payload::Noop))
 }
 
-pub fn decide(facts: Facts) -> Decision {
+pub fn decide(facts: RollbackFacts) -> Decision {
     let is_etcds = facts.has_etcds_data && matches!(facts.import, Import::Import | Import::Repeat);
     match facts.import {
         _ if facts.is_etcd_running => Decision::Refuse(Refusal::EtcdIsRunning),
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn only_data_that_etcd_lacks_are_reverted() {
-        let empty = Facts {
+        let empty = RollbackFacts {
             is_etcd_running: false,
             import: Import::Skip,
             has_etcds_data: false,
@@ -110,29 +110,32 @@ mod tests {
             was_reverted: false,
             names_backup: false,
         };
-        let swapped = Facts { import: Import::Resume, has_own_data: true, ..empty };
-        let of_etcd = Facts { import: Import::Import, has_etcds_data: true, ..empty };
-        let unused = Facts { has_etcds_data: true, is_import_unused: true, ..swapped };
+        let migrated = RollbackFacts { import: Import::Resume, has_own_data: true, ..empty };
+        let of_etcd = RollbackFacts { import: Import::Import, has_etcds_data: true, ..empty };
+        let unused = RollbackFacts { has_etcds_data: true, is_import_unused: true, ..migrated };
         let ran_again = Conflict::EtcdRanAgain;
         for (facts, expected) in [
-            (swapped, Revert),
-            (Facts { has_etcds_data: true, ..swapped }, Revert),
-            (Facts { was_reverted: true, ..swapped }, Revert),
-            (Facts { import: Import::Skip, ..swapped }, Revert),
-            (Facts { is_etcd_running: true, ..swapped }, Refuse(Refusal::EtcdIsRunning)),
-            (Facts { import: Import::Refuse(ran_again), ..swapped }, Decision::Conflict(ran_again)),
+            (migrated, Revert),
+            (RollbackFacts { has_etcds_data: true, ..migrated }, Revert),
+            (RollbackFacts { was_reverted: true, ..migrated }, Revert),
+            (RollbackFacts { import: Import::Skip, ..migrated }, Revert),
+            (RollbackFacts { is_etcd_running: true, ..migrated }, Refuse(Refusal::EtcdIsRunning)),
+            (
+                RollbackFacts { import: Import::Refuse(ran_again), ..migrated },
+                Decision::Conflict(ran_again),
+            ),
             (empty, Refuse(Refusal::NoData)),
-            (Facts { was_reverted: true, ..empty }, Refuse(Refusal::NoData)),
-            (Facts { import: Import::ResumeEmpty, ..empty }, Refuse(Refusal::NoData)),
-            (Facts { names_backup: true, ..empty }, Revert),
+            (RollbackFacts { was_reverted: true, ..empty }, Refuse(Refusal::NoData)),
+            (RollbackFacts { import: Import::ResumeEmpty, ..empty }, Refuse(Refusal::NoData)),
+            (RollbackFacts { names_backup: true, ..empty }, Revert),
             (of_etcd, NotImported),
-            (Facts { is_etcd_running: true, ..of_etcd }, Refuse(Refusal::EtcdIsRunning)),
+            (RollbackFacts { is_etcd_running: true, ..of_etcd }, Refuse(Refusal::EtcdIsRunning)),
             (unused, DiscardImport),
-            (Facts { has_own_data: false, ..unused }, DiscardImport),
-            (Facts { has_etcds_data: false, ..unused }, Revert),
-            (Facts { names_backup: true, ..unused }, Revert),
-            (Facts { was_reverted: true, ..of_etcd }, Done),
-            (Facts { names_backup: true, ..of_etcd }, Refuse(Refusal::BackupOverEtcd)),
+            (RollbackFacts { has_own_data: false, ..unused }, DiscardImport),
+            (RollbackFacts { has_etcds_data: false, ..unused }, Revert),
+            (RollbackFacts { names_backup: true, ..unused }, Revert),
+            (RollbackFacts { was_reverted: true, ..of_etcd }, Done),
+            (RollbackFacts { names_backup: true, ..of_etcd }, Refuse(Refusal::BackupOverEtcd)),
         ] {
             assert_eq!(decide(facts), expected, "{facts:?}");
         }

@@ -18,14 +18,14 @@ use crate::os::durable::sync_directory;
 use crate::start::capacity::Capacity;
 use crate::start::file_system::RealFileSystem;
 use crate::start::import::marker_path;
+use crate::start::import::rollback::{Record, WAL_FLAG};
 use crate::start::import::stale::{
     EtcdFiles, MEMBER, NOTE, RETIRED, note_in, segments_in, unused_name,
 };
-use crate::start::import::way_back::{Record, WAL_FLAG};
 use crate::start::json_file;
 
 use super::settings::{OF_REVERT, default_wal_dir, resolved, wal_dir_needed};
-use super::source::{Source, is_of_member, lock};
+use super::source::{SourceDirectory, is_of_member, lock};
 use super::{DISCARDED, Error, KEPT, bitnami};
 
 /// Holds the new files until they are verified, in etcd's `--data-dir` and in its `--wal-dir`.
@@ -118,7 +118,7 @@ pub(super) fn check(config: &NodeConfig, directory: &Path) -> Result<(), Error> 
 pub(super) fn install(
     config: &NodeConfig,
     directory: &Path,
-    source: &mut Source,
+    source: &mut SourceDirectory,
     earlier: Option<Earlier<'_>>,
 ) -> Result<(Footprint, Option<PathBuf>), Error> {
     let failed = |step| move |source| Error::Failed { step, source };
@@ -195,7 +195,7 @@ fn remove_staging(path: &Path) -> io::Result<()> {
 /// Writes the files, and reads them as an import would.
 fn stage(
     config: &NodeConfig,
-    source: &mut Source,
+    source: &mut SourceDirectory,
     staging: &Path,
     staged_log: &Path,
 ) -> io::Result<Footprint> {

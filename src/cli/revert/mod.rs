@@ -34,10 +34,10 @@ use crate::start::import::ImportFiles;
 use crate::start::import::decision::decide as decide_import;
 use crate::start::import::stale::MEMBER;
 
-use decision::{Decision, Facts, Refusal, decide};
+use decision::{Decision, Refusal, RollbackFacts, decide};
 use install::Earlier;
 use settings::{OF_REVERT, Recorded, is_plain_by_default, resolved, scheme};
-use source::Source;
+use source::SourceDirectory;
 
 /// Where the member's own directory goes.
 const KEPT: &str = "raft-node.reverted";
@@ -121,7 +121,7 @@ pub(crate) fn revert(config: &NodeConfig, flags: &RevertFlags) -> Result<Outcome
     let (etcd, files) =
         (Paths::new(directory, wal_dir), ImportFiles::read(&RealFileSystem, config, &own)?);
     let has_etcds_data = etcd.has_data().map_err(|error| Error::refused(error.to_string()))?;
-    let facts = Facts {
+    let facts = RollbackFacts {
         is_etcd_running: etcd.is_in_use(),
         import: decide_import(files.facts),
         has_etcds_data,
@@ -162,7 +162,7 @@ fn read_source(
     flags: &RevertFlags,
     directory: &Path,
     recorded: Option<&Recorded>,
-) -> Result<Source, Error> {
+) -> Result<SourceDirectory, Error> {
     let wal_dir = config.etcd_wal_dir.as_deref();
     let is_https = flags.is_https.or(recorded.map(|one| one.record.is_https));
     let source = source::read(config, flags, is_https.unwrap_or(false))?;
@@ -206,13 +206,13 @@ fn check_is_not_inner(own: &Path) -> Result<(), Error> {
 fn write(
     config: &NodeConfig,
     directory: &Path,
-    mut source: Source,
+    mut source: SourceDirectory,
     earlier: Option<Earlier<'_>>,
 ) -> Result<Outcome, Error> {
     install::check(config, directory)?;
     let (footprint, kept) = install::install(config, directory, &mut source, earlier)?;
     let mut notes = vec![needs(config, source.directory.cluster.is_https, source.address())];
-    let Source { directory: new, machine, .. } = &source;
+    let SourceDirectory { directory: new, machine, .. } = &source;
     match new.cluster.learners()[..] {
         [] => {}
         [only] => notes.push(format!(

@@ -45,7 +45,7 @@ pub(super) fn repeat(
         Err(error) if flags.backup.is_some() => return Err(error),
         source => source.ok(),
     };
-    let is_unwritten = |source: &source::Source| {
+    let is_unwritten = |source: &source::SourceDirectory| {
         (source.directory.cluster.id, source.directory.last()) == (offer.cluster_id, offer.last)
     };
     let Some(mut source) = source.filter(is_unwritten) else {

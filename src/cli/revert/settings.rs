@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use crate::backup::cluster::Peer;
 use crate::config::member_id;
 use crate::start::file_system::RealFileSystem;
-use crate::start::import::way_back::{FILE, Record, WAL_FLAG};
+use crate::start::import::rollback::{FILE, Record, WAL_FLAG};
 use crate::start::json_file;
 
 use super::Error;

@@ -35,7 +35,7 @@ const REMEDY: &str = "Start raft-node on the members that are not reverted, writ
 /// up to date, and serve other data.
 const TERM_GAP: u64 = 1_000_000;
 
-pub(super) struct Source {
+pub(super) struct SourceDirectory {
     pub(super) directory: NewDirectory,
     /// The revision and the number of keys of the directory's database.
     pub(super) expected: (i64, u64),
@@ -46,7 +46,7 @@ pub(super) struct Source {
     _lock: Option<File>,
 }
 
-impl Source {
+impl SourceDirectory {
     /// The member's peer address.
     pub(super) fn address(&self) -> &str {
         let NewDirectory { cluster, member_id, .. } = &self.directory;
@@ -58,7 +58,7 @@ pub(super) fn read(
     config: &NodeConfig,
     flags: &RevertFlags,
     is_https: bool,
-) -> Result<Source, Error> {
+) -> Result<SourceDirectory, Error> {
     match &flags.backup {
         Some(backup) => of_backup(config, backup, &other_directories(config, flags), is_https),
         None => of_member(config, is_https),
@@ -111,7 +111,7 @@ fn check_fit(disk: &ReadOnly, members: &Configuration, own: NodeId) -> Result<()
     Ok(())
 }
 
-fn of_member(config: &NodeConfig, is_https: bool) -> Result<Source, Error> {
+fn of_member(config: &NodeConfig, is_https: bool) -> Result<SourceDirectory, Error> {
     let disk = RealDisk::open(&config.data_dir).map_err(|error| unreadable(&error))?;
     let (disk, lock) = (ReadOnly(disk), lock(&config.data_dir)?);
     let (replayed, own, cluster_id) = open(&disk).map_err(|why| unreadable(&why))?;
@@ -176,7 +176,7 @@ fn of_member(config: &NodeConfig, is_https: bool) -> Result<Source, Error> {
     let left_out =
         |id: NodeId| format!("the replica {:x} is left out, because etcd has none", id.get());
     let notes = restored.membership().replicas().map(left_out).collect();
-    Ok(Source { directory, expected, machine, notes, _lock: lock })
+    Ok(SourceDirectory { directory, expected, machine, notes, _lock: lock })
 }
 
 /// `others`: see [`other_directories`].
@@ -185,7 +185,7 @@ fn of_backup(
     path: &Path,
     others: &[PathBuf],
     is_https: bool,
-) -> Result<Source, Error> {
+) -> Result<SourceDirectory, Error> {
     let own_lock = lock(&config.data_dir)?;
     let unusable = |why: &dyn Display| Error::refused(format!("{}: {why}", path.display()));
     let file = OnDisk::open(path).map_err(|why| unusable(&why))?;
@@ -250,7 +250,7 @@ fn of_backup(
     let expected = (store.revision(), store.live_keys() as u64);
     let mut directory = NewDirectory::new(cluster, member_id, last, &store);
     directory.term = last.term.saturating_add(TERM_GAP);
-    Ok(Source {
+    Ok(SourceDirectory {
         directory,
         expected,
         machine: Machine::restore(store, index),

@@ -48,9 +48,9 @@ pub(super) fn translate(
         others = without_stale_parts(others, &own);
     }
     translation.set("RAFT_PEER_ADVERTISE", own.to_string());
-    let founders = if is_unlisted { &[] } else { &others[..] };
+    let initial_members = if is_unlisted { &[] } else { &others[..] };
     let mut peers = vec![format!("{}={own}", member_id(&name))];
-    peers.extend(founders.iter().map(|(name, url)| format!("{}={url}", member_id(name))));
+    peers.extend(initial_members.iter().map(|(name, url)| format!("{}={url}", member_id(name))));
     translation.set("RAFT_PEERS", url::join(peers));
     if is_unlisted && has_data {
         translation.warn(INITIAL_CLUSTER, " lacks this member: the members are in the data");

@@ -18,7 +18,7 @@ use super::WatchLimits;
 use super::memory::WatchMemory;
 use super::queue::{Item, Queue};
 use super::readers::{HeldReader, HeldReaders};
-use super::synced::{Source, Stream, Synced};
+use super::synced::{ChangeFeed, Stream, Synced};
 use super::watcher::Watcher;
 
 /// The maximum number of streams of one member. Each takes some kilobytes, mostly in its HTTP/2
@@ -38,7 +38,7 @@ pub struct Hub {
 }
 
 struct Shared {
-    source: Source,
+    source: ChangeFeed,
     state: Mutex<State>,
     /// Wakes the task when a watch is synced, and when the first stream opens.
     joined: Notify,
@@ -75,7 +75,7 @@ impl Hub {
     pub fn new(handle: Handle, limits: WatchLimits) -> Self {
         let (readers, events) = (HeldReaders::default(), AtomicU64::new(0));
         let shared = Shared {
-            source: Source { handle, limits, readers, events },
+            source: ChangeFeed { handle, limits, readers, events },
             state: Mutex::default(),
             joined: Notify::new(),
             memory: WatchMemory::new(limits.memory_bytes),

@@ -33,7 +33,7 @@ const STEP_MATCHES: usize = 4096;
 const WAKE_RESPONSES: usize = 256;
 
 /// The member whose changes are delivered, and the state of the delivery.
-pub(super) struct Source {
+pub(super) struct ChangeFeed {
     pub(super) handle: Handle,
     pub(super) limits: WatchLimits,
     /// The readers of revisions that are too large for a queue.
@@ -89,7 +89,7 @@ struct NewRevision {
 
 /// The state shared by all revisions that are delivered together.
 struct Delivery<'a> {
-    source: &'a Source,
+    source: &'a ChangeFeed,
     term: Term,
     /// Pins the revisions.
     begin: &'a ChangeReader,
@@ -195,7 +195,7 @@ impl Synced {
 
     /// Sends a stream a progress notification for all of its `watches`, if all are synced and none
     /// begins at a later revision. Takes the same time for any number of them.
-    pub(super) fn notify_progress(&mut self, stream: u64, watches: usize, source: &Source) {
+    pub(super) fn notify_progress(&mut self, stream: u64, watches: usize, source: &ChangeFeed) {
         mutate!(ProgressEarly => {
             let revision = source.handle.with_store(Store::revision);
             return self.queue_progress(stream, watches, revision);
@@ -228,7 +228,7 @@ impl Synced {
     }
 
     /// Delivers the events of some new revisions. True if there may be more.
-    pub(super) fn step(&mut self, source: &Source) -> bool {
+    pub(super) fn step(&mut self, source: &ChangeFeed) -> bool {
         let Some(changes) = &mut self.changes else { return false };
         let (index, events_max) = (&self.index, source.limits.queue_events);
         let prev_kv = self.prev_kv > 0;

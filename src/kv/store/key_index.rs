@@ -334,7 +334,7 @@ impl KeyIndex {
     }
 
     /// The memory that the keys take or reserve beyond their size, without `discarded` versions.
-    pub(super) fn surcharge_bytes(&self, discarded: Cost) -> u64 {
+    pub(super) fn extra_memory_bytes(&self, discarded: Cost) -> u64 {
         let mut kept = self.totals.cost;
         kept -= discarded;
         kept.memory_bytes.saturating_sub(kept.size_bytes)

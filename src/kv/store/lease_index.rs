@@ -13,7 +13,7 @@ pub(in crate::kv) const LEASE_BYTES: u64 = 128;
 
 /// What a lease takes beyond that: its deadline, its row in every backup and snapshot that is in
 /// progress, and the first node of its set of keys.
-pub(super) const SURCHARGE_BYTES: u64 = 512;
+pub(super) const EXTRA_MEMORY_BYTES: u64 = 512;
 
 /// The estimated size of an attachment in memory, without the length of its key.
 pub(super) const ATTACHMENT_BYTES: u64 = 64;

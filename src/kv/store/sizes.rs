@@ -60,7 +60,7 @@ pub(crate) struct Sizes {
     pub(crate) held: u64,
     /// The memory beyond both: the allocator's rounding, copies of long keys, the tombstones that
     /// deleting every key would add, and the overhead.
-    pub(crate) surcharge: u64,
+    pub(crate) extra_memory: u64,
     /// The memory that does not grow with the size of the keys: tables of leases, copies of users,
     /// the tombstones of the compacted revision, and unused slots.
     pub(crate) overhead: u64,
@@ -77,13 +77,20 @@ impl Store {
         let used = self.size_in_use_bytes() - all.size_bytes;
         mutate!(TombstonesCounted => let used = used + tombstones.size_bytes);
         mutate!(HeldHistoryCounted => let used = used + held);
-        let overhead = self.leases.len() as u64 * lease_index::SURCHARGE_BYTES
+        let overhead = self.leases.len() as u64 * lease_index::EXTRA_MEMORY_BYTES
             + self.auth.size_bytes() * AUTH_COPIES
             + self.auth.uncounted_bytes()
             + tombstones.memory_bytes
             + self.index.size_bytes().1;
-        let surcharge = self.index.surcharge_bytes(all) + overhead;
+        let extra_memory = self.index.extra_memory_bytes(all) + overhead;
         let is_shrinking = self.next_uncounted().is_some();
-        Sizes { used, held, surcharge, overhead, tombstones: tombstones.memory_bytes, is_shrinking }
+        Sizes {
+            used,
+            held,
+            extra_memory,
+            overhead,
+            tombstones: tombstones.memory_bytes,
+            is_shrinking,
+        }
     }
 }

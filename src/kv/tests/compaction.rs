@@ -281,7 +281,7 @@ fn keys_reserve_the_memory_of_their_deletion() {
     let memory_bytes = |node: &Node| {
         let store = node.machine.store();
         let sizes = store.sizes();
-        sizes.used + sizes.surcharge - store.index.size_bytes().1
+        sizes.used + sizes.extra_memory - store.index.size_bytes().1
     };
     let mut node = Node::new();
     node.put(&"k".repeat(1000), "");

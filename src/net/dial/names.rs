@@ -220,7 +220,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(1);
+    const TIMEOUT: Duration = Duration::from_secs(1);
 
     fn address(last: u8) -> Addresses {
         vec![SocketAddr::from(([10, 0, 0, last], 0))]
@@ -249,7 +249,7 @@ mod tests {
         let names = names(&[(5_000, Some(1))]);
         let mut failed = 0;
         let reached = loop {
-            match names.reach("peer", PATIENCE, connect).await {
+            match names.reach("peer", TIMEOUT, connect).await {
                 Ok(reached) => break reached,
                 Err(_) => failed += 1,
             }
@@ -262,15 +262,15 @@ mod tests {
     async fn cancelled_dials_share_one_dns_lookup() {
         let names = names(&[(5_000, Some(1))]);
         for _ in 0..4 {
-            names.resolve("peer", PATIENCE).await.expect_err("there is no answer yet");
+            names.resolve("peer", TIMEOUT).await.expect_err("there is no answer yet");
         }
-        assert_eq!(names.resolve("peer", 2 * PATIENCE).await.unwrap(), address(1));
+        assert_eq!(names.resolve("peer", 2 * TIMEOUT).await.unwrap(), address(1));
     }
 
     #[tokio::test(start_paused = true)]
     async fn concurrent_dials_share_a_lookup() {
         let names = names(&[(500, Some(1))]);
-        let dial = || names.reach("peer", PATIENCE, connect);
+        let dial = || names.reach("peer", TIMEOUT, connect);
         let (one, other) = tokio::join!(dial(), dial());
         assert_eq!((one.unwrap(), other.unwrap()), (address(1), address(1)));
     }
@@ -278,16 +278,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_dial_that_is_not_polled_blocks_no_other() {
         let names = names(&[(500, Some(1))]);
-        let mut parked = Box::pin(names.reach("peer", PATIENCE, connect));
+        let mut parked = Box::pin(names.reach("peer", TIMEOUT, connect));
         assert!(parked.as_mut().now_or_never().is_none());
-        assert_eq!(names.reach("peer", PATIENCE, connect).await.unwrap(), address(1));
+        assert_eq!(names.reach("peer", TIMEOUT, connect).await.unwrap(), address(1));
     }
 
     #[tokio::test(start_paused = true)]
     async fn cached_addresses_are_used_while_lookups_are_slow_or_fail() {
         let names = names(&[(0, Some(1)), (5_000, None), (0, None)]);
         for _ in 0..3 {
-            assert_eq!(names.reach("peer", PATIENCE, connect).await.unwrap(), address(1));
+            assert_eq!(names.reach("peer", TIMEOUT, connect).await.unwrap(), address(1));
             sleep(Duration::from_secs(5)).await;
         }
     }
@@ -301,10 +301,10 @@ mod tests {
         let failing: &[_] = &[(0, Some(1)), (0, None), (0, None), (0, Some(2))];
         for answers in [slow, failing] {
             let names = names(answers);
-            names.reach("peer", PATIENCE, connect).await.unwrap();
+            names.reach("peer", TIMEOUT, connect).await.unwrap();
             let began = Instant::now();
-            assert_eq!(names.reach("peer", PATIENCE, moved).await.unwrap(), address(2));
-            assert!(began.elapsed() < PATIENCE, "{:?}", began.elapsed());
+            assert_eq!(names.reach("peer", TIMEOUT, moved).await.unwrap(), address(2));
+            assert!(began.elapsed() < TIMEOUT, "{:?}", began.elapsed());
         }
     }
 
@@ -312,14 +312,14 @@ mod tests {
     async fn a_dial_after_a_settled_lookup_has_its_answer() {
         let names = names(&[(30_000, Some(1)), (30_000, Some(2))]);
         names.settle("peer").await;
-        assert_eq!(names.reach("peer", PATIENCE, connect).await.unwrap(), address(1));
+        assert_eq!(names.reach("peer", TIMEOUT, connect).await.unwrap(), address(1));
     }
 
     #[tokio::test(start_paused = true)]
     async fn least_recently_dialled_name_is_evicted() {
         let names = Names::new(|_| ready(Ok(address(1))));
         for number in 0..=NAMES_MAX {
-            names.reach(&format!("peer{number}"), PATIENCE, connect).await.unwrap();
+            names.reach(&format!("peer{number}"), TIMEOUT, connect).await.unwrap();
             sleep(Duration::from_millis(1)).await;
         }
         let table = names.table.lock().unwrap();
@@ -331,7 +331,7 @@ mod tests {
     async fn addresses_are_not_looked_up() {
         let names = names(&[]);
         for (host, ip) in [("10.0.0.1", "10.0.0.1"), ("[::1]", "::1")] {
-            let reached = names.reach(host, PATIENCE, connect).await.unwrap();
+            let reached = names.reach(host, TIMEOUT, connect).await.unwrap();
             assert_eq!(reached[0].ip().to_string(), ip);
         }
     }

@@ -119,7 +119,7 @@ impl<'a> Reader<'a> {
     fn chain(
         &mut self,
         variable: &str,
-        (file, pem): Source<'_>,
+        (file, pem): PemFile<'_>,
         now_s: i64,
     ) -> (Chain, (i64, i64)) {
         let chain = self.take(variable, file, certificates(pem)).unwrap_or_default();
@@ -158,7 +158,7 @@ impl<'a> Reader<'a> {
         &mut self,
         prefix: &str,
         chain: Chain,
-        (file, pem): Source<'_>,
+        (file, pem): PemFile<'_>,
     ) -> Option<Arc<CertifiedKey>> {
         let (variable, variables) = (format!("{prefix}KEY_FILE"), self.settings.variables);
         let key =
@@ -182,7 +182,7 @@ impl<'a> Reader<'a> {
 }
 
 /// A certificate's or a key's file, and its content.
-type Source<'a> = (&'a Path, &'a [u8]);
+type PemFile<'a> = (&'a Path, &'a [u8]);
 
 type Chain = Vec<CertificateDer<'static>>;
 

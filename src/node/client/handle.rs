@@ -481,11 +481,11 @@ impl<S> Handle<S> {
     ///
     /// [`RequestError::NotLeader`], [`RequestError::BadTransferee`], or a timeout.
     pub async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<(), RequestError> {
-        self.hand_over(to, false).await
+        self.request_leadership_transfer(to, false).await
     }
 
     /// The same. `is_outranked`: `to` has asked for its priority, and no operator.
-    pub(crate) async fn hand_over(
+    pub(crate) async fn request_leadership_transfer(
         &self,
         to: Option<NodeId>,
         is_outranked: bool,

@@ -23,11 +23,11 @@ use super::event::{Effect, Event};
 mod changes;
 mod deadlines;
 mod halt;
-mod hand_over;
 mod idle;
 mod in_flight;
 pub mod intake;
 mod laggards;
+mod leadership_transfer;
 mod leases;
 pub mod lessor;
 mod membership;
@@ -328,7 +328,7 @@ impl<T: Replies> Engine<T> {
         self.repeat_read_index();
         self.tick_leases();
         self.tick_membership();
-        self.hand_over_if_unfit();
+        self.transfer_leadership_if_unfit();
     }
 
     fn leaderless_too_long(&self) -> bool {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::kv::Sizes;
 
 /// Memory that is enough for some data also holds a surcharge of this fraction of them.
-const FREE_SURCHARGE_PART: u64 = 8;
+const FREE_EXTRA_MEMORY_PART: u64 = 8;
 
 /// Keys of any shape take less than this multiple of their size.
 const MEMORY_PER_KEY_BYTE: u64 = 3;
@@ -35,7 +35,7 @@ impl Quota {
 
     /// The quota for a store with the surcharge and the overhead in `sizes`.
     pub(crate) fn bytes(self, sizes: &Sizes) -> u64 {
-        let excess = sizes.surcharge.saturating_sub(self.fitting_bytes / FREE_SURCHARGE_PART);
+        let excess = sizes.extra_memory.saturating_sub(self.fitting_bytes / FREE_EXTRA_MEMORY_PART);
         let ordinary = self.fitting_bytes.saturating_sub(excess);
         let costly = self.costly_bytes.saturating_sub(sizes.overhead / MEMORY_PER_KEY_BYTE);
         ordinary.max(costly).max(self.bytes_min).min(self.bytes_max)
@@ -49,9 +49,12 @@ impl Quota {
 
     /// What the quota gains when the next compaction frees the tombstones of the last one.
     pub(super) fn returning_bytes(self, sizes: &Sizes) -> u64 {
-        let Sizes { surcharge, overhead, tombstones, .. } = *sizes;
-        let later =
-            Sizes { surcharge: surcharge - tombstones, overhead: overhead - tombstones, ..*sizes };
+        let Sizes { extra_memory, overhead, tombstones, .. } = *sizes;
+        let later = Sizes {
+            extra_memory: extra_memory - tombstones,
+            overhead: overhead - tombstones,
+            ..*sizes
+        };
         self.bytes(&later) - self.bytes(sizes)
     }
 }
@@ -64,7 +67,7 @@ mod tests {
     fn quota_shrinks_by_the_memory_that_the_size_does_not_show() {
         let default = Quota { bytes_min: 6, bytes_max: 256, fitting_bytes: 256, costly_bytes: 128 };
         let larger_limit = Quota { fitting_bytes: 512, ..default };
-        for (quota, surcharge, overhead, expected) in [
+        for (quota, extra_memory, overhead, expected) in [
             (default, 0, 0, 256),
             (default, 32, 32, 256),
             (default, 33, 0, 255),
@@ -75,10 +78,10 @@ mod tests {
             (larger_limit, 300, 0, 256),
             (Quota::fixed(256), 1000, 1000, 256),
         ] {
-            let sizes = Sizes { surcharge, overhead, ..Sizes::default() };
+            let sizes = Sizes { extra_memory, overhead, ..Sizes::default() };
             assert_eq!(quota.bytes(&sizes), expected, "{quota:?} {sizes:?}");
         }
-        let sizes = Sizes { surcharge: 100, overhead: 50, tombstones: 50, ..Sizes::default() };
+        let sizes = Sizes { extra_memory: 100, overhead: 50, tombstones: 50, ..Sizes::default() };
         assert_eq!([default, Quota::fixed(256)].map(|one| one.returning_bytes(&sizes)), [50, 0]);
     }
 }

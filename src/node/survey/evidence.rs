@@ -3,17 +3,22 @@
 use std::collections::BTreeSet;
 
 use crate::raft::NodeId;
-use crate::storage::{Ancestry, Fence, FenceReason, Witness};
+use crate::storage::{Ancestry, Fence, FenceReason, Reporter};
 use crate::testpoints::mutate;
 
 use super::report::Report;
-use super::types::{Finding, Local, Source, Verdict};
-use super::{Rollback, SETTLE_MS, Survey, Suspicion, compare, succession, witness};
+use super::types::{Finding, Local, ReportSource, Verdict};
+use super::{Rollback, SETTLE_MS, Survey, Suspicion, compare, reporter, succession};
 
 impl Survey {
     /// Another process has sent its report. `local` was taken after that, with its probe.
-    pub fn on_report(&mut self, local: &Local, from: Source, theirs: &Report) -> Option<Finding> {
-        if let Source::Asked(address) = from {
+    pub fn on_report(
+        &mut self,
+        local: &Local,
+        from: ReportSource,
+        theirs: &Report,
+    ) -> Option<Finding> {
+        if let ReportSource::Asked(address) = from {
             self.schedule.on_outcome(address, Some(theirs.process));
         }
         let is_news = self.is_news(theirs);
@@ -24,10 +29,10 @@ impl Survey {
         finding
     }
 
-    fn evaluate(&mut self, local: &Local, from: Source, theirs: &Report) -> Option<Finding> {
+    fn evaluate(&mut self, local: &Local, from: ReportSource, theirs: &Report) -> Option<Finding> {
         let asked = match from {
-            Source::Asked(address) => Some(address),
-            Source::Called => None,
+            ReportSource::Asked(address) => Some(address),
+            ReportSource::Called => None,
         };
         if let Some(address) = asked {
             self.forget_answer(address);
@@ -59,7 +64,7 @@ impl Survey {
     ) -> Option<Finding> {
         let (caller, receiver) = if asked.is_some() { (own, theirs) } else { (theirs, own) };
         let is_listed = caller.targets.contains(&receiver.id);
-        let stranger = witness::are_apart(own, theirs).then_some(Finding::Stranger);
+        let stranger = same_cluster::are_apart(own, theirs).then_some(Finding::Stranger);
         if theirs.id == own.id {
             return self.on_own_id(own, theirs, asked.is_some() && is_listed).or(stranger);
         }
@@ -88,7 +93,7 @@ impl Survey {
         if !own.targets.is_empty() && succession::is_unrecorded_successor(own, theirs) {
             return self.on_reason(FenceReason::ClusterLeft, own, theirs, local.now_ms);
         }
-        if !is_heeded && !witness::are_compared(caller, receiver) {
+        if !is_heeded && !same_cluster::are_compared(caller, receiver) {
             let reason = FenceReason::ClusterLeft;
             let is_left = succession::are_parted_by_force(own, theirs)
                 && compare::reason_to_stop(own, theirs) == Some(reason);
@@ -111,7 +116,7 @@ impl Survey {
         if let Some(reason) = compare::reason_to_stop(own, theirs) {
             return self.on_reason(reason, own, theirs, local.now_ms);
         }
-        if self.settings.is_launched && compare::is_emptied_founder(own, theirs) {
+        if self.settings.is_launched && compare::is_emptied_initial_member(own, theirs) {
             self.fence(FenceReason::Emptied, own, theirs);
             return None;
         }
@@ -189,7 +194,7 @@ impl Survey {
             return Some(Finding::Forced);
         }
         if reason == FenceReason::Superseded {
-            self.superseded_by = Some(theirs.superseded_by.unwrap_or(theirs.founded_ms));
+            self.superseded_by = Some(theirs.superseded_by.unwrap_or(theirs.origin_ms));
         }
         self.fence(stop, own, theirs);
         None
@@ -251,8 +256,8 @@ impl Survey {
         }
         if own.knows(theirs) && theirs.knows(own) {
             let lineage = &mut self.settings.lineage;
-            lineage.founded_ms = own.founded_ms.min(theirs.founded_ms);
-            mutate!(FamilyNotLearned if !own.is_founder => return None);
+            lineage.origin_ms = own.origin_ms.min(theirs.origin_ms);
+            mutate!(FamilyNotLearned if !own.is_initial_member => return None);
             lineage.family = own.family.or(theirs.family);
         }
         if self.rollback.is_none() && compare::is_rolled_back(own, theirs) {
@@ -288,8 +293,8 @@ impl Survey {
         is_stranded && theirs.knows(own) && theirs.has_leader != Some(false)
     }
 
-    fn fence(&mut self, reason: FenceReason, own: &Report, witness: &Report) {
-        self.verdict = Some(Verdict::Fenced(fence(reason, own, witness)));
+    fn fence(&mut self, reason: FenceReason, own: &Report, reporter: &Report) {
+        self.verdict = Some(Verdict::Fenced(fence(reason, own, reporter)));
     }
 }
 
@@ -309,13 +314,13 @@ fn is_newcomer(local: &Local, own: &Report, theirs: &Report) -> bool {
         && !compare::logs_differ(own, theirs)
 }
 
-fn fence(reason: FenceReason, own: &Report, witness: &Report) -> Fence {
-    let mut contacts: BTreeSet<&String> = witness.members.values().collect();
+fn fence(reason: FenceReason, own: &Report, reporter: &Report) -> Fence {
+    let mut contacts: BTreeSet<&String> = reporter.members.values().collect();
     if contacts.is_empty() {
-        contacts.extend(&witness.addresses);
+        contacts.extend(&reporter.addresses);
     }
     contacts.remove(&own.address);
-    let newer = compare::newer(reason, own, witness);
-    let witness = Witness { id: witness.id, address: witness.address.clone(), newer };
-    Fence { reason, contacts: contacts.into_iter().cloned().collect(), witness: Some(witness) }
+    let newer = compare::newer(reason, own, reporter);
+    let reporter = Reporter { id: reporter.id, address: reporter.address.clone(), newer };
+    Fence { reason, contacts: contacts.into_iter().cloned().collect(), reporter: Some(reporter) }
 }

@@ -10,7 +10,7 @@
 //! | file | rule |
 //! |---|---|
 //! | `evidence` | what follows from one report, by the next four rules |
-//! | `witness` | strangers stop nobody |
+//! | `reporter` | strangers stop nobody |
 //! | `compare` | decisions stand, accidents yield |
 //! | `succession` | a decision fires once |
 //! | `clones` | the process at the member's address is the member |
@@ -30,18 +30,18 @@ mod peers;
 mod rejections;
 mod report;
 mod rivals;
+mod same_cluster;
 mod schedule;
 mod succession;
 #[cfg(test)]
 mod tests;
 mod types;
-mod witness;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::raft::peer_claim::PeerRejection;
 use crate::raft::{EntryId, NodeId};
-use crate::storage::{Fence, FenceReason, Newer, Witness};
+use crate::storage::{Fence, FenceReason, Newer, Reporter};
 use crate::testpoints::mutate;
 
 use clones::Clones;
@@ -54,7 +54,7 @@ pub use bootstrap::Formation;
 pub(crate) use report::FIRST_INDEX;
 pub use report::{Answers, LogView, Probe, Report};
 pub use schedule::Due;
-pub use types::{Finding, Lineage, Local, Participation, Settings, Source, Stall, Verdict};
+pub use types::{Finding, Lineage, Local, Participation, ReportSource, Settings, Stall, Verdict};
 
 /// The time between two surveys of an address that answers.
 pub const SURVEY_INTERVAL_MS: u64 = 500;
@@ -295,7 +295,7 @@ impl Survey {
             cluster_id: settings.cluster_id,
             targets: BTreeSet::new(),
             family: settings.lineage.family,
-            is_founder: settings.is_founder,
+            is_initial_member: settings.is_initial_member,
             ancestry: settings.lineage.ancestry.clone(),
             names_backup: settings.names_backup,
             revision: local.revision,
@@ -303,7 +303,7 @@ impl Survey {
             reached: self.peers.ids(),
             directory: settings.directory.digest(),
             process: settings.process,
-            founded_ms: settings.lineage.founded_ms,
+            origin_ms: settings.lineage.origin_ms,
             superseded_by: self.superseded_by,
             is_rolled_back: self.is_rolled_back(),
             is_unused: local.is_unused(),
@@ -326,6 +326,7 @@ impl Survey {
 
 /// A fence whose witness sent no report.
 fn fence_by(reason: FenceReason, id: NodeId, newer: Newer, log: &LogView) -> Fence {
-    let witness = log.peers.get(&id).map(|address| Witness { id, address: address.clone(), newer });
-    Fence { reason, contacts: Vec::new(), witness }
+    let reporter =
+        log.peers.get(&id).map(|address| Reporter { id, address: address.clone(), newer });
+    Fence { reason, contacts: Vec::new(), reporter }
 }

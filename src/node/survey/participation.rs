@@ -71,7 +71,7 @@ impl Survey {
             _ if has_data || self.cluster_exists => Stall::NoLeader { silent, has_data },
             (_, Formation::Never) => Stall::NoData,
             _ if silent.is_empty() => return None,
-            _ => Stall::Founders(silent),
+            _ => Stall::InitialMembers(silent),
         })
     }
 

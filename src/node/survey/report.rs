@@ -88,7 +88,7 @@ pub struct Report {
     /// forced clusters have other ids, and the same family. A member that joins learns it.
     pub family: Option<u64>,
     /// Whether its settings list it as an initial member.
-    pub is_founder: bool,
+    pub is_initial_member: bool,
     /// The forces and the restore that led to its cluster.
     pub ancestry: Ancestry,
     /// Whether it runs with `RAFT_RESTORE`.
@@ -104,7 +104,7 @@ pub struct Report {
     /// The random number of this process.
     pub process: u64,
     /// When the oldest directory of its history was created, in milliseconds since 1970.
-    pub founded_ms: u64,
+    pub origin_ms: u64,
     /// It has yielded to a history with this founding time.
     pub superseded_by: Option<u64>,
     /// It has found that it lacks entries which it acknowledged.
@@ -166,7 +166,7 @@ impl Report {
             cluster_id: NO_CLUSTER,
             targets: BTreeSet::new(),
             family: None,
-            is_founder: false,
+            is_initial_member: false,
             ancestry: Ancestry::default(),
             names_backup: false,
             revision: 0,
@@ -174,7 +174,7 @@ impl Report {
             reached: BTreeSet::new(),
             directory: DirectoryId::default(),
             process: 0,
-            founded_ms: 0,
+            origin_ms: 0,
             superseded_by: None,
             is_rolled_back: false,
             is_unused: true,
@@ -231,8 +231,7 @@ impl Report {
     /// keeps its founding time through every force and rebuild.
     pub(super) fn was_founded_with(&self, other: &Self) -> bool {
         // Release 0.1.0 recorded no time.
-        self.founded_ms == other.founded_ms
-            && (self.founded_ms != 0 || self.shares_a_directory(other))
+        self.origin_ms == other.origin_ms && (self.origin_ms != 0 || self.shares_a_directory(other))
     }
 
     /// Whether its cluster began without data, and so was neither restored, imported nor forced.

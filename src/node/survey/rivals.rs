@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use crate::testpoints::mutate;
 
 use super::report::Report;
-use super::{SETTLE_MS, SLOW_INTERVAL_MS, witness};
+use super::{SETTLE_MS, SLOW_INTERVAL_MS, reporter};
 
 /// Any host can claim to be a rival, and each one is reported to all peers.
 const RIVALS_MAX: usize = 4;
@@ -23,7 +23,7 @@ impl Rivals {
     /// kind.
     pub(super) fn on_report(&mut self, own: &Report, theirs: &Report, now_ms: u64) -> bool {
         mutate!(RivalUnreported => return false);
-        if !(witness::are_apart(own, theirs) && own.has_history() && theirs.has_quorum()) {
+        if !(same_cluster::are_apart(own, theirs) && own.has_history() && theirs.has_quorum()) {
             self.forget(&theirs.address);
             return false;
         }

@@ -13,15 +13,15 @@ pub(super) fn are_parted_by_force(one: &Report, other: &Report) -> bool {
     one.was_founded_with(other) && is_recorded
 }
 
-/// Whether the cluster of `witness` was forced from that of `member`, and has no record of it.
+/// Whether the cluster of `reporter` was forced from that of `member`, and has no record of it.
 /// Release 0.4.0 loses the record when it rebuilds the forced member.
-pub(super) fn is_unrecorded_successor(member: &Report, witness: &Report) -> bool {
+pub(super) fn is_unrecorded_successor(member: &Report, reporter: &Report) -> bool {
     mutate!(ForceNotReplicated => return false);
-    witness.cluster_id != member.cluster_id
-        && witness.family == Some(member.cluster_id)
-        && witness.was_founded_with(member)
-        && witness.has_history()
-        && witness.ancestry.forces.is_empty()
+    reporter.cluster_id != member.cluster_id
+        && reporter.family == Some(member.cluster_id)
+        && reporter.was_founded_with(member)
+        && reporter.has_history()
+        && reporter.ancestry.forces.is_empty()
 }
 
 /// The two forces by which both clusters have left their latest common predecessor.
@@ -36,29 +36,29 @@ fn fork<'a>(one: &'a Report, other: &'a Report) -> Option<[&'a Force; 2]> {
 /// A sole voter yields to several voters, because the operator has built on their cluster.
 /// Otherwise the later decision stands, unless one member has made both: then an old volume has
 /// repeated the force.
-pub(super) fn yields_to_sibling(member: &Report, witness: &Report) -> Option<bool> {
-    let [own, theirs] = fork(member, witness)?;
+pub(super) fn yields_to_sibling(member: &Report, reporter: &Report) -> Option<bool> {
+    let [own, theirs] = fork(member, reporter)?;
     mutate!(SiblingsBothServe => return Some(false));
     let is_repeat = own.by == theirs.by;
-    let is_later = (own.at_ms, member.cluster_id) > (theirs.at_ms, witness.cluster_id);
-    let [is_alone, witness_is_alone] = [member, witness].map(|one| one.voters.len() == 1);
-    let yields = if is_alone == witness_is_alone { is_later == is_repeat } else { is_alone };
-    let is_convincing = witness.has_quorum() || (is_repeat && is_later && witness.has_history());
+    let is_later = (own.at_ms, member.cluster_id) > (theirs.at_ms, reporter.cluster_id);
+    let [is_alone, reporter_is_alone] = [member, reporter].map(|one| one.voters.len() == 1);
+    let yields = if is_alone == reporter_is_alone { is_later == is_repeat } else { is_alone };
+    let is_convincing = reporter.has_quorum() || (is_repeat && is_later && reporter.has_history());
     Some(yields && is_convincing)
 }
 
 /// Whether a `RAFT_RESTORE` that was left set has restored `member` once more, from the backup with
-/// which the cluster of `witness` began. A deliberate second restore looks the same, so the restore
+/// which the cluster of `reporter` began. A deliberate second restore looks the same, so the restore
 /// stands once it has taken as many writes as the first, or if the witness runs without the
 /// variable.
-pub(super) fn is_repeated_restore(member: &Report, witness: &Report) -> bool {
-    let Some((own, theirs)) = member.ancestry.restore.zip(witness.ancestry.restore) else {
+pub(super) fn is_repeated_restore(member: &Report, reporter: &Report) -> bool {
+    let Some((own, theirs)) = member.ancestry.restore.zip(reporter.ancestry.restore) else {
         return false;
     };
     let has_less = member.revision.saturating_sub(own.revision)
-        < witness.revision.saturating_sub(theirs.revision);
-    let is_left_set = witness.names_backup && own.revision > theirs.revision && has_less;
-    own.hash == theirs.hash && witness.has_history() && (is_left_set || !member.has_history())
+        < reporter.revision.saturating_sub(theirs.revision);
+    let is_left_set = reporter.names_backup && own.revision > theirs.revision && has_less;
+    own.hash == theirs.hash && reporter.has_history() && (is_left_set || !member.has_history())
 }
 
 /// Whether most voters of `member` have run in the `restored` cluster. A restore of fewer voters is

@@ -9,14 +9,14 @@ fn id(raw: u64) -> NodeId {
     NodeId::new(raw).expect("positive")
 }
 
-/// The report of a member of three with data, whose history has `founded_ms`. `directories` are
+/// The report of a member of three with data, whose history has `origin_ms`. `directories` are
 /// those that it knows for members 1 to 3, its own included; 0 stands for none.
-fn report(member: u64, founded_ms: u64, directories: [u64; 3]) -> Report {
-    let (survey, local) = survey(member, founded_ms, directories);
+fn report(member: u64, origin_ms: u64, directories: [u64; 3]) -> Report {
+    let (survey, local) = survey(member, origin_ms, directories);
     survey.report(&local)
 }
 
-fn survey(member: u64, founded_ms: u64, directories: [u64; 3]) -> (Survey, Local) {
+fn survey(member: u64, origin_ms: u64, directories: [u64; 3]) -> (Survey, Local) {
     let address = |member| format!("node{member}:5001");
     let known = (1..).zip(directories).filter(|(_, directory)| *directory != 0);
     let met: BTreeMap<_, _> =
@@ -35,13 +35,13 @@ fn survey(member: u64, founded_ms: u64, directories: [u64; 3]) -> (Survey, Local
         id: id(member),
         address: address(member),
         cluster_id: 7,
-        is_founder: true,
+        is_initial_member: true,
         is_launched: false,
         names_backup: false,
         imported: None,
         directory: met[&id(member)],
         process: member,
-        lineage: Lineage { founded_ms, family: Some(7), ..Lineage::default() },
+        lineage: Lineage { origin_ms, family: Some(7), ..Lineage::default() },
         initial: BTreeSet::new(),
         configured: (1..=3).map(address).collect(),
         formation: Formation::Majority,
@@ -75,7 +75,7 @@ fn exactly_one_of_two_histories_yields() {
 }
 
 #[test]
-fn member_from_before_the_way_back_stops_no_later_import() {
+fn member_from_before_the_rollback_stops_no_later_import() {
     for (imported_index, has_leader, is_stopped) in
         [(9, false, false), (8, false, true), (9, true, true)]
     {
@@ -83,7 +83,7 @@ fn member_from_before_the_way_back_stops_no_later_import() {
         new.settings.imported = Some(EntryId { term: Term(1), index: Index(imported_index) });
         let (targets, has_leader) = ([id(1)].into(), Some(has_leader));
         let old = Report { targets, has_leader, ..report(3, 100, [11, 12, 13]) };
-        new.on_report(&local, Source::Called, &old);
+        new.on_report(&local, ReportSource::Called, &old);
         assert_eq!(new.verdict().is_some(), is_stopped, "{imported_index} {has_leader:?}");
     }
 }
@@ -112,12 +112,15 @@ fn restored_cluster_replaces_its_family_once_it_has_a_quorum() {
 fn members_are_compared_only_at_their_listed_address() {
     let (old, new) = (report(3, 100, [11, 12, 13]), report(1, 200, [21, 22, 0]));
     let calls = |target| Report { targets: [id(target)].into(), ..old.clone() };
-    assert!(witness::are_compared(&calls(1), &new));
-    assert!(!witness::are_compared(&calls(2), &new), "another member is expected there");
-    assert!(!witness::are_compared(&calls(1), &Report { is_founder: false, ..new.clone() }));
+    assert!(same_cluster::are_compared(&calls(1), &new));
+    assert!(!same_cluster::are_compared(&calls(2), &new), "another member is expected there");
+    assert!(!same_cluster::are_compared(
+        &calls(1),
+        &Report { is_initial_member: false, ..new.clone() }
+    ));
     let mut elsewhere = new;
     elsewhere.members.insert(id(2), "elsewhere:5001".to_owned());
-    assert!(!witness::are_compared(&calls(1), &elsewhere), "each has a member 2 of its own");
+    assert!(!same_cluster::are_compared(&calls(1), &elsewhere), "each has a member 2 of its own");
 }
 
 #[test]
@@ -137,14 +140,14 @@ fn newer_side_is_named_only_within_one_history() {
     let at =
         |index, report| Report { last: EntryId { term: Term(1), index: Index(index) }, ..report };
     let rotated = [21, 22, 23].map(rebuilt);
-    for (witness, newer, case) in [
+    for (reporter, newer, case) in [
         (at(20, report(2, 100, [rebuilt(21), 12, 13])), Newer::There, "one disk was replaced"),
         (at(20, report(2, 100, rotated)), Newer::There, "all disks were replaced"),
         (at(5, report(2, 100, rotated)), Newer::Unknown, "the witness has not caught up"),
         (at(20, report(2, 50, rotated)), Newer::Unknown, "another history with rebuilt members"),
         (at(5, report(2, 50, [21, 22, 23])), Newer::Unknown, "an older history"),
     ] {
-        assert_eq!(compare::newer(FenceReason::Superseded, &old, &witness), newer, "{case}");
+        assert_eq!(compare::newer(FenceReason::Superseded, &old, &reporter), newer, "{case}");
     }
 }
 
@@ -177,12 +180,12 @@ fn exactly_one_of_two_forced_clusters_yields() {
 
 #[test]
 fn successor_without_a_record_counts_only_with_the_same_founding_time() {
-    for (founded_ms, is_left) in [(100, true), (50, false)] {
+    for (origin_ms, is_left) in [(100, true), (50, false)] {
         let (mut survey, mut local) = survey(2, 100, [11, 12, 13]);
         local.log.peers = local.log.members.clone();
-        let rebuilt = Report { cluster_id: 8, ..report(1, founded_ms, [21, 0, 0]) };
-        let rebuilt = Report { is_founder: false, ..rebuilt };
-        survey.on_report(&local, Source::Asked("node1:5001"), &rebuilt);
+        let rebuilt = Report { cluster_id: 8, ..report(1, origin_ms, [21, 0, 0]) };
+        let rebuilt = Report { is_initial_member: false, ..rebuilt };
+        survey.on_report(&local, ReportSource::Asked("node1:5001"), &rebuilt);
         assert_eq!(survey.verdict().is_some(), is_left);
     }
 }

@@ -12,7 +12,7 @@ use super::report::LogView;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stall {
     /// It is empty, and waits for the other initial members.
-    Founders(Vec<String>),
+    InitialMembers(Vec<String>),
     /// It is empty, and forms no cluster.
     NoData,
     NoLeader {
@@ -43,8 +43,8 @@ pub struct Settings {
     pub address: String,
     /// Its cluster.
     pub cluster_id: u64,
-    /// See [`Report::is_founder`](super::Report::is_founder).
-    pub is_founder: bool,
+    /// See [`Report::is_initial_member`](super::Report::is_initial_member).
+    pub is_initial_member: bool,
     /// It runs with etcd's flags: its id stands for its name, and its list of initial members may
     /// be as old as the cluster.
     pub is_launched: bool,
@@ -72,8 +72,8 @@ pub struct Settings {
 /// Where a history comes from. Members that have met copy it from each other, and store it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lineage {
-    /// See [`Report::founded_ms`](super::Report::founded_ms).
-    pub founded_ms: u64,
+    /// See [`Report::origin_ms`](super::Report::origin_ms).
+    pub origin_ms: u64,
     /// See [`Report::family`](super::Report::family).
     pub family: Option<u64>,
     /// See [`Report::ancestry`](super::Report::ancestry).
@@ -84,7 +84,7 @@ impl Lineage {
     /// Stores the lineage of the cluster `cluster_id`, durably.
     pub fn write<D: Disk>(&self, disk: &D, cluster_id: u64) -> Result<(), storage::Error> {
         self.ancestry.write(disk, cluster_id)?;
-        storage::FOUNDED.write(disk, self.founded_ms)?;
+        storage::FOUNDED.write(disk, self.origin_ms)?;
         storage::FAMILY.write(disk, self.family.unwrap_or_default())
     }
 }
@@ -113,7 +113,7 @@ impl Local {
 
 /// How a report arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source<'a> {
+pub enum ReportSource<'a> {
     /// In response to a survey of this address.
     Asked(&'a str),
     /// In a survey request from its sender.

@@ -16,8 +16,8 @@ use super::error::{NewClusterError, RestoreError, StartError};
 use super::import::ImportFiles;
 use super::import::decision::Refusal;
 use super::join::{Declined, Why};
+use super::misplaced::Misplaced;
 use super::pod::Wait;
-use super::stray::Stray;
 
 /// `failures` name the addresses that gave no useful answer, each with its reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub enum Cause {
 
     // The cluster.
     /// Empty members would form a cluster without asking this member for its data.
-    Unawaited,
+    UnknownToEmptyMembers,
     /// The cluster has no member at this address.
     Unlisted,
     /// A cluster that has `refused` the member may be another one than its own.
@@ -70,7 +70,7 @@ pub enum Cause {
     Removed,
 
     // etcd's data.
-    Stray(Stray),
+    Misplaced(Misplaced),
     /// The etcd at this address has seen this empty member start.
     EtcdHasData(HostPort),
     EtcdRuns,
@@ -84,7 +84,7 @@ pub enum Cause {
         code: String,
     },
     /// `has_rival`: a member has the data of another cluster.
-    Unswapped {
+    NotMigrated {
         missing: Vec<Member>,
         failures: Vec<String>,
         has_rival: bool,
@@ -152,9 +152,9 @@ impl Cause {
             Self::Reverted { .. } => return super::import::refusal(format!("this member {why}")),
             Self::ForeignVolume(_) => "RAFT_POD_VOLUME",
             Self::HalfReplayed | Self::RestoreIgnored => "RAFT_RESTORE",
-            Self::Unawaited if config.pod.is_some() => "RAFT_JOIN",
-            Self::Unawaited => "RAFT_BOOTSTRAP",
-            Self::Stray(stray) if stray.is_in_own_directory() => "RAFT_DATA_DIR",
+            Self::UnknownToEmptyMembers if config.pod.is_some() => "RAFT_JOIN",
+            Self::UnknownToEmptyMembers => "RAFT_BOOTSTRAP",
+            Self::Misplaced(misplaced) if misplaced.is_in_own_directory() => "RAFT_DATA_DIR",
             Self::UnconfirmedImport { .. } | Self::AlreadyForced(_) => "RAFT_FORCE_NEW_CLUSTER",
             _ => "RAFT_ETCD_DATA_DIR",
         };

@@ -7,17 +7,17 @@ use crate::node::survey::Stall;
 use crate::raft::NodeId;
 use crate::start::error::NewClusterError;
 use crate::start::join::{Declined, Why};
+use crate::start::misplaced::Misplaced;
 use crate::start::pod::Wait;
 use crate::start::remedy::Action::{
     self, AddMember, AlignRestore, AllowBootstrap, Confirm, Correct, DeleteFence,
     EmptyEtcdDirectory, ForbidBootstrap, Force, ImportStaleFiles, JoinNewMembers, JoinOnly,
-    ListPresentMembers, MoveDataAway, MoveEtcdFilesAway, MoveImportAway, NameMembersWithData,
-    OnAllMembers, OverrideAddresses, RemoveMembers, RequestCode, RestoreBackup, RestoreDatabase,
-    Revert, RevertAll, RunEtcd, StartAgain, StartAll, StartOthers, Stop, StopAll, Swap, TakeId,
-    Unset, UpdateAddress,
+    ListPresentMembers, Migrate, MoveDataAway, MoveEtcdFilesAway, MoveImportAway,
+    NameMembersWithData, OnAllMembers, OverrideAddresses, RemoveMembers, RequestCode,
+    RestoreBackup, RestoreDatabase, Revert, RevertAll, RunEtcd, StartAgain, StartAll, StartOthers,
+    Stop, StopAll, TakeId, Unset, UpdateAddress,
 };
 use crate::start::remedy::{Correction, Deployment, Party, Remedy, Variable, When};
-use crate::start::stray::Stray;
 use crate::storage::{Fence, FenceReason};
 use crate::testpoints::mutate;
 
@@ -48,7 +48,9 @@ impl Cause {
         let anew = on_all(vec![MoveDataAway, AlignRestore]);
         match self {
             _ if !steps.is_empty() => Remedy::of(When::ToFinishRestore, on_all(steps)),
-            Self::Restoring { .. } | Self::Stalled(Stall::Founders(_)) if config.pod.is_none() => {
+            Self::Restoring { .. } | Self::Stalled(Stall::InitialMembers(_))
+                if config.pod.is_none() =>
+            {
                 Remedy::of(When::InitialMemberIsGone, on_all(vec![ListPresentMembers]))
                     .or(When::RestoreSettingsDiffer, anew)
             }
@@ -121,11 +123,13 @@ impl Cause {
                 Remedy::of(When::Always, [Correct(Correction::RestoreSettings)])
                     .or(When::ToAbandonRestore, [MoveDataAway])
             }
-            Self::Unawaited if config.pod.is_some() => {
+            Self::UnknownToEmptyMembers if config.pod.is_some() => {
                 Remedy::of(When::Always, [Correct(Correction::Scaling)])
             }
-            Self::Unawaited => Remedy::of(When::Always, [OnAllMembers(vec![ForbidBootstrap])])
-                .see("\"Scaling\" in deploy/README.md"),
+            Self::UnknownToEmptyMembers => {
+                Remedy::of(When::Always, [OnAllMembers(vec![ForbidBootstrap])])
+                    .see("\"Scaling\" in deploy/README.md")
+            }
             Self::Unlisted => Remedy::of(When::Always, [AddMember]),
             Self::NotAccepted { refused: Some((by, Why::OtherAddress(id))), .. } => {
                 Remedy::of(When::HasMoved, [UpdateAddress(*id)])
@@ -159,11 +163,11 @@ impl Cause {
                     .or(When::AddressIsWrong, [Correct(Correction::PeerAddress)])
                     .or(When::Otherwise, [StartOthers])
             }
-            Self::Stalled(Stall::NoData | Stall::Founders(_) | Stall::NoLeader { .. }) => {
+            Self::Stalled(Stall::NoData | Stall::InitialMembers(_) | Stall::NoLeader { .. }) => {
                 let remedy = Remedy::of(When::Always, [StartOthers])
                     .or(When::DataIsElsewhere, [NameMembersWithData]);
                 if config.etcd_data_dir.is_none()
-                    || matches!(self, Self::Stalled(Stall::Founders(_)))
+                    || matches!(self, Self::Stalled(Stall::InitialMembers(_)))
                 {
                     return or_lost(remedy);
                 }
@@ -189,9 +193,9 @@ impl Cause {
             Self::Removed | Self::RemovedFromEtcd => {
                 Remedy::of(When::ToReuseMachine, as_new_member(config, None, configured()))
             }
-            Self::Stray(stray) => beside_stray_data(config, stray).see(FROM_ETCD),
+            Self::Misplaced(misplaced) => beside_misplaced_data(config, misplaced).see(FROM_ETCD),
             Self::EtcdHasData(at) => {
-                Remedy::of(When::Always, [Correct(Correction::MissingVolume), Swap])
+                Remedy::of(When::Always, [Correct(Correction::MissingVolume), Migrate])
                     .or(When::VolumeIsLost, [JoinOnly(vec![at.to_string()]), StartAgain])
                     .see(FROM_ETCD)
             }
@@ -212,16 +216,16 @@ impl Cause {
                 Remedy::of(When::FileIsUnreadable, [Correct(Correction::Ownership)]).see(FROM_ETCD)
             }
             Self::Crossed(_) => Remedy::of(When::Always, [Correct(Correction::CrossedVolumes)]),
-            Self::Unswapped { missing, has_rival, .. } => {
+            Self::NotMigrated { missing, has_rival, .. } => {
                 let remove = RemoveMembers(missing.iter().map(|member| member.id).collect());
                 let mut remedy =
-                    Remedy::of(When::Always, [Swap]).or(When::Otherwise, [StartOthers]);
+                    Remedy::of(When::Always, [Migrate]).or(When::Otherwise, [StartOthers]);
                 if *has_rival {
                     let rejoin = Action::rejoin(config, configured());
                     remedy = remedy.or(When::CopyIsForeign, rejoin);
                 }
                 remedy
-                    .or(When::MissingDataIsLost, [RunEtcd, remove, Swap])
+                    .or(When::MissingDataIsLost, [RunEtcd, remove, Migrate])
                     .or(When::MajorityIsLost, [Force])
                     .see(FROM_ETCD)
             }
@@ -281,15 +285,16 @@ fn as_new_member(config: &NodeConfig, id: Option<NodeId>, contacts: Vec<String>)
 }
 
 fn after_fence(config: &NodeConfig, fence: &Fence) -> Remedy {
-    let witness = fence.witness.iter().map(|witness| witness.address.clone());
+    let reporter = fence.reporter.iter().map(|reporter| reporter.address.clone());
     let contacts =
-        if fence.contacts.is_empty() { witness.collect() } else { fence.contacts.clone() };
+        if fence.contacts.is_empty() { reporter.collect() } else { fence.contacts.clone() };
     let rejoin = Action::rejoin(config, contacts.clone());
     let keep = |party| [Stop(party), DeleteFence];
     match fence.reason {
-        FenceReason::Emptied => {
-            Remedy::of(When::WitnessIsStranger, [Correct(Correction::InitialMembers), MoveDataAway])
-        }
+        FenceReason::Emptied => Remedy::of(
+            When::ReporterIsStranger,
+            [Correct(Correction::InitialMembers), MoveDataAway],
+        ),
         FenceReason::RolledBack => Remedy::default(),
         FenceReason::Superseded if is_outdated(fence) => {
             Remedy::of(When::PresentDirectoryExists, [Correct(Correction::PresentDirectory)])
@@ -316,20 +321,22 @@ fn after_fence(config: &NodeConfig, fence: &Fence) -> Remedy {
     }
 }
 
-fn beside_stray_data(config: &NodeConfig, stray: &Stray) -> Remedy {
-    match stray {
-        Stray::DatabaseInOwn(_) => {
+fn beside_misplaced_data(config: &NodeConfig, misplaced: &Misplaced) -> Remedy {
+    match misplaced {
+        Misplaced::DatabaseInOwn(_) => {
             Remedy::of(When::ToImport, [OnAllMembers(vec![Correct(Correction::EtcdDataDir)])])
                 .or(When::ToRestoreDatabase, [RestoreDatabase])
         }
-        Stray::NoteInOwn(_) => Remedy::of(When::Always, [Correct(Correction::BothDataDirs)]),
-        Stray::NoteInNamed(_) => {
+        Misplaced::NoteInOwn(_) => Remedy::of(When::Always, [Correct(Correction::BothDataDirs)]),
+        Misplaced::NoteInNamed(_) => {
             let contacts = config.other_members().iter().map(ToString::to_string).collect();
             Remedy::of(When::OthersHaveData, [JoinOnly(contacts), StartAgain])
                 .or(When::NoMemberHasData, [RestoreBackup])
                 .or(When::ToBeginEmpty, [EmptyEtcdDirectory])
         }
-        Stray::DatabaseNearNamed(_) => Remedy::of(When::Always, [Correct(Correction::DataDirFlag)])
-            .or(When::ToBeginEmpty, [Correct(Correction::EmptyDataDir)]),
+        Misplaced::DatabaseNearNamed(_) => {
+            Remedy::of(When::Always, [Correct(Correction::DataDirFlag)])
+                .or(When::ToBeginEmpty, [Correct(Correction::EmptyDataDir)])
+        }
     }
 }

@@ -7,8 +7,8 @@ use crate::raft::NodeId;
 use crate::start::error::{RestoreError, StartError};
 use crate::start::identity::is_launched;
 use crate::start::join::Why;
+use crate::start::misplaced::Misplaced;
 use crate::start::pod::Wait;
-use crate::start::stray::Stray;
 use crate::storage::{self, Fence, FenceReason, Newer};
 
 use super::Cause;
@@ -57,12 +57,16 @@ impl Cause {
             Self::Stalled(Stall::LostEntries) => "was rolled back, and elects no leader, because \
                 the voters that answer lack acknowledged writes too"
                 .into(),
-            Self::Unawaited if config.pod.is_some() => "the list of pods lacks this pod, so empty \
+            Self::UnknownToEmptyMembers if config.pod.is_some() => {
+                "the list of pods lacks this pod, so empty \
                 pods could form a new cluster without asking this pod for its data"
-                .into(),
-            Self::Unawaited => "the members in RAFT_PEERS would form a new cluster after a loss \
+                    .into()
+            }
+            Self::UnknownToEmptyMembers => {
+                "the members in RAFT_PEERS would form a new cluster after a loss \
                 of their volumes, without asking this member for its data"
-                .into(),
+                    .into()
+            }
             Self::Unlisted => format!(
                 "does not know its id yet: its cluster has no member at {}",
                 config.peer_advertise
@@ -81,7 +85,7 @@ impl Cause {
                 _ => declined.text.clone(),
             },
             Self::Pod { wait, failures } => waiting_pod(config, wait) + &details(failures),
-            Self::Stalled(Stall::Founders(silent)) => format!(
+            Self::Stalled(Stall::InitialMembers(silent)) => format!(
                 "is empty, and waits for the initial members to answer that they are empty too{}. \
                  With RAFT_BOOTSTRAP=all, every one must answer",
                 details(silent)
@@ -108,7 +112,7 @@ impl Cause {
                 another cluster runs at the addresses of its members"
                 .into(),
             Self::Removed => "removed from the cluster: stopping".into(),
-            Self::Stray(stray) => stray_data(config, stray),
+            Self::Misplaced(misplaced) => misplaced_data(config, misplaced),
             Self::EtcdHasData(at) => format!(
                 "there are no data here, but the etcd at {at} lists this member as started, so a \
                  new cluster would serve an empty store in its place"
@@ -130,7 +134,7 @@ impl Cause {
                 "this member has etcd's log up to entry {index} of term {term}. It continues alone \
                  with RAFT_FORCE_NEW_CLUSTER={code}. Writes that only the others had are then lost"
             ),
-            Self::Unswapped { missing, failures, .. } => {
+            Self::NotMigrated { missing, failures, .. } => {
                 let named =
                     |one: &Member| format!("{:x} ({}, {})", one.id, one.name, one.address());
                 format!(
@@ -203,21 +207,21 @@ fn waiting_pod(config: &NodeConfig, wait: &Wait) -> String {
     }
 }
 
-fn stray_data(config: &NodeConfig, stray: &Stray) -> String {
-    let (own, file) = (config.data_dir.display(), stray.file().display());
+fn misplaced_data(config: &NodeConfig, misplaced: &Misplaced) -> String {
+    let (own, file) = (config.data_dir.display(), misplaced.file().display());
     let named = config.etcd_data_dir.clone().unwrap_or_default();
     let named = std::path::absolute(&named).unwrap_or(named);
-    match stray {
-        Stray::DatabaseInOwn(_) => {
+    match misplaced {
+        Misplaced::DatabaseInOwn(_) => {
             format!("{own} has the data of etcd, which cannot be opened in place: {file}")
         }
-        Stray::NoteInOwn(_) => {
+        Misplaced::NoteInOwn(_) => {
             format!("{own} is a directory of etcd whose data were imported: see {file}")
         }
-        Stray::NoteInNamed(_) => {
+        Misplaced::NoteInNamed(_) => {
             format!("etcd's data in {} were imported, and the result is gone", named.display())
         }
-        Stray::DatabaseNearNamed(_) => {
+        Misplaced::DatabaseNearNamed(_) => {
             format!(
                 "{} has no data to import, but there is etcd's database {file}",
                 named.display()
@@ -232,46 +236,46 @@ fn fenced(config: &NodeConfig, id: NodeId, fence: &Fence) -> String {
     let shown =
         |id: NodeId| if is_launched(config) { format!("{:x}", id.get()) } else { id.to_string() };
     let named =
-        fence.witness.as_ref().map(|one| format!("member {} at {}", shown(one.id), one.address));
+        fence.reporter.as_ref().map(|one| format!("member {} at {}", shown(one.id), one.address));
     let id = if is_launched(config) { config.node_name.clone() } else { id.to_string() };
-    let (witness, newer) = (named.unwrap_or_else(|| "a peer".to_owned()), newer(fence));
+    let (reporter, newer) = (named.unwrap_or_else(|| "a peer".to_owned()), newer(fence));
     match fence.reason {
         FenceReason::Emptied => format!(
-            "{directory} is empty, and {witness} shows that this node has to get its data from the \
+            "{directory} is empty, and {reporter} shows that this node has to get its data from the \
              cluster"
         ),
         FenceReason::RolledBack => format!(
-            "{directory} lacks entries that this member acknowledged to {witness}: its volume was \
+            "{directory} lacks entries that this member acknowledged to {reporter}: its volume was \
              rolled back"
         ),
         FenceReason::Superseded if is_outdated(fence) => format!(
-            "{witness} shows that the cluster has rebuilt node {id} since it used {directory}, so \
+            "{reporter} shows that the cluster has rebuilt node {id} since it used {directory}, so \
              this directory is out of date and there are two histories of the member. {newer}. \
              Nothing was deleted"
         ),
         FenceReason::Superseded => format!(
-            "{witness} shows that the cluster knows node {id} with another data directory than \
+            "{reporter} shows that the cluster knows node {id} with another data directory than \
              {directory}: this one began empty or from a backup, or is out of date, so there are \
              two histories. {newer}, and each side may have writes that the other lacks. Nothing \
              was deleted"
         ),
         FenceReason::Contradicted => format!(
             "the leader's log contradicts entries that are committed in {directory}: the volume of \
-             another member was rolled back. The leader is {witness}. {newer}, but this directory \
+             another member was rolled back. The leader is {reporter}. {newer}, but this directory \
              may be the only copy of acknowledged writes"
         ),
         FenceReason::Cloned => format!(
-            "{directory} is a clone: {witness} shows that another process of node {id} runs with \
+            "{directory} is a clone: {reporter} shows that another process of node {id} runs with \
              the same data directory at the member's address, or that the cluster has removed the \
              original. {newer}"
         ),
         FenceReason::ClusterLeft => format!(
-            "{witness} shows that the majority was declared lost, and that a survivor continues \
+            "{reporter} shows that the majority was declared lost, and that a survivor continues \
              alone as a new cluster (RAFT_FORCE_NEW_CLUSTER). {newer}. Writes that only \
              {directory} holds are not part of the new cluster"
         ),
         FenceReason::Replaced => format!(
-            "{witness} is in a cluster that was restored from a backup, and has replaced the one \
+            "{reporter} is in a cluster that was restored from a backup, and has replaced the one \
              of {directory}. {newer}, and this directory may be the only copy of the writes after \
              the backup"
         ),
@@ -283,11 +287,11 @@ fn fenced(config: &NodeConfig, id: NodeId, fence: &Fence) -> String {
 }
 
 pub(super) fn is_outdated(fence: &Fence) -> bool {
-    fence.witness.as_ref().is_some_and(|witness| witness.newer == Newer::There)
+    fence.reporter.as_ref().is_some_and(|reporter| reporter.newer == Newer::There)
 }
 
 fn newer(fence: &Fence) -> &'static str {
-    match fence.witness.as_ref().map(|witness| witness.newer) {
+    match fence.reporter.as_ref().map(|reporter| reporter.newer) {
         Some(Newer::Here) if fence.reason == FenceReason::ClusterLeft => {
             "This directory has entries that the new cluster lacks"
         }

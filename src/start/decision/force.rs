@@ -111,9 +111,7 @@ impl Rules<'_> {
         };
         // A leader knows the present voters, which may have replaced those of this log.
         let leaders = self.reports(&question).into_iter().filter(|one| {
-            one.leads
-                && one.cluster_id == log.cluster_id
-                && one.founded_ms == log.lineage.founded_ms
+            one.leads && one.cluster_id == log.cluster_id && one.origin_ms == log.lineage.origin_ms
         });
         let mut quorums = leaders.filter_map(|leader| {
             quorum(&leader.voters, |id| *id == leader.id || leader.reached.contains(id))
@@ -149,11 +147,11 @@ fn state_checksum(log: &Log) -> u32 {
 /// Whether the cluster of `theirs` was forced from the history of `log`, and is no predecessor of
 /// this one. Only a force gives another cluster id to a history with the same founding time.
 fn is_successor(theirs: &Report, log: &Log) -> bool {
-    let Lineage { founded_ms, ancestry, .. } = &log.lineage;
+    let Lineage { origin_ms, ancestry, .. } = &log.lineage;
     let is_forced = theirs.ancestry.force_from(log.cluster_id).is_some()
-        || (*founded_ms != 0 && theirs.cluster_id != log.cluster_id && !theirs.began_empty());
+        || (*origin_ms != 0 && theirs.cluster_id != log.cluster_id && !theirs.began_empty());
     is_forced
-        && theirs.founded_ms == *founded_ms
+        && theirs.origin_ms == *origin_ms
         && theirs.has_history()
         && ancestry.force_from(theirs.cluster_id).is_none()
 }

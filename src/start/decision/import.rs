@@ -10,7 +10,7 @@ use crate::net::address::HostPort;
 use crate::node::survey::Report;
 use crate::start::cause::Cause;
 use crate::start::import::decision::{Decision, Found, decide};
-use crate::start::import::{EtcdCopy, ImportRecord, Witness};
+use crate::start::import::{EtcdCopy, ImportRecord, Reporter};
 use crate::start::round::{Answer, Question};
 
 use super::step::{IdentifyAct, ImportAct, Rule, Rules, Step, act};
@@ -43,8 +43,8 @@ impl Rules<'_> {
     }
 
     /// Compares this member's copy with the others', until one member has imported its own.
-    pub(super) fn agree(&self, witness: &Witness) -> Rule<ImportAct, ImportAct> {
-        let copy = &witness.copy;
+    pub(super) fn agree(&self, reporter: &Reporter) -> Rule<ImportAct, ImportAct> {
+        let copy = &reporter.copy;
         let is_alone = match check_copy(self.config, copy) {
             Ok(is_alone) => is_alone,
             Err(cause) => return Break(Step::Refuse(*cause)),
@@ -55,7 +55,7 @@ impl Rules<'_> {
         let known = copy.members.iter().chain(&copy.voters).filter(|one| one.id != own.member_id);
         addresses.extend(known.filter_map(|member| member.address().parse().ok()));
         // An offer of a member that continues alone could complete the import of another.
-        let question = Question::Copies { own: Box::new(witness.clone()), offers: !is_alone };
+        let question = Question::Copies { own: Box::new(reporter.clone()), offers: !is_alone };
         let (mut offers, mut failures, mut left) = (Vec::new(), Vec::new(), Vec::new());
         let (mut is_ahead, mut has_rival) = (false, false);
         for (address, answer) in self.ask(question, &Vec::from_iter(addresses))? {
@@ -112,7 +112,7 @@ impl Rules<'_> {
             (Turn::Missing(_), Some(cause)) => Step::Wait(cause),
             (Turn::Missing(missing), None) => {
                 let missing = missing.into_iter().cloned().collect();
-                Step::Wait(Cause::Unswapped { missing, failures, has_rival })
+                Step::Wait(Cause::NotMigrated { missing, failures, has_rival })
             }
         })
     }

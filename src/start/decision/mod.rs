@@ -2,13 +2,13 @@
 //!
 //! Each phase has one function, which tries its rules in order. A rule that applies ends the
 //! decision with its step, by `?`. The driver carries the step out, adds the result to the
-//! [`Facts`], and decides again.
+//! [`StartFacts`], and decides again.
 
 mod force;
 mod import;
+mod join_targets;
 mod pod;
 mod restore;
-mod sponsors;
 mod step;
 #[cfg(test)]
 mod tests;
@@ -26,30 +26,34 @@ use super::description::Description;
 use super::directory::Log;
 use super::error::NewClusterError;
 use super::identity::{Bootstrap, Identity};
-use super::import::Witness;
+use super::import::Reporter;
 use super::join::Applicant;
+use super::misplaced::Misplaced;
 use super::round::{Answer, Question};
-use super::stray::Stray;
 
 use step::{Rule, Rules};
 
 pub(crate) use import::check_copy;
 pub(super) use step::{
-    ClusterAct, Decision, Facts, IdentifyAct, ImportAct, OpenAct, Record, Search, Step,
+    ClusterAct, Decision, IdentifyAct, ImportAct, OpenAct, Record, Search, StartFacts, Step,
 };
 
-pub(super) fn identify(config: &NodeConfig, facts: &Facts) -> Decision<IdentifyAct> {
+pub(super) fn identify(config: &NodeConfig, facts: &StartFacts) -> Decision<IdentifyAct> {
     Rules::decide(config, facts, Rules::identify)
 }
 
 /// For a member that has its `own` copy of etcd's data open.
-pub(super) fn import(config: &NodeConfig, facts: &Facts, own: &Witness) -> Decision<ImportAct> {
+pub(super) fn import(
+    config: &NodeConfig,
+    facts: &StartFacts,
+    own: &Reporter,
+) -> Decision<ImportAct> {
     Rules::decide(config, facts, |rules| rules.agree(own))
 }
 
 pub(super) fn find_cluster(
     config: &NodeConfig,
-    facts: &Facts,
+    facts: &StartFacts,
     identity: &Identity,
     search: &Search,
 ) -> Decision<ClusterAct> {
@@ -66,7 +70,7 @@ pub(super) fn find_cluster(
 /// `has_forced`: this start has forced the cluster of the `log`.
 pub(super) fn open(
     config: &NodeConfig,
-    facts: &Facts,
+    facts: &StartFacts,
     identity: &Identity,
     cluster: &Bootstrap,
     log: &Log,
@@ -84,7 +88,7 @@ pub(super) fn open(
 
 /// Why a start would be refused, as far as the directories alone show that.
 pub(crate) fn refusal(config: &NodeConfig, held: Description) -> Option<Cause> {
-    let facts = Facts { held, ..Facts::default() };
+    let facts = StartFacts { held, ..StartFacts::default() };
     let identity = match identify(config, &facts).step {
         Step::Act(IdentifyAct::Become(identity, _)) => identity,
         Step::Refuse(cause) => return Some(cause),
@@ -106,7 +110,7 @@ impl Rules<'_> {
             return Continue(IdentifyAct::Become(self.recall(identity), Record::Import(record)));
         }
         if let Some(pod) = &config.pod {
-            return self.take_seat(pod);
+            return self.take_owner(pod);
         }
         // etcd's flags list a replica among the initial members.
         let is_initial = |id| {
@@ -130,7 +134,7 @@ impl Rules<'_> {
         search: &Search,
     ) -> Rule<ClusterAct, Bootstrap> {
         let (config, own) = (self.config, &self.held.own);
-        self.check_stray_data(identity)?;
+        self.check_misplaced_data(identity)?;
         self.lift_fence_for_restore(identity)?;
         self.rebuild_if_lost(identity, search)?;
         self.check_growth(identity)?;
@@ -197,16 +201,18 @@ impl Rules<'_> {
     }
 
     /// An operator who changes the program and keeps the volume must not get an empty store.
-    fn check_stray_data(&mut self, identity: &Identity) -> Rule<ClusterAct> {
+    fn check_misplaced_data(&mut self, identity: &Identity) -> Rule<ClusterAct> {
         let has_source = self.config.restore.is_some() || identity.imported.is_some();
-        let counts = |stray: &&Stray| {
-            !has_source && (stray.is_in_own_directory() || self.may_begin_empty(identity))
+        let counts = |misplaced: &&Misplaced| {
+            !has_source && (misplaced.is_in_own_directory() || self.may_begin_empty(identity))
         };
-        let Some(stray) = self.held.stray.as_ref().filter(counts) else { return Continue(()) };
+        let Some(misplaced) = self.held.misplaced.as_ref().filter(counts) else {
+            return Continue(());
+        };
         if !self.held.own.is_used {
-            return Break(Step::Refuse(Cause::Stray(stray.clone())));
+            return Break(Step::Refuse(Cause::Misplaced(misplaced.clone())));
         }
-        let file = stray.file().display();
+        let file = misplaced.file().display();
         self.warnings.push(format!("there are also data of etcd, which are not read: {file}"));
         Continue(())
     }
@@ -263,9 +269,9 @@ impl Rules<'_> {
         if is_added && is_shared && config.bootstrap != BootstrapPolicy::Never {
             // A stop of a member would protect no data, and could cost the quorum.
             if self.held.own.accepted_by().is_none() {
-                return Break(Step::Refuse(Cause::Unawaited));
+                return Break(Step::Refuse(Cause::UnknownToEmptyMembers));
             }
-            self.warnings.push(Cause::Unawaited.explain(config));
+            self.warnings.push(Cause::UnknownToEmptyMembers.explain(config));
         }
         Continue(())
     }

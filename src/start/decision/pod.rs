@@ -12,7 +12,7 @@ use crate::raft::{NodeId, is_quorum};
 use crate::start::cause::Cause;
 use crate::start::directory::{Damage, Log};
 use crate::start::identity::{Bootstrap, Identity};
-use crate::start::pod::{self, ChosenMember, Decision, Facts, Seat, Volume, Wait};
+use crate::start::pod::{self, ChosenMember, Decision, PodFacts, Volume, VolumeOwner, Wait};
 use crate::start::round::{Answer, Question};
 use crate::storage::{Fence, FenceReason};
 use crate::testpoints::mutate;
@@ -23,10 +23,10 @@ use super::step::{IdentifyAct, OpenAct, Record, Rule, Rules, Step};
 const DELETION_WAIT: Duration = Duration::from_mins(2);
 
 impl Rules<'_> {
-    pub(super) fn take_seat(&mut self, pod: &Pod) -> Rule<IdentifyAct, IdentifyAct> {
-        let (config, own, record) = (self.config, &self.held.own, self.held.seat.as_ref());
+    pub(super) fn take_owner(&mut self, pod: &Pod) -> Rule<IdentifyAct, IdentifyAct> {
+        let (config, own, record) = (self.config, &self.held.own, self.held.owner.as_ref());
         let uid = (self.facts.waited < DELETION_WAIT).then_some(pod.uid);
-        let Some(volume) = Volume::of(own, record.and_then(ChosenMember::seat), uid) else {
+        let Some(volume) = Volume::of(own, record.and_then(ChosenMember::owner), uid) else {
             let (path, what) = (config.data_dir.clone(), "no file names the member of its data");
             let unnamed = Damage { path, offset_bytes: 0, what: what.to_owned() };
             return Break(Step::Refuse(Cause::Damaged(own.damage.clone().unwrap_or(unnamed))));
@@ -40,7 +40,7 @@ impl Rules<'_> {
         others.extend((first..first + initial_replicas).filter(|_| formation != Formation::Never));
         let is_awaited = others.remove(&ordinal);
         let decide = |answers: &_| {
-            pod::decide(Facts {
+            pod::decide(PodFacts {
                 ordinal,
                 volume,
                 first,
@@ -55,8 +55,8 @@ impl Rules<'_> {
         mutate!(UnlistedPodLeaves => let asks = true);
         if asks {
             (answers, failures) = self.ask_pods(pod, volume, others.iter().copied())?;
-            if let Decision::Begin(Seat { founders: 1.., .. })
-            | Decision::Resume(Seat { founders: 1.., .. }) = decide(&answers)
+            if let Decision::Begin(VolumeOwner { initial_members: 1.., .. })
+            | Decision::Resume(VolumeOwner { initial_members: 1.., .. }) = decide(&answers)
             {
                 // Release 0.2.0 let pods join that the settings lack. Those count if they answer.
                 let all = (first..first + Pod::REPLICAS_MAX).filter(|one| *one != ordinal);
@@ -64,36 +64,42 @@ impl Rules<'_> {
                 answers.extend(further.into_iter().filter(|(_, one)| *one != pod::Answer::Silence));
             }
         } else if !is_awaited && formation != Formation::Never {
-            self.warnings.push(Cause::Unawaited.explain(config));
+            self.warnings.push(Cause::UnknownToEmptyMembers.explain(config));
         }
         let answering = answers.iter().filter(|(_, answer)| **answer != pod::Answer::Silence);
         let further = answering.filter_map(|(other, _)| pod.address.sibling(*other));
         let further = further.filter(|addr| !config.join.contains(addr));
         let join = config.join.iter().cloned().chain(further).collect();
         Break(match decide(&answers) {
-            Decision::Resume(seat) => {
-                let founders = record.map(|record| record.founders.clone()).unwrap_or_default();
-                let identity = Identity::new(config, seat.id, founders, join);
+            Decision::Resume(owner) => {
+                let initial_members =
+                    record.map(|record| record.initial_members.clone()).unwrap_or_default();
+                let identity = Identity::new(config, owner.id, initial_members, join);
                 Step::Act(IdentifyAct::Become(self.recall(identity), Record::Nothing))
             }
-            Decision::Begin(seat) => {
-                let founder = |id| {
+            Decision::Begin(owner) => {
+                let initial_member = |id| {
                     Some(Peer {
                         id: NonZeroU64::new(id)?,
                         addr: pod.address.sibling(first + id - 1)?,
                     })
                 };
-                let founders: Vec<Peer> = (1..=seat.founders).filter_map(founder).collect();
-                let identity = Identity::new(config, seat.id, founders.clone(), join);
-                let chosen = ChosenMember { id: Some(identity.id), founders };
-                Step::Act(IdentifyAct::Become(identity, Record::Seat(volume, chosen)))
+                let initial_members: Vec<Peer> =
+                    (1..=owner.initial_members).filter_map(initial_member).collect();
+                let identity = Identity::new(config, owner.id, initial_members.clone(), join);
+                let chosen = ChosenMember { id: Some(identity.id), initial_members };
+                Step::Act(IdentifyAct::Become(identity, Record::VolumeOwner(volume, chosen)))
             }
             // If the data vanish before they have a leader, this pod must not start empty.
             Decision::Wait(Wait::Leader(_)) if volume.is_new() && formation != Formation::Never => {
-                Step::Fence(Fence { reason: FenceReason::Emptied, contacts: vec![], witness: None })
+                Step::Fence(Fence {
+                    reason: FenceReason::Emptied,
+                    contacts: vec![],
+                    reporter: None,
+                })
             }
             Decision::Wait(wait) => Step::Wait(Cause::Pod { wait, failures }),
-            Decision::Refuse => Step::Refuse(Cause::Unawaited),
+            Decision::Refuse => Step::Refuse(Cause::UnknownToEmptyMembers),
         })
     }
 
@@ -115,7 +121,7 @@ impl Rules<'_> {
                 Answer::Report(report) if ordinal_of(&report.address) == Some(other) => {
                     Ok(pod::Answer::of(report, ordinal_of))
                 }
-                Answer::Vacancy(address) if ordinal_of(address) == Some(other) => {
+                Answer::EmptyPod(address) if ordinal_of(address) == Some(other) => {
                     Ok(pod::Answer::Empty)
                 }
                 Answer::Silence(why) => Err(why.as_str()),

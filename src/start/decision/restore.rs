@@ -11,7 +11,7 @@ use crate::start::directory::Log;
 use crate::start::identity::{Bootstrap, Identity};
 use crate::start::restore::{Plan, cluster_id};
 use crate::start::round::{Answer, Question};
-use crate::storage::{Ancestry, Fence, FenceReason, Newer, RestorePoint, Witness};
+use crate::storage::{Ancestry, Fence, FenceReason, Newer, Reporter, RestorePoint};
 use crate::testpoints::mutate;
 
 use super::step::{ClusterAct, OpenAct, Rule, Rules, Search, Step, act};
@@ -30,7 +30,8 @@ impl Rules<'_> {
             && !own.has_late_writes;
         let fence =
             own.fence.as_ref().filter(|one| may_restore && one.reason == FenceReason::Emptied);
-        let Some(address) = fence.and_then(|one| one.witness.as_ref()?.address.parse().ok()) else {
+        let Some(address) = fence.and_then(|one| one.reporter.as_ref()?.address.parse().ok())
+        else {
             return Continue(());
         };
         let is_restoring =
@@ -163,8 +164,8 @@ fn can_rebuild(theirs: &Report, identity: &Identity) -> bool {
 
 fn emptied(theirs: &Report, identity: &Identity) -> Fence {
     let contacts = theirs.members.values().filter(|at| **at != identity.address).cloned().collect();
-    let witness = Witness { id: theirs.id, address: theirs.address.clone(), newer: Newer::There };
-    Fence { reason: FenceReason::Emptied, contacts, witness: Some(witness) }
+    let reporter = Reporter { id: theirs.id, address: theirs.address.clone(), newer: Newer::There };
+    Fence { reason: FenceReason::Emptied, contacts, reporter: Some(reporter) }
 }
 
 fn disagreement(answer: &Answer, family: Option<u64>) -> &'static str {

@@ -20,7 +20,7 @@ use crate::storage::Fence;
 
 /// What every phase of a start knows.
 #[derive(Clone, Debug, Default)]
-pub(in crate::start) struct Facts {
+pub(in crate::start) struct StartFacts {
     pub held: Description,
     pub round: Round,
     /// For how long the phase has waited.
@@ -88,8 +88,8 @@ pub(in crate::start) enum ImportAct {
 #[derive(Clone, Debug)]
 #[allow(clippy::large_enum_variant, reason = "a start has few steps")]
 pub(in crate::start) enum ClusterAct {
-    /// Send a request to join to the `sponsor`.
-    Join { sponsor: HostPort, applicant: Applicant, replaces: Option<NodeId> },
+    /// Send a request to join to the `join_target`.
+    Join { join_target: HostPort, applicant: Applicant, replaces: Option<NodeId> },
     /// Remove the fence and the files of a directory that holds no client's write.
     Clear,
     /// Read the backup in `RAFT_RESTORE`, and make a plan for it.
@@ -122,7 +122,7 @@ pub(in crate::start) enum Record {
     /// Both copies of the record of an import.
     Import(ImportRecord),
     /// A pod sets this volume aside, and becomes this member.
-    Seat(Volume, ChosenMember),
+    VolumeOwner(Volume, ChosenMember),
 }
 
 /// The result of a rule: a step that ends the decision, or a value for the next rules.
@@ -135,7 +135,7 @@ pub(super) fn act<A, T>(act: A) -> Rule<A, T> {
 
 pub(super) struct Rules<'a> {
     pub(super) config: &'a NodeConfig,
-    pub(super) facts: &'a Facts,
+    pub(super) facts: &'a StartFacts,
     pub(super) held: &'a Description,
     pub(super) warnings: Vec<String>,
 }
@@ -143,7 +143,7 @@ pub(super) struct Rules<'a> {
 impl<'a> Rules<'a> {
     pub(super) fn decide<A>(
         config: &'a NodeConfig,
-        facts: &'a Facts,
+        facts: &'a StartFacts,
         phase: impl FnOnce(&mut Self) -> Rule<A, A>,
     ) -> Decision<A> {
         let mut rules = Self { config, facts, held: &facts.held, warnings: Vec::new() };

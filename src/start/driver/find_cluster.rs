@@ -10,12 +10,12 @@ use crate::start::round::Round;
 use crate::storage;
 
 use super::Start;
-use super::runner::Failure;
+use super::runner::PhaseFailure;
 
 impl<P: Platform> Start<'_, P> {
     /// Waits until the member has a cluster to open its directory in. If it `may_rebuild`, the
     /// cluster replaces a directory that is lost.
-    pub async fn find_cluster(&mut self, may_rebuild: bool) -> Result<Bootstrap, Failure> {
+    pub async fn find_cluster(&mut self, may_rebuild: bool) -> Result<Bootstrap, PhaseFailure> {
         let Self { runner, identity } = self;
         // Each request must name the same directory in place of a lost one.
         let offered = DirectoryId::new(0, runner.platform.random());
@@ -24,12 +24,13 @@ impl<P: Platform> Start<'_, P> {
             let decide =
                 |config: &_, facts: &_| decision::find_cluster(config, facts, identity, &search);
             match runner.next(decide).await? {
-                ClusterAct::Join { applicant, sponsor, replaces } => {
+                ClusterAct::Join { applicant, join_target, replaces } => {
                     let disk = runner.disk()?;
                     let request = join::request(&disk, identity, &applicant, replaces, offered)?;
                     let outcome =
-                        match runner.platform.join(&applicant, &sponsor, request.clone()).await {
-                            Ok(reply) => join::on_acceptance(&disk, &request, &sponsor, reply)?,
+                        match runner.platform.join(&applicant, &join_target, request.clone()).await
+                        {
+                            Ok(reply) => join::on_acceptance(&disk, &request, &join_target, reply)?,
                             Err(declined) => Err(declined),
                         };
                     match outcome {
@@ -38,7 +39,7 @@ impl<P: Platform> Start<'_, P> {
                             search.joined = Some(cluster);
                         }
                         Err(declined) => {
-                            runner.facts.round.declined.insert(sponsor, declined);
+                            runner.facts.round.declined.insert(join_target, declined);
                         }
                     }
                 }

@@ -9,16 +9,16 @@ use crate::start::cause::Cause;
 use crate::start::decision::{self, IdentifyAct, ImportAct, Record};
 use crate::start::description::Description;
 use crate::start::error::StartError;
-use crate::start::import::{self, EtcdDirectory, ImportFiles, Witness};
+use crate::start::import::{self, EtcdDirectory, ImportFiles, Responder};
 use crate::start::platform::Platform;
 use crate::start::pod;
 
 use super::Start;
-use super::runner::{Failure, Runner};
+use super::runner::{PhaseFailure, Runner};
 
 impl<'a, P: Platform> Start<'a, P> {
     /// Imports etcd's data if that is due, and waits until the member knows its id.
-    pub async fn identify(config: &'a NodeConfig, platform: P) -> Result<Self, Failure> {
+    pub async fn identify(config: &'a NodeConfig, platform: P) -> Result<Self, PhaseFailure> {
         let mut held = Description::read(platform.files(), config)?;
         held.import.check_unfinished(platform.files(), config)?;
         let mut runner = Runner::new(config, platform, held);
@@ -45,14 +45,14 @@ impl<'a, P: Platform> Start<'a, P> {
 
 impl<P: Platform> Runner<'_, P> {
     /// Waits until some member has imported its copy of the data in etcd's directory at `path`.
-    async fn import(&mut self, path: &Path) -> Result<(), Failure> {
+    async fn import(&mut self, path: &Path) -> Result<(), PhaseFailure> {
         let etcd = loop {
             match self.platform.open_etcd(path).await? {
                 Some(etcd) => break etcd,
                 None => self.wait(&Cause::EtcdRuns).await,
             }
         };
-        let own = Witness { copy: etcd.copy().clone(), process: self.platform.random() };
+        let own = Responder { copy: etcd.copy().clone(), process: self.platform.random() };
         let record = match self.next(|config, facts| decision::import(config, facts, &own)).await? {
             ImportAct::Install { is_alone } => {
                 let (files, config) = (self.platform.files().clone(), self.config.clone());
@@ -80,11 +80,11 @@ impl<P: Platform> Runner<'_, P> {
             Record::Nothing => {}
             Record::Import(record) => {
                 import::write_records(files, config, &record)?;
-                if self.facts.held.seat.is_none() {
+                if self.facts.held.owner.is_none() {
                     pod::ChosenMember::default().write(files, config)?;
                 }
             }
-            Record::Seat(volume, chosen) => pod::begin(files, config, volume, &chosen)?,
+            Record::VolumeOwner(volume, chosen) => pod::begin(files, config, volume, &chosen)?,
         }
         Ok(())
     }

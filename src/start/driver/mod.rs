@@ -25,7 +25,7 @@ use super::platform::Platform;
 use runner::Runner;
 
 pub use open::Opened;
-pub use runner::Failure;
+pub use runner::PhaseFailure;
 
 /// The start of a member that knows its id.
 pub struct Start<'a, P> {

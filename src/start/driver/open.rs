@@ -17,7 +17,7 @@ use crate::storage::{self, Disk, Options, PeerDirectories};
 use crate::telemetry::log_detail::detail;
 
 use super::Start;
-use super::runner::Failure;
+use super::runner::PhaseFailure;
 
 /// The content of the data directory.
 pub struct Opened<D: Disk> {
@@ -35,7 +35,7 @@ impl<P: Platform> Start<'_, P> {
         cluster: Bootstrap,
         disk: &DiskOf<P>,
         options: Options,
-    ) -> Result<Opened<DiskOf<P>>, Failure> {
+    ) -> Result<Opened<DiskOf<P>>, PhaseFailure> {
         let Self { runner, identity } = self;
         let (config, node_id) = (runner.config, identity.node_id());
         let owner = storage::Identity { cluster_id: cluster.cluster_id, node_id };
@@ -75,7 +75,7 @@ impl<P: Platform> Start<'_, P> {
                     }
                     OpenAct::RefuseForce(cause) => {
                         force::void_confirmation(disk)?;
-                        return Err(Failure::Refused(Box::new(cause)));
+                        return Err(PhaseFailure::Refused(Box::new(cause)));
                     }
                     OpenAct::Serve => break 'replay (replayed, log),
                 }
@@ -109,15 +109,15 @@ impl<P: Platform> Start<'_, P> {
         let directories = PeerDirectories::open(disk, DirectoryId::new(0, platform.random()))?;
         replayed.restored.rejoined_in = directories.rejoined().map(|rejoined| rejoined.term);
         if !storage::has_data(disk) {
-            lineage.founded_ms = platform.unix_time().as_millis() as u64;
-            storage::FOUNDED.write(disk, lineage.founded_ms)?;
+            lineage.origin_ms = platform.unix_time().as_millis() as u64;
+            storage::FOUNDED.write(disk, lineage.origin_ms)?;
         }
         let imported = identity.imported.as_ref().map(|outcome| outcome.last);
         let survey = Settings {
             id: identity.node_id(),
             address: identity.address.to_string(),
             cluster_id: bootstrap.cluster_id,
-            is_founder: !identity.peers.is_empty() || !bootstrap.first.voters.is_empty(),
+            is_initial_member: !identity.peers.is_empty() || !bootstrap.first.voters.is_empty(),
             is_launched: identity.is_launched,
             names_backup: config.restore.is_some(),
             imported: imported

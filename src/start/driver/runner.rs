@@ -9,7 +9,7 @@ use crate::config::NodeConfig;
 use crate::net::address::HostPort;
 use crate::node::survey::{Report, SETTLE_MS};
 use crate::start::cause::Cause;
-use crate::start::decision::{Decision, Facts, Step};
+use crate::start::decision::{Decision, StartFacts, Step};
 use crate::start::description::Description;
 use crate::start::directory::Directory;
 use crate::start::error::StartError;
@@ -24,18 +24,18 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Why a phase has no result.
 #[derive(Debug)]
-pub enum Failure {
+pub enum PhaseFailure {
     Refused(Box<Cause>),
     Failed(StartError),
 }
 
-impl<E: Into<StartError>> From<E> for Failure {
+impl<E: Into<StartError>> From<E> for PhaseFailure {
     fn from(error: E) -> Self {
         Self::Failed(error.into())
     }
 }
 
-impl Failure {
+impl PhaseFailure {
     pub(crate) fn into_error(self, config: &NodeConfig) -> StartError {
         match self {
             Self::Refused(cause) => cause.into_error(config),
@@ -47,7 +47,7 @@ impl Failure {
 pub(super) struct Runner<'a, P> {
     pub(super) config: &'a NodeConfig,
     pub(super) platform: P,
-    pub(super) facts: Facts,
+    pub(super) facts: StartFacts,
     warned: BTreeSet<String>,
     /// The uptime at the first wait of this phase.
     waiting_since: Option<Duration>,
@@ -55,15 +55,15 @@ pub(super) struct Runner<'a, P> {
 
 impl<'a, P: Platform> Runner<'a, P> {
     pub(super) fn new(config: &'a NodeConfig, platform: P, held: Description) -> Self {
-        let facts = Facts { held, ..Facts::default() };
+        let facts = StartFacts { held, ..StartFacts::default() };
         Self { config, platform, facts, warned: BTreeSet::new(), waiting_since: None }
     }
 
     /// Decides until the phase has to act.
     pub(super) async fn next<A>(
         &mut self,
-        decide: impl Fn(&NodeConfig, &Facts) -> Decision<A>,
-    ) -> Result<A, Failure> {
+        decide: impl Fn(&NodeConfig, &StartFacts) -> Decision<A>,
+    ) -> Result<A, PhaseFailure> {
         loop {
             let Decision { step, warnings } = decide(self.config, &self.facts);
             let is_new = |warning: &String| self.warned.insert(warning.clone());
@@ -77,7 +77,7 @@ impl<'a, P: Platform> Runner<'a, P> {
                 }
                 Step::Wait(cause) => self.wait(&cause).await,
                 Step::Fence(fence) => self.fence(fence)?,
-                Step::Refuse(cause) => return Err(Failure::Refused(Box::new(cause))),
+                Step::Refuse(cause) => return Err(PhaseFailure::Refused(Box::new(cause))),
                 Step::Act(act) => return Ok(act),
             }
         }
@@ -122,7 +122,8 @@ impl<'a, P: Platform> Runner<'a, P> {
 
     /// Frees the peer port, and forgets all but the directories.
     pub(super) fn end_phase(&mut self) -> Result<(), StartError> {
-        self.facts = Facts { held: std::mem::take(&mut self.facts.held), ..Facts::default() };
+        self.facts =
+            StartFacts { held: std::mem::take(&mut self.facts.held), ..StartFacts::default() };
         (self.warned, self.waiting_since) = (BTreeSet::new(), None);
         self.platform.show(None)
     }

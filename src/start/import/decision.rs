@@ -12,7 +12,7 @@ pub enum Found {
 
 #[derive(Clone, Copy, Debug, Default)]
 #[allow(clippy::struct_excessive_bools, reason = "they are independent observations")]
-pub struct Facts {
+pub struct ImportFacts {
     /// The record in the member's directory.
     pub own: Found,
     /// The record beside etcd's files.
@@ -56,12 +56,12 @@ pub enum Refusal {
     EtcdRanAgain,
 }
 
-pub fn decide(facts: Facts) -> Decision {
+pub fn decide(facts: ImportFacts) -> Decision {
     let is_empty = facts.directory == Found::Nothing;
     let resume = |decision| match facts {
-        Facts { is_replaced: true, .. } => Decision::Refuse(Refusal::EtcdRanAgain),
-        Facts { names_backup: true, .. } if is_empty => Decision::Forget,
-        Facts { has_etcd_run_again: true, .. } => Decision::Refuse(Refusal::EtcdRanAgain),
+        ImportFacts { is_replaced: true, .. } => Decision::Refuse(Refusal::EtcdRanAgain),
+        ImportFacts { names_backup: true, .. } if is_empty => Decision::Forget,
+        ImportFacts { has_etcd_run_again: true, .. } => Decision::Refuse(Refusal::EtcdRanAgain),
         _ => decision,
     };
     match (facts.own, facts.marker) {
@@ -88,7 +88,7 @@ mod tests {
     use super::Found::{Cluster, Nothing, Unreadable};
     use super::*;
 
-    const BLANK: Facts = Facts {
+    const BLANK: ImportFacts = ImportFacts {
         own: Nothing,
         marker: Nothing,
         directory: Nothing,
@@ -99,7 +99,7 @@ mod tests {
         is_replaced: false,
     };
 
-    fn check(table: &[(Facts, Decision)]) {
+    fn check(table: &[(ImportFacts, Decision)]) {
         for (facts, expected) in table {
             assert_eq!(decide(*facts), *expected, "{facts:?}");
         }
@@ -107,60 +107,61 @@ mod tests {
 
     #[test]
     fn first_import_needs_etcds_data_and_no_other() {
-        let swapped = Facts { has_unmarked_data: true, ..BLANK };
+        let migrated = ImportFacts { has_unmarked_data: true, ..BLANK };
         check(&[
             (BLANK, Skip),
-            (Facts { directory: Cluster(9), ..BLANK }, Skip),
-            (Facts { names_backup: true, ..BLANK }, Skip),
-            (swapped, Import),
-            (Facts { directory: Cluster(9), ..swapped }, Refuse(Refusal::TwoSources)),
-            (Facts { directory: Unreadable, ..swapped }, Refuse(Refusal::TwoSources)),
-            (Facts { names_backup: true, ..swapped }, Refuse(Refusal::TwoSources)),
-            (Facts { own: Unreadable, ..BLANK }, Refuse(Refusal::UnreadableRecord)),
-            (Facts { marker: Unreadable, ..BLANK }, Refuse(Refusal::UnreadableRecord)),
+            (ImportFacts { directory: Cluster(9), ..BLANK }, Skip),
+            (ImportFacts { names_backup: true, ..BLANK }, Skip),
+            (migrated, Import),
+            (ImportFacts { directory: Cluster(9), ..migrated }, Refuse(Refusal::TwoSources)),
+            (ImportFacts { directory: Unreadable, ..migrated }, Refuse(Refusal::TwoSources)),
+            (ImportFacts { names_backup: true, ..migrated }, Refuse(Refusal::TwoSources)),
+            (ImportFacts { own: Unreadable, ..BLANK }, Refuse(Refusal::UnreadableRecord)),
+            (ImportFacts { marker: Unreadable, ..BLANK }, Refuse(Refusal::UnreadableRecord)),
         ]);
     }
 
     #[test]
     fn only_an_unmarked_import_without_data_is_repeated() {
-        let unmarked = Facts { own: Cluster(7), has_unmarked_data: true, ..BLANK };
+        let unmarked = ImportFacts { own: Cluster(7), has_unmarked_data: true, ..BLANK };
         check(&[
-            (Facts { is_unfinished: true, ..unmarked }, Repeat),
-            (Facts { is_unfinished: true, has_etcd_run_again: true, ..unmarked }, Repeat),
-            (Facts { directory: Cluster(7), ..unmarked }, Resume),
-            (Facts { has_unmarked_data: false, ..unmarked }, Resume),
+            (ImportFacts { is_unfinished: true, ..unmarked }, Repeat),
+            (ImportFacts { is_unfinished: true, has_etcd_run_again: true, ..unmarked }, Repeat),
+            (ImportFacts { directory: Cluster(7), ..unmarked }, Resume),
+            (ImportFacts { has_unmarked_data: false, ..unmarked }, Resume),
         ]);
     }
 
     #[test]
     fn marked_data_are_never_imported_again() {
-        let done = Facts { own: Cluster(7), marker: Cluster(7), directory: Cluster(7), ..BLANK };
-        let emptied = Facts { own: Nothing, directory: Nothing, ..done };
+        let done =
+            ImportFacts { own: Cluster(7), marker: Cluster(7), directory: Cluster(7), ..BLANK };
+        let emptied = ImportFacts { own: Nothing, directory: Nothing, ..done };
         check(&[
             (done, Resume),
-            (Facts { marker: Unreadable, ..done }, Resume),
-            (Facts { own: Unreadable, ..done }, Resume),
-            (Facts { own: Nothing, directory: Unreadable, ..done }, Resume),
-            (Facts { directory: Nothing, ..done }, Resume),
-            (Facts { names_backup: true, ..done }, Resume),
-            (Facts { has_etcd_run_again: true, ..done }, Refuse(Refusal::EtcdRanAgain)),
+            (ImportFacts { marker: Unreadable, ..done }, Resume),
+            (ImportFacts { own: Unreadable, ..done }, Resume),
+            (ImportFacts { own: Nothing, directory: Unreadable, ..done }, Resume),
+            (ImportFacts { directory: Nothing, ..done }, Resume),
+            (ImportFacts { names_backup: true, ..done }, Resume),
+            (ImportFacts { has_etcd_run_again: true, ..done }, Refuse(Refusal::EtcdRanAgain)),
             (emptied, ResumeEmpty),
-            (Facts { has_etcd_run_again: true, ..emptied }, Refuse(Refusal::EtcdRanAgain)),
-            (Facts { names_backup: true, ..emptied }, Forget),
-            (Facts { names_backup: true, has_etcd_run_again: true, ..emptied }, Forget),
-            (Facts { names_backup: true, directory: Nothing, ..done }, Forget),
-            (Facts { directory: Cluster(9), ..emptied }, Skip),
+            (ImportFacts { has_etcd_run_again: true, ..emptied }, Refuse(Refusal::EtcdRanAgain)),
+            (ImportFacts { names_backup: true, ..emptied }, Forget),
+            (ImportFacts { names_backup: true, has_etcd_run_again: true, ..emptied }, Forget),
+            (ImportFacts { names_backup: true, directory: Nothing, ..done }, Forget),
+            (ImportFacts { directory: Cluster(9), ..emptied }, Skip),
         ]);
     }
 
     #[test]
     fn replaced_files_are_never_ignored() {
-        let marked = Facts { marker: Cluster(7), is_replaced: true, ..BLANK };
+        let marked = ImportFacts { marker: Cluster(7), is_replaced: true, ..BLANK };
         let cases = [
             marked,
-            Facts { own: Cluster(7), directory: Cluster(7), ..marked },
-            Facts { directory: Cluster(9), ..marked },
-            Facts { names_backup: true, ..marked },
+            ImportFacts { own: Cluster(7), directory: Cluster(7), ..marked },
+            ImportFacts { directory: Cluster(9), ..marked },
+            ImportFacts { names_backup: true, ..marked },
         ];
         check(&cases.map(|facts| (facts, Refuse(Refusal::EtcdRanAgain))));
     }

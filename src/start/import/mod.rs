@@ -9,15 +9,15 @@
 //!
 //! Each keeps a `record` of the outcome. As in etcd, that names the cluster and its members at all
 //! later starts, whatever the settings say. Once the store changes, etcd's files are `stale`.
-//! Meanwhile the `witness` keeps members without data from serving an empty store.
+//! Meanwhile the `responder` keeps members without data from serving an empty store.
 
 mod copy;
 pub mod decision;
 mod install;
 mod record;
+mod responder;
+pub(crate) mod rollback;
 pub(crate) mod stale;
-pub(crate) mod way_back;
-mod witness;
 
 use std::fmt::Display;
 use std::io::ErrorKind;
@@ -36,7 +36,7 @@ use super::error::StartError;
 use super::file_system::FileSystem;
 use super::identity::Identity;
 
-use decision::{Facts, Found};
+use decision::{Found, ImportFacts};
 use record::own_path;
 
 pub use crate::etcd::data_dir::{Member, Offer, Outcome, Position};
@@ -47,15 +47,15 @@ pub(super) use install::install;
 pub(crate) use install::{OpenCopy, load, snapshot_index};
 pub use record::ImportRecord;
 pub(crate) use record::marker_path;
+pub use responder::Responder;
 pub use stale::EtcdFiles;
 pub(crate) use stale::store_checksum;
 pub(super) use stale::{began_empty, note_in};
-pub use witness::Witness;
 
 /// etcd's directory, and the records of an import.
 #[derive(Clone, Debug, Default)]
 pub struct ImportFiles {
-    pub facts: Facts,
+    pub facts: ImportFacts,
     /// The record that counts: the member's own, or else the marker.
     pub record: Option<ImportRecord>,
     /// Why a record cannot be read.
@@ -66,7 +66,7 @@ impl ImportFiles {
     /// After the import that has written `record`.
     pub(super) fn of(record: ImportRecord) -> Self {
         let cluster = Found::Cluster(record.outcome.cluster_id);
-        let facts = Facts { own: cluster, directory: cluster, ..Facts::default() };
+        let facts = ImportFacts { own: cluster, directory: cluster, ..ImportFacts::default() };
         Self { facts, record: Some(record), ..Self::default() }
     }
 

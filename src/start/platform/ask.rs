@@ -11,7 +11,7 @@ use tonic::{Code, Extensions, Request, Status};
 
 use crate::api::health_client;
 use crate::api::peer::import::{self, ImportState};
-use crate::api::peer::{survey, vacancy};
+use crate::api::peer::{empty_pod, survey};
 use crate::config::NodeConfig;
 use crate::net::address::HostPort;
 use crate::node::survey::Report;
@@ -19,7 +19,7 @@ use crate::proto::TOKEN_KEY;
 use crate::proto::node::Empty;
 use crate::proto::node::node_registration_client::NodeRegistrationClient;
 use crate::raft::NodeId;
-use crate::start::import::Witness;
+use crate::start::import::Responder;
 use crate::start::round::{Answer, Candidate, Listing, Question, Token};
 use crate::transport::{CallTimeouts, Callee, PeerClient};
 
@@ -94,15 +94,15 @@ impl Asker<'_> {
         let inquiry = Report::inquiry(id, self.config.peer_advertise.to_string());
         match self.exchange(address, inquiry).await {
             Ok(report) => Ok(Answer::Report(Box::new(report))),
-            Err(status) => match vacancy::address_in(&status) {
-                Some(vacant) => Ok(Answer::Vacancy(vacant.to_owned())),
+            Err(status) => match empty_pod::address_in(&status) {
+                Some(vacant) => Ok(Answer::EmptyPod(vacant.to_owned())),
                 None => Err(status),
             },
         }
     }
 
-    async fn copy(&self, witness: &Witness, address: &HostPort) -> Result<Answer, Status> {
-        let report = async || self.exchange(address, witness.inquiry()?).await.ok();
+    async fn copy(&self, responder: &Responder, address: &HostPort) -> Result<Answer, Status> {
+        let report = async || self.exchange(address, responder.inquiry()?).await.ok();
         match self.client.call_peer(Callee::Address(address), TIMEOUTS, import::ask).await {
             Ok(ImportState::Offered(offer)) => Ok(Answer::Offer(offer)),
             Ok(ImportState::Done(outcome)) => {
@@ -110,7 +110,7 @@ impl Asker<'_> {
             }
             Err(status) if status.code() == Code::NotFound => {
                 let theirs = report().await.ok_or(status)?;
-                if let Some(call) = witness.call(address, &theirs) {
+                if let Some(call) = responder.call(address, &theirs) {
                     // The next round repeats a call that fails.
                     drop(self.exchange(address, call).await);
                 }

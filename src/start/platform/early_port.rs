@@ -10,9 +10,9 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::service::Routes;
 use tracing::error;
 
+use crate::api::peer::empty_pod;
 use crate::api::peer::import::ImportService;
 use crate::api::peer::survey::{Call, SurveyService};
-use crate::api::peer::vacancy;
 use crate::config::NodeConfig;
 use crate::node::survey::Report;
 use crate::os::sync::MutexExt;
@@ -106,9 +106,9 @@ fn routes(
 ) -> Routes {
     let surveys = |refusal| SurveyService::server(calls, refusal);
     let routes = match shown {
-        Shown::Vacancy => return vacancy::routes(&config.peer_advertise),
-        Shown::Offer(witness) => {
-            ImportService::waiting(witness.copy.offer, surveys("it waits to import etcd's data"))
+        Shown::EmptyPod => return empty_pod::routes(&config.peer_advertise),
+        Shown::Offer(responder) => {
+            ImportService::waiting(responder.copy.offer, surveys("it waits to import etcd's data"))
         }
         Shown::Inquiry(_) => Routes::new(surveys("starting")),
     };

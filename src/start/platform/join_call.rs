@@ -29,7 +29,7 @@ pub(super) async fn send(
     config: &NodeConfig,
     client: &PeerClient,
     applicant: &Applicant,
-    sponsor: &HostPort,
+    join_target: &HostPort,
     request: wire::JoinRequest,
 ) -> Result<wire::JoinReply, Declined> {
     let call = async |channel, mut metadata: MetadataMap| {
@@ -44,7 +44,7 @@ pub(super) async fn send(
     let response =
         if *applicant == Applicant::Rejoined { REPEAT_TIMEOUT } else { RESPONSE_TIMEOUT };
     let timeouts = CallTimeouts { dial: DIAL_TIMEOUT, response };
-    let reply = client.call_peer(Callee::Address(sponsor), timeouts, call).await;
+    let reply = client.call_peer(Callee::Address(join_target), timeouts, call).await;
     Ok(reply.map_err(|status| Declined::of(&status, applicant))?.into_inner())
 }
 

@@ -66,7 +66,7 @@ pub trait Platform {
     async fn join(
         &mut self,
         applicant: &Applicant,
-        sponsor: &HostPort,
+        join_target: &HostPort,
         request: JoinRequest,
     ) -> Result<JoinReply, Declined>;
 }

@@ -173,9 +173,9 @@ impl Platform for RealPlatform<'_> {
     async fn join(
         &mut self,
         applicant: &Applicant,
-        sponsor: &HostPort,
+        join_target: &HostPort,
         request: JoinRequest,
     ) -> Result<JoinReply, Declined> {
-        join_call::send(self.config, &self.security.client, applicant, sponsor, request).await
+        join_call::send(self.config, &self.security.client, applicant, join_target, request).await
     }
 }

@@ -15,11 +15,11 @@ use crate::testpoints::mutate;
 
 /// The member that a volume belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Seat {
+pub struct VolumeOwner {
     /// Its id.
     pub id: NodeId,
     /// The number of initial members, if it is one of them; else 0.
-    pub founders: u64,
+    pub initial_members: u64,
 }
 
 /// The state of a pod's data directory.
@@ -30,11 +30,11 @@ pub enum Volume {
     /// As `Empty`, but the pod has heard of data.
     Informed,
     /// Its member has voted at most.
-    Unused(Seat),
+    Unused(VolumeOwner),
     /// Its member has lost its data, and has not got them back yet.
-    Rebuilding(Seat),
+    Rebuilding(VolumeOwner),
     /// It has a history, or may have one.
-    Data(Seat),
+    Data(VolumeOwner),
     /// Its history has removed its member.
     Removed {
         /// The member.
@@ -47,23 +47,24 @@ pub enum Volume {
 impl Volume {
     /// The directory of the `recorded` member. `uid` is the pod's, unless the pod has stopped
     /// waiting for its deletion. `None` if the directory has data, and no file names their member.
-    pub fn of(own: &Directory, recorded: Option<Seat>, uid: Option<u64>) -> Option<Self> {
+    pub fn of(own: &Directory, recorded: Option<VolumeOwner>, uid: Option<u64>) -> Option<Self> {
         if let Some(id) = own.removed {
             return Some(Self::Removed { id, is_same_pod: Some(own.served_in) == uid });
         }
         let has_data = own.has_history || own.damage.is_some();
-        let Some(seat) = recorded.or(own.owner.map(|one| Seat { id: one.node_id, founders: 0 }))
+        let Some(owner) =
+            recorded.or(own.owner.map(|one| VolumeOwner { id: one.node_id, initial_members: 0 }))
         else {
             return (!has_data)
                 .then_some(own.fence.as_ref().map_or(Self::Empty, |_| Self::Informed));
         };
         Some(match (own.owner, own.fence.as_ref().map(|fence| fence.reason), own.rejoined) {
-            _ if has_data => Self::Data(seat),
+            _ if has_data => Self::Data(owner),
             (None, None, None) => Self::Empty,
-            (_, None, None) => Self::Unused(seat),
-            (_, None | Some(FenceReason::Emptied), _) => Self::Rebuilding(seat),
+            (_, None, None) => Self::Unused(owner),
+            (_, None | Some(FenceReason::Emptied), _) => Self::Rebuilding(owner),
             // The ordinary start reports what is wrong with it.
-            _ => Self::Data(seat),
+            _ => Self::Data(owner),
         })
     }
 
@@ -123,7 +124,7 @@ impl Answer {
 
 /// A pod that starts.
 #[derive(Clone, Copy, Debug)]
-pub struct Facts<'a> {
+pub struct PodFacts<'a> {
     /// Its number in the set.
     pub ordinal: u64,
     /// Its data directory.
@@ -144,9 +145,9 @@ pub struct Facts<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
     /// It starts as the member that it was.
-    Resume(Seat),
+    Resume(VolumeOwner),
     /// It sets any directory aside, and starts as this member: an initial one, or one that joins.
-    Begin(Seat),
+    Begin(VolumeOwner),
     /// It asks again later.
     Wait(Wait),
     /// It exits, because empty pods would form a cluster without asking it for its data. Its
@@ -168,8 +169,8 @@ pub enum Wait {
 }
 
 /// What the pod does.
-pub fn decide(facts: Facts) -> Decision {
-    let Facts { ordinal, volume, answers, .. } = facts;
+pub fn decide(facts: PodFacts) -> Decision {
+    let PodFacts { ordinal, volume, answers, .. } = facts;
     let rosters = answers.values().filter_map(|answer| match answer {
         Answer::Serving(roster) => Some(roster),
         _ => None,
@@ -177,41 +178,43 @@ pub fn decide(facts: Facts) -> Decision {
     let roster = rosters.max_by_key(|roster| roster.committed);
     let listed = roster.and_then(|roster| roster.pods.get(&ordinal).copied());
     mutate!(UnlistedPodLeaves if roster.is_some() && listed.is_none() => {
-        return Decision::Begin(Seat { id: new_id(facts, roster.expect("checked")), founders: 0 });
+        return Decision::Begin(VolumeOwner { id: new_id(facts, roster.expect("checked")), initial_members: 0 });
     });
-    let is_listed = |seat: Seat| listed == Some(seat.id);
+    let is_listed = |owner: VolumeOwner| listed == Some(owner.id);
     let has_cluster = roster.is_some() || answers.values().any(|one| *one == Answer::Leaderless);
     let may_join = facts.is_awaited || facts.formation == Formation::Never;
-    mutate!(UnawaitedPodJoins => let may_join = true);
+    mutate!(UnknownPodJoins => let may_join = true);
     match (volume, roster) {
-        (Volume::Data(seat), _) => Decision::Resume(seat),
+        (Volume::Data(owner), _) => Decision::Resume(owner),
         (Volume::Removed { is_same_pod: true, .. }, _) => {
             mutate!(RemovedPodReturns if roster.is_some() && listed.is_none() => {
                 let id = new_id(facts, roster.expect("checked"));
-                return Decision::Begin(Seat { id, founders: 0 });
+                return Decision::Begin(VolumeOwner { id, initial_members: 0 });
             });
             Decision::Wait(Wait::Deletion)
         }
         // The list is older than the removal.
         (Volume::Removed { id, .. }, _) if listed == Some(id) => Decision::Wait(Wait::Cluster),
-        (Volume::Rebuilding(seat), _) if is_listed(seat) => Decision::Resume(seat),
+        (Volume::Rebuilding(owner), _) if is_listed(owner) => Decision::Resume(owner),
         // The directory of a sole founder would elect itself.
-        (Volume::Unused(seat), _) if is_listed(seat) && seat.founders != 1 => {
-            Decision::Resume(seat)
+        (Volume::Unused(owner), _) if is_listed(owner) && owner.initial_members != 1 => {
+            Decision::Resume(owner)
         }
         // The other founders may need its vote.
-        (Volume::Unused(seat), None) if has_cluster && seat.founders > 1 => Decision::Resume(seat),
+        (Volume::Unused(owner), None) if has_cluster && owner.initial_members > 1 => {
+            Decision::Resume(owner)
+        }
         (_, Some(_)) if listed.is_none() && !may_join => Decision::Refuse,
         (_, Some(roster)) => {
             let id = listed.unwrap_or_else(|| new_id(facts, roster));
-            Decision::Begin(Seat { id, founders: 0 })
+            Decision::Begin(VolumeOwner { id, initial_members: 0 })
         }
         (_, None) => without_leader(facts),
     }
 }
 
-fn without_leader(facts: Facts) -> Decision {
-    let Facts { ordinal, volume, first, initial_replicas, formation, answers, .. } = facts;
+fn without_leader(facts: PodFacts) -> Decision {
+    let PodFacts { ordinal, volume, first, initial_replicas, formation, answers, .. } = facts;
     let pods_with = |answer: Answer| -> Vec<u64> {
         answers.iter().filter(|(_, one)| **one == answer).map(|(pod, _)| *pod).collect()
     };
@@ -222,18 +225,18 @@ fn without_leader(facts: Facts) -> Decision {
     let are_enough = formation.allows(2 * silent.len() <= answers.len(), silent.is_empty());
     mutate!(LaterPodsUnheard => let are_enough = silent.iter().all(|pod| *pod > initial_replicas));
     let may_found = volume.is_new() && are_enough && ordinal < first + initial_replicas;
-    let founder = NodeId::new(ordinal + 1 - first).filter(|_| may_found);
-    match founder.map(|id| Seat { id, founders: initial_replicas }) {
+    let initial_member = NodeId::new(ordinal + 1 - first).filter(|_| may_found);
+    match initial_member.map(|id| VolumeOwner { id, initial_members: initial_replicas }) {
         _ if !are_enough && !silent.is_empty() => Decision::Wait(Wait::Answers(silent)),
-        Some(seat) if volume == Volume::Unused(seat) => Decision::Resume(seat),
-        Some(seat) => Decision::Begin(seat),
+        Some(owner) if volume == Volume::Unused(owner) => Decision::Resume(owner),
+        Some(owner) => Decision::Begin(owner),
         None => Decision::Wait(Wait::Cluster),
     }
 }
 
 /// An id that the cluster has never had: the ordinal, if possible. Pods that start together choose
 /// different ids. If two choose the same after all, the cluster refuses one, which starts again.
-fn new_id(Facts { ordinal, answers, .. }: Facts, roster: &Roster) -> NodeId {
+fn new_id(PodFacts { ordinal, answers, .. }: PodFacts, roster: &Roster) -> NodeId {
     let is_unused = |id: &NodeId| id.get() > roster.last_removed && !roster.members.contains(id);
     let last_member = roster.members.last().map_or(0, |id| id.get());
     let last_pod = answers.keys().copied().max().unwrap_or_default().max(ordinal);
@@ -256,8 +259,8 @@ mod tests {
         NodeId::new(raw).unwrap()
     }
 
-    fn seat(raw: u64, founders: u64) -> Seat {
-        Seat { id: id(raw), founders }
+    fn owner(raw: u64, initial_members: u64) -> VolumeOwner {
+        VolumeOwner { id: id(raw), initial_members }
     }
 
     /// A cluster with these ordinals and ids.
@@ -277,24 +280,32 @@ mod tests {
         let answers = &(1..).filter(|pod| *pod != ordinal).zip(others.iter().cloned()).collect();
         let (initial_replicas, formation) = start;
         let (first, is_awaited) = (1, true);
-        decide(Facts { ordinal, volume, first, initial_replicas, formation, is_awaited, answers })
+        decide(PodFacts {
+            ordinal,
+            volume,
+            first,
+            initial_replicas,
+            formation,
+            is_awaited,
+            answers,
+        })
     }
 
     #[test]
-    fn pod_that_founders_would_not_await_becomes_no_member() {
+    fn pod_that_initial_members_would_not_await_becomes_no_member() {
         use Formation::{All, Never};
         let (without, with) = (serving(&[(1, 1)], 0), serving(&[(1, 1), (2, 2)], 0));
         let removed = Volume::Removed { id: id(7), is_same_pod: false };
         for (volume, answer, formation, is_awaited, expected) in [
             (Volume::Empty, &without, All, false, Decision::Refuse),
             (removed, &without, All, false, Decision::Refuse),
-            (Volume::Empty, &without, All, true, Begin(seat(2, 0))),
-            (Volume::Empty, &without, Never, false, Begin(seat(2, 0))),
-            (Volume::Empty, &with, All, false, Begin(seat(2, 0))),
-            (Volume::Data(seat(2, 0)), &with, All, false, Resume(seat(2, 0))),
+            (Volume::Empty, &without, All, true, Begin(owner(2, 0))),
+            (Volume::Empty, &without, Never, false, Begin(owner(2, 0))),
+            (Volume::Empty, &with, All, false, Begin(owner(2, 0))),
+            (Volume::Data(owner(2, 0)), &with, All, false, Resume(owner(2, 0))),
         ] {
             let answers = &BTreeMap::from([(1, answer.clone())]);
-            let facts = Facts {
+            let facts = PodFacts {
                 ordinal: 2,
                 volume,
                 first: 1,
@@ -313,20 +324,20 @@ mod tests {
         let wait = Decision::Wait;
         let removed = Volume::Removed { id: id(1), is_same_pod: false };
         for (ordinal, volume, start, others, expected) in [
-            (1, Volume::Empty, (1, All), &[][..], Begin(seat(1, 1))),
-            (1, Volume::Empty, (1, All), &[Empty, Empty], Begin(seat(1, 1))),
+            (1, Volume::Empty, (1, All), &[][..], Begin(owner(1, 1))),
+            (1, Volume::Empty, (1, All), &[Empty, Empty], Begin(owner(1, 1))),
             (1, Volume::Empty, (1, All), &[Empty, Silence], wait(Wait::Answers(vec![3]))),
             (1, Volume::Empty, (1, All), &[Leaderless, Empty], wait(Wait::Leader(vec![2]))),
             (1, Volume::Informed, (1, All), &[Empty, Empty], wait(Wait::Cluster)),
             (2, Volume::Empty, (1, All), &[Empty, Empty], wait(Wait::Cluster)),
-            (3, Volume::Empty, (3, All), &[Empty, Empty], Begin(seat(3, 3))),
+            (3, Volume::Empty, (3, All), &[Empty, Empty], Begin(owner(3, 3))),
             (0, Volume::Empty, (3, All), &[Empty, Empty], wait(Wait::Cluster)),
             (1, Volume::Empty, (3, Never), &[Empty, Empty], wait(Wait::Cluster)),
-            (1, Volume::Empty, (3, Majority), &[Empty, Silence], Begin(seat(1, 3))),
+            (1, Volume::Empty, (3, Majority), &[Empty, Silence], Begin(owner(1, 3))),
             (1, Volume::Empty, (2, Majority), &[Silence], wait(Wait::Answers(vec![2]))),
-            (1, Volume::Unused(seat(1, 1)), (1, All), &[Silence], wait(Wait::Answers(vec![2]))),
-            (1, Volume::Unused(seat(1, 2)), (2, All), &[Empty], Resume(seat(1, 2))),
-            (1, Volume::Rebuilding(seat(1, 2)), (2, All), &[Empty], wait(Wait::Cluster)),
+            (1, Volume::Unused(owner(1, 1)), (1, All), &[Silence], wait(Wait::Answers(vec![2]))),
+            (1, Volume::Unused(owner(1, 2)), (2, All), &[Empty], Resume(owner(1, 2))),
+            (1, Volume::Rebuilding(owner(1, 2)), (2, All), &[Empty], wait(Wait::Cluster)),
             (1, removed, (2, All), &[Empty], wait(Wait::Cluster)),
         ] {
             assert_eq!(decided(ordinal, volume, start, others), expected, "{volume:?} {others:?}");
@@ -336,14 +347,14 @@ mod tests {
     #[test]
     fn data_is_set_aside_only_after_its_own_removal() {
         let (without, with) = (serving(&[(1, 1)], 2), serving(&[(1, 1), (2, 2)], 0));
-        let (successor, data) = (serving(&[(1, 1), (2, 7)], 2), Volume::Data(seat(2, 0)));
+        let (successor, data) = (serving(&[(1, 1), (2, 7)], 2), Volume::Data(owner(2, 0)));
         let removed = |is_same_pod| Volume::Removed { id: id(2), is_same_pod };
         for (volume, answer, expected) in [
-            (data, &without, Resume(seat(2, 0))),
-            (data, &successor, Resume(seat(2, 0))),
-            (data, &Empty, Resume(seat(2, 0))),
-            (removed(false), &without, Begin(seat(3, 0))),
-            (removed(false), &successor, Begin(seat(7, 0))),
+            (data, &without, Resume(owner(2, 0))),
+            (data, &successor, Resume(owner(2, 0))),
+            (data, &Empty, Resume(owner(2, 0))),
+            (removed(false), &without, Begin(owner(3, 0))),
+            (removed(false), &successor, Begin(owner(7, 0))),
             (removed(false), &with, Decision::Wait(Wait::Cluster)),
             (removed(false), &Leaderless, Decision::Wait(Wait::Leader(vec![1]))),
             (removed(true), &without, Decision::Wait(Wait::Deletion)),
@@ -357,14 +368,14 @@ mod tests {
     fn pod_without_data_takes_the_id_that_the_cluster_has_for_it() {
         let listed = serving(&[(1, 1), (2, 2)], 0);
         for (volume, answer, expected) in [
-            (Volume::Empty, &listed, Begin(seat(1, 0))),
-            (Volume::Unused(seat(1, 1)), &listed, Begin(seat(1, 0))),
-            (Volume::Unused(seat(1, 2)), &listed, Resume(seat(1, 2))),
-            (Volume::Unused(seat(1, 2)), &Leaderless, Resume(seat(1, 2))),
-            (Volume::Unused(seat(1, 1)), &Leaderless, Decision::Wait(Wait::Leader(vec![2]))),
-            (Volume::Unused(seat(9, 0)), &listed, Begin(seat(1, 0))),
-            (Volume::Rebuilding(seat(1, 1)), &listed, Resume(seat(1, 1))),
-            (Volume::Rebuilding(seat(1, 1)), &serving(&[(2, 2)], 1), Begin(seat(3, 0))),
+            (Volume::Empty, &listed, Begin(owner(1, 0))),
+            (Volume::Unused(owner(1, 1)), &listed, Begin(owner(1, 0))),
+            (Volume::Unused(owner(1, 2)), &listed, Resume(owner(1, 2))),
+            (Volume::Unused(owner(1, 2)), &Leaderless, Resume(owner(1, 2))),
+            (Volume::Unused(owner(1, 1)), &Leaderless, Decision::Wait(Wait::Leader(vec![2]))),
+            (Volume::Unused(owner(9, 0)), &listed, Begin(owner(1, 0))),
+            (Volume::Rebuilding(owner(1, 1)), &listed, Resume(owner(1, 1))),
+            (Volume::Rebuilding(owner(1, 1)), &serving(&[(2, 2)], 1), Begin(owner(3, 0))),
         ] {
             let found = decided(1, volume, (1, Formation::All), std::slice::from_ref(answer));
             assert_eq!(found, expected, "{volume:?} {answer:?}");
@@ -377,7 +388,7 @@ mod tests {
             let others = [serving(&[(1, 1), (2, 2)], last_removed), Silence, Silence, Silence];
             let found =
                 [3, 4, 5].map(|pod| decided(pod, Volume::Empty, (1, Formation::All), &others));
-            assert_eq!(found, expected.map(|raw| Begin(seat(raw, 0))));
+            assert_eq!(found, expected.map(|raw| Begin(owner(raw, 0))));
         }
     }
 }

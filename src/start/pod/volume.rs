@@ -17,7 +17,7 @@ use crate::start::error::StartError;
 use crate::start::file_system::{FileSystem, RealFileSystem};
 use crate::storage;
 
-use super::decision::Seat;
+use super::decision::VolumeOwner;
 
 /// Where Bitnami's chart has etcd's data directory on a volume.
 const BITNAMI: &str = "data";
@@ -36,7 +36,7 @@ pub struct ChosenMember {
     /// `None` if an import has given the member its id.
     pub id: Option<NonZeroU64>,
     /// The initial members, if this is one.
-    pub founders: Vec<Peer>,
+    pub initial_members: Vec<Peer>,
 }
 
 impl ChosenMember {
@@ -44,8 +44,11 @@ impl ChosenMember {
         pod.volume.join(if config.etcd_data_dir.is_some() { BITNAMI_RECORD } else { OWN })
     }
 
-    pub(in crate::start) fn seat(&self) -> Option<Seat> {
-        Some(Seat { id: self.id?.into(), founders: self.founders.len() as u64 })
+    pub(in crate::start) fn owner(&self) -> Option<VolumeOwner> {
+        Some(VolumeOwner {
+            id: self.id?.into(),
+            initial_members: self.initial_members.len() as u64,
+        })
     }
 
     pub(in crate::start) fn read(
@@ -61,21 +64,28 @@ impl ChosenMember {
 
     fn parse(text: &str) -> Option<Self> {
         let line = text.strip_prefix("export RAFT_NODE_ID=")?.strip_suffix('\n')?;
-        let (id, founders) = line.split_once(" RAFT_PEERS=")?;
+        let (id, initial_members) = line.split_once(" RAFT_PEERS=")?;
         let peer = |entry: &str| {
             let (id, addr) = entry.split_once('=')?;
             Some(Peer { id: id.parse().ok()?, addr: addr.parse().ok()? })
         };
         Some(Self {
             id: if id == "auto" { None } else { Some(id.parse().ok()?) },
-            founders: founders.split_terminator(',').map(peer).collect::<Option<_>>()?,
+            initial_members: initial_members
+                .split_terminator(',')
+                .map(peer)
+                .collect::<Option<_>>()?,
         })
     }
 
     fn render(&self) -> String {
         let id = self.id.map_or_else(|| "auto".to_owned(), |id| id.to_string());
-        let founders = self.founders.iter().map(|peer| format!("{}={}", peer.id, peer.addr));
-        format!("export RAFT_NODE_ID={id} RAFT_PEERS={}\n", founders.collect::<Vec<_>>().join(","))
+        let initial_members =
+            self.initial_members.iter().map(|peer| format!("{}={}", peer.id, peer.addr));
+        format!(
+            "export RAFT_NODE_ID={id} RAFT_PEERS={}\n",
+            initial_members.collect::<Vec<_>>().join(",")
+        )
     }
 
     /// Does nothing outside a pod.
@@ -223,13 +233,16 @@ mod tests {
 
     #[test]
     fn records_of_release_0_2_are_read_and_written_unchanged() {
-        for (text, id, founders) in [
+        for (text, id, initial_members) in [
             ("export RAFT_NODE_ID=2 RAFT_PEERS=1=s-1.m.n.svc:5001,2=s-2.m.n.svc:5001\n", 2, 2),
             ("export RAFT_NODE_ID=6 RAFT_PEERS=\n", 6, 0),
             ("export RAFT_NODE_ID=auto RAFT_PEERS=\n", 0, 0),
         ] {
             let record = ChosenMember::parse(text).unwrap();
-            assert_eq!((record.id, record.founders.len()), (NonZeroU64::new(id), founders));
+            assert_eq!(
+                (record.id, record.initial_members.len()),
+                (NonZeroU64::new(id), initial_members)
+            );
             assert_eq!(record.render(), text);
             assert_eq!(ChosenMember::parse(text.trim_end()), None, "a line that is cut short");
         }

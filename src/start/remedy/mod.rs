@@ -79,7 +79,7 @@ pub enum Action {
     /// Start etcd on the members that have its data.
     RunEtcd,
     /// Start raft-node on the members that run etcd.
-    Swap,
+    Migrate,
     /// Take the way back at the member with this address, and start it as raft-node again.
     Revert(String),
     RevertAll,
@@ -239,7 +239,7 @@ impl Action {
             Self::StartAgain => "start this member again".into(),
             Self::StartOthers => "start the members that are down, with their own data".into(),
             Self::RunEtcd => "run etcd instead of raft-node on the members with data".into(),
-            Self::Swap => "swap the members that run etcd".into(),
+            Self::Migrate => "swap the members that run etcd".into(),
             Self::Revert(address) => format!(
                 "stop the member at {address}, run `raft-node etcd --revert` with its flags, start \
                  it as raft-node"

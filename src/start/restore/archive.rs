@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use tracing::{info, warn};
 
-use crate::archive::{self, Archive, BackupFile, Error, Failure, Limits, Target, Usage};
+use crate::archive::{self, Archive, BackupFile, Error, Limits, RestoreFailure, Target, Usage};
 use crate::config::{ArchiveUrl, ArchivedState, NodeConfig};
 use crate::start::directory::STAGED_BACKUP;
 use crate::start::error::StartError;
@@ -42,7 +42,7 @@ fn wrong(why: String) -> StartError {
 }
 
 /// An outage is no fault of the configuration, so its exit code lets a supervisor start again.
-fn failed(url: &ArchiveUrl, failure: &Failure) -> StartError {
+fn failed(url: &ArchiveUrl, failure: &RestoreFailure) -> StartError {
     match &failure.error {
         Error::Unavailable(why) => {
             let why = format!(

@@ -13,7 +13,7 @@ use super::small_file;
 
 pub(crate) const FILE: &str = "fence";
 /// A file of its own, so that earlier releases still understand the fence.
-pub(crate) const WITNESS_FILE: &str = "witness";
+pub(crate) const REPORTER_FILE: &str = "witness";
 /// Enough for the addresses of the largest cluster.
 const FILE_BYTES_MAX: usize = 64 << 10;
 
@@ -79,7 +79,7 @@ impl Newer {
 
 /// The member whose report caused a fence.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Witness {
+pub struct Reporter {
     /// Its id.
     pub id: NodeId,
     /// Its peer address.
@@ -88,10 +88,10 @@ pub struct Witness {
     pub newer: Newer,
 }
 
-impl Witness {
+impl Reporter {
     /// A missing or damaged file names no witness.
     fn read<D: Disk>(disk: &D) -> Option<Self> {
-        let bytes = small_file::read(disk, WITNESS_FILE, FILE_BYTES_MAX).ok()??;
+        let bytes = small_file::read(disk, REPORTER_FILE, FILE_BYTES_MAX).ok()??;
         let text = String::from_utf8_lossy(&bytes);
         let words: Vec<_> = text.lines().next()?.split(' ').collect();
         let [id, address, newer] = words.try_into().ok()?;
@@ -115,7 +115,7 @@ pub struct Fence {
     /// them.
     pub contacts: Vec<String>,
     /// Unknown in the fences of earlier releases.
-    pub witness: Option<Witness>,
+    pub reporter: Option<Reporter>,
 }
 
 impl Fence {
@@ -127,15 +127,15 @@ impl Fence {
         let Some(bytes) = small_file::read(disk, FILE, FILE_BYTES_MAX)? else { return Ok(None) };
         let text = String::from_utf8_lossy(&bytes);
         let found = Self::parse(&text).filter(|found| text == found.render());
-        let unknown = Self { reason: FenceReason::Unknown, contacts: Vec::new(), witness: None };
-        Ok(Some(found.map_or(unknown, |found| Self { witness: Witness::read(disk), ..found })))
+        let unknown = Self { reason: FenceReason::Unknown, contacts: Vec::new(), reporter: None };
+        Ok(Some(found.map_or(unknown, |found| Self { reporter: Reporter::read(disk), ..found })))
     }
 
     /// Fences a directory, durably.
     pub fn write<D: Disk>(&self, disk: &D) -> Result<(), Error> {
         with_reserve(disk, || {
-            let witness = self.witness.as_ref().map(Witness::render).unwrap_or_default();
-            small_file::replace(disk, WITNESS_FILE, &witness)?;
+            let reporter = self.reporter.as_ref().map(Reporter::render).unwrap_or_default();
+            small_file::replace(disk, REPORTER_FILE, &reporter)?;
             small_file::replace(disk, FILE, &self.render())
         })
     }
@@ -153,7 +153,7 @@ impl Fence {
         let word = lines.next()?;
         let (reason, _) = FenceReason::NAMES.into_iter().find(|(_, name)| *name == word)?;
         let contacts = lines.filter_map(|line| line.strip_prefix("contact ")).map(str::to_owned);
-        Some(Self { reason, contacts: contacts.collect(), witness: None })
+        Some(Self { reason, contacts: contacts.collect(), reporter: None })
     }
 }
 
@@ -162,21 +162,21 @@ mod tests {
     use super::*;
     use crate::storage::testing::SimDisk;
 
-    fn witness() -> Option<Witness> {
+    fn reporter() -> Option<Reporter> {
         let address = "node3:5001".to_owned();
-        Some(Witness { id: NodeId::new(3)?, address, newer: Newer::Here })
+        Some(Reporter { id: NodeId::new(3)?, address, newer: Newer::Here })
     }
 
     #[test]
-    fn fence_holds_without_its_witness() {
+    fn fence_holds_without_its_reporter() {
         let disk = SimDisk::new(1);
         let reason = FenceReason::Superseded;
-        let fence = Fence { reason, contacts: Vec::new(), witness: witness() };
+        let fence = Fence { reason, contacts: Vec::new(), reporter: reporter() };
         fence.write(&disk).expect("writes");
-        disk.flip_bit(WITNESS_FILE, 20);
-        let bare = Some(Fence { witness: None, ..fence });
+        disk.flip_bit(REPORTER_FILE, 20);
+        let bare = Some(Fence { reporter: None, ..fence });
         assert_eq!(Fence::read(&disk).expect("reads"), bare);
-        disk.remove(WITNESS_FILE).expect("removes");
+        disk.remove(REPORTER_FILE).expect("removes");
         assert_eq!(Fence::read(&disk).expect("reads"), bare);
     }
 
@@ -186,7 +186,7 @@ mod tests {
         assert_eq!(Fence::read(&disk).expect("reads"), None);
         for (reason, _) in FenceReason::NAMES {
             let fence =
-                Fence { reason, contacts: vec!["node2:5001".to_owned()], witness: witness() };
+                Fence { reason, contacts: vec!["node2:5001".to_owned()], reporter: reporter() };
             fence.write(&disk).expect("writes");
             assert_eq!(Fence::read(&disk).expect("reads"), Some(fence));
             disk.flip_bit(FILE, 100);

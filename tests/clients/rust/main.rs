@@ -13,7 +13,7 @@ use etcd_client::{
 };
 
 /// What should take a moment takes no longer than that.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Tries again until it succeeds: while there is no leader, calls fail.
 async fn eventually<T>(what: &str, mut call: impl AsyncFnMut() -> Result<T, Error>) -> T {
@@ -27,14 +27,14 @@ async fn eventually<T>(what: &str, mut call: impl AsyncFnMut() -> Result<T, Erro
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    match tokio::time::timeout(PATIENCE, tries).await {
+    match tokio::time::timeout(TIMEOUT, tries).await {
         Ok(answer) => answer,
         Err(_) => panic!("waited too long for {what}: {last:?}"),
     }
 }
 
 async fn soon<T: Debug>(what: &str, answer: impl Future<Output = T>) -> T {
-    let answer = tokio::time::timeout(PATIENCE, answer).await;
+    let answer = tokio::time::timeout(TIMEOUT, answer).await;
     answer.unwrap_or_else(|_| panic!("waited too long for {what}"))
 }
 

@@ -1,7 +1,7 @@
 //! Alarms over gRPC: raised, enforced by every member, listed, and cleared.
 
 use harness::steps::console::doctor_says;
-use harness::{self, Client, Cluster, Options, PATIENCE, within};
+use harness::{self, Client, Cluster, Options, TIMEOUT, within};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::AlarmType;
 use raft_node::proto::etcdserverpb::alarm_request::AlarmAction;
@@ -41,7 +41,7 @@ async fn nospace_alarm_is_raised_at_quota_and_clears_itself() {
         assert!(written < 64, "4 MiB were never full");
     };
     assert_eq!((refusal.code(), refusal.message()), (Code::ResourceExhausted, NO_SPACE));
-    within(PATIENCE, "the alarm is raised", async || {
+    within(TIMEOUT, "the alarm is raised", async || {
         let alarms = listed(client).await;
         let raised = alarms == [(1, AlarmType::Nospace)];
         if raised { Ok(()) } else { Err(format!("{alarms:?}")) }
@@ -70,7 +70,7 @@ async fn nospace_alarm_is_raised_at_quota_and_clears_itself() {
     let revision = deleted.header.expect("a header").revision;
     let compact = pb::CompactionRequest { revision, physical: true };
     client.timely(client.kv().compact(compact)).await.expect("a compaction");
-    within(PATIENCE, "writes to be taken again", async || {
+    within(TIMEOUT, "writes to be taken again", async || {
         client.put("k", "v").await.map_err(|status| status.to_string())
     })
     .await;
@@ -155,7 +155,7 @@ async fn small_member_limits_the_cluster_and_its_alarm_ends_without_it() {
     // The advice needs every member's report, which has the quota.
     doctor_says(cluster.member(1), 0, "sees nothing that needs attention").await;
     let client = cluster.client(1).clone();
-    within(PATIENCE, "the large member to refuse a write", async || {
+    within(TIMEOUT, "the large member to refuse a write", async || {
         let written = client.put("k", vec![1; 256 << 10]).await;
         if written.is_err_and(|why| why.message() == NO_SPACE) {
             Ok(())
@@ -164,7 +164,7 @@ async fn small_member_limits_the_cluster_and_its_alarm_ends_without_it() {
         }
     })
     .await;
-    within(PATIENCE, "the alarm", async || {
+    within(TIMEOUT, "the alarm", async || {
         let alarms = listed(&client).await;
         if alarms == [(3, AlarmType::Nospace)] { Ok(()) } else { Err(format!("{alarms:?}")) }
     })
@@ -179,7 +179,7 @@ async fn small_member_limits_the_cluster_and_its_alarm_ends_without_it() {
     let revision = client.get("k").await.expect("a read").header.expect("a header").revision;
     let compact = pb::CompactionRequest { revision, physical: false };
     client.timely(client.kv().compact(compact)).await.expect("a compaction");
-    within(PATIENCE, "writes to be taken again", async || {
+    within(TIMEOUT, "writes to be taken again", async || {
         client.put("k", "v").await.map_err(|status| status.to_string())
     })
     .await;

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{Reason, SendStream};
-use harness::{Client, Cluster, Options, PATIENCE};
+use harness::{Client, Cluster, Options, TIMEOUT};
 use http::{HeaderMap, HeaderValue, Request};
 use prost::Message;
 use raft_node::proto::etcdserverpb as pb;
@@ -120,7 +120,7 @@ async fn cancelled_calls_keep_the_connection_usable() {
         connection.give_up(300).await;
         cluster.member(1).thaw();
         connection.give_up(count).await;
-        let after = tokio::time::timeout(PATIENCE, connection.put("after")).await;
+        let after = tokio::time::timeout(TIMEOUT, connection.put("after")).await;
         assert_eq!(after.expect("an answer in time").expect("the same connection"), Code::Ok);
     }
     cluster.member(1).assert_runs();
@@ -147,7 +147,7 @@ async fn call_ends_at_client_deadline() {
     assert_eq!(grpc_status(&locked), Code::Ok);
     let mut limited = head();
     limited.headers_mut().insert("grpc-timeout", HeaderValue::from_static("100m"));
-    let waited = tokio::time::timeout(PATIENCE, connection.call(limited, lock())).await;
+    let waited = tokio::time::timeout(TIMEOUT, connection.call(limited, lock())).await;
     let ended = waited.expect("an answer in time").expect("the connection stands");
     let status = Status::from_header_map(&ended).expect("a status");
     let expected = (Code::DeadlineExceeded, "context deadline exceeded");
@@ -258,7 +258,7 @@ async fn any_authority_is_served_on_both_ports() {
                     frame(DATA, 1, stream, &framed(&())),
                 ];
                 connection.write_all(&frames.concat()).await.expect("send");
-                let answer = tokio::time::timeout(PATIENCE, answered(&mut connection, stream));
+                let answer = tokio::time::timeout(TIMEOUT, answered(&mut connection, stream));
                 let kinds = answer.await.expect("an answer in time");
                 assert_eq!(kinds, [HEADERS, DATA, HEADERS], "{authority:?}, stream {stream}");
             }
@@ -296,7 +296,7 @@ async fn small_messages_on_a_stalled_stream_are_slowed() {
 /// All messages of a response, which must end successfully.
 pub async fn messages<M: Message + Default>(body: &mut h2::RecvStream) -> Vec<M> {
     let mut bytes = Vec::new();
-    while let Some(data) = tokio::time::timeout(PATIENCE, body.data()).await.expect("in time") {
+    while let Some(data) = tokio::time::timeout(TIMEOUT, body.data()).await.expect("in time") {
         let data = data.expect("the stream stands");
         body.flow_control().release_capacity(data.len()).expect("it was received");
         bytes.extend(data);

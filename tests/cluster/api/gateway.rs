@@ -2,7 +2,7 @@
 
 use harness::http::{Exchange, gauge, get, post, request};
 use harness::steps::gateway::{called, single, value};
-use harness::{Cluster, Options, PATIENCE, eventually};
+use harness::{Cluster, Options, TIMEOUT, eventually};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -135,7 +135,7 @@ async fn each_message_of_a_stream_is_one_chunk() {
     socket.write_all(request.as_bytes()).await.expect("send");
     let mut lines = socket.lines();
     let mut line = async || {
-        let line = tokio::time::timeout(PATIENCE, lines.next_line()).await.expect("in time");
+        let line = tokio::time::timeout(TIMEOUT, lines.next_line()).await.expect("in time");
         line.expect("text").expect("the watch goes on")
     };
     while !line().await.is_empty() {}

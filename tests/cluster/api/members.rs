@@ -1,6 +1,6 @@
 //! The membership and the status of members, by etcd's services and by `NodeRegistration`.
 
-use harness::{Client, Cluster, Options, PATIENCE, eventually, within};
+use harness::{Client, Cluster, Options, TIMEOUT, eventually, within};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::node::{Empty, NodeInfo, RequestVoteArgs};
 use tonic::Code;
@@ -19,7 +19,7 @@ async fn a_member_that_is_down_is_listed_with_its_name_and_urls() {
         .collect();
     let listed = async |cluster: &Cluster, by: u64| {
         let client = cluster.client(by).clone();
-        within(PATIENCE, "all members to be listed as they are called", async || {
+        within(TIMEOUT, "all members to be listed as they are called", async || {
             let request = pb::MemberListRequest { linearizable: true };
             let list = client.timely(client.members().member_list(request)).await;
             let members = list.map_err(|status| status.to_string())?.members;
@@ -269,7 +269,7 @@ async fn node_registration_heartbeat_reports_lost_leader() {
         cluster.kill(id);
     }
     let client = cluster.client(follower).clone();
-    within(PATIENCE, "the follower to say that it has lost touch", async || {
+    within(TIMEOUT, "the follower to say that it has lost touch", async || {
         if client.in_touch().await.map_err(|status| status.to_string())? {
             Err("in touch".to_owned())
         } else {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use harness::bulk::{ask, everything, fill, fill_large, op, put};
-use harness::{Cluster, Options, PATIENCE, http, within};
+use harness::{Cluster, Options, TIMEOUT, http, within};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::request_op::Request;
 use raft_node::proto::etcdserverpb::response_op::Response;
@@ -109,7 +109,7 @@ async fn unread_responses_use_bounded_memory() {
     let grown = cluster.member(1).memory_peak_bytes().saturating_sub(before);
     assert!(grown < 700 * MIB, "the member took {grown} bytes more");
     held.abort_all();
-    within(4 * PATIENCE, "a large read after they have gone", async || {
+    within(4 * TIMEOUT, "a large read after they have gone", async || {
         match client.timely(client.kv().range(request.clone())).await {
             Ok(answer) if answer.kvs.len() == 101 => Ok(()),
             other => Err(format!("{:?}", other.map(|answer| answer.count))),

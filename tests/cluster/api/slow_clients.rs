@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use harness::bulk::fill_large;
 use harness::tls::Files;
-use harness::{Cluster, Options, PATIENCE, eventually, free_port, http};
+use harness::{Cluster, Options, TIMEOUT, eventually, free_port, http};
 use raft_node::net::tls::client_config;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpSocket;
@@ -56,7 +56,7 @@ async fn only_the_client_that_stops_reading_is_closed(mut cluster: Cluster, tls:
     let (mut slow, _stopped) = (watch(&addr, tls).await, watch(&addr, tls).await);
     let (start, mut buffer, mut received) = (Instant::now(), vec![0; 8 << 10], 0);
     while received < (VALUES << 20) / 3 * 4 {
-        let read = tokio::time::timeout(PATIENCE, slow.read(&mut buffer)).await;
+        let read = tokio::time::timeout(TIMEOUT, slow.read(&mut buffer)).await;
         let bytes = read.expect("in time").expect("the connection stays");
         assert!(bytes > 0, "closed after {received} bytes");
         received += bytes;
@@ -104,7 +104,7 @@ async fn assert_protocol_errors_are_reported(cluster: &mut Cluster, addr: String
     for request in [ordinary, DATA_WITHOUT_STREAM, many_headers.as_bytes()] {
         let mut stream = tokio::net::TcpStream::connect(&addr).await.expect("it listens");
         stream.write_all(request).await.expect("sent");
-        let closed = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut Vec::new())).await;
+        let closed = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut Vec::new())).await;
         drop(closed.expect("closed in time"));
     }
     eventually("two closes to be counted", async || {

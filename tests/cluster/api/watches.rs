@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use harness::http::gauge;
-use harness::{Client, Cluster, Options, PATIENCE, within};
+use harness::{Client, Cluster, Options, TIMEOUT, within};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::watch_client::WatchClient;
 use raft_node::proto::etcdserverpb::watch_request::RequestUnion;
@@ -31,7 +31,7 @@ async fn open(client: &Client, create: pb::WatchCreateRequest) -> Streaming<pb::
 }
 
 async fn next(stream: &mut Streaming<pb::WatchResponse>) -> pb::WatchResponse {
-    let message = tokio::time::timeout(PATIENCE, stream.message()).await;
+    let message = tokio::time::timeout(TIMEOUT, stream.message()).await;
     message.expect("it comes in time").expect("the stream goes on").expect("it does not end")
 }
 
@@ -57,7 +57,7 @@ async fn over_a_thousand_streams_share_a_connection_without_leaks() {
             assert_eq!(revisions(&next(stream).await), [revision]);
         }
         drop(streams);
-        within(PATIENCE, "the streams are gone", async || {
+        within(TIMEOUT, "the streams are gone", async || {
             let streams = gauge(&addr, "etcd_debugging_mvcc_watch_stream_total").await;
             let watches = gauge(&addr, "etcd_debugging_mvcc_watcher_total").await;
             if streams + watches == 0 { Ok(()) } else { Err(format!("{streams}, {watches}")) }
@@ -72,7 +72,7 @@ async fn over_a_thousand_streams_share_a_connection_without_leaks() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_responses_do_not_delay_events_on_same_connection() {
     let mut cluster = Cluster::start(Options::single()).await;
-    let client = cluster.client(1).with_deadline(2 * PATIENCE);
+    let client = cluster.client(1).with_deadline(2 * TIMEOUT);
     for number in 0..48 {
         client.put(&format!("large{number}"), vec![b'v'; MIB as usize]).await.expect("a write");
     }
@@ -195,7 +195,7 @@ async fn slow_watchers_of_large_deletion_use_little_memory() {
         watchers.push((client, stream));
     }
     let addr = cluster.member(1).client_addr.clone();
-    within(PATIENCE, "all responses have begun", async || {
+    within(TIMEOUT, "all responses have begun", async || {
         let events = gauge(&addr, "etcd_debugging_mvcc_events_total").await;
         if events >= WATCHERS as u64 { Ok(()) } else { Err(format!("{events} events")) }
     })

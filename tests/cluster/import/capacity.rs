@@ -24,7 +24,7 @@ async fn refuses_until_it_fits(host: &mut Host, cases: &[(&str, &str)]) {
         assert!(!host.marker().exists());
     }
     host.variables.extend([(LIMIT, "64MiB".to_owned()), ("RAFT_QUOTA_BYTES", String::new())]);
-    host.start_swapped();
+    host.start_migrated();
     assert_eq!(host.client().sure_value("9").await, Some(vec![1; 1 << 20]));
     host.client().surely_put("new", "value").await;
 }
@@ -55,6 +55,6 @@ async fn import_and_restore_refuse_before_they_write() {
 
     let mut full = Host::new(deployment.root.path(), "full");
     full.variables = vec![("RAFT_RESTORE", backup), ("RAFT_QUOTA_BYTES", "8MiB".to_owned())];
-    full.start_swapped();
+    full.start_migrated();
     assert_eq!(full.client().sure_value("9").await, Some(vec![1; 1 << 20]));
 }

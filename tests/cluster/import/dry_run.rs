@@ -52,7 +52,7 @@ async fn report_has_all_parts_and_nothing_is_written() {
     assert_eq!(fs::read_dir(&host.data_dir).expect("list").count(), 1);
 
     host.flags.clear();
-    host.start_swapped();
+    host.start_migrated();
     host.healthy().await;
     assert_report(&host, 0, &["is imported already"]);
 }

@@ -28,9 +28,9 @@ async fn empty_majority_serves_nothing_and_the_survivor_can_continue_alone() {
     assert!(emptied[0].refusal().await.contains("lists this member as started"));
 
     survivor.stop(Signal::KILL).await;
-    survivor.start_swapped();
+    survivor.start_migrated();
     survivor.logged("must be swapped together").await;
-    emptied.iter_mut().for_each(Host::start_swapped);
+    emptied.iter_mut().for_each(Host::start_migrated);
     for host in emptied {
         host.logged("has to get its data from the cluster").await;
         assert!(!host.is_healthy().await);
@@ -47,7 +47,7 @@ async fn empty_majority_serves_nothing_and_the_survivor_can_continue_alone() {
     for is_confirmed in [true, true, false] {
         let confirmation = is_confirmed.then(|| ("RAFT_FORCE_NEW_CLUSTER", value.to_owned()));
         survivor.variables = confirmation.into_iter().collect();
-        survivor.start_swapped();
+        survivor.start_migrated();
         assert_eq!(survivor.client().sure_value("key").await, Some(b"of etcd".to_vec()));
         assert!(survivor.client().put("after", "").await.expect("written") > 1_000_000_000);
         survivor.stop(Signal::TERM).await;
@@ -60,10 +60,10 @@ async fn empty_cluster_stops_when_etcds_data_return() {
     let mut deployment = with_two_emptied().await;
     let (survivor, emptied) = deployment.hosts.split_first_mut().expect("three");
     survivor.stop(Signal::KILL).await;
-    emptied.iter_mut().for_each(Host::start_swapped);
+    emptied.iter_mut().for_each(Host::start_migrated);
     emptied[0].client().surely_put("key", "by accident").await;
     emptied[1].client().sure_value("key").await;
-    survivor.start_swapped();
+    survivor.start_migrated();
     for host in emptied {
         assert_eq!(host.exit().await.code(), Some(EXIT_DISK));
         assert!(host.log().contains("there are two histories"));
@@ -88,9 +88,9 @@ async fn emptied_member_that_lists_only_itself_waits_during_the_swap() {
         host.stop(Signal::KILL).await;
     }
     // It has formed its cluster before the others call.
-    first.start_swapped();
+    first.start_migrated();
     first.healthy().await;
-    others.iter_mut().for_each(Host::start_swapped);
+    others.iter_mut().for_each(Host::start_migrated);
     first.logged("has to get its data from the cluster").await;
     assert!(!first.is_healthy().await);
 }
@@ -101,10 +101,10 @@ async fn emptied_member_that_lists_only_itself_is_rebuilt_unless_it_has_writes()
     let mut deployment = Deployment::of_etcd(3, &[]).await;
     deployment.hosts[0].client().surely_put("key", "of etcd").await;
     deployment.stop(Signal::KILL).await;
-    deployment.start_swapped().await;
+    deployment.start_migrated().await;
     lose_first_volume(&mut deployment).await;
     let first = &mut deployment.hosts[0];
-    first.start_swapped();
+    first.start_migrated();
     first.logged("begins again with an empty directory").await;
     assert_eq!(first.client().sure_value("key").await, Some(b"of etcd".to_vec()));
 
@@ -120,9 +120,9 @@ async fn emptied_member_that_lists_only_itself_is_rebuilt_unless_it_has_writes()
         host.stop(Signal::KILL).await;
     }
     fs::remove_dir_all(&first.data_dir).expect("remove");
-    first.start_swapped();
+    first.start_migrated();
     first.client().surely_put("key", "anew").await;
-    others.iter_mut().for_each(Host::start_swapped);
+    others.iter_mut().for_each(Host::start_migrated);
     first.logged("a member of another cluster was met").await;
     assert_eq!(first.client().sure_value("key").await, Some(b"anew".to_vec()));
 }

@@ -37,14 +37,14 @@ async fn cluster_restarts_and_heals_without_its_list() {
         host.flags = vec![list.clone()];
     }
     let mut deployment = Deployment { hosts: hosts.into(), root };
-    deployment.start_swapped().await;
+    deployment.start_migrated().await;
     deployment.hosts[0].client().surely_put("key", "value").await;
     assert_whole(&deployment, "listed").await;
 
     deployment.stop(Signal::KILL).await;
     deployment.hosts.iter_mut().for_each(|host| host.flags.clear());
     fs::write(deployment.hosts[2].own_dir().join("wal-0000000001"), "damage").expect("write");
-    deployment.start_swapped().await;
+    deployment.start_migrated().await;
     assert_whole(&deployment, "dropped").await;
 }
 
@@ -58,6 +58,6 @@ async fn swap_needs_no_correct_list() {
     deployment.hosts[1].flags = vec![format!("--initial-cluster={}", deployment.hosts[0].entry())];
     deployment.hosts[0].flags = vec![format!("--initial-cluster={other_scheme}")];
     drop_flags(&mut deployment.hosts[2]);
-    deployment.start_swapped().await;
+    deployment.start_migrated().await;
     assert_whole(&deployment, "swapped").await;
 }

@@ -14,7 +14,7 @@ async fn import_of_fb6fc0d_opens_and_its_files_are_retired() {
     let mut host = Host::new(root.path(), "one");
     copy_fixture(&host.data_dir);
     let files = host.etcd_files();
-    host.start_swapped();
+    host.start_migrated();
     let before = content(&host).await;
     host.stop(Signal::TERM).await;
     let record = fs::read(host.marker()).expect("read");
@@ -30,7 +30,7 @@ async fn import_of_fb6fc0d_opens_and_its_files_are_retired() {
         fs::write(path, earlier.to_string()).expect("write");
     }
     fs::remove_file(host.own_dir().join("members")).expect("remove");
-    host.start_swapped();
+    host.start_migrated();
     assert_eq!(content(&host).await, before);
     assert_eq!(host.retired_files().await, files);
 }

@@ -5,8 +5,8 @@ mod dry_run;
 mod empty_members;
 mod first_start_flags;
 mod fixture;
+mod rollback;
 mod stale_files;
-mod way_back;
 
 use std::fs;
 use std::sync::Arc;
@@ -66,8 +66,8 @@ impl Deployment {
         }
     }
 
-    async fn start_swapped(&mut self) {
-        self.hosts.iter_mut().for_each(Host::start_swapped);
+    async fn start_migrated(&mut self) {
+        self.hosts.iter_mut().for_each(Host::start_migrated);
         self.healthy().await;
     }
 
@@ -161,7 +161,7 @@ async fn stopped_cluster_continues_with_history_leases_and_users() {
     deployment.stop(Signal::TERM).await;
     let files: Vec<_> = deployment.hosts.iter().map(Host::etcd_files).collect();
 
-    deployment.start_swapped().await;
+    deployment.start_migrated().await;
     assert_eq!(deployment.importers().len(), 1);
     for host in &deployment.hosts {
         let app = User::login(host, "app").await;
@@ -211,7 +211,7 @@ async fn kill_under_writers(members: usize) {
         acknowledged.extend(writer.await.expect("the writer ends"));
     }
 
-    deployment.start_swapped().await;
+    deployment.start_migrated().await;
     assert!(!deployment.importers()[0].log().contains("unapplied_entries=0"));
     for host in &deployment.hosts {
         let (_, revision, kvs) = User::login(host, "app").await.read(0).await;
@@ -240,20 +240,20 @@ async fn killed_single_member_keeps_every_acknowledged_write() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn member_swapped_alone_waits_and_its_old_copy_is_not_chosen() {
+async fn member_migrated_alone_waits_and_its_old_copy_is_not_chosen() {
     let mut deployment = Deployment::of_etcd(3, &[]).await;
     let [first, second, third] = &mut deployment.hosts[..] else { unreachable!("three") };
     first.stop(Signal::TERM).await;
-    first.start_swapped();
+    first.start_migrated();
     first.logged("all members of etcd must be swapped together").await;
     assert!(!first.is_healthy().await);
     second.client().surely_put("late", "1").await;
     second.stop(Signal::KILL).await;
-    second.start_swapped();
+    second.start_migrated();
     second.logged("all members of etcd must be swapped together").await;
     assert!(!first.marker().exists() && !second.marker().exists(), "a majority is not enough");
     third.stop(Signal::KILL).await;
-    third.start_swapped();
+    third.start_migrated();
     deployment.healthy().await;
     assert_ne!(deployment.importers()[0].name, "etcd0");
     assert_eq!(deployment.hosts[0].client().sure_value("late").await, Some(b"1".to_vec()));
@@ -278,7 +278,7 @@ async fn grown_cluster_takes_its_members_from_the_data_and_heals_lost_directorie
     deployment.hosts[0].client().surely_put("key", "of etcd").await;
     deployment.stop(Signal::KILL).await;
     deployment.hosts[0].flags.remove(0);
-    deployment.start_swapped().await;
+    deployment.start_migrated().await;
     let client = deployment.hosts[0].client();
     assert_eq!(client.sure_value("key").await, Some(b"of etcd".to_vec()));
     client.surely_put("key", "new").await;
@@ -289,7 +289,7 @@ async fn grown_cluster_takes_its_members_from_the_data_and_heals_lost_directorie
     for lost in 0..2 {
         deployment.stop(Signal::KILL).await;
         fs::remove_dir_all(deployment.hosts[lost].own_dir()).expect("remove");
-        deployment.start_swapped().await;
+        deployment.start_migrated().await;
         assert!(deployment.importers().is_empty());
         let value = deployment.hosts[lost].client().sure_value("key").await;
         assert_eq!(value, Some(b"new".to_vec()));
@@ -307,26 +307,26 @@ async fn import_repeats_if_interrupted_and_never_after_it_has_finished() {
     // The import fails at its last step, and then loses all but its first file.
     let obstacle = host.data_dir.join("raft-node.imported.tmp");
     fs::create_dir(&obstacle).expect("create");
-    host.start_swapped();
+    host.start_migrated();
     assert!(!host.exit().await.success());
     fs::remove_dir(obstacle).expect("remove");
     let record = fs::read(host.own_dir().join("imported")).expect("read");
     fs::remove_dir_all(host.own_dir()).expect("remove");
     fs::create_dir(host.own_dir()).expect("create");
     fs::write(host.own_dir().join("imported"), record).expect("write");
-    host.start_swapped();
+    host.start_migrated();
     host.logged("was interrupted, and is repeated").await;
     assert_eq!(host.client().sure_value("key").await, Some(b"of etcd".to_vec()));
     host.client().surely_put("key", "new").await;
 
     host.stop(Signal::KILL).await;
     fs::remove_file(host.marker()).expect("remove");
-    host.start_swapped();
+    host.start_migrated();
     assert_eq!(host.client().sure_value("key").await, Some(b"new".to_vec()));
 
     host.stop(Signal::KILL).await;
     fs::remove_dir_all(host.own_dir()).expect("remove");
-    host.start_swapped();
+    host.start_migrated();
     host.logged("they are stale and are not read").await;
     host.logged("waits for a member with data").await;
     host.client().get_local("key").await.expect_err("it has no data to serve");
@@ -337,21 +337,21 @@ async fn import_repeats_if_interrupted_and_never_after_it_has_finished() {
 async fn import_waits_for_running_etcd_and_detects_its_later_restart() {
     let mut deployment = Deployment::of_etcd(1, &[]).await;
     let etcd = &mut deployment.hosts[0];
-    let mut swapped = etcd.sharing("swapped");
-    swapped.start_swapped();
-    swapped.logged("etcd is running on this directory").await;
+    let mut migrated = etcd.sharing("swapped");
+    migrated.start_migrated();
+    migrated.logged("etcd is running on this directory").await;
     etcd.client().surely_put("key", "last").await;
     etcd.stop(Signal::KILL).await;
-    assert_eq!(swapped.client().sure_value("key").await, Some(b"last".to_vec()));
-    swapped.stop(Signal::TERM).await;
+    assert_eq!(migrated.client().sure_value("key").await, Some(b"last".to_vec()));
+    migrated.stop(Signal::TERM).await;
 
     etcd.start_etcd();
     etcd.client().surely_put("key", "after the way back").await;
     etcd.stop(Signal::TERM).await;
-    assert!(swapped.refusal().await.contains("etcd has run again since the import"));
+    assert!(migrated.refusal().await.contains("etcd has run again since the import"));
 
-    fs::remove_dir_all(swapped.own_dir()).expect("remove");
-    fs::remove_file(swapped.marker()).expect("remove");
-    swapped.start_swapped();
-    assert_eq!(swapped.client().sure_value("key").await, Some(b"after the way back".to_vec()));
+    fs::remove_dir_all(migrated.own_dir()).expect("remove");
+    fs::remove_file(migrated.marker()).expect("remove");
+    migrated.start_migrated();
+    assert_eq!(migrated.client().sure_value("key").await, Some(b"after the way back".to_vec()));
 }

@@ -53,7 +53,7 @@ async fn etcd_fails_after_the_first_change_and_no_empty_store_is_served() {
     let mut deployment = Deployment::of_etcd(1, &[]).await;
     deployment.stop(Signal::TERM).await;
     let files = deployment.hosts[0].etcd_files();
-    deployment.start_swapped().await;
+    deployment.start_migrated().await;
     let host = &mut deployment.hosts[0];
     // This makes no revision.
     let role = pb::AuthRoleAddRequest { name: "role".into() };
@@ -65,7 +65,7 @@ async fn etcd_fails_after_the_first_change_and_no_empty_store_is_served() {
     host.start_etcd();
     assert!(!host.exit().await.success());
     host.variables = vec![("RAFT_RESTORE", "/no/backup.db".to_owned())];
-    host.start_swapped();
+    host.start_migrated();
     host.healthy().await;
     host.logged("RAFT_RESTORE has no effect").await;
     host.stop(Signal::TERM).await;
@@ -90,7 +90,7 @@ async fn later_restore_is_refused_until_the_operator_chooses() {
     }
     host.stop(Signal::TERM).await;
     put_back(host, &backups[0]);
-    host.start_swapped();
+    host.start_migrated();
     assert_eq!(host.client().sure_value("key").await, Some(b"first".to_vec()));
 
     // Another backup before any write, and then the same one after a write.
@@ -99,7 +99,7 @@ async fn later_restore_is_refused_until_the_operator_chooses() {
         put_back(host, &backups[1]);
         assert!(host.refusal().await.contains("a backup was restored into its directory"));
         forget_import(host);
-        host.start_swapped();
+        host.start_migrated();
         assert_eq!(host.client().sure_value("key").await, Some(b"second".to_vec()));
         host.client().surely_put("key", "later").await;
         host.logged("stale, and retired").await;
@@ -117,7 +117,7 @@ async fn read_only_directory_is_imported_with_a_warning() {
     let remounted = Command::new("mount").args(["-o", "remount,ro"]).arg(&volume.path).status();
     assert!(remounted.expect("mount is installed").success());
     for _ in 0..2 {
-        host.start_swapped();
+        host.start_migrated();
         assert_eq!(content(&host).await.len(), 5);
         host.logged("etcd's directory is read-only").await;
         host.stop(Signal::TERM).await;
@@ -138,12 +138,12 @@ async fn stale_member_does_not_override_a_restored_majority() {
         host.stop(Signal::KILL).await;
         put_back_in(&cluster, host, &backup);
     }
-    restored.iter_mut().for_each(Host::start_swapped);
+    restored.iter_mut().for_each(Host::start_migrated);
     assert!(stale.refusal().await.contains("restored or rolled back without this one"));
     assert!(!stale.own_dir().exists());
 
     put_back_in(&cluster, stale, &backup);
-    stale.start_swapped();
+    stale.start_migrated();
     assert_eq!(stale.client().sure_value("key").await, Some(b"new".to_vec()));
 }
 
@@ -152,7 +152,7 @@ async fn unreadable_files_are_refused_and_a_new_member_retires_them() {
     let root = tempfile::tempdir().expect("a directory");
     let mut host = Host::new(root.path(), "one");
     copy_fixture(&host.data_dir);
-    host.start_swapped();
+    host.start_migrated();
     let before = content(&host).await;
     host.stop(Signal::TERM).await;
     for file in ["member/snap/db", "member/wal/0000000000000000-0000000000000000.wal"] {
@@ -163,7 +163,7 @@ async fn unreadable_files_are_refused_and_a_new_member_retires_them() {
         assert!(log.contains("unknown whether etcd has run again") && log.contains(file), "{log}");
         fs::write(&path, whole).expect("write");
     }
-    host.start_swapped();
+    host.start_migrated();
     assert_eq!(content(&host).await, before);
     assert!(host.data_dir.join("member/snap/db").exists());
 

@@ -64,7 +64,7 @@ async fn examples_work_as_typed() {
     shell.type_inline("etcdctl snapshot save before.db").await;
     shell.type_inline("etcdctl endpoint status --cluster").await;
     stop(&mut hosts).await;
-    hosts.iter_mut().for_each(Host::start_swapped);
+    hosts.iter_mut().for_each(Host::start_migrated);
     assert_eq!(shell.surely(VALUE).await, "of-etcd\n");
     shell.surely("etcdctl put key saved && etcdctl snapshot save backup.db").await;
     shell.surely("etcdctl put key later && etcdctl endpoint health --cluster").await;

@@ -1,6 +1,6 @@
 //! A member whose data differs from the others', as after memory corruption.
 
-use harness::{self, Cluster, Options, PATIENCE, eventually};
+use harness::{self, Cluster, Options, TIMEOUT, eventually};
 use raft_node::kv::{Command, PutRequest};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::AlarmType;
@@ -35,7 +35,7 @@ fn alter(cluster: &mut Cluster, cluster_id: u64) {
 async fn diverged_member_exits_and_majority_continues() {
     let mut cluster = diverged().await;
     restart_with_hash_checks(&mut cluster);
-    let end = cluster.member(2).exit(PATIENCE).await;
+    let end = cluster.member(2).exit(TIMEOUT).await;
     assert_eq!(end.code(), Some(DISK), "{}", cluster.member(2).log());
     assert!(cluster.member(2).log().contains("differs from the majority"));
     let lead = cluster.settled_among(&[1, 3]).await;
@@ -60,7 +60,7 @@ async fn diverged_member_exits_and_majority_continues() {
         }
     };
     let end = tokio::select! {
-        end = cluster.member(2).exit(PATIENCE) => end,
+        end = cluster.member(2).exit(TIMEOUT) => end,
         never = reads => never,
     };
     assert_eq!(end.code(), Some(DISK), "{}", cluster.member(2).log());
@@ -90,7 +90,7 @@ async fn divergence_is_detected_while_a_learner_is_down() {
         cluster.kill(id);
     }
     restart_with_hash_checks(&mut cluster);
-    let end = cluster.member(2).exit(PATIENCE).await;
+    let end = cluster.member(2).exit(TIMEOUT).await;
     assert_eq!(end.code(), Some(DISK), "{}", cluster.member(2).log());
 }
 
@@ -111,7 +111,7 @@ async fn diverged_replica_exits_without_an_alarm() {
     for id in [1, 2] {
         cluster.restart(id);
     }
-    let end = cluster.member(2).exit(PATIENCE).await;
+    let end = cluster.member(2).exit(TIMEOUT).await;
     assert_eq!(end.code(), Some(DISK), "{}", cluster.member(2).log());
     assert!(cluster.member(2).log().contains("differs from the majority"));
     cluster.client(3).surely_put("after", "v").await;

@@ -109,7 +109,7 @@ async fn deleted_newest_segment_is_refused() {
     fs::remove_file(&newest).expect("the log has two segments");
     assert_eq!(inspected(&member.data_dir.display().to_string()).0, Some(DISK));
     member.start();
-    assert_eq!(member.exit(harness::PATIENCE).await.code(), Some(DISK));
+    assert_eq!(member.exit(harness::TIMEOUT).await.code(), Some(DISK));
     assert!(member.log().contains(&format!("{} is damaged", newest.display())), "{}", member.log());
 }
 
@@ -127,7 +127,7 @@ async fn directory_of_etcd_is_refused_and_not_changed() {
         member.set("RAFT_DATA_DIR", &directory.display().to_string());
         member.clear_log();
         member.start();
-        assert_eq!(member.exit(harness::PATIENCE).await.code(), Some(CONFIGURATION));
+        assert_eq!(member.exit(harness::TIMEOUT).await.code(), Some(CONFIGURATION));
         let log = member.log();
         let named = database.display().to_string();
         assert!(log.contains("RAFT_RESTORE") && log.contains(&named), "{log}");

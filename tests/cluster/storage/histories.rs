@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use harness::steps::watches::{everything, open};
-use harness::{Cluster, Member, Options, PATIENCE, eventually};
+use harness::{Cluster, Member, Options, TIMEOUT, eventually};
 use raft_node::proto::etcdserverpb as pb;
 use tonic::Code;
 
@@ -65,7 +65,7 @@ pub async fn write(cluster: &Cluster, id: u64, prefix: &str) {
 
 /// Waits until the member has exited because it is fenced, and logged `why`.
 pub async fn assert_fenced(member: &mut Member, why: &str) {
-    let (code, log) = (member.exit(PATIENCE).await.code(), member.log());
+    let (code, log) = (member.exit(TIMEOUT).await.code(), member.log());
     assert!(code == Some(DISK) && log.contains(why), "{code:?}: {log}");
     assert!(member.data_dir.join("wal-0000000001").exists(), "nothing is deleted");
 }
@@ -93,7 +93,7 @@ async fn first_write_waits_until_new_member_has_looked_for_a_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_emptied_founder_of_a_grown_cluster_is_rebuilt() {
+async fn an_emptied_initial_member_of_a_grown_cluster_is_rebuilt() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.client(1).surely_put("k", "v").await;
     cluster.join(2, &[1], &[]);

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use harness::steps::disks::is_voter_again;
-use harness::{Cluster, Load, Member, Options, PATIENCE, eventually, http};
+use harness::{Cluster, Load, Member, Options, TIMEOUT, eventually, http};
 use raft_node::proto::raft as wire;
 use raft_node::proto::raft::membership_client::MembershipClient;
 use raft_node::raft::{DirectoryId, Term};
@@ -43,7 +43,7 @@ async fn emptied_member_restarts_without_waiting_for_open_connections() {
     is_voter_again(&mut cluster, id).await;
     let mut answer = Vec::new();
     // An error also counts as a close.
-    let read = tokio::time::timeout(PATIENCE, request.read_to_end(&mut answer)).await;
+    let read = tokio::time::timeout(TIMEOUT, request.read_to_end(&mut answer)).await;
     assert!(read.is_ok() && answer.is_empty(), "it was waited for: {}", answer.escape_ascii());
 }
 

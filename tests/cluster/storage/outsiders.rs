@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use harness::{Cluster, Member, Options, PATIENCE, free_port};
+use harness::{Cluster, Member, Options, TIMEOUT, free_port};
 use raft_node::proto::etcdserverpb as pb;
 
 use super::histories::{assert_fenced, backup, copy, empty, move_away, roll_back, snapshot, write};
@@ -75,9 +75,9 @@ async fn restored_quorum_outlives_an_old_machine() {
     cluster.client(1).surely_put("new", "data").await;
     cluster.restart(3);
     assert_fenced(cluster.member(3), "the only copy of the writes after the backup").await;
-    let witnesses = [1, 2].map(|id| format!("member {id} at {}", cluster.member(id).peer_addr));
+    let reporters = [1, 2].map(|id| format!("member {id} at {}", cluster.member(id).peer_addr));
     let log = cluster.member(3).log();
-    assert!(witnesses.iter().any(|witness| log.contains(witness)), "{log}");
+    assert!(reporters.iter().any(|reporter| log.contains(reporter)), "{log}");
     cluster.client(1).surely_put("still", "serving").await;
     move_away(&mut cluster, 3);
     cluster.restart(3);
@@ -121,7 +121,7 @@ async fn forced_copy_stops_itself() {
     drill.start();
     drill.logged("serving").await;
     drill.terminate();
-    assert_eq!(drill.exit(PATIENCE).await.code(), Some(0));
+    assert_eq!(drill.exit(TIMEOUT).await.code(), Some(0));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -266,7 +266,7 @@ async fn new_cluster_forms_after_a_mistyped_address_is_corrected() {
 
 /// The founder's settings name no other member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn emptied_founder_finds_a_forced_member_that_joined_later() {
+async fn emptied_initial_member_finds_a_forced_member_that_joined_later() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.join(2, &[1], &[]);
     cluster.voters(&[1, 2], 1).await;

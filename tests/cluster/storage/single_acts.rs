@@ -2,7 +2,7 @@
 //! stored ancestry, and `doctor`. The rules are tested in `start::decision` and `tests/sim/starts`.
 
 use harness::steps::console::doctor_says;
-use harness::{Cluster, Options, PATIENCE, eventually};
+use harness::{Cluster, Options, TIMEOUT, eventually};
 
 use super::histories::{assert_fenced, backup, copy, empty, roll_back, snapshot, write};
 use super::lost_majority::confirmation;
@@ -53,7 +53,7 @@ async fn old_volume_is_not_forced_beside_its_successor() {
 
     roll_back(&mut cluster, 1, &volume.path().join("copy"));
     cluster.restart(1);
-    assert_eq!(cluster.member(1).exit(PATIENCE).await.code(), Some(78));
+    assert_eq!(cluster.member(1).exit(TIMEOUT).await.code(), Some(78));
     cluster.member(1).logged("this cluster was forced already").await;
     cluster.restart(1);
     assert_fenced(cluster.member(1), "continues alone as a new cluster").await;

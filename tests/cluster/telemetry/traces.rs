@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use harness::{Client, Cluster, Options, PATIENCE, eventually};
+use harness::{Client, Cluster, Options, TIMEOUT, eventually};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::otlp::any_value::Value;
 use raft_node::proto::otlp::trace_service_server::{TraceService, TraceServiceServer};
@@ -60,7 +60,7 @@ impl Collector {
     /// Waits for a trace, and returns its spans with the names of their members.
     async fn trace(&mut self, id: u128) -> Vec<(String, Span)> {
         loop {
-            let export = tokio::time::timeout(PATIENCE, self.exports.recv()).await;
+            let export = tokio::time::timeout(TIMEOUT, self.exports.recv()).await;
             let export = export.expect("an export").expect("the collector runs");
             let mut spans: Vec<_> = export.resource_spans.into_iter().flat_map(of_member).collect();
             self.seen.extend(spans.iter().map(|(_, span)| span.trace_id.to_vec()));

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use harness::launch::{self, Process};
 use harness::tls::Files;
-use harness::{Client, Member, PATIENCE, etcd, eventually};
+use harness::{Client, Member, TIMEOUT, etcd, eventually};
 use raft_node::net::dial::Dialer;
 use raft_node::net::tls::{Dialling, client_config};
 
@@ -103,7 +103,7 @@ async fn check_chains(command: fn(&Member) -> Command) {
         let config = client_config(&files.path("ca.pem"), Some((&pair.0, &pair.1)));
         let dialer = Dialer::secured(Dialling::Fixed(config.expect(name)));
         let client = Client::dialling(&dialer, 1, &member.client_addr, &member.peer_addr);
-        client.with_deadline(PATIENCE).status().await.map_err(|status| status.to_string())
+        client.with_deadline(TIMEOUT).status().await.map_err(|status| status.to_string())
     };
     eventually("the server", async || status("alice.pem").await).await;
     for (number, (is_valid, chain)) in CHAINS.iter().enumerate() {

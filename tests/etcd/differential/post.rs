@@ -1,6 +1,6 @@
 //! POST requests to the gateway of one server, over a persistent connection.
 
-use harness::PATIENCE;
+use harness::TIMEOUT;
 use harness::http::{Answer, Connection, Exchange};
 use tokio::time::timeout;
 
@@ -27,7 +27,7 @@ impl Gateway {
         }
         let token = self.token.as_ref().map(|token| format!("Authorization: {token}\r\n"));
         let (path, headers) = (format!("/v3/{path}"), token.unwrap_or_default() + JSON);
-        match timeout(PATIENCE, self.connection.request("POST", &path, &headers, body)).await {
+        match timeout(TIMEOUT, self.connection.request("POST", &path, &headers, body)).await {
             Ok(Ok(answer)) => answer,
             failure => panic!("no response to {path} {body}: {failure:?}"),
         }

@@ -22,7 +22,7 @@ const SHARED_FLAGS: [&str; 3] =
 pub struct Cluster {
     pub hosts: Vec<Host>,
     /// Whether a start runs the replacement.
-    pub is_swapped: bool,
+    pub is_migrated: bool,
     has_wal_dir: bool,
     etcd: PathBuf,
     etcd_flags: [String; 3],
@@ -36,7 +36,7 @@ impl Cluster {
     pub async fn start(etcd: &Path, plan: &Plan) -> Fallible<Self> {
         let mut cluster = Self {
             hosts: Vec::new(),
-            is_swapped: false,
+            is_migrated: false,
             has_wal_dir: plan.has_wal_dir,
             etcd: etcd.to_owned(),
             etcd_flags: [
@@ -94,9 +94,9 @@ impl Cluster {
     }
 
     /// The command line of the member `at`, whose `--initial-cluster` lists the `first` hosts.
-    fn command(&self, at: usize, is_swapped: bool, first: usize) -> Command {
+    fn command(&self, at: usize, is_migrated: bool, first: usize) -> Command {
         let mut command = Command::new(&self.etcd);
-        if is_swapped {
+        if is_migrated {
             command = Command::new(env!("CARGO_BIN_EXE_raft-node"));
             command.arg("etcd");
         } else {
@@ -115,19 +115,19 @@ impl Cluster {
 
     /// Starts etcd, or its replacement after the swap. `flags` take precedence over the usual ones.
     pub fn start_member(&mut self, at: usize, flags: &[&str]) {
-        let mut command = self.command(at, self.is_swapped, self.hosts.len());
+        let mut command = self.command(at, self.is_migrated, self.hosts.len());
         command.args(flags);
         self.hosts[at].start(command);
     }
 
-    pub fn start_swapped(&mut self, at: usize) {
+    pub fn start_migrated(&mut self, at: usize) {
         let command = self.command(at, true, self.hosts.len());
         self.hosts[at].start(command);
     }
 
     /// As in a cluster that kubeadm has grown, the member's list ends with itself.
     pub fn start_grown(&mut self, at: usize) {
-        let command = self.command(at, self.is_swapped, at + 1);
+        let command = self.command(at, self.is_migrated, at + 1);
         self.hosts[at].start(command);
     }
 

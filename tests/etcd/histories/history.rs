@@ -127,12 +127,12 @@ impl History {
     }
 
     /// Ends the history of the replacement. A quorum still runs, and has answered every request.
-    pub async fn end_swapped(&mut self, way_back: Return) -> Fallible<()> {
-        if matches!(way_back, Return::Diverged | Return::Lagging) {
+    pub async fn end_migrated(&mut self, rollback: Return) -> Fallible<()> {
+        if matches!(rollback, Return::Diverged | Return::Lagging) {
             self.cluster.grow().await?;
             self.cluster.settle().await?;
             let at = self.cluster.leader().await?;
-            if matches!(way_back, Return::Diverged) {
+            if matches!(rollback, Return::Diverged) {
                 let root = Session::root(&self.cluster.hosts[at]).await?;
                 let mut others = self.cluster.connected();
                 others.retain(|other| *other != at);
@@ -186,7 +186,7 @@ impl History {
                 }
             }
             let (is_root, has_doubts) =
-                (user.is_none(), self.has_doubts && !self.cluster.is_swapped);
+                (user.is_none(), self.has_doubts && !self.cluster.is_migrated);
             let (kind, request) =
                 Generator { rng: &mut self.rng, revision, is_root, has_doubts }.request();
             if !is_wanted(&request) {

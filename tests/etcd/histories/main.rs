@@ -1,9 +1,9 @@
 //! Runs real etcd through random histories, imports its directories, and compares the result with
 //! the same etcd, restarted on a copy.
 //!
-//! A seed determines the `plan` and the `requests` of a `history`, but not their timing. The `swap`
+//! A seed determines the `plan` and the `requests` of a `history`, but not their timing. The `migration`
 //! then must give the same `state` as etcd, or be refused for a reason that the plan has provoked.
-//! After more history, the `way_back` must give etcd the state that its replacement had.
+//! After more history, the `rollback` must give etcd the state that its replacement had.
 //!
 //! `ETCD` names the newest release's binary, and `OLDER_ETCDS` the folder with `etcd-3.4` and
 //! `etcd-3.5.16`, as `.ci/fetch-etcd` fills them. `HISTORY_SEEDS`, such as `0..100`, selects seeds.
@@ -14,13 +14,13 @@ mod cluster;
 mod history;
 mod host;
 mod membership;
+mod migration;
 mod plan;
 mod proxy;
 mod requests;
+mod rollback;
 mod session;
 mod state;
-mod swap;
-mod way_back;
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -59,7 +59,7 @@ async fn until<T>(what: &str, mut attempt: impl AsyncFnMut() -> Fallible<T>) -> 
         }
         outcome.map_err(|why| why.to_string())
     };
-    Ok(harness::in_time(harness::PATIENCE, what, paced).await?)
+    Ok(harness::in_time(harness::TIMEOUT, what, paced).await?)
 }
 
 fn ensure(holds: bool, otherwise: &str) -> Fallible<()> {
@@ -72,8 +72,8 @@ async fn attempt(etcd: &Path, plan: &Plan) -> Fallible<Tally> {
         Box::pin(history.take(*step)).await.map_err(|why| format!("{step:?}: {why}"))?;
     }
     Box::pin(history.end(plan)).await.map_err(|why| format!("the ending: {why}"))?;
-    Box::pin(swap::compare(&mut history.cluster, plan, &mut history.tally)).await?;
-    Box::pin(way_back::compare(&mut history, plan)).await.expect("the way back");
+    Box::pin(migration::compare(&mut history.cluster, plan, &mut history.tally)).await?;
+    Box::pin(rollback::compare(&mut history, plan)).await.expect("the way back");
     Ok(history.tally)
 }
 

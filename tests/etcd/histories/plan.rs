@@ -125,7 +125,7 @@ pub struct Plan {
     pub has_wal_dir: bool,
     /// The steps after the swap.
     pub later_steps: Vec<Step>,
-    pub way_back: Return,
+    pub rollback: Return,
 }
 
 impl Plan {
@@ -155,7 +155,7 @@ impl Plan {
                 .map(|_| LATER_STEPS[rng.random_range(0..LATER_STEPS.len())])
                 .collect(),
             // The six seeds of a usual run have each.
-            way_back: RETURNS[(seed + seed / 10) as usize % RETURNS.len()],
+            rollback: RETURNS[(seed + seed / 10) as usize % RETURNS.len()],
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::stream::{self, StreamExt as _};
-use harness::PATIENCE;
+use harness::TIMEOUT;
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::auth_client::AuthClient;
 use raft_node::proto::etcdserverpb::lease_client::LeaseClient;
@@ -63,7 +63,7 @@ async fn store(root: &Session, has_history: bool) -> Fallible<Vec<String>> {
     let first = root.keys(oldest).await?;
     lines.extend(first.kvs.iter().map(|kv| format!("oldest {}", describe(kv))));
     if oldest < revision {
-        lines.extend(tokio::time::timeout(PATIENCE, events(root, oldest + 1, revision)).await??);
+        lines.extend(tokio::time::timeout(TIMEOUT, events(root, oldest + 1, revision)).await??);
     }
     lines.extend(present.kvs.iter().map(|kv| format!("present {}", describe(kv))));
     Ok(lines)

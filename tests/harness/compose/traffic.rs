@@ -8,7 +8,7 @@ use raft_node::proto::mvccpb::KeyValue;
 use super::containers::Containers;
 use crate::history::Recorder;
 use crate::load::{find_all, settle_unclaimed};
-use crate::{Client, Load, PATIENCE, eventually};
+use crate::{Client, Load, TIMEOUT, eventually};
 
 /// Between two requests of one client: docker and compose run beside them, on the same cores.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -72,7 +72,7 @@ async fn forget_earlier(client: &Client) -> i64 {
     };
     // Long enough for the member's own answer: a deletion that this client gave up might still
     // happen, and delete what the load writes.
-    let client = client.with_deadline(PATIENCE);
+    let client = client.with_deadline(TIMEOUT);
     let answer = eventually("the store to be emptied", async || {
         let answer = client.timely(client.kv().delete_range(everything.clone())).await;
         answer.map_err(|status| status.to_string())

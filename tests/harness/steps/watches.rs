@@ -10,7 +10,7 @@ use tonic::{Status, Streaming};
 use crate::Client;
 
 /// A generous timeout: the awaited events take far less.
-pub const PATIENCE: Duration = Duration::from_mins(1);
+pub const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A stream with one watch.
 pub async fn open(
@@ -33,7 +33,7 @@ pub fn everything(start_revision: i64) -> pb::WatchCreateRequest {
 /// The status with which the member ends the stream.
 pub async fn end(mut stream: Streaming<pb::WatchResponse>) -> Status {
     loop {
-        let next = tokio::time::timeout(PATIENCE, stream.message()).await;
+        let next = tokio::time::timeout(TIMEOUT, stream.message()).await;
         match next.expect("the member ends the stream") {
             Ok(Some(_)) => {}
             Ok(None) => panic!("the client is told why"),

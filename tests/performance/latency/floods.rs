@@ -9,7 +9,7 @@ use harness::http::gauge;
 use harness::latency::{self, LatencyProbe};
 use harness::tls::Files;
 use harness::trials::{block_on, unless};
-use harness::{Client, Cluster, Member, Options, PATIENCE, despite_stalls, in_time};
+use harness::{Client, Cluster, Member, Options, TIMEOUT, despite_stalls, in_time};
 use libtest_mimic::Trial;
 use tokio::sync::oneshot;
 
@@ -88,7 +88,7 @@ async fn withstands(attack: Attack, cluster: &mut Cluster) -> Result<(), String>
     let lead = cluster.settled().await;
     let clients = LatencyProbe::start_all(&[cluster.client(lead.id).clone()]).await;
     let before = Resources::of(cluster.member(lead.id));
-    let newcomer = cluster.new_client(lead.id).with_deadline(PATIENCE).reconnected();
+    let newcomer = cluster.new_client(lead.id).with_deadline(TIMEOUT).reconnected();
     let member = cluster.member(lead.id);
     let during = run_attack(attack, &newcomer, member).await?;
     given_back(name, before, member).await?;
@@ -122,7 +122,7 @@ async fn run_attack(
         // Ends the attack when it is dropped.
         let _end = end;
         // What the attack has written may wait in the sockets for seconds.
-        in_time(PATIENCE, &format!("{} to reach its limit", attack.name), async || {
+        in_time(TIMEOUT, &format!("{} to reach its limit", attack.name), async || {
             let count = limit_count().await;
             if count.is_none() || count > count_before { Ok(()) } else { Err(format!("{count:?}")) }
         })
@@ -137,7 +137,7 @@ async fn run_attack(
 /// Whether a client that connects after all attack connections have begun can write and read.
 async fn is_served(newcomer: &Client, attack: Attack, begun: &AtomicUsize) -> Result<(), String> {
     let Attack { name, connections, .. } = attack;
-    in_time(PATIENCE, &format!("{name} to begin"), async || {
+    in_time(TIMEOUT, &format!("{name} to begin"), async || {
         let begun = begun.load(Ordering::Relaxed);
         if begun >= connections { Ok(()) } else { Err(format!("{begun} connections")) }
     })

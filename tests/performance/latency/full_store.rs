@@ -25,7 +25,7 @@ use crate::loads::use_shipped_binary;
 const SHED: &str = "raft_node_client_connections_shed_total";
 
 /// A debug build on a busy machine takes long to load a million keys.
-pub const PATIENCE: Duration = Duration::from_mins(4);
+pub const TIMEOUT: Duration = Duration::from_mins(4);
 
 /// The writes in progress when the store becomes full.
 const SLACK_BYTES: i64 = 2 << 20;
@@ -51,7 +51,7 @@ pub async fn stays_within_limit(shape: Shape) {
     let mut cluster = limit.cluster(Options::default().patient()).await;
     let leader = cluster.settled().await.id;
     let follower = cluster.others(leader)[0];
-    let client = cluster.new_client(leader).with_deadline(PATIENCE);
+    let client = cluster.new_client(leader).with_deadline(TIMEOUT);
     attacks::prepare(&client).await;
     let quota = client.status().await.expect("a status").db_size_quota;
 
@@ -142,7 +142,7 @@ async fn overflow_log(client: &Client, bytes: u64) {
 /// Waits until `follower` has applied everything that the member of `client` has.
 pub async fn catch_up(cluster: &mut Cluster, follower: u64, client: &Client) {
     let goal = client.status().await.expect("a status").raft_applied_index;
-    within(PATIENCE, "the follower to catch up", async || {
+    within(TIMEOUT, "the follower to catch up", async || {
         cluster.member(follower).assert_runs();
         let status = cluster.client(follower).status().await.map_err(|why| why.to_string())?;
         if status.raft_applied_index >= goal { Ok(()) } else { Err(format!("{status:?}")) }
@@ -176,7 +176,7 @@ async fn beside_floods(shape: Shape, addr: &str, log: &Path, work: impl Future<O
             tokio::time::sleep(FLOODED_FOR).await;
         } else {
             // The log is readable however busy the client port is.
-            within(PATIENCE, "the floods to fill the memory", async || {
+            within(TIMEOUT, "the floods to fill the memory", async || {
                 let log = fs::read_to_string(log).map_err(|why| why.to_string())?;
                 log.contains("near its memory limit").then_some(()).ok_or(log)
             })
@@ -226,7 +226,7 @@ impl Limit {
         for id in cluster.ids() {
             self.start(cluster.member(id));
         }
-        within(PATIENCE, "the data to be loaded", async || {
+        within(TIMEOUT, "the data to be loaded", async || {
             cluster.member(1).assert_runs();
             cluster.lead_by(1).await
         })

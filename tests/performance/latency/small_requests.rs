@@ -10,10 +10,10 @@ use harness::{Client, Cluster, Options, bulk};
 use raft_node::proto::etcdserverpb as pb;
 use tonic::Status;
 
-use crate::full_store::{Limit, PATIENCE, catch_up, save};
+use crate::full_store::{Limit, TIMEOUT, catch_up, save};
 
 fn clients(cluster: &mut Cluster) -> Vec<Client> {
-    cluster.ids().into_iter().map(|id| cluster.new_client(id).with_deadline(PATIENCE)).collect()
+    cluster.ids().into_iter().map(|id| cluster.new_client(id).with_deadline(TIMEOUT)).collect()
 }
 
 /// Sends bursts of `count` calls to all members, until the store is full. Returns how many calls
@@ -75,7 +75,7 @@ pub async fn kept_values_and_tombstones() {
         limit.check("puts with ignore_value", &mut cluster);
         restart_all(&mut limit, &mut cluster).await;
         limit.check("their replay", &mut cluster);
-        compact(&cluster.new_client(1).with_deadline(PATIENCE)).await;
+        compact(&cluster.new_client(1).with_deadline(TIMEOUT)).await;
     }
 
     let clients = clients(&mut cluster);
@@ -110,7 +110,7 @@ pub async fn leases_only() {
     let mut cluster = limit.cluster(Options::default().patient()).await;
     let leader = cluster.settled().await.id;
     let (follower, client) =
-        (cluster.others(leader)[0], cluster.new_client(leader).with_deadline(PATIENCE));
+        (cluster.others(leader)[0], cluster.new_client(leader).with_deadline(TIMEOUT));
     let grant = async |client: &Client, _| {
         let request = pb::LeaseGrantRequest { ttl: 3600, id: 0 };
         client.timely(leases(client).lease_grant(request)).await.map(drop)

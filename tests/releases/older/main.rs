@@ -6,7 +6,7 @@ mod advice;
 #[path = "../upgrade/scenarios.rs"]
 mod scenarios;
 
-use harness::{Load, Options, PATIENCE};
+use harness::{Load, Options, TIMEOUT};
 use scenarios::{of_the_earlier_release, release};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -94,7 +94,7 @@ async fn replica_shares_a_cluster_with_second_release() {
     let earlier = release("SECOND_NODE");
     let (mut cluster, current) = of_the_earlier_release(&earlier, Options::default()).await;
     cluster.join(4, &[2, 3], &[("RAFT_ROLE", "replica")]);
-    assert_eq!(cluster.member(4).exit(PATIENCE).await.code(), Some(78));
+    assert_eq!(cluster.member(4).exit(TIMEOUT).await.code(), Some(78));
     let (log, old) = (cluster.member(4).log(), cluster.member(2).peer_addr.clone());
     assert!(log.contains(&old) && log.contains("knows no replicas"), "{log}");
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use harness::{Options, PATIENCE, eventually};
+use harness::{Options, TIMEOUT, eventually};
 
 use crate::scenarios::of_the_earlier_release;
 
@@ -20,7 +20,7 @@ pub async fn upgraded_member_stops_old_machine(earlier: PathBuf) {
     let survivor = cluster.member(1);
     survivor.set(FORCE, "true");
     survivor.start();
-    survivor.exit(PATIENCE).await;
+    survivor.exit(TIMEOUT).await;
     let log = survivor.log();
     let (_, rest) = log.split_once("alone with RAFT_FORCE_NEW_CLUSTER=").expect(&log);
     survivor.set(FORCE, rest.split(['.', ' ', '"']).next().expect("a code"));
@@ -35,7 +35,7 @@ pub async fn upgraded_member_stops_old_machine(earlier: PathBuf) {
     eventually("the record", async || record.metadata().map_err(|why| why.to_string())).await;
     cluster.kill(1);
     cluster.restart(3);
-    assert_eq!(cluster.member(3).exit(PATIENCE).await.code(), Some(74));
+    assert_eq!(cluster.member(3).exit(TIMEOUT).await.code(), Some(74));
     cluster.member(3).logged("continues alone as a new cluster").await;
 
     cluster.kill(2);

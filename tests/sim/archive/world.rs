@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_node::archive::{
-    self, Archive, Catalog, DiskRoom, Error, Failure, Feed, Keys, Limits, Point, Range, Settings,
-    Target, Uploader, Window, Writer,
+    self, Archive, Catalog, DiskRoom, Error, Feed, Keys, Limits, Point, Range, RestoreFailure,
+    Settings, Target, Uploader, Window, Writer,
 };
 use raft_node::kv::{
     AuthRequest, Command, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseId,
@@ -306,7 +306,11 @@ impl World {
     }
 
     /// Restores, and asserts that a result is the cluster's state at the target. Returns its index.
-    pub async fn restore(&self, catalog: &Catalog, target: Target) -> Result<usize, Failure> {
+    pub async fn restore(
+        &self,
+        catalog: &Catalog,
+        target: Target,
+    ) -> Result<usize, RestoreFailure> {
         let (archive, limits) = (self.archive(false), Limits::offline(None));
         let restored = archive::restore(&archive, catalog, target, limits, &mut |_, _| {}).await?;
         let index = restored.end.index as usize;

@@ -26,7 +26,7 @@ use tokio::sync::mpsc;
 
 use crate::member::service::Service;
 use crate::member::workers::{LogWriter, StateOwner};
-use crate::sites::Seat;
+use crate::sites::PriorityState;
 
 /// Identifies a call: an index into the simulator's list of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -101,7 +101,7 @@ pub struct Process {
     /// The number of upcoming ticks that have no effect, according to the engine.
     pub idle_ticks: u32,
     /// The state of its priority as a leader.
-    pub seat: Seat,
+    pub priority_state: PriorityState,
 }
 
 impl Process {
@@ -196,7 +196,7 @@ impl Process {
             open: BTreeSet::new(),
             turning: false,
             idle_ticks: 0,
-            seat: Seat::default(),
+            priority_state: PriorityState::default(),
         }
     }
 

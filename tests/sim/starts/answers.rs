@@ -2,7 +2,7 @@
 
 use raft_node::net::address::HostPort;
 use raft_node::node::Event;
-use raft_node::node::survey::{Report, Source};
+use raft_node::node::survey::{Report, ReportSource};
 use raft_node::proto::raft::{Address, JoinReply, JoinRequest};
 use raft_node::raft::{Change, Configuration, DirectoryId, NodeId, TargetRole};
 use raft_node::start::join::Why;
@@ -57,7 +57,7 @@ impl World {
             return self.etcd_lists(at, address, own.as_str()).then_some(Answer::Yes);
         }
         match (question, self.reach_start(at, address)?.1) {
-            (Question::Pods { .. }, Shown::Vacancy) => Some(Answer::Vacancy(address.into())),
+            (Question::Pods { .. }, Shown::EmptyPod) => Some(Answer::EmptyPod(address.into())),
             (Question::Pods { .. }, Shown::Inquiry(_)) => {
                 let own = Report::inquiry(self.hosts[at].id, self.hosts[at].env.advertise.clone());
                 Some(Answer::Report(Box::new(self.survey_start(at, address, &own)?.1)))
@@ -84,15 +84,15 @@ impl World {
         match question {
             Question::Pods { .. } => {
                 self.hear(at, to);
-                Some(Answer::Report(Box::new(self.receive(to, at, Source::Called, &inquiry))))
+                Some(Answer::Report(Box::new(self.receive(to, at, ReportSource::Called, &inquiry))))
             }
             Question::Copies { own, .. } => {
-                let theirs = self.receive(to, at, Source::Called, &inquiry);
+                let theirs = self.receive(to, at, ReportSource::Called, &inquiry);
                 if let Some(outcome) = self.process(to).role.imported.clone() {
                     return Some(Answer::Imported(outcome, Some(Box::new(theirs))));
                 }
                 if let Some(call) = own.call(address, &theirs) {
-                    self.receive(to, at, Source::Called, &call);
+                    self.receive(to, at, ReportSource::Called, &call);
                 }
                 Some(Answer::Report(Box::new(theirs)))
             }
@@ -107,7 +107,7 @@ impl World {
             }
             Question::Etcd(_) => None,
             Question::Reports { inquiry, .. } => {
-                Some(Answer::Report(Box::new(self.receive(to, at, Source::Called, inquiry))))
+                Some(Answer::Report(Box::new(self.receive(to, at, ReportSource::Called, inquiry))))
             }
         }
     }
@@ -123,12 +123,14 @@ impl World {
     pub(super) fn admit(
         &mut self,
         at: usize,
-        sponsor: &HostPort,
+        join_target: &HostPort,
         request: &JoinRequest,
         is_replica: bool,
     ) -> Result<JoinReply, Why> {
-        let via =
-            self.reach(at, sponsor.as_str()).filter(|via| self.serves(*via)).ok_or(Why::NotNow)?;
+        let via = self
+            .reach(at, join_target.as_str())
+            .filter(|via| self.serves(*via))
+            .ok_or(Why::NotNow)?;
         let (engine, members) = (&self.process(via).engine, self.members_at(via));
         let config = engine.raft().membership_at(engine.applied()).clone();
         let listed =

@@ -215,7 +215,7 @@ impl World {
                 revert::is_import_unused(&record.outcome, log.applied.index, &log.restored.entries)
             })
         });
-        let decision = revert::decide(revert::Facts {
+        let decision = revert::decide(revert::RollbackFacts {
             is_etcd_running: false,
             import: import::decision::decide(held.import.facts),
             has_etcds_data: volume.etcd().is_some(),

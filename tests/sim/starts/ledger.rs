@@ -148,19 +148,21 @@ impl World {
     /// The survey of a running host has decided to stop it.
     pub(super) fn check_stop(&mut self, at: usize, reason: FenceReason) {
         let process = self.process(at);
-        let Some((witness, true)) = process.witness.filter(|_| self.ledger.is_kept) else { return };
+        let Some((reporter, true)) = process.reporter.filter(|_| self.ledger.is_kept) else {
+            return;
+        };
         let is_wrong = match reason {
             FenceReason::Superseded | FenceReason::Contradicted => {
-                self.held(witness).is_subset(&self.held(at))
+                self.held(reporter).is_subset(&self.held(at))
             }
             FenceReason::Replaced => {
-                2 * self.cluster_size(witness) <= process.engine.raft().membership().voters.len()
+                2 * self.cluster_size(reporter) <= process.engine.raft().membership().voters.len()
             }
             _ => false,
         };
         if is_wrong {
             self.ledger
-                .violate(format!("1: host {witness} stops the serving host {at} ({reason:?})"));
+                .violate(format!("1: host {reporter} stops the serving host {at} ({reason:?})"));
         }
     }
 

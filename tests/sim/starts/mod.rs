@@ -5,7 +5,7 @@
 //! [`machine`], lets histories split, and checks what remains when they meet.
 //!
 //! [`world`] is the simulation. [`scenarios`], [`outsiders`] and [`snapshots`] have one story for
-//! each rule. [`random`] combines the faults of one cluster, and [`neighbours`] those of two.
+//! each rule. [`random`] combines the faults of one cluster, and [`two_clusters`] those of two.
 //! [`pods`] has the life of a `StatefulSet`. The [`operator`] does all of that at random, with
 //! [`etcd`] on the same volumes, and then obeys each remedy.
 
@@ -14,7 +14,6 @@ pub mod declared_size;
 mod etcd;
 mod ledger;
 mod machine;
-mod neighbours;
 mod network;
 pub mod operator;
 pub mod outsiders;
@@ -25,6 +24,7 @@ pub mod scenarios;
 pub mod snapshots;
 mod splits;
 mod store;
+mod two_clusters;
 mod world;
 
 use libtest_mimic::{Failed, Trial};
@@ -38,8 +38,8 @@ macro_rules! trials {
 /// The tests of this module.
 pub fn trials() -> impl Iterator<Item = Trial> {
     let all = trials![
-        scenarios::an_emptied_founder_is_rebuilt,
-        scenarios::a_removed_founder_forms_no_second_cluster,
+        scenarios::an_emptied_initial_member_is_rebuilt,
+        scenarios::a_removed_initial_member_forms_no_second_cluster,
         scenarios::an_emptied_member_is_rebuilt_by_peers_that_never_met_it,
         scenarios::a_late_initial_member_follows,
         scenarios::bootstrap_policy_decides_when_a_cluster_forms,
@@ -62,7 +62,7 @@ pub fn trials() -> impl Iterator<Item = Trial> {
         outsiders::restored_quorum_outlives_an_old_machine,
         outsiders::old_machine_serves_nothing_beside_another_cluster,
         outsiders::restored_minority_stops_nobody,
-        outsiders::emptied_founder_of_a_restored_cluster_yields,
+        outsiders::emptied_initial_member_of_a_restored_cluster_yields,
         outsiders::forced_copy_stops_itself,
         outsiders::forced_copy_of_a_removed_member_stops_itself,
         outsiders::forced_member_stops_those_it_left,
@@ -98,7 +98,7 @@ pub fn trials() -> impl Iterator<Item = Trial> {
         operator::obeying_the_remedies_ends_with_one_cluster,
     ];
     let long = trials![
-        neighbours::neighbouring_clusters_neither_split_nor_stop,
+        two_clusters::neighbouring_clusters_neither_split_nor_stop,
         operator::random_seeds_find_the_known_faults,
     ];
     let trial = |(name, test)| Trial::test(format!("starts::{name}"), test);

@@ -1,7 +1,7 @@
 //! Connections, messages and surveys between the hosts.
 
 use raft_node::node::Event;
-use raft_node::node::survey::{Due, Finding, Report, Source};
+use raft_node::node::survey::{Due, Finding, Report, ReportSource};
 use raft_node::raft::peer_claim::{Claim, ClaimCheck, PeerRejection};
 use raft_node::raft::{Body, Message, NodeId};
 
@@ -138,14 +138,14 @@ impl World {
             let to = self.reach(at, &address);
             match to {
                 Some(to) if self.answers_surveys => {
-                    let theirs = self.receive(to, at, Source::Called, &own);
-                    self.receive(at, to, Source::Asked(&address), &theirs);
+                    let theirs = self.receive(to, at, ReportSource::Called, &own);
+                    self.receive(at, to, ReportSource::Asked(&address), &theirs);
                     self.check_meeting(at, to, !own.targets.is_empty());
                 }
                 Some(_) => self.process_mut(at).survey.on_unsupported(&address),
                 None => match self.survey_start(at, &address, &own) {
                     Some((to, theirs)) => {
-                        self.receive(at, to, Source::Asked(&address), &theirs);
+                        self.receive(at, to, ReportSource::Asked(&address), &theirs);
                     }
                     None => self.process_mut(at).survey.on_silence(&address),
                 },
@@ -160,7 +160,7 @@ impl World {
         &mut self,
         at: usize,
         sender: usize,
-        from: Source,
+        from: ReportSource,
         theirs: &Report,
     ) -> Report {
         let now = self.now;
@@ -168,7 +168,7 @@ impl World {
         // restored, and answers at a listed address.
         let is_restored = theirs.family != Some(theirs.cluster_id);
         let families = theirs.family.zip(self.process(at).settings.lineage.family);
-        let is_stranger = (from == Source::Called || !is_restored)
+        let is_stranger = (from == ReportSource::Called || !is_restored)
             && families.is_some_and(|(one, other)| one != other);
         if theirs.has_history() && !is_stranger {
             self.hear(at, sender);
@@ -179,7 +179,7 @@ impl World {
         let local = process.local(theirs.probe.map_or(LATEST, |probe| probe.id.index), now);
         let finding = process.survey.on_report(&local, from, theirs);
         if process.survey.verdict().is_some() {
-            process.witness.get_or_insert((sender, counts));
+            process.responder.get_or_insert((sender, counts));
         }
         if finding == Some(Finding::Recreated) {
             process.directories.forget(theirs.id).expect("a sound disk");

@@ -133,8 +133,8 @@ pub fn joiner_at_a_dead_members_address_stops_nobody() -> Result<(), Failed> {
         for _ in 0..3 {
             world.grow(&mut blue)?;
         }
-        for founder in BLUE {
-            world.shrink(&mut blue, founder)?;
+        for initial_member in BLUE {
+            world.shrink(&mut blue, initial_member)?;
         }
         world.kill(dead);
         blue.retain(|at| *at != dead);
@@ -216,7 +216,7 @@ pub fn restored_minority_stops_nobody() -> Result<(), Failed> {
 }
 
 /// Only members that joined have the data, and the founder's `RAFT_RESTORE` is unset.
-pub fn emptied_founder_of_a_restored_cluster_yields() -> Result<(), Failed> {
+pub fn emptied_initial_member_of_a_restored_cluster_yields() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, mut members) = (World::new(seed, 1), vec![0]);
         restore(&mut world, &[0], 1)?;

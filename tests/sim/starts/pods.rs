@@ -17,7 +17,7 @@ use super::world::{Color, TOKEN, World};
 const PODS_MAX: usize = 5;
 const ROUND_MS: u64 = 100;
 /// Longer than any recovery takes.
-const PATIENCE_MS: u64 = 200_000;
+const TIMEOUT_MS: u64 = 200_000;
 
 pub(super) struct Set {
     pub(super) world: World,
@@ -143,7 +143,7 @@ impl Set {
         what: &str,
         mut is_done: impl FnMut(&mut Self) -> bool,
     ) -> Result<(), Failed> {
-        for _ in 0..PATIENCE_MS / ROUND_MS {
+        for _ in 0..TIMEOUT_MS / ROUND_MS {
             self.run_ms(ROUND_MS)?;
             if is_done(self) {
                 return Ok(());

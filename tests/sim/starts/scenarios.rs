@@ -37,15 +37,16 @@ pub(super) fn roles(world: &World) -> Result<[usize; 3], Failed> {
 }
 
 /// The founder knows no address, so it depends on peers that dial it. It answers no read meanwhile.
-pub fn an_emptied_founder_is_rebuilt() -> Result<(), Failed> {
+pub fn an_emptied_initial_member_is_rebuilt() -> Result<(), Failed> {
     with_seeds(3 * SEEDS, |seed| {
         let (mut world, members) = grown(seed)?;
         let first = world.writes(0)[0];
         world.wipe(0);
         for _ in 0..300 {
             world.run_ms(10);
-            let mut founder = world.hosts[0].process.iter();
-            let serves_empty = founder.any(|one| !one.engine.lacks_data() && !one.has(first));
+            let mut initial_member = world.hosts[0].process.iter();
+            let serves_empty =
+                initial_member.any(|one| !one.engine.lacks_data() && !one.has(first));
             ensure(!serves_empty, "it serves a store without the cluster's data")?;
         }
         assert_recovers(&mut world, &members)
@@ -53,7 +54,7 @@ pub fn an_emptied_founder_is_rebuilt() -> Result<(), Failed> {
 }
 
 /// No peer dials the removed founder, so it depends on `RAFT_JOIN`.
-pub fn a_removed_founder_forms_no_second_cluster() -> Result<(), Failed> {
+pub fn a_removed_initial_member_forms_no_second_cluster() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, mut members) = grown(seed)?;
         world.shrink(&mut members, 0)?;

@@ -51,7 +51,7 @@ struct Forced {
     from: u64,
     by: NodeId,
     /// Tells the histories of one cluster id apart.
-    founded_ms: u64,
+    origin_ms: u64,
 }
 
 /// Two hosts of different clusters have served, and surveyed each other, during these ticks.
@@ -109,7 +109,7 @@ impl World {
         let (process, host) = (self.process(at), &self.hosts[at]);
         let (cluster_id, revision) =
             (process.settings.cluster_id, process.machine.store().revision());
-        let (by, founded_ms) = (process.settings.id, process.settings.lineage.founded_ms);
+        let (by, origin_ms) = (process.settings.id, process.settings.lineage.origin_ms);
         let is_restored = process.settings.names_backup && process.role.plain != Some(cluster_id);
         let left = storage::new_cluster(&host.volume.disk())
             .expect(SOUND)
@@ -123,7 +123,7 @@ impl World {
                 .violate(format!("7: host {at} opens an empty cluster despite RAFT_RESTORE"));
         }
         if let Entry::Vacant(new) = self.splits.clusters.entry(cluster_id) {
-            let forced = left.map(|from| Forced { from, by, founded_ms });
+            let forced = left.map(|from| Forced { from, by, origin_ms });
             new.insert(Cluster { forced, ..Cluster::default() });
             if let Some(forced) = forced {
                 self.check_force(at, forced);
@@ -141,7 +141,7 @@ impl World {
         self.tell(|| format!("{at} has forced a cluster"));
         let is_successor = |(other, process): &(usize, &Process)| {
             let is_same =
-                |one: Forced| (one.from, one.founded_ms) == (forced.from, forced.founded_ms);
+                |one: Forced| (one.from, one.origin_ms) == (forced.from, forced.origin_ms);
             self.splits.forces(process.settings.cluster_id).any(is_same)
                 && process.serves()
                 && self.are_in_contact(at, *other)
@@ -192,7 +192,7 @@ impl World {
         let [one, other] = [at, to].map(|host| self.process(host));
         let do_both_report = [one, other].iter().all(|side| !side.survey.rivals().is_empty());
         let forces = |side: &Process| self.splits.forces(side.settings.cluster_id);
-        let is_one_history = one.settings.lineage.founded_ms == other.settings.lineage.founded_ms;
+        let is_one_history = one.settings.lineage.origin_ms == other.settings.lineage.origin_ms;
         for [new, old] in [[one, other], [other, one]].into_iter().filter(|_| is_one_history) {
             if let Some(force) = forces(new).find(|force| force.from == old.settings.cluster_id) {
                 let report = old.survey.report(&old.local(LATEST, self.now));

@@ -27,7 +27,7 @@ use super::splits::Splits;
 use super::store::{self, SOUND, Write, Writes};
 
 /// Longer than any recovery takes.
-const PATIENCE_TICKS: u64 = 6000;
+const TIMEOUT_TICKS: u64 = 6000;
 /// Between two attempts to start, to join, or to publish a name.
 const RETRY_TICKS: u64 = 10;
 
@@ -358,7 +358,7 @@ impl World {
         what: &str,
         mut is_done: impl FnMut(&mut Self) -> bool,
     ) -> Result<(), Failed> {
-        for _ in 0..PATIENCE_TICKS / RETRY_TICKS {
+        for _ in 0..TIMEOUT_TICKS / RETRY_TICKS {
             self.run_ms(RETRY_TICKS * TICK_MS);
             if let Some(violation) = self.ledger.violation.take() {
                 return Err(violation.into());

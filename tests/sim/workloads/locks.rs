@@ -29,7 +29,7 @@ const RUN_US: u64 = 60_000_000;
 const STEP_US: u64 = 5000;
 
 /// Mean times: a client's wait for a call, its hold of the lock, and a stall of a member's tasks.
-const PATIENCE_US: u64 = 300_000;
+const TIMEOUT_US: u64 = 300_000;
 const HOLD_US: u64 = 100_000;
 const STALL_US: u64 = 300_000;
 
@@ -179,7 +179,7 @@ impl Contest {
         let Some(tasks) = self.tasks.get_mut(&(self.rng.below(3) as usize)) else { return };
         self.owner.take_if(|owner| *owner == client);
         state.call += 1;
-        state.due_us = now_us + self.rng.around(PATIENCE_US);
+        state.due_us = now_us + self.rng.around(TIMEOUT_US);
         let cancelled_us = state.due_us + self.rng.around(STALL_US) * self.rng.below(2);
         let lease = i64::try_from(client + 1).expect("there are few");
         let work = Box::pin(call(tasks.server.clone(), lease, state.step, self.is_election));

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::handlers::MemberView;
 
-use super::rules::Facts;
+use super::rules::Observations;
 
 /// One line of `raft-node health --cluster`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -34,7 +34,7 @@ pub(crate) enum Health {
 /// `readiness` gives a member's answer only if it is newer than the request, because an older
 /// report proves nothing about a member that has been frozen since.
 pub(super) fn health_of_all(
-    facts: &Facts<'_>,
+    facts: &Observations<'_>,
     readiness: impl Fn(&MemberView) -> Option<bool>,
 ) -> Vec<MemberHealth> {
     let health = |view: &MemberView| match readiness(view).filter(|_| view.silent.is_none()) {

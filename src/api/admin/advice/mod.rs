@@ -74,13 +74,13 @@ pub(super) fn of(admin: &Admin, view: &ClusterView) -> Vec<Advice> {
     rules::advise(&facts(admin, view))
 }
 
-fn facts<'a>(admin: &Admin, view: &'a ClusterView) -> rules::Facts<'a> {
+fn facts<'a>(admin: &Admin, view: &'a ClusterView) -> rules::Observations<'a> {
     let handle = admin.server.handle();
     let reached = admin.overview.contacts().into_iter().filter(|peer| peer.reached);
     let store = handle.figures().summary();
     let membership = handle.membership();
     let vacant = membership.directories.iter().filter(|(_, directory)| directory.is_vacant());
-    rules::Facts {
+    rules::Observations {
         left_behind: vacant.map(|(id, _)| *id).collect(),
         view,
         reached: reached.map(|peer| peer.id).collect(),

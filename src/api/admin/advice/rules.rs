@@ -30,7 +30,7 @@ const REPLICA_LAG_MS: u64 = 5000;
 const FINDINGS_MAX: usize = 16;
 
 /// What one member knows.
-pub(super) struct Facts<'a> {
+pub(super) struct Observations<'a> {
     pub(super) view: &'a ClusterView,
     /// The members that it hears. Their reports may still be late.
     pub(super) reached: Vec<NodeId>,
@@ -45,7 +45,7 @@ pub(super) struct Facts<'a> {
     pub(super) now_ms: u64,
 }
 
-impl Facts<'_> {
+impl Observations<'_> {
     pub(super) fn is_away(&self, view: &MemberView) -> bool {
         view.silent.is_some() && !self.reached.contains(&view.member.id)
     }
@@ -63,7 +63,7 @@ impl Facts<'_> {
     }
 }
 
-pub(super) fn advise(facts: &Facts<'_>) -> Vec<Advice> {
+pub(super) fn advise(facts: &Observations<'_>) -> Vec<Advice> {
     let mut advisor = Advisor { facts, advice: Vec::new() };
     if let Some(awaited) = facts.reports().find_map(|(_, own)| own.conditions.start_awaits.as_ref())
     {
@@ -94,7 +94,7 @@ pub(super) fn advise(facts: &Facts<'_>) -> Vec<Advice> {
 }
 
 struct Advisor<'a> {
-    facts: &'a Facts<'a>,
+    facts: &'a Observations<'a>,
     advice: Vec<Advice>,
 }
 

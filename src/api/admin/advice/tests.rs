@@ -11,7 +11,7 @@ use crate::raft::{Index, NodeId};
 use crate::telemetry::metrics::ArchiveReport;
 
 use super::members::health_of_all;
-use super::rules::{Facts, advise};
+use super::rules::{Observations, advise};
 use super::{Advice, Health};
 
 fn id(number: u64) -> NodeId {
@@ -27,7 +27,7 @@ fn kinds(reached: &[u64], change: impl FnOnce(&mut [MemberView])) -> String {
 fn advice(
     reached: &[u64],
     change: impl FnOnce(&mut [MemberView]),
-    change_facts: impl FnOnce(&mut Facts),
+    change_facts: impl FnOnce(&mut Observations),
 ) -> Vec<Advice> {
     with_facts(reached, change, |facts| {
         change_facts(facts);
@@ -38,7 +38,7 @@ fn advice(
 fn with_facts<T>(
     reached: &[u64],
     change: impl FnOnce(&mut [MemberView]),
-    judge: impl FnOnce(&mut Facts) -> T,
+    judge: impl FnOnce(&mut Observations) -> T,
 ) -> T {
     let report = Handle::for_tests(Arc::default(), vec![]).0.report();
     let member = |number| MemberView {
@@ -66,7 +66,7 @@ fn with_facts<T>(
     let mut view = ClusterView { by: id(1), members: [1, 2, 3].map(member).to_vec() };
     change(&mut view.members);
     let reached = reached.iter().copied().map(id).collect();
-    let mut facts = Facts {
+    let mut facts = Observations {
         view: &view,
         reached,
         left_behind: Vec::new(),

@@ -42,7 +42,10 @@ pub(crate) fn start(
     let voters = Voters { handle: handle.clone(), calls: Arc::clone(calls) };
     let priority = handle.leadership().rank().priority;
     if priority.hands_over() {
-        runtime.spawn(hand_over(voters, Duration::from_millis(config.election_timeout_min_ms)));
+        runtime.spawn(transfer_leadership(
+            voters,
+            Duration::from_millis(config.election_timeout_min_ms),
+        ));
     } else if priority.asks() {
         let faults = FaultCount::open(&config.data_dir);
         let election_timeout_max = Duration::from_millis(config.election_timeout_max_ms);
@@ -91,7 +94,7 @@ impl Voters {
 }
 
 /// Gives leadership away whenever this member has it.
-async fn hand_over(voters: Voters, election_timeout_min: Duration) {
+async fn transfer_leadership(voters: Voters, election_timeout_min: Duration) {
     let (handle, mut changes) = (&voters.handle, voters.handle.watch_status());
     let leads = |status: &Arc<Status>| status.role == Role::Leader && !status.shutting_down;
     while changes.wait_for(leads).await.is_ok() {

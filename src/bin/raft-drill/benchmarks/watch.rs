@@ -25,7 +25,7 @@ use tokio::sync::Notify;
 const PREFIX: &str = "watch/";
 const PUT_DEADLINE: Duration = Duration::from_secs(30);
 /// Timeout for the creation of watches and the arrival of events.
-const PATIENCE: Duration = Duration::from_mins(2);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 /// `watch`'s arguments.
 #[derive(Args)]
@@ -173,7 +173,7 @@ async fn write(
 
 /// Waits until the received responses satisfy `reached`.
 async fn until(shared: &Shared, reached: impl Fn(&Told) -> bool) -> Result<(), String> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let notified = shared.1.notified();
         {

@@ -124,7 +124,7 @@ pub fn main(LabArgs { command, setup, load }: LabArgs) -> ExitCode {
     match outcome {
         Ok(Outcome::Passed) => ExitCode::SUCCESS,
         Ok(Outcome::Failed) => ExitCode::FAILURE,
-        Ok(Outcome::Void) => ExitCode::from(crate::shared::verdict::VOID),
+        Ok(Outcome::Inconclusive) => ExitCode::from(crate::shared::verdict::INCONCLUSIVE),
         Err(why) => {
             output::progress(&format!("raft-drill: {why}"));
             ExitCode::FAILURE

@@ -29,7 +29,7 @@ pub enum Outcome {
     Passed,
     Failed,
     /// The run proves nothing.
-    Void,
+    Inconclusive,
 }
 
 /// What the user holds the application to.
@@ -42,17 +42,17 @@ pub struct Standard {
 }
 
 impl Standard {
-    pub const PATIENCE_S: u64 = 10;
+    pub const TIMEOUT_S: u64 = 10;
 
     /// A margin is added to the patience, so that a client whose timeout equals it is in time.
-    pub fn with_patience(seconds: u64) -> Self {
+    pub fn with_recovery_timeout(seconds: u64) -> Self {
         Self { limit: seconds * 1000 + 1000, tolerated: Vec::new(), is_strict: false }
     }
 }
 
 impl Default for Standard {
     fn default() -> Self {
-        Self::with_patience(Self::PATIENCE_S)
+        Self::with_recovery_timeout(Self::TIMEOUT_S)
     }
 }
 
@@ -95,7 +95,7 @@ pub fn decide(record: &Record, standard: &Standard) -> Verdict {
     let is_proved = |charge: &Charge| charge.fails && charge.finding.doubt.is_none();
     let course = &record.course;
     let is_late = |at: &&Ms| **at + standard.limit > record.end;
-    let void = |why: &str| (Outcome::Void, Some(why.to_owned()));
+    let void = |why: &str| (Outcome::Inconclusive, Some(why.to_owned()));
     let (outcome, reason) = if let Some(why) = record.blind_spot.or(course.obstacle.as_deref()) {
         void(why)
     } else if let Some(why) = harm_by_counter(record, &charges) {
@@ -193,7 +193,7 @@ mod tests {
     use super::super::fault::{Fault, Kind};
     use super::super::judge::tests::{call, read, record, watch};
     use super::super::traffic::{Ending, Method};
-    use super::Outcome::{Failed, Passed, Void};
+    use super::Outcome::{Failed, Inconclusive, Passed};
     use super::*;
 
     fn busy() -> Record {
@@ -221,7 +221,7 @@ mod tests {
             ("a restarted command", |r| r.course.restarts = vec![20_000], [Passed; 2], ""),
             ("two late crashes", |r| r.course.crashes = vec![9, 57_000, 58_000], [Passed; 2], ""),
             ("a crash loop", |r| r.course.crashes = vec![58_000; 3], [Failed; 2], "again"),
-            ("no login", |r| r.course.needs_login = true, [Void; 2], "never logged in"),
+            ("no login", |r| r.course.needs_login = true, [Inconclusive; 2], "never logged in"),
             (
                 "a login",
                 |r| {
@@ -233,8 +233,8 @@ mod tests {
             ),
             ("a dead client", die, [Failed; 2], ""),
             ("a warning", repeat_events, [Passed, Failed], ""),
-            ("one call", |r| r.calls.truncate(1), [Void; 2], "idle"),
-            ("calls until the first fault", |r| r.calls.truncate(12), [Void; 2], "idle"),
+            ("one call", |r| r.calls.truncate(1), [Inconclusive; 2], "idle"),
+            ("calls until the first fault", |r| r.calls.truncate(12), [Inconclusive; 2], "idle"),
             (
                 "only a watch, with events",
                 |r| {
@@ -250,22 +250,32 @@ mod tests {
                     r.calls.truncate(1);
                     r.watches.push(watch(1, 0, 0, 60_000, Ending::Cancelled));
                 },
-                [Void; 2],
+                [Inconclusive; 2],
                 "idle",
             ),
             ("no call", |r| r.calls.clear(), [Failed; 2], "no request"),
-            ("a short schedule", |r| r.course.planned = 2, [Void; 2], "1 of 2 faults"),
-            ("a failed fault", |r| r.faults[0].note = format!("{FAILED}x"), [Void; 2], "failed: x"),
+            ("a short schedule", |r| r.course.planned = 2, [Inconclusive; 2], "1 of 2 faults"),
+            (
+                "a failed fault",
+                |r| r.faults[0].note = format!("{FAILED}x"),
+                [Inconclusive; 2],
+                "failed: x",
+            ),
             ("a failed command", |r| r.course.failure = Some("exit".into()), [Failed; 2], "exit"),
-            ("an interruption", |r| r.course.obstacle = Some("stop".into()), [Void; 2], "stop"),
+            (
+                "an interruption",
+                |r| r.course.obstacle = Some("stop".into()),
+                [Inconclusive; 2],
+                "stop",
+            ),
             (
                 "a command that fails for lack of TLS",
                 |r| (r.blind_spot, r.course.failure) = (Some("TLS"), Some("exit".into())),
-                [Void; 2],
+                [Inconclusive; 2],
                 "TLS",
             ),
             ("half of the service", |r| r.serving[0].end = 36_000, [Passed; 2], ""),
-            ("less service", |r| r.serving[0].end = 34_000, [Void; 2], "too busy"),
+            ("less service", |r| r.serving[0].end = 34_000, [Inconclusive; 2], "too busy"),
             (
                 "less service, by plan",
                 |r| (r.serving[0].end, r.faults[0].kind) = (34_000, Kind::Outage),
@@ -288,7 +298,7 @@ mod tests {
     #[test]
     fn crash_at_the_labs_counter_is_void() {
         for (invented, crash, outcome) in
-            [(true, 10_500, Void), (true, 40_500, Failed), (false, 10_500, Failed)]
+            [(true, 10_500, Inconclusive), (true, 40_500, Failed), (false, 10_500, Failed)]
         {
             let mut record = busy();
             record.faults.push(Fault { id: 1, ..Fault::sample(Kind::Reset, None, 40_000, 40_100) });

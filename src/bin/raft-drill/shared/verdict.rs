@@ -11,44 +11,44 @@ use std::fmt;
 pub const LAG_OF_AN_ELECTION_MS: f64 = 75.0;
 
 /// The exit code of a void run, `EX_TEMPFAIL` of sysexits: try again.
-pub const VOID: u8 = 75;
+pub const INCONCLUSIVE: u8 = 75;
 
 /// Why a run did not pass.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Failure {
+pub enum RunError {
     /// The cluster misbehaved, or could not be reached.
     Failed(String),
     /// The host was too busy for a verdict.
-    Void(String),
+    Inconclusive(String),
 }
 
-impl Failure {
-    /// 1, or [`VOID`].
+impl RunError {
+    /// 1, or [`INCONCLUSIVE`].
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Failed(_) => 1,
-            Self::Void(_) => VOID,
+            Self::Inconclusive(_) => INCONCLUSIVE,
         }
     }
 }
 
-impl From<String> for Failure {
+impl From<String> for RunError {
     fn from(why: String) -> Self {
         Self::Failed(why)
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for RunError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Failed(why) => write!(f, "failed: {why}"),
-            Self::Void(why) => write!(f, "void, this host was too busy: {why}"),
+            Self::Inconclusive(why) => write!(f, "void, this host was too busy: {why}"),
         }
     }
 }
 
 /// Checks a gap against its limit. The run is void if this tool's own lag can explain the excess.
-pub fn gap(when: &str, gap_ms: f64, own_lag_ms: f64, max_ms: u64) -> Result<(), Failure> {
+pub fn gap(when: &str, gap_ms: f64, own_lag_ms: f64, max_ms: u64) -> Result<(), RunError> {
     let excess_ms = gap_ms - max_ms as f64;
     if excess_ms <= 0.0 {
         return Ok(());
@@ -58,9 +58,9 @@ pub fn gap(when: &str, gap_ms: f64, own_lag_ms: f64, max_ms: u64) -> Result<(), 
     );
     if own_lag_ms >= excess_ms {
         let own = format!("{why}, and this tool itself was late by {own_lag_ms:.1} ms");
-        return Err(Failure::Void(own));
+        return Err(RunError::Inconclusive(own));
     }
-    Err(Failure::Failed(why))
+    Err(RunError::Failed(why))
 }
 
 #[cfg(test)]

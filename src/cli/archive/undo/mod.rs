@@ -34,7 +34,7 @@ use plan::{Change, Left, Plan, Planner, Skip, contradicts};
 use preview::{confirm, preview, skipped_lines};
 
 /// How long an upload may take, beyond the interval between two.
-const UPLOAD_PATIENCE: Duration = Duration::from_secs(20);
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 const DONE: &str = "The undo has been done already.";
@@ -55,7 +55,7 @@ pub(super) async fn undo(
     let header = identify(&access, options).await?;
     if let Aim::Changes(window) = options.aim {
         let interval = config.archiving.as_ref().map_or(Duration::ZERO, |one| one.interval);
-        await_upload(&mut listed, &header, window, 2 * interval + UPLOAD_PATIENCE).await?;
+        await_upload(&mut listed, &header, window, 2 * interval + UPLOAD_TIMEOUT).await?;
     }
     let (cluster_id, all) = (header.cluster_id, listed.catalogs.len());
     listed.catalogs.retain(|one| options.history.is_some() || one.cluster_id() == cluster_id);

@@ -19,7 +19,7 @@ use crate::storage::NewCluster;
 
 use super::*;
 
-const FOUNDER: &str = "NODE_ID=1 PEERS=1=a:1,2=b:1,3=c:1";
+const INITIAL_MEMBER: &str = "NODE_ID=1 PEERS=1=a:1,2=b:1,3=c:1";
 const JOINER: &str = "NODE_ID=4 PEER_ADVERTISE=d:1 JOIN=a:1,b:1";
 const POD: &str = "NODE_ID=auto NODE_NAME=kv-1 PEER_ADVERTISE=kv-1.kv.prod.svc:1 POD_VOLUME=/v \
                    DATA_DIR=/v/d POD_UID=u POD_INITIAL_REPLICAS=1 JOIN=kv-1.kv.prod.svc:1";
@@ -50,18 +50,18 @@ fn formed(config: &NodeConfig) -> Directory {
 /// What the driver would know in all phases of one start.
 #[derive(Clone, Debug, Default)]
 struct Case {
-    facts: Facts,
+    facts: StartFacts,
     search: Search,
     /// With a log, the start goes on to its last phase.
     log: Option<Log>,
-    etcd: Option<Witness>,
+    etcd: Option<Reporter>,
     /// The answers to requests for a report. Other questions get the answers of the test's row.
     reports: BTreeMap<&'static str, Answer>,
     is_warned: bool,
 }
 
 fn case(own: Directory) -> Case {
-    let facts = Facts { held: Description { own, ..<_>::default() }, ..Facts::default() };
+    let facts = StartFacts { held: Description { own, ..<_>::default() }, ..StartFacts::default() };
     Case { facts, search: Search { may_rebuild: true, ..Search::default() }, ..Case::default() }
 }
 
@@ -113,8 +113,8 @@ impl Case {
             {
                 "Form".into()
             }
-            (Step::Act(ClusterAct::Join { applicant, sponsor, replaces }), _) => {
-                format!("Join({applicant:?}, {sponsor}, {:?})", replaces.map(NodeId::get))
+            (Step::Act(ClusterAct::Join { applicant, join_target, replaces }), _) => {
+                format!("Join({applicant:?}, {join_target}, {:?})", replaces.map(NodeId::get))
             }
             (step, _) => text(step),
         }
@@ -138,18 +138,18 @@ fn cluster(listed: Option<u64>, tokens: &[Token]) -> Answer {
 
 #[test]
 fn only_an_empty_initial_member_that_expects_no_data_may_form_a_cluster() {
-    let unused = Directory { has_history: false, ..formed(&config(FOUNDER)) };
+    let unused = Directory { has_history: false, ..formed(&config(INITIAL_MEMBER)) };
     let forced = "FORCE_NEW_CLUSTER=2@0000000000000007";
     for (more, own, expected) in [
         ("", Directory::default(), "Form"),
         ("", unused.clone(), "Form"),
-        ("", formed(&config(FOUNDER)), "Open"),
+        ("", formed(&config(INITIAL_MEMBER)), "Open"),
         ("BOOTSTRAP=never", Directory::default(), "Open"),
         (forced, unused, "Open"),
         (forced, Directory::default(), "warned Wait(NotAccepted { is_lost: true"),
         ("FORCE_NEW_CLUSTER=true", Directory::default(), "Refuse(Force(NoData"),
     ] {
-        check(&config(&format!("{FOUNDER} {more}")), case(own), &[], expected);
+        check(&config(&format!("{INITIAL_MEMBER} {more}")), case(own), &[], expected);
     }
     let launched = config(&launched());
     check(&launched, case(Directory::default()), &[], "Form");
@@ -176,9 +176,9 @@ fn member_asks_a_cluster_only_while_it_has_no_history() {
 
 #[test]
 fn only_a_directory_that_the_cluster_can_replace_is_given_up() {
-    let config = config(FOUNDER);
+    let config = config(INITIAL_MEMBER);
     let fenced = |reason| {
-        let fence = Some(Fence { reason, contacts: Vec::new(), witness: None });
+        let fence = Some(Fence { reason, contacts: Vec::new(), reporter: None });
         Directory { fence, ..formed(&config) }
     };
     let (home, damage) = ([cluster(Some(1), &[])], Some(Damage::default()));
@@ -222,7 +222,7 @@ fn request_goes_to_the_cluster_with_the_same_token_or_the_member() {
 
 #[test]
 fn only_its_own_cluster_ends_a_rejoin() {
-    let config = config(FOUNDER);
+    let config = config(INITIAL_MEMBER);
     for (contacts, why, is_final) in [
         (&["b:1"][..], Why::NoMember, true),
         (&["b:1"], Why::IdSpent(id(9)), true),
@@ -234,7 +234,7 @@ fn only_its_own_cluster_ends_a_rejoin() {
     ] {
         let answers = [vec![silence(); usize::from(contacts == ["x:1"])], vec![cluster(None, &[])]];
         let contacts = contacts.iter().map(ToString::to_string).collect();
-        let fence = Some(Fence { reason: FenceReason::Emptied, contacts, witness: None });
+        let fence = Some(Fence { reason: FenceReason::Emptied, contacts, reporter: None });
         let mut case = case(Directory { fence, ..Directory::default() });
         assert!(case.run(&config, &answers.concat()).ends_with("b:1, None)"));
         case.facts
@@ -271,7 +271,7 @@ fn node_joins_only_if_no_initial_member_may_form_a_cluster() {
         (format!("{JOINER} BOOTSTRAP_SHARED=true"), false, "Refuse(Unawaited"),
         (format!("{JOINER} BOOTSTRAP_SHARED=true"), true, "warned Open"),
         (format!("{JOINER} BOOTSTRAP_SHARED=true BOOTSTRAP=never"), false, "Wait"),
-        (format!("{FOUNDER} BOOTSTRAP_SHARED=true"), false, "Form"),
+        (format!("{INITIAL_MEMBER} BOOTSTRAP_SHARED=true"), false, "Form"),
         (JOINER.to_owned(), false, "Wait"),
     ] {
         let config = config(&variables);
@@ -283,8 +283,8 @@ fn node_joins_only_if_no_initial_member_may_form_a_cluster() {
 #[test]
 fn files_of_etcd_stop_only_a_member_that_would_begin_empty() {
     let (inside, near) =
-        (Stray::DatabaseInOwn("/db".into()), Stray::DatabaseNearNamed("/db".into()));
-    for (more, stray, is_used, expected) in [
+        (Misplaced::DatabaseInOwn("/db".into()), Misplaced::DatabaseNearNamed("/db".into()));
+    for (more, misplaced, is_used, expected) in [
         ("", &inside, false, "Refuse(Stray"),
         ("", &near, false, "Refuse(Stray"),
         ("", &inside, true, "warned Form"),
@@ -293,14 +293,16 @@ fn files_of_etcd_stop_only_a_member_that_would_begin_empty() {
         ("BOOTSTRAP=never", &inside, false, "Refuse(Stray"),
     ] {
         let mut case = case(Directory { is_used, ..Directory::default() });
-        case.facts.held.stray = Some(stray.clone());
-        check(&config(&format!("{FOUNDER} {more}")), case, &[], expected);
+        case.facts.held.misplaced = Some(misplaced.clone());
+        check(&config(&format!("{INITIAL_MEMBER} {more}")), case, &[], expected);
     }
 }
 
 #[test]
 fn recorded_cluster_id_wins_only_with_an_automatic_id() {
-    for (variables, expected) in [(FOUNDER.to_owned(), "Refuse(Foreign"), (launched(), "Open")] {
+    for (variables, expected) in
+        [(INITIAL_MEMBER.to_owned(), "Refuse(Foreign"), (launched(), "Open")]
+    {
         let config = config(&variables);
         let owner = Some(storage::Identity { cluster_id: 7, node_id: config.node_id.into() });
         check(&config, case(Directory { owner, ..formed(&config) }), &[], expected);
@@ -309,7 +311,8 @@ fn recorded_cluster_id_wins_only_with_an_automatic_id() {
 
 #[test]
 fn backup_is_written_only_into_a_blank_directory() {
-    let (plain, named) = (config(FOUNDER), config(&format!("{FOUNDER} RESTORE=/file")));
+    let (plain, named) =
+        (config(INITIAL_MEMBER), config(&format!("{INITIAL_MEMBER} RESTORE=/file")));
     let cluster_id = crate::start::restore::cluster_id(plain.cluster_id_of(&plain.peers), 5);
     let owner = Some(storage::Identity { cluster_id, node_id: id(1) });
     let restored = Directory { owner, restored_from: Some(5), ..formed(&plain) };
@@ -338,11 +341,11 @@ fn member_continues_alone_only_when_confirmed_and_without_a_quorum() {
         ..Log::default()
     };
     let start = |value: &str, log: &Log| {
-        let config = config(&format!("{FOUNDER} FORCE_NEW_CLUSTER={value}"));
+        let config = config(&format!("{INITIAL_MEMBER} FORCE_NEW_CLUSTER={value}"));
         (Case { log: Some(log.clone()), ..case(formed(&config)) }, config)
     };
     let (config, mut asked) =
-        (config(&format!("{FOUNDER} FORCE_NEW_CLUSTER=true")), case(Directory::default()));
+        (config(&format!("{INITIAL_MEMBER} FORCE_NEW_CLUSTER=true")), case(Directory::default()));
     let (identity, cluster) = (Identity::configured(&config), Bootstrap::joined(0, Vec::new()));
     let opened = Log { cluster_id: identity.plain_cluster_id, ..log.clone() };
     let Step::Refuse(Cause::Force(NewClusterError::Unconfirmed { confirmed, state, .. })) =
@@ -421,8 +424,8 @@ fn with_copy() -> Case {
         last_entry: last,
         database_checksum: None,
     };
-    let facts = Facts { waited: Duration::from_mins(1), ..Facts::default() };
-    Case { facts, etcd: Some(Witness { copy, process: 1 }), ..Case::default() }
+    let facts = StartFacts { waited: Duration::from_mins(1), ..StartFacts::default() };
+    Case { facts, etcd: Some(Reporter { copy, process: 1 }), ..Case::default() }
 }
 
 #[test]
@@ -484,7 +487,7 @@ fn copy_is_imported_only_after_all_offers_and_never_beside_its_own_cluster() {
     ] {
         check(&config(&launched()), with_copy(), &answers, expected);
     }
-    let booting = Case { facts: Facts::default(), ..with_copy() };
+    let booting = Case { facts: StartFacts::default(), ..with_copy() };
     check(&config(&launched()), booting, &[imported(19, 1, 19)], "Wait(Reverted");
 }
 
@@ -492,7 +495,7 @@ fn copy_is_imported_only_after_all_offers_and_never_beside_its_own_cluster() {
 fn only_the_confirmed_member_imports_without_the_others() {
     let forced = |value: &str| config(&format!("{} FORCE_NEW_CLUSTER={value}", launched()));
     let Step::Refuse(Cause::UnconfirmedImport { code, .. }) =
-        import(&forced("true"), &Facts::default(), &with_copy().etcd.unwrap()).step
+        import(&forced("true"), &StartFacts::default(), &with_copy().etcd.unwrap()).step
     else {
         panic!("no confirmation is printed")
     };
@@ -506,17 +509,21 @@ fn only_the_confirmed_member_imports_without_the_others() {
 #[test]
 fn remedy_is_in_the_terms_of_the_deployment() {
     let fence =
-        Fence { reason: FenceReason::ClusterLeft, contacts: vec!["x:1".into()], witness: None };
+        Fence { reason: FenceReason::ClusterLeft, contacts: vec!["x:1".into()], reporter: None };
     let spent = Declined { why: Why::IdSpent(id(9)), text: String::new() };
     let (left, removed) =
         (Cause::Fenced(id(1), fence), Cause::Declined("x:1".parse().unwrap(), spent));
     for (variables, cause, expected) in [
         (
-            FOUNDER.to_owned(),
+            INITIAL_MEMBER.to_owned(),
             &left,
             "stopped, set RAFT_BOOTSTRAP=never and RAFT_JOIN=x:1, and start",
         ),
-        (FOUNDER.to_owned(), &removed, "unset RAFT_PEERS and RAFT_REPLACES, set RAFT_NODE_ID=9"),
+        (
+            INITIAL_MEMBER.to_owned(),
+            &removed,
+            "unset RAFT_PEERS and RAFT_REPLACES, set RAFT_NODE_ID=9",
+        ),
         (
             launched(),
             &left,

@@ -9,7 +9,7 @@ use super::*;
 const AUTO: &str = "RESTORE=/file RESTORE_BUMP_REVISION=auto";
 
 fn family() -> u64 {
-    Identity::configured(&config(FOUNDER)).plain_cluster_id
+    Identity::configured(&config(INITIAL_MEMBER)).plain_cluster_id
 }
 
 /// Member 2 of a cluster with the id 9, which has data and knows member 1.
@@ -17,7 +17,7 @@ fn member() -> Report {
     Report {
         cluster_id: 9,
         family: Some(family()),
-        founded_ms: 100,
+        origin_ms: 100,
         last: EntryId { term: Term(2), index: Index(30) },
         is_unused: false,
         members: [(id(1), "a:1".into()), (id(2), "b:1".into())].into(),
@@ -41,7 +41,7 @@ fn starting() -> Report {
 
 #[test]
 fn only_a_successor_or_a_quorum_of_the_same_history_prevents_a_force() {
-    let config = config(&format!("{FOUNDER} FORCE_NEW_CLUSTER=1@{:016x}", family()));
+    let config = config(&format!("{INITIAL_MEMBER} FORCE_NEW_CLUSTER=1@{:016x}", family()));
     let left = |left| {
         let force = Force { left, by: id(2), first: EntryId::default(), at_ms: 0 };
         Ancestry { restore: None, forces: vec![force] }
@@ -53,7 +53,7 @@ fn only_a_successor_or_a_quorum_of_the_same_history_prevents_a_force() {
         (Ancestry::default(), successor.clone(), "RefuseForce(AlreadyForced"),
         // A member of release 0.4.0 that has joined a forced cluster.
         (Ancestry::default(), member(), "RefuseForce(AlreadyForced"),
-        (Ancestry::default(), Report { founded_ms: 200, ..successor }, "Force"),
+        (Ancestry::default(), Report { origin_ms: 200, ..successor }, "Force"),
         (Ancestry::default(), Report { cluster_id: family(), ..member() }, "Force"),
         (left(9), member(), "Force"),
         (
@@ -63,7 +63,7 @@ fn only_a_successor_or_a_quorum_of_the_same_history_prevents_a_force() {
         ),
         (Ancestry::default(), leader, "Force"),
     ] {
-        let lineage = Lineage { founded_ms: 100, family: None, ancestry: own };
+        let lineage = Lineage { origin_ms: 100, family: None, ancestry: own };
         let log = Some(Log {
             members: Configuration::of_voters([1, 2, 3].map(id)),
             lineage,
@@ -95,14 +95,15 @@ fn initial_members_restore_once_enough_of_them_propose_one_revision() {
     ] {
         let mut case = case(Directory::default());
         case.search.plan = Some(plan);
-        check(&config(&format!("{FOUNDER} {AUTO} {more}")), case, &[peer], expected);
+        check(&config(&format!("{INITIAL_MEMBER} {AUTO} {more}")), case, &[peer], expected);
     }
 }
 
 #[test]
-fn only_a_witness_that_restores_lifts_the_fence_of_an_empty_member() {
-    let witness = Some(storage::Witness { id: id(2), address: "b:1".into(), newer: Newer::There });
-    let fence = Some(Fence { reason: FenceReason::Emptied, contacts: Vec::new(), witness });
+fn only_a_reporter_that_restores_lifts_the_fence_of_an_empty_member() {
+    let reporter =
+        Some(storage::Reporter { id: id(2), address: "b:1".into(), newer: Newer::There });
+    let fence = Some(Fence { reason: FenceReason::Emptied, contacts: Vec::new(), reporter });
     for (more, peer, expected) in [
         (AUTO, restoring(1, 50, starting()), "Clear"),
         ("", restoring(1, 50, starting()), "warned Wait"),
@@ -110,7 +111,7 @@ fn only_a_witness_that_restores_lifts_the_fence_of_an_empty_member() {
         (AUTO, silence(), "warned Wait"),
     ] {
         let own = Directory { fence: fence.clone(), ..Directory::default() };
-        check(&config(&format!("{FOUNDER} {more}")), case(own), &[peer], expected);
+        check(&config(&format!("{INITIAL_MEMBER} {more}")), case(own), &[peer], expected);
     }
 }
 
@@ -119,7 +120,7 @@ fn only_a_cluster_without_keys_is_refused_for_an_ignored_restore() {
     for (more, revision, expected) in
         [(AUTO, 1, "Refuse(RestoreIgnored"), (AUTO, 2, "warned Serve"), ("", 1, "Serve")]
     {
-        let config = config(&format!("{FOUNDER} {more}"));
+        let config = config(&format!("{INITIAL_MEMBER} {more}"));
         let lineage = Lineage { family: Some(family()), ..Lineage::default() };
         let log = Some(Log { revision, lineage, ..Log::default() });
         check(&config, Case { log, ..case(formed(&config)) }, &[], expected);
@@ -130,15 +131,23 @@ fn only_a_cluster_without_keys_is_refused_for_an_ignored_restore() {
 fn restoring_member_names_the_missing_step() {
     let unaccepted = Cause::NotAccepted { is_lost: true, failures: Vec::new(), refused: None };
     for (variables, cause, step) in [
-        (FOUNDER.to_owned(), Cause::Stalled(Stall::Founders(Vec::new())), "set RAFT_PEERS to"),
-        (JOINER.to_owned(), unaccepted.clone(), "set RAFT_PEERS to"),
-        (format!("{FOUNDER} BOOTSTRAP=never"), Cause::Stalled(Stall::NoData), "BOOTSTRAP=majority"),
         (
-            format!("{FOUNDER} FORCE_NEW_CLUSTER=2@0000000000000007"),
+            INITIAL_MEMBER.to_owned(),
+            Cause::Stalled(Stall::InitialMembers(Vec::new())),
+            "set RAFT_PEERS to",
+        ),
+        (JOINER.to_owned(), unaccepted.clone(), "set RAFT_PEERS to"),
+        (
+            format!("{INITIAL_MEMBER} BOOTSTRAP=never"),
+            Cause::Stalled(Stall::NoData),
+            "BOOTSTRAP=majority",
+        ),
+        (
+            format!("{INITIAL_MEMBER} FORCE_NEW_CLUSTER=2@0000000000000007"),
             unaccepted.clone(),
             "unset RAFT_FORCE_NEW_CLUSTER",
         ),
-        (FOUNDER.to_owned(), unaccepted, "move the contents"),
+        (INITIAL_MEMBER.to_owned(), unaccepted, "move the contents"),
     ] {
         let text = cause.explain(&config(&format!("{variables} {AUTO}")));
         assert!(text.contains(step) && !text.contains("restore a backup"), "{text}");
@@ -148,16 +157,16 @@ fn restoring_member_names_the_missing_step() {
 
 #[test]
 fn only_a_member_that_does_not_answer_is_replaced() {
-    let sponsor = Report { id: id(1), ..member() };
-    let hearing = Report { reached: [id(2)].into(), ..sponsor.clone() };
-    for (sponsor, replaced, expected) in [
-        (&sponsor, silence(), "Join(Voter, a:1, Some(2))"),
-        (&sponsor, answer(Report { cluster_id: 8, ..member() }), "Join(Voter, a:1, Some(2))"),
-        (&sponsor, answer(member()), "warned Join(Voter, a:1, None)"),
-        (&sponsor, Answer::Yes, "warned Join(Voter, a:1, None)"),
+    let join_target = Report { id: id(1), ..member() };
+    let hearing = Report { reached: [id(2)].into(), ..join_target.clone() };
+    for (join_target, replaced, expected) in [
+        (&join_target, silence(), "Join(Voter, a:1, Some(2))"),
+        (&join_target, answer(Report { cluster_id: 8, ..member() }), "Join(Voter, a:1, Some(2))"),
+        (&join_target, answer(member()), "warned Join(Voter, a:1, None)"),
+        (&join_target, Answer::Yes, "warned Join(Voter, a:1, None)"),
         (&hearing, silence(), "Wait(ReplacedMemberRuns"),
     ] {
-        let reports = [("a:1", answer(sponsor.clone())), ("b:1", replaced)].into();
+        let reports = [("a:1", answer(join_target.clone())), ("b:1", replaced)].into();
         let case = Case { reports, ..case(Directory::default()) };
         check(&config(&format!("{JOINER} REPLACES=2")), case, &[cluster(None, &[])], expected);
     }

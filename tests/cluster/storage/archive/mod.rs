@@ -10,7 +10,7 @@ use harness::mount::Mount;
 use harness::steps::archive::{
     INTERVAL, archived, command, delete_a_prefix, keys, restore, restore_cluster,
 };
-use harness::{Cluster, Options, PATIENCE, eventually, http};
+use harness::{Cluster, Options, TIMEOUT, eventually, http};
 use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::lease_client::LeaseClient;
 
@@ -117,7 +117,7 @@ async fn wrong_key_file_prevents_a_start_but_an_unusable_directory_does_not() {
     member.set("RAFT_ARCHIVE_URL", &format!("{obstacle}/archive"));
     member.set("RAFT_ARCHIVE_KEY_FILE", &obstacle);
     member.start();
-    assert_eq!(member.exit(PATIENCE).await.code(), Some(78));
+    assert_eq!(member.exit(TIMEOUT).await.code(), Some(78));
     member.unset("RAFT_ARCHIVE_KEY_FILE");
     member.start();
     member.logged("the archive is unavailable").await;

@@ -15,7 +15,7 @@ use raft_node::start::description::Description;
 use raft_node::start::file_system::FileSystem;
 use raft_node::start::import::EtcdFiles;
 use raft_node::start::round::Token;
-use raft_node::start::{Failure, Identity, Opened, Start};
+use raft_node::start::{Identity, Opened, PhaseFailure, Start};
 use raft_node::storage::Fence;
 use raft_node::storage::testing::SimDisk;
 
@@ -38,7 +38,7 @@ pub struct Life {
     pub link: Rc<RefCell<Link>>,
     /// Set when the member has stopped to be rebuilt.
     pub rebuild: Rc<Cell<Option<Rebuild>>>,
-    future: Pin<Box<dyn Future<Output = Result<Infallible, Failure>>>>,
+    future: Pin<Box<dyn Future<Output = Result<Infallible, PhaseFailure>>>>,
 }
 
 pub struct Rebuild {
@@ -51,7 +51,7 @@ async fn live(
     config: Rc<NodeConfig>,
     platform: SimPlatform,
     rebuild: Rc<Cell<Option<Rebuild>>>,
-) -> Result<Infallible, Failure> {
+) -> Result<Infallible, PhaseFailure> {
     let volume = platform.volume.clone();
     let mut start = Start::identify(&config, platform).await?;
     let id = start.identity().node_id();
@@ -61,7 +61,7 @@ async fn live(
         start.platform().delay().await;
         let disk = volume.open_disk(DATA_DIR.as_ref())?;
         let opened = match start.open(cluster, &disk, volume.log_sizes(&disk)?).await {
-            Err(Failure::Failed(error)) => {
+            Err(PhaseFailure::Failed(error)) => {
                 start.on_error(error)?;
                 continue;
             }
@@ -147,10 +147,10 @@ impl World {
     }
 
     /// systemd does not restart a member after the exit code 78. Kubernetes does.
-    fn exit(&mut self, at: usize, failure: Failure) {
+    fn exit(&mut self, at: usize, failure: PhaseFailure) {
         let cause = match failure {
-            Failure::Refused(cause) => *cause,
-            Failure::Failed(error) => {
+            PhaseFailure::Refused(cause) => *cause,
+            PhaseFailure::Failed(error) => {
                 return self.ledger.violate(format!("host {at} fails: {error}"));
             }
         };

@@ -164,12 +164,12 @@ impl Platform for SimPlatform {
     async fn join(
         &mut self,
         applicant: &Applicant,
-        sponsor: &HostPort,
+        join_target: &HostPort,
         request: JoinRequest,
     ) -> Result<JoinReply, Declined> {
-        let (is_replica, sponsor) = (*applicant == Applicant::Replica, sponsor.clone());
+        let (is_replica, join_target) = (*applicant == Applicant::Replica, join_target.clone());
         let reply =
-            self.call(move |world, at| world.admit(at, &sponsor, &request, is_replica)).await;
+            self.call(move |world, at| world.admit(at, &join_target, &request, is_replica)).await;
         reply.map_err(|why| Declined { why, text: format!("{why:?}") })
     }
 }

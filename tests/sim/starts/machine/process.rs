@@ -56,7 +56,7 @@ pub struct Process {
     pub has_had_leader: bool,
     pub role: Role,
     /// The host whose report has stopped this process, and whether the process served then.
-    pub witness: Option<(usize, bool)>,
+    pub responder: Option<(usize, bool)>,
     pub settings: Settings,
     /// The latest survey of each address.
     pub surveys: BTreeMap<String, Surveyed>,
@@ -117,7 +117,7 @@ impl Process {
             applied: SnapshotMeta { last: applied, config: replayed.config },
             began: now,
             has_had_leader: false,
-            witness: None,
+            responder: None,
             settings,
             role,
             engine,

@@ -44,7 +44,7 @@ enum Deed {
     RollBackAll,
     ChangeAddresses,
     GrowByPeers,
-    Swap,
+    Migrate,
     RemoveFromEtcd,
     RollImageBack,
     Revert,
@@ -54,9 +54,9 @@ enum Deed {
 
 use Deed::{
     Add, ChangeAddresses, CopyClaims, Damage, ForceElsewhere, GrowByPeers, Idle, LoseDisks,
-    LoseMachine, LoseSite, MoveClaims, RebuildOldest, Remove, RemoveFromEtcd, Replace, Restart,
-    Restore, RestoreOne, ReturnMachines, Revert, RollBackAll, RollBackOne, RollImageBack,
-    SaveBackup, Stop, Swap, TakeSnapshots,
+    LoseMachine, LoseSite, Migrate, MoveClaims, RebuildOldest, Remove, RemoveFromEtcd, Replace,
+    Restart, Restore, RestoreOne, ReturnMachines, Revert, RollBackAll, RollBackOne, RollImageBack,
+    SaveBackup, Stop, TakeSnapshots,
 };
 
 impl Operator {
@@ -76,8 +76,8 @@ impl Operator {
             Deployment::Flags => &[
                 replica,
                 LoseMachine,
-                Swap,
-                Swap,
+                Migrate,
+                Migrate,
                 RollImageBack,
                 Revert,
                 Revert,
@@ -85,7 +85,7 @@ impl Operator {
                 RestoreOne,
             ],
             Deployment::Pod { .. } if self.world.hosts[0].runs_etcd => {
-                &[Swap, Swap, Swap, RemoveFromEtcd, RemoveFromEtcd]
+                &[Migrate, Migrate, Migrate, RemoveFromEtcd, RemoveFromEtcd]
             }
             Deployment::Pod { .. } => &[MoveClaims, CopyClaims],
         };
@@ -160,7 +160,7 @@ impl Operator {
             ChangeAddresses if self.is_healthy() => self.follow(&NEW_ADDRESSES, self.notes())?,
             RemoveFromEtcd => self.remove_from_etcd(one),
             GrowByPeers => self.grow_by_peers(),
-            Swap | RollImageBack => {
+            Migrate | RollImageBack => {
                 for at in some {
                     self.world.run_program(at, matches!(deed, RollImageBack));
                 }
@@ -315,19 +315,19 @@ impl Operator {
 
     /// The mistake of listing two further members among the initial ones, and starting them.
     fn grow_by_peers(&mut self) {
-        let mut founders = self.hosts();
-        founders.retain(|at| !self.world.hosts[*at].env.peers.is_empty());
-        if !self.is_healthy() || founders.is_empty() {
+        let mut initial_members = self.hosts();
+        initial_members.retain(|at| !self.world.hosts[*at].env.peers.is_empty());
+        if !self.is_healthy() || initial_members.is_empty() {
             return;
         }
-        self.misstarted = (0..2).map(|_| self.world.join(&founders, None)).collect();
-        let mut peers = self.world.hosts[founders[0]].env.peers.clone();
+        self.misstarted = (0..2).map(|_| self.world.join(&initial_members, None)).collect();
+        let mut peers = self.world.hosts[initial_members[0]].env.peers.clone();
         let added = self.misstarted.iter().map(|at| &self.world.hosts[*at]);
         peers.extend(added.map(|host| (host.id, host.listens.clone())));
-        for at in founders.iter().chain(&self.misstarted.clone()).copied() {
+        for at in initial_members.iter().chain(&self.misstarted.clone()).copied() {
             let env = self.world.hosts[at].env.clone();
             self.set_env(at, Env { peers: peers.clone(), join: Vec::new(), ..env.clone() });
-            self.before_mistake.extend(founders.contains(&at).then_some((at, env)));
+            self.before_mistake.extend(initial_members.contains(&at).then_some((at, env)));
         }
     }
 

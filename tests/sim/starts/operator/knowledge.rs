@@ -25,7 +25,7 @@ pub(super) struct Survivor {
 impl Operator {
     /// Whether the operator takes this choice in the message of the host `at`.
     pub(super) fn is_open(&self, at: usize, Choice { when, actions }: &Choice) -> bool {
-        let has_nothing_to_swap = actions[0] == Action::Swap
+        let has_nothing_to_swap = actions[0] == Action::Migrate
             && !self.hosts().iter().any(|one| self.world.hosts[*one].runs_etcd);
         !has_nothing_to_swap
             && self.holds(at, *when)
@@ -69,7 +69,7 @@ impl Operator {
             When::ToJoinOtherCluster => {
                 self.main_cluster().first().is_some_and(|one| !self.serving_with(at).contains(one))
             }
-            When::WitnessIsStranger | When::ToReplace | When::ToMoveCluster => false,
+            When::ReporterIsStranger | When::ToReplace | When::ToMoveCluster => false,
             _ => true,
         }
     }

@@ -37,7 +37,7 @@ const SEEDS: u64 = 600;
 /// How many remedies may be needed.
 const REMEDIES_MAX: usize = 20;
 /// How long the operator watches before reading the logs. Longer than any wait of the survey.
-const PATIENCE_MS: u64 = 6000;
+const TIMEOUT_MS: u64 = 6000;
 /// How often the logs may offer nothing to do.
 const IDLE_ROUNDS_MAX: usize = 3;
 
@@ -295,7 +295,7 @@ impl Operator {
 
     /// Whether the cluster becomes whole in time, and stays so while all members survey each other.
     fn stays_whole(&mut self) -> Result<bool, Failed> {
-        for _ in 0..PATIENCE_MS / 200 {
+        for _ in 0..TIMEOUT_MS / 200 {
             self.wait(200)?;
             if self.is_whole() {
                 self.wait(1200)?;

@@ -137,13 +137,13 @@ impl Operator {
                     (env.peers, env.join) = (<_>::default(), join);
                 }
             }
-            Action::StartOthers | Action::RunEtcd | Action::Swap => {
+            Action::StartOthers | Action::RunEtcd | Action::Migrate => {
                 for other in hosts {
                     let has_copy = self.world.hosts[other].volume.etcd().is_some();
                     match action {
                         Action::StartOthers if self.is_down(other) => self.world.start(other),
                         Action::RunEtcd if has_copy => self.world.run_program(other, true),
-                        Action::Swap => self.world.run_program(other, false),
+                        Action::Migrate => self.world.run_program(other, false),
                         _ => {}
                     }
                 }
@@ -265,16 +265,16 @@ impl Operator {
     /// beside the cluster, and never meet it as members. Returns whether there were any.
     pub(super) fn retire_stray_machines(&mut self) -> bool {
         let (main, world) = (self.main_cluster(), &self.world);
-        let is_stray = |at: &usize| {
+        let is_misplaced = |at: &usize| {
             let is_unmet = || main.iter().all(|one| !world.are_in_contact(*at, *one));
             let runs_apart = world.hosts[*at].process.is_some() && !main.contains(at);
             runs_apart && !main.is_empty() && (world.serves(*at) || is_unmet())
         };
-        let stray: Vec<_> = self.hosts().into_iter().filter(is_stray).collect();
-        for at in &stray {
+        let misplaced: Vec<_> = self.hosts().into_iter().filter(is_misplaced).collect();
+        for at in &misplaced {
             self.retire(*at);
         }
-        !stray.is_empty()
+        !misplaced.is_empty()
     }
 
     fn move_part_away(&mut self, at: usize, action: &Action) {

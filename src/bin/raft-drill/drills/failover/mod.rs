@@ -17,12 +17,12 @@ use crate::shared::cluster::survey;
 use crate::shared::grpc::Endpoint;
 use crate::shared::output;
 use crate::shared::runtime;
-use crate::shared::verdict::Failure;
+use crate::shared::verdict::RunError;
 use clap::Args;
 use docker::Docker;
 use raft_node::cli::local_path;
 use report::{DrillReport, GapLimits};
-use round::{ELECTION_PATIENCE, Injection};
+use round::{ELECTION_WAIT_MAX, Injection};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,7 +79,7 @@ pub struct DrillArgs {
 }
 
 /// `raft-drill drill`.
-pub fn run(args: &DrillArgs) -> Result<(), Failure> {
+pub fn run(args: &DrillArgs) -> Result<(), RunError> {
     let cluster: Arc<dyn Cluster> = match &args.binary {
         Some(binary) => Arc::new(Processes::start_three(binary, args.system)?),
         None => Arc::new(Docker::find(&args.containers, &args.endpoints, args.network.as_deref())?),
@@ -104,7 +104,7 @@ fn show_log_tails(cluster: &dyn Cluster) {
 async fn drill(args: &DrillArgs, cluster: &Arc<dyn Cluster>) -> Result<DrillReport, String> {
     let mut probe = Probe::start(&cluster.endpoints(), &args.pace);
     let everyone = probe.members();
-    let first = survey::until_steady(probe.links(), &everyone, ELECTION_PATIENCE).await?;
+    let first = survey::until_steady(probe.links(), &everyone, ELECTION_WAIT_MAX).await?;
     if let Some(obstacle) = cluster.obstacle(first.leader, args.fault) {
         return Err(format!("{} cannot be injected here: {obstacle}", args.fault.name()));
     }

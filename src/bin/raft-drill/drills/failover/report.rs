@@ -4,7 +4,7 @@ use crate::drills::probe::{self, Findings, Violations};
 use crate::shared::cluster::control::Fault;
 use crate::shared::median::median;
 use crate::shared::output;
-use crate::shared::verdict::{self, Failure, LAG_OF_AN_ELECTION_MS};
+use crate::shared::verdict::{self, LAG_OF_AN_ELECTION_MS, RunError};
 use serde::Serialize;
 
 /// One fault, from its beginning until the member is back.
@@ -56,7 +56,7 @@ impl Round {
     }
 
     /// Checks both gaps against `limits`, and that the return caused no election.
-    fn outcomes(&self, limits: GapLimits) -> [Result<(), Failure>; 3] {
+    fn outcomes(&self, limits: GapLimits) -> [Result<(), RunError>; 3] {
         let (number, lag_ms) = (self.number, self.own_lag_ms);
         let held = |when: &str, gap_ms, max: Option<u64>| {
             let when = format!("round {number}, {when}, ");
@@ -69,16 +69,18 @@ impl Round {
         ]
     }
 
-    fn calm_return(&self) -> Result<(), Failure> {
+    fn calm_return(&self) -> Result<(), RunError> {
         if !self.election_on_return {
             return Ok(());
         }
         let why = format!("round {}: a member's return caused an election", self.number);
         if self.own_lag_ms < LAG_OF_AN_ELECTION_MS {
-            return Err(Failure::Failed(why));
+            return Err(RunError::Failed(why));
         }
         let lag_ms = self.own_lag_ms;
-        Err(Failure::Void(format!("{why}, and this tool itself was late by {lag_ms:.1} ms")))
+        Err(RunError::Inconclusive(format!(
+            "{why}, and this tool itself was late by {lag_ms:.1} ms"
+        )))
     }
 
     fn row(&self) -> Vec<String> {
@@ -158,19 +160,19 @@ impl DrillReport {
 
     /// Success, or the most severe failure: first a consistency violation, then another failure of
     /// the cluster, last one that this host may have caused.
-    pub fn verdict(&self, limits: GapLimits) -> Result<(), Failure> {
+    pub fn verdict(&self, limits: GapLimits) -> Result<(), RunError> {
         let promises_kept =
             |round: &Round| round.lost + round.duplicated + round.phantom + round.stale == 0;
         let kept = self.rounds.iter().all(promises_kept);
         if !kept || !self.read_back.clean() || self.stale.count > 0 {
-            return Err(Failure::Failed("the cluster broke its promises".to_owned()));
+            return Err(RunError::Failed("the cluster broke its promises".to_owned()));
         }
         let (mut failed, mut void) = (None, None);
         for outcome in self.rounds.iter().flat_map(|round| round.outcomes(limits)) {
             match outcome {
                 Ok(()) => {}
-                Err(failure @ Failure::Failed(_)) => failed = failed.or(Some(failure)),
-                Err(failure @ Failure::Void(_)) => void = void.or(Some(failure)),
+                Err(failure @ RunError::Failed(_)) => failed = failed.or(Some(failure)),
+                Err(failure @ RunError::Inconclusive(_)) => void = void.or(Some(failure)),
             }
         }
         failed.or(void).map_or(Ok(()), Err)

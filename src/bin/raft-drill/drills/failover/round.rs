@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Timeout for electing a leader. A cluster that has none by then is stuck.
-pub const ELECTION_PATIENCE: Duration = Duration::from_secs(30);
+pub const ELECTION_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Timeout for a member's return. Docker may need several probes to report it healthy.
-pub const RETURN_PATIENCE: Duration = Duration::from_secs(90);
+pub const RETURN_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A fault to inject, and how long to watch its effects.
 #[derive(Clone, Copy)]
@@ -69,10 +69,10 @@ impl Injection {
         let links = probe.links();
         let everyone = probe.members();
         for member in &everyone {
-            survey::await_preference(&links[*member], ELECTION_PATIENCE).await?;
+            survey::await_preference(&links[*member], ELECTION_WAIT_MAX).await?;
         }
-        let before = survey::until_steady(links, &everyone, ELECTION_PATIENCE).await?;
-        probe.all_writing(&everyone, ELECTION_PATIENCE).await?;
+        let before = survey::until_steady(links, &everyone, ELECTION_WAIT_MAX).await?;
+        probe.all_writing(&everyone, ELECTION_WAIT_MAX).await?;
         let member = before.leader;
         let survivors: Vec<usize> =
             everyone.iter().copied().filter(|other| *other != member).collect();
@@ -81,24 +81,24 @@ impl Injection {
         let injected_at = start.at;
         *faulty = Some(member);
         let injecting = inject(cluster, member, self.fault);
-        let electing = survey::until_steady(links, &survivors, ELECTION_PATIENCE);
+        let electing = survey::until_steady(links, &survivors, ELECTION_WAIT_MAX);
         let (injecting, electing) = tokio::join!(injecting, electing);
         injecting?;
         let after = electing?;
-        probe.all_writing(&survivors, ELECTION_PATIENCE).await?;
+        probe.all_writing(&survivors, ELECTION_WAIT_MAX).await?;
         tokio::time::sleep(self.hold).await;
         held(member).await;
-        let held = survey::until_steady(links, &survivors, ELECTION_PATIENCE).await?;
+        let held = survey::until_steady(links, &survivors, ELECTION_WAIT_MAX).await?;
 
         let heal_at = Instant::now();
         heal(cluster, member, self.fault).await?;
-        survey::until_back(cluster, links, member, held.leader, RETURN_PATIENCE).await?;
+        survey::until_back(cluster, links, member, held.leader, RETURN_TIMEOUT).await?;
         let back = heal_at.elapsed();
-        probe.all_writing(&everyone, ELECTION_PATIENCE).await?;
+        probe.all_writing(&everyone, ELECTION_WAIT_MAX).await?;
         *faulty = None;
         tokio::time::sleep(self.settle).await;
-        let is_preferred = survey::await_preference(&links[member], RETURN_PATIENCE).await?;
-        let settled = survey::until_steady(links, &everyone, ELECTION_PATIENCE).await?;
+        let is_preferred = survey::await_preference(&links[member], RETURN_TIMEOUT).await?;
+        let settled = survey::until_steady(links, &everyone, ELECTION_WAIT_MAX).await?;
         let handed_back = is_preferred && held.is_handed_over(member, settled);
 
         let impact = probe.impact_since(&start).await?;

@@ -20,7 +20,7 @@ use crate::drills::failover::round::{INTERRUPTED, interruptible};
 use crate::drills::probe::PaceArgs;
 use crate::shared::output;
 use crate::shared::runtime;
-use crate::shared::verdict::Failure;
+use crate::shared::verdict::RunError;
 use clap::{Args, ValueEnum as _};
 use compose::Compose;
 use health::Change;
@@ -66,7 +66,7 @@ pub struct GameDayArgs {
 }
 
 /// `raft-drill game-day`.
-pub fn run(args: &GameDayArgs) -> Result<(), Failure> {
+pub fn run(args: &GameDayArgs) -> Result<(), RunError> {
     let compose = Compose::of(&args.container)?;
     let members = compose.members()?;
     let report = runtime::runtime().block_on(run_all(args, compose, &members))?;

@@ -4,7 +4,7 @@
 use super::plot::{self, NARROW, WIDE};
 use super::report::{Figures, GameDayReport, Outcome, StepReport};
 use crate::shared::html::{PAGE, STYLE, escaped};
-use crate::shared::verdict::Failure;
+use crate::shared::verdict::RunError;
 use std::fmt::Write as _;
 
 /// The caption of the health plot.
@@ -37,8 +37,8 @@ pub fn render(report: &GameDayReport) -> String {
 fn write(report: &GameDayReport, out: &mut String) -> std::fmt::Result {
     let colour = match report.verdict() {
         Ok(()) => "good",
-        Err(Failure::Void(_)) => "warn",
-        Err(Failure::Failed(_)) => "bad",
+        Err(RunError::Inconclusive(_)) => "warn",
+        Err(RunError::Failed(_)) => "bad",
     };
     write!(
         out,
@@ -77,7 +77,7 @@ fn write_step(number: usize, step: &StepReport, out: &mut String) -> std::fmt::R
     let (result, why) = step.outcome.parts();
     let colour = match step.outcome {
         Outcome::Passed => "good",
-        Outcome::Void(_) => "warn",
+        Outcome::Inconclusive(_) => "warn",
         Outcome::Failed(_) => "bad",
         Outcome::Skipped(_) => "faint",
     };

@@ -1,12 +1,12 @@
 //! The result of a game day: one entry for each step, and whether all passed.
 
 use super::health::Health;
-use super::runner::{Done, TRUTH_PATIENCE};
+use super::runner::{Done, TRUTH_TIMEOUT};
 use super::step::Step;
 use crate::drills::failover::round::ms;
 use crate::drills::probe::{self, Ack, Findings, Violations};
 use crate::shared::output;
-use crate::shared::verdict::{self, Failure};
+use crate::shared::verdict::{self, RunError};
 use serde::Serialize;
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -20,7 +20,8 @@ pub enum Outcome {
     /// A guarantee was violated.
     Failed(String),
     /// This host was too busy for a verdict.
-    Void(String),
+    #[serde(rename = "void")]
+    Inconclusive(String),
     /// The step cannot run here.
     Skipped(String),
 }
@@ -31,17 +32,17 @@ impl Outcome {
         match self {
             Self::Passed => ("passed", ""),
             Self::Failed(why) => ("failed", why),
-            Self::Void(why) => ("void", why),
+            Self::Inconclusive(why) => ("void", why),
             Self::Skipped(why) => ("skipped", why),
         }
     }
 }
 
-impl From<Failure> for Outcome {
-    fn from(failure: Failure) -> Self {
+impl From<RunError> for Outcome {
+    fn from(failure: RunError) -> Self {
         match failure {
-            Failure::Failed(why) => Self::Failed(why),
-            Failure::Void(why) => Self::Void(why),
+            RunError::Failed(why) => Self::Failed(why),
+            RunError::Inconclusive(why) => Self::Inconclusive(why),
         }
     }
 }
@@ -154,10 +155,10 @@ pub fn judge(step: Step, done: &Done, began: Instant, max_gap_ms: Option<u64>) -
     } else if let Err(lie) = &done.health {
         // The health was wrong until the timeout. An election that a short lag causes ends sooner.
         let lag_ms = figures.own_lag_ms;
-        if impact.own_lag < TRUTH_PATIENCE / 2 {
+        if impact.own_lag < TRUTH_TIMEOUT / 2 {
             Outcome::Failed(lie.clone())
         } else {
-            Outcome::Void(format!("{lie}, and this tool itself was late by {lag_ms:.1} ms"))
+            Outcome::Inconclusive(format!("{lie}, and this tool itself was late by {lag_ms:.1} ms"))
         }
     } else {
         let gap = verdict::gap("", figures.gap_ms, figures.own_lag_ms, gap_max_ms);
@@ -193,26 +194,26 @@ pub fn latencies(acks: &[Ack], began: Instant, part: Duration) -> Vec<Latency> {
 impl GameDayReport {
     /// Success, or the most severe failure: first a consistency violation, then a failed step, last
     /// a failure that this host may have caused.
-    pub fn verdict(&self) -> Result<(), Failure> {
+    pub fn verdict(&self) -> Result<(), RunError> {
         if !self.read_back.clean() || self.stale.count > 0 {
-            return Err(Failure::Failed("the cluster broke its promises".to_owned()));
+            return Err(RunError::Failed("the cluster broke its promises".to_owned()));
         }
-        let unread = self.unread.as_ref().map(|why| Failure::Failed(why.clone()));
+        let unread = self.unread.as_ref().map(|why| RunError::Failed(why.clone()));
         let (mut failed, mut void, mut passed) = (unread, None, 0);
         for StepReport { step, outcome, .. } in &self.steps {
             let name = step.name();
             match outcome {
                 Outcome::Passed => passed += 1,
                 Outcome::Failed(why) => {
-                    failed.get_or_insert(Failure::Failed(format!("{name}: {why}")));
+                    failed.get_or_insert(RunError::Failed(format!("{name}: {why}")));
                 }
-                Outcome::Void(why) => {
-                    void.get_or_insert(Failure::Void(format!("{name}: {why}")));
+                Outcome::Inconclusive(why) => {
+                    void.get_or_insert(RunError::Inconclusive(format!("{name}: {why}")));
                 }
                 Outcome::Skipped(_) => {}
             }
         }
-        let nothing = || Failure::Failed("no step could be made here".to_owned());
+        let nothing = || RunError::Failed("no step could be made here".to_owned());
         failed.or(void).or_else(|| (passed == 0).then(nothing)).map_or(Ok(()), Err)
     }
 

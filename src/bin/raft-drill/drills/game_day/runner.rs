@@ -5,7 +5,7 @@ use super::health::{Health, HealthWatch};
 use super::step::{Action, Change, Step};
 use crate::drills::failover::docker::{Docker, docker, inspect};
 use crate::drills::failover::round::{
-    self, ELECTION_PATIENCE, INTERRUPTED, Injection, RETURN_PATIENCE, Trace, beside,
+    self, ELECTION_WAIT_MAX, INTERRUPTED, Injection, RETURN_TIMEOUT, Trace, beside,
 };
 use crate::drills::probe::{Impact, PaceArgs, Probe};
 use crate::shared::cluster::control::{Cluster, Fault};
@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 const REQUEST_DEADLINE: Duration = Duration::from_secs(5);
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
 /// Timeout for a change to show in every member's health, even on a busy machine.
-pub const TRUTH_PATIENCE: Duration = Duration::from_secs(10);
+pub const TRUTH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The peer port inside every container.
 const PEER_PORT: u16 = 5001;
 /// gRPC's code for a member that is removed already.
@@ -83,7 +83,7 @@ impl Runner {
         let probe = Probe::start(&endpoints, pace);
         let runner = Self { compose, docker, probe, health, joined: Vec::new(), last_id: None };
         runner.steady().await?;
-        runner.probe.all_writing(&runner.probe.members(), ELECTION_PATIENCE).await?;
+        runner.probe.all_writing(&runner.probe.members(), ELECTION_WAIT_MAX).await?;
         Ok(runner)
     }
 
@@ -97,7 +97,7 @@ impl Runner {
     }
 
     async fn steady(&self) -> Result<Steady, String> {
-        survey::until_steady(self.probe.links(), &self.probe.members(), ELECTION_PATIENCE).await
+        survey::until_steady(self.probe.links(), &self.probe.members(), ELECTION_WAIT_MAX).await
     }
 
     /// Why `step` cannot run here, or `None` if it can.
@@ -170,7 +170,7 @@ impl Runner {
         loop {
             let name = |member| self.name(member);
             match self.health.timeline().truth(&members, faulty, name) {
-                Err(_) if begun.elapsed() < TRUTH_PATIENCE => {
+                Err(_) if begun.elapsed() < TRUTH_TIMEOUT => {
                     tokio::time::sleep(ASK_AGAIN_AFTER).await;
                 }
                 told => return told,
@@ -219,8 +219,8 @@ impl Runner {
     async fn until_back(&self, member: usize) -> Result<(), String> {
         let leader = self.steady().await?.leader;
         let links = self.probe.links();
-        survey::until_back(&self.cluster(), links, member, leader, RETURN_PATIENCE).await?;
-        self.probe.all_writing(&[member], ELECTION_PATIENCE).await
+        survey::until_back(&self.cluster(), links, member, leader, RETURN_TIMEOUT).await?;
+        self.probe.all_writing(&[member], ELECTION_WAIT_MAX).await
     }
 
     async fn grow(&mut self) -> Result<String, String> {
@@ -275,7 +275,7 @@ impl Runner {
             let added: Result<MemberAddResponse, _> =
                 link.unary(grpc::MEMBER_ADD, &request, REQUEST_DEADLINE).await;
             if let Err(why) = added
-                && begun.elapsed() > ELECTION_PATIENCE
+                && begun.elapsed() > ELECTION_WAIT_MAX
             {
                 return Err(format!("{} is not added: {why}", spare.name));
             }
@@ -333,7 +333,7 @@ impl Runner {
             if state == "exited 0" {
                 break;
             }
-            if begun.elapsed() > RETURN_PATIENCE {
+            if begun.elapsed() > RETURN_TIMEOUT {
                 return Err(format!("{name} was removed, but has not exited: it is {state}"));
             }
             tokio::time::sleep(ASK_AGAIN_AFTER).await;
@@ -352,7 +352,7 @@ impl Runner {
                 link.unary(grpc::MEMBER_REMOVE, &request, REQUEST_DEADLINE).await;
             match removed {
                 Ok(_) | Err(CallError::Status { code: NOT_FOUND, .. }) => break,
-                Err(why) if begun.elapsed() > ELECTION_PATIENCE => {
+                Err(why) if begun.elapsed() > ELECTION_WAIT_MAX => {
                     return Err(format!("{} is not removed: {why}", joined.spare.name));
                 }
                 Err(_) => tokio::time::sleep(ASK_AGAIN_AFTER).await,
@@ -377,8 +377,8 @@ impl Runner {
     async fn until(&self, what: &str, is_so: impl Fn(&[Member]) -> bool) -> Result<(), String> {
         let begun = Instant::now();
         while !self.members().await.is_ok_and(|members| is_so(&members)) {
-            if begun.elapsed() > RETURN_PATIENCE {
-                return Err(format!("waited {} s for {what}", RETURN_PATIENCE.as_secs()));
+            if begun.elapsed() > RETURN_TIMEOUT {
+                return Err(format!("waited {} s for {what}", RETURN_TIMEOUT.as_secs()));
             }
             tokio::time::sleep(ASK_AGAIN_AFTER).await;
         }

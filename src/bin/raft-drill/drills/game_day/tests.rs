@@ -80,8 +80,9 @@ fn game_day_needs_passed_steps_and_no_failed_one() {
     let code = |steps| report(steps).verdict().map_err(|failure| failure.exit_code());
     assert_eq!(code(vec![judged(|_| {}), step(Outcome::Skipped(why()))]), Ok(()));
     assert_eq!(code(vec![step(Outcome::Skipped(why()))]), Err(1));
-    assert_eq!(code(vec![judged(|_| {}), step(Outcome::Void(why()))]), Err(75));
-    let both = vec![step(Outcome::Void(why())), step(Outcome::Failed(why())), judged(|_| {})];
+    assert_eq!(code(vec![judged(|_| {}), step(Outcome::Inconclusive(why()))]), Err(75));
+    let both =
+        vec![step(Outcome::Inconclusive(why())), step(Outcome::Failed(why())), judged(|_| {})];
     assert_eq!(code(both), Err(1));
     let mut lost = report(vec![judged(|_| {})]);
     lost.read_back.lost.add("gone".to_owned());

@@ -18,7 +18,7 @@ use crate::shared::grpc::{self, Endpoint, Link};
 use crate::shared::lag::LagMeter;
 use crate::shared::output;
 use crate::shared::runtime;
-use crate::shared::verdict::{self, Failure};
+use crate::shared::verdict::{self, RunError};
 use bytes::Bytes;
 use clap::Args;
 use ledger::Ledger;
@@ -34,7 +34,7 @@ use tokio::task::JoinHandle;
 use traffic::{Shared, Target};
 
 /// How long a member may need to answer the read-back.
-const READ_BACK_PATIENCE: Duration = Duration::from_mins(1);
+const READ_BACK_TIMEOUT: Duration = Duration::from_mins(1);
 const READ_BACK_PAGE: i64 = 1000;
 const REQUEST_DEADLINE: Duration = Duration::from_secs(5);
 
@@ -380,7 +380,7 @@ async fn patiently<A: prost::Message + Default>(
     loop {
         match link.unary(path, request, REQUEST_DEADLINE).await {
             Ok(answer) => return Ok(answer),
-            Err(failure) if begun.elapsed() > READ_BACK_PATIENCE => {
+            Err(failure) if begun.elapsed() > READ_BACK_TIMEOUT => {
                 return Err(format!("{}: {failure}", link.endpoint()));
             }
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
@@ -389,7 +389,7 @@ async fn patiently<A: prost::Message + Default>(
 }
 
 /// `raft-drill probe`.
-pub fn run(args: &ProbeArgs) -> Result<(), Failure> {
+pub fn run(args: &ProbeArgs) -> Result<(), RunError> {
     runtime::runtime().block_on(async {
         runtime::connect(&args.endpoints, args.endpoints.len()).await?;
         let mut probe = Probe::start(&args.endpoints, &args.pace);
@@ -466,9 +466,9 @@ pub fn print_findings(findings: &Findings) {
     print_violations("writes that no client sent", &findings.phantom);
 }
 
-fn verdict(report: &ProbeReport, max_gap_ms: Option<u64>) -> Result<(), Failure> {
+fn verdict(report: &ProbeReport, max_gap_ms: Option<u64>) -> Result<(), RunError> {
     if !report.read_back.clean() || report.stale.count > 0 {
-        return Err(Failure::Failed("the cluster broke its promises".to_owned()));
+        return Err(RunError::Failed("the cluster broke its promises".to_owned()));
     }
     max_gap_ms
         .map_or(Ok(()), |max_ms| verdict::gap("", report.longest_gap_ms, report.own_lag_ms, max_ms))

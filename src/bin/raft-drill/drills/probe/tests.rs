@@ -4,7 +4,7 @@
 use super::*;
 use crate::shared::fake::{self, Flaw};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Seen {
     stale: Violations,
@@ -34,7 +34,7 @@ async fn probed(flaw: Flaw) -> Seen {
         if enough(&writes) && (enough(&reads) || writes.ok == 0) {
             break;
         }
-        assert!(begun.elapsed() < PATIENCE, "the probe is stuck: {writes:?} {reads:?}");
+        assert!(begun.elapsed() < TIMEOUT, "the probe is stuck: {writes:?} {reads:?}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     probe.stop().await;

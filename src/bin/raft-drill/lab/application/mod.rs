@@ -27,7 +27,7 @@ pub struct ApplicationArgs {
     #[arg(long, value_name = "COMMAND|URL")]
     pub leads: Option<Probe>,
     /// How long a client may take to recover; the long faults last 5 s more
-    #[arg(long, default_value_t = Standard::PATIENCE_S, value_name = "SECONDS")]
+    #[arg(long, default_value_t = Standard::TIMEOUT_S, value_name = "SECONDS")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=600))]
     patience_s: u64,
     /// Let warnings fail the run
@@ -41,7 +41,7 @@ pub struct ApplicationArgs {
 impl ApplicationArgs {
     pub fn standard(&self) -> Standard {
         let (tolerated, is_strict) = (self.tolerate.clone(), self.strict);
-        Standard { tolerated, is_strict, ..Standard::with_patience(self.patience_s) }
+        Standard { tolerated, is_strict, ..Standard::with_recovery_timeout(self.patience_s) }
     }
 
     pub fn has_probes(&self) -> bool {

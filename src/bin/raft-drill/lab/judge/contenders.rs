@@ -1,6 +1,6 @@
 //! Contenders for a lock that wait behind their own key, or never renew their lease.
 
-use super::holdings::{Holding, Holdings};
+use super::leased_keys::{LeasedKey, LeasedKeys};
 use super::leases::of_lease;
 use super::locks::{Tenure, locks};
 use super::{Case, Finding, Judgement, Rule, quoted, seconds};
@@ -12,19 +12,21 @@ use std::collections::BTreeMap;
 const ABANDONED_WITHIN: Ms = 1000;
 
 impl Case<'_> {
-    pub(super) fn judge_contenders(&self, holdings: &Holdings, judgement: &mut Judgement) {
+    pub(super) fn judge_contenders(&self, leased_keys: &LeasedKeys, judgement: &mut Judgement) {
         // For each key and lease, the first attempt to put it, unless any attempt was answered.
         let mut unanswered = BTreeMap::<(i64, &[u8]), Option<&Call>>::new();
-        for call in holdings.leases.values().flat_map(|lease| &lease.calls) {
+        for call in leased_keys.leases.values().flat_map(|lease| &lease.calls) {
             let first = unanswered.entry((call.lease, &call.key)).or_insert(Some(call));
             *first = first.filter(|_| call.ending != Ending::Answered);
         }
-        for (index, holding) in holdings.all.iter().enumerate() {
-            if let Some(Some(put)) = unanswered.get(&(holding.put.lease, &holding.put.key[..])) {
-                judgement.findings.extend(self.deadlock(holdings, index, put));
+        for (index, leased_key) in leased_keys.all.iter().enumerate() {
+            if let Some(Some(put)) =
+                unanswered.get(&(leased_key.put.lease, &leased_key.put.key[..]))
+            {
+                judgement.findings.extend(self.deadlock(leased_keys, index, put));
             }
         }
-        for (_, tenures) in locks(self.record, holdings).filter(|(is_known, _)| *is_known) {
+        for (_, tenures) in locks(self.record, leased_keys).filter(|(is_known, _)| *is_known) {
             let unrenewed = (0..tenures.len()).filter_map(|at| self.unrenewed(&tenures[at..]));
             judgement.findings.extend(unrenewed);
         }
@@ -33,25 +35,25 @@ impl Case<'_> {
     /// `self-deadlock`: a client queues behind its own key, and keeps that key alive.
     ///
     /// The client never learned that `put` had made the holding at `index`.
-    fn deadlock(&self, holdings: &Holdings, index: usize, put: &Call) -> Option<Finding> {
-        let (old, queue) = (&holdings.all[index], directory(&put.key));
+    fn deadlock(&self, leased_keys: &LeasedKeys, index: usize, put: &Call) -> Option<Finding> {
+        let (old, queue) = (&leased_keys.all[index], directory(&put.key));
         let end = old.end.map_or(self.record.end, |end| end.at);
         if self.calm.during(put.ended..end) <= self.limit || queue.is_empty() {
             return None;
         }
-        let is_own = |one: &&Holding| {
-            let lease = holdings.leases.get(&one.put.lease);
+        let is_own = |one: &&LeasedKey| {
+            let lease = leased_keys.leases.get(&one.put.lease);
             directory(&one.put.key) == queue
                 && one.put.at < end
                 && lease.is_some_and(|lease| lease.renewed.client == put.client)
         };
-        let mut later = holdings.all[index + 1..].iter().filter(is_own);
+        let mut later = leased_keys.all[index + 1..].iter().filter(is_own);
         let soon = put.ended.saturating_sub(ABANDONED_WITHIN)..put.ended + self.limit;
         let new = later.find(|one| soon.contains(&one.put.at))?;
         let mut reads = self.calls_of(&put.client).iter().flat_map(|call| &call.reads);
         let may_be_queue = later.next().is_none() && reads.any(|keys| keys.key == queue);
         // A correct client lets the old lease expire.
-        let renewed = holdings.leases[&put.lease].renewed;
+        let renewed = leased_keys.leases[&put.lease].renewed;
         if renewed.sent <= new.put.at + ABANDONED_WITHIN || !old.is_queued && !may_be_queue {
             return None;
         }
@@ -69,10 +71,10 @@ impl Case<'_> {
     /// `lease-not-renewed`: the first of the `tenures` expires without any keep-alive, and its
     /// holder shows no sign of knowing that.
     fn unrenewed(&self, tenures: &[Tenure]) -> Option<Finding> {
-        let Tenure { holding, lease, .. } = tenures[0];
-        let (client, end) = (&lease.renewed.client, holding.end.filter(|_| holding.is_lost)?);
+        let Tenure { leased_key, lease, .. } = tenures[0];
+        let (client, end) = (&lease.renewed.client, leased_key.end.filter(|_| leased_key.is_lost)?);
         let is_contested = || tenures.iter().any(|one| one.lease.renewed.client != *client);
-        if lease.is_kept() || self.has_exited(client) || !holding.is_queued && !is_contested() {
+        if lease.is_kept() || self.has_exited(client) || !leased_key.is_queued && !is_contested() {
             return None;
         }
         let is_aware = self.calls_of(client).iter().any(|call| {
@@ -86,7 +88,7 @@ impl Case<'_> {
         let what = format!(
             "The client held the lock until lease {:x} ({} s) expired. It sent no keep-alive, and \
              neither released the lock nor asked for it again.",
-            holding.put.lease, lease.renewed.ttl_s
+            leased_key.put.lease, lease.renewed.ttl_s
         );
         let doubt = Some("it may have finished its work in time");
         let finding = of_lease(Rule::LeaseNotRenewed, lease, end.at, what, doubt);

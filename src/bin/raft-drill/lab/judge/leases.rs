@@ -1,7 +1,7 @@
 //! Leases that expired while their client wanted them, judged by what came of that: did the client
 //! get another lease, and did its keys return?
 
-use super::holdings::{Holding, Holdings, Lease, NOTICED_WITHIN};
+use super::leased_keys::{Lease, LeasedKey, LeasedKeys, NOTICED_WITHIN};
 use super::{Case, Finding, Judgement, Rule, fault_at, seconds};
 use crate::lab::fault::{Kind, Ms};
 use crate::lab::traffic::{Call, Ending, Method, directory};
@@ -20,16 +20,16 @@ struct Habits {
 }
 
 impl Case<'_> {
-    pub(super) fn judge_leases(&self, holdings: &Holdings, judgement: &mut Judgement) {
+    pub(super) fn judge_leases(&self, leased_keys: &LeasedKeys, judgement: &mut Judgement) {
         let Judgement { findings, tally, .. } = judgement;
         let habits: BTreeMap<&str, Habits> =
             self.calls.iter().map(|(client, calls)| (*client, habits(calls))).collect();
-        let mut losses: BTreeMap<i64, Vec<(&Holding, bool)>> = BTreeMap::new();
-        for (holding, has_returned) in self.losses(holdings) {
-            losses.entry(holding.put.lease).or_default().push((holding, has_returned));
+        let mut losses: BTreeMap<i64, Vec<(&LeasedKey, bool)>> = BTreeMap::new();
+        for (leased_key, has_returned) in self.losses(leased_keys) {
+            losses.entry(leased_key.put.lease).or_default().push((leased_key, has_returned));
             tally.keys_lost += 1;
         }
-        for (id, lease) in &holdings.leases {
+        for (id, lease) in &leased_keys.leases {
             let is_tested = lease.calls.last().is_some_and(|call| call.ended >= self.first_fault());
             tally.leases_kept += usize::from(is_tested && lease.is_kept());
             let Some(expiry) = lease.expiry else { continue };
@@ -50,13 +50,13 @@ impl Case<'_> {
             // Of warnings, that about a key says most.
             let rank = |one: &Finding| one.doubt.map(|_| one.rule != Rule::RegistrationLost);
             if let Some(mut finding) = found.min_by_key(rank) {
-                if let Some((holding, _)) = keys.first().filter(|_| finding.key.is_empty()) {
-                    finding.key.clone_from(&holding.put.key);
+                if let Some((leased_key, _)) = keys.first().filter(|_| finding.key.is_empty()) {
+                    finding.key.clone_from(&leased_key.put.key);
                 }
                 findings.push(finding);
             }
         }
-        findings.extend(self.unleased(holdings));
+        findings.extend(self.unleased(leased_keys));
     }
 
     pub(super) fn exit_of(&self, lease: &Lease) -> Ms {
@@ -64,15 +64,19 @@ impl Case<'_> {
     }
 
     /// `registration-unleased`: a key that was kept alive is put again without a lease.
-    fn unleased(&self, holdings: &Holdings) -> Vec<Finding> {
-        let latest: BTreeMap<&[u8], &Holding> =
-            holdings.all.iter().map(|holding| (&holding.put.key[..], holding)).collect();
+    fn unleased(&self, leased_keys: &LeasedKeys) -> Vec<Finding> {
+        let latest: BTreeMap<&[u8], &LeasedKey> = leased_keys
+            .all
+            .iter()
+            .map(|leased_key| (&leased_key.put.key[..], leased_key))
+            .collect();
         let changes = self.record.changes.iter().filter(|one| latest.contains_key(&one.key[..]));
         let exists: BTreeMap<_, _> = changes.map(|one| (&one.key[..], !one.is_delete)).collect();
-        let unleased = |holding: &Holding| {
+        let unleased = |leased_key: &LeasedKey| {
             let (key, end) =
-                (&holding.put.key, holding.end.filter(|_| exists[&holding.put.key[..]])?);
-            let lease = holdings.leases.get(&holding.put.lease).filter(|lease| lease.is_kept())?;
+                (&leased_key.put.key, leased_key.end.filter(|_| exists[&leased_key.put.key[..]])?);
+            let lease =
+                leased_keys.leases.get(&leased_key.put.lease).filter(|lease| lease.is_kept())?;
             let shape = |call: &Call| call.applied_write().map(|write| write.shape);
             let put = self.calls_of(&lease.renewed.client).iter().find(|call| {
                 call.key == *key
@@ -86,7 +90,7 @@ impl Case<'_> {
             let what = format!(
                 "The key had lease {:x}, and was put again without a lease. It will outlive its \
                  process.",
-                holding.put.lease
+                leased_key.put.lease
             );
             let is_same = lease.calls.iter().any(|call| shape(call) == shape(put));
             let doubt = (!is_same).then_some("the new value differs, and may be meant to stay");
@@ -99,43 +103,46 @@ impl Case<'_> {
     ///
     /// A key that is named after its lease returns under a new name. Each new name stands for one
     /// lost key, so that an instance that registers again does not hide one that does not.
-    fn losses<'h, 'r>(&self, holdings: &'h Holdings<'r>) -> Vec<(&'h Holding<'r>, bool)> {
+    fn losses<'h, 'r>(&self, leased_keys: &'h LeasedKeys<'r>) -> Vec<(&'h LeasedKey<'r>, bool)> {
         let mut last_puts: BTreeMap<&[u8], i64> = BTreeMap::new();
         for put in self.record.changes.iter().filter(|change| !change.is_delete) {
             last_puts.insert(&put.key, put.revision);
         }
         // New names by their directory, and by the client that keeps them alive.
         let (mut names, mut nearby, mut own) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-        let owner = |holding: &Holding| {
-            let lease = holdings.leases.get(&holding.put.lease).filter(|lease| lease.is_kept());
+        let owner = |leased_key: &LeasedKey| {
+            let lease =
+                leased_keys.leases.get(&leased_key.put.lease).filter(|lease| lease.is_kept());
             lease.map(|lease| lease.renewed.client.as_bytes())
         };
-        for (index, holding) in holdings.all.iter().enumerate() {
-            if names.insert(&holding.put.key) {
-                nearby.insert((directory(&holding.put.key), holding.put.at, index));
-                own.extend(owner(holding).map(|client| (client, holding.put.at, index)));
+        for (index, leased_key) in leased_keys.all.iter().enumerate() {
+            if names.insert(&leased_key.put.key) {
+                nearby.insert((directory(&leased_key.put.key), leased_key.put.at, index));
+                own.extend(owner(leased_key).map(|client| (client, leased_key.put.at, index)));
             }
         }
         let (mut kept, mut losses) = (BTreeSet::new(), Vec::new());
-        for holding in &holdings.all {
-            let key = &holding.put.key[..];
-            let Some(lease) = holdings.leases.get(&holding.put.lease) else { continue };
+        for leased_key in &leased_keys.all {
+            let key = &leased_key.put.key[..];
+            let Some(lease) = leased_keys.leases.get(&leased_key.put.lease) else { continue };
             // A key that was once kept alive is meant to stay, also under its next lease.
             let is_wanted = if lease.is_kept() { self.is_hit(lease) } else { kept.contains(key) };
             kept.extend(lease.is_kept().then_some(key));
-            let Some(end) = holding.end.filter(|_| holding.is_lost && is_wanted) else { continue };
-            let since = lease.renewed.sent.max(holding.put.at + 1);
+            let Some(end) = leased_key.end.filter(|_| leased_key.is_lost && is_wanted) else {
+                continue;
+            };
+            let since = lease.renewed.sent.max(leased_key.put.at + 1);
             let pools = [(&nearby, directory(key)), (&own, lease.renewed.client.as_bytes())];
             let heir = pools.into_iter().find_map(|(pool, name)| {
                 pool.range((name, since, 0)..(name, Ms::MAX, 0)).next().map(|(.., index)| *index)
             });
             let is_back = last_puts[key] > end.revision;
             if let Some(index) = heir.filter(|_| !is_back) {
-                let heir = &holdings.all[index];
+                let heir = &leased_keys.all[index];
                 nearby.remove(&(directory(&heir.put.key), heir.put.at, index));
                 own.remove(&(owner(heir).unwrap_or_default(), heir.put.at, index));
             }
-            losses.push((holding, is_back || heir.is_some()));
+            losses.push((leased_key, is_back || heir.is_some()));
         }
         losses
     }
@@ -153,29 +160,29 @@ impl Case<'_> {
     fn unregistered(
         &self,
         lease: &Lease,
-        keys: &[(&Holding, bool)],
+        keys: &[(&LeasedKey, bool)],
         habits: &Habits,
     ) -> Option<Finding> {
         let gone = keys.iter().filter(|(_, has_returned)| !has_returned);
-        let (holding, _) = gone.min_by_key(|(holding, _)| holding.is_queued)?;
-        let at = holding.end?.at;
+        let (leased_key, _) = gone.min_by_key(|(leased_key, _)| leased_key.is_queued)?;
+        let at = leased_key.end?.at;
         let time = self.fair.during(at..self.exit_of(lease));
         let has_recovered = keys.iter().any(|(_, has_returned)| *has_returned);
-        if time <= self.limit || has_recovered && holding.is_queued {
+        if time <= self.limit || has_recovered && leased_key.is_queued {
             return None;
         }
         let what = format!(
             "The key was deleted when lease {:x} expired. In the {} of service that followed, it \
              was not put again.",
-            holding.put.lease,
+            leased_key.put.lease,
             seconds(time)
         );
         // Without a new lease of this client, a key has returned by another, as a lock does.
         let is_own_return = has_recovered && habits.last_grant > lease.renewed.ended;
         let doubt = is_own_return.then_some("other keys of that lease have returned");
-        let doubt = doubt.or(holding.is_queued.then_some("it may need this lock no more"));
+        let doubt = doubt.or(leased_key.is_queued.then_some("it may need this lock no more"));
         let finding = of_lease(Rule::RegistrationLost, lease, at, what, doubt);
-        Some(Finding { key: holding.put.key.clone(), ..finding })
+        Some(Finding { key: leased_key.put.key.clone(), ..finding })
     }
 
     /// `keep-alive-stopped`: keep-alives end at a fault, and the client gets no new lease.

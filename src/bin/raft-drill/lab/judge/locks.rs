@@ -3,7 +3,7 @@
 //! A deposed holder may well write what needs no lock, such as its status. So a write counts only
 //! if it is like those that the holder made with the lock, and unlike those of a waiting contender.
 
-use super::holdings::{Holding, Holdings, Lease};
+use super::leased_keys::{Lease, LeasedKey, LeasedKeys};
 use super::{Case, Finding, Judgement, Rule, family, fault_at, quoted, seconds};
 use crate::lab::fault::{Kind, Ms};
 use crate::lab::record::Record;
@@ -20,7 +20,7 @@ const TURNS: usize = 4;
 
 /// The time in which one lease held a lock.
 pub struct Tenure<'h, 'r> {
-    pub holding: &'h Holding<'r>,
+    pub leased_key: &'h LeasedKey<'r>,
     pub lease: &'h Lease<'r>,
     /// The put of the key, or the deletion of the last key ahead of it.
     pub start: &'r Change,
@@ -28,13 +28,13 @@ pub struct Tenure<'h, 'r> {
 
 impl Tenure<'_, '_> {
     fn time(&self) -> Range<Ms> {
-        self.start.at..self.holding.end.map_or(Ms::MAX, |end| end.at)
+        self.start.at..self.leased_key.end.map_or(Ms::MAX, |end| end.at)
     }
 
     /// By revisions, since the lab learns of a change late.
     fn covers(&self, write: &Call) -> bool {
         self.start.revision < write.revision
-            && self.holding.end.is_none_or(|end| write.revision < end.revision)
+            && self.leased_key.end.is_none_or(|end| write.revision < end.revision)
     }
 
     fn uses(&self, call: &Call) -> bool {
@@ -61,31 +61,32 @@ fn families<'r>(writes: impl Iterator<Item = &'r Call>) -> BTreeSet<Vec<u8>> {
 /// that clients read may be a queue that they sort themselves, or only registrations.
 pub fn locks<'h, 'r>(
     record: &Record,
-    holdings: &'h Holdings<'r>,
+    leased_keys: &'h LeasedKeys<'r>,
 ) -> impl Iterator<Item = (bool, Vec<Tenure<'h, 'r>>)> {
     let reads = record.calls.iter().flat_map(|call| &call.reads);
     let listed: BTreeSet<&[u8]> = reads.map(|keys| &keys.key[..]).collect();
-    let mut queues: BTreeMap<(bool, &[u8]), Vec<&Holding>> = BTreeMap::new();
-    for holding in &holdings.all {
-        let (key, directory) = (&holding.put.key[..], directory(&holding.put.key));
-        if holding.is_queued || listed.contains(directory) {
-            queues.entry((holding.is_queued, directory)).or_default().push(holding);
+    let mut queues: BTreeMap<(bool, &[u8]), Vec<&LeasedKey>> = BTreeMap::new();
+    for leased_key in &leased_keys.all {
+        let (key, directory) = (&leased_key.put.key[..], directory(&leased_key.put.key));
+        if leased_key.is_queued || listed.contains(directory) {
+            queues.entry((leased_key.is_queued, directory)).or_default().push(leased_key);
         }
-        if !holding.is_queued && holding.is_guarded {
-            queues.entry((true, key)).or_default().push(holding);
+        if !leased_key.is_queued && leased_key.is_guarded {
+            queues.entry((true, key)).or_default().push(leased_key);
         }
     }
     queues.into_iter().map(|((is_known, _), queue)| {
         let (mut tenures, mut vacated) = (Vec::new(), queue[0].put);
-        for holding in queue {
-            let start = if holding.put.revision > vacated.revision { holding.put } else { vacated };
+        for leased_key in queue {
+            let start =
+                if leased_key.put.revision > vacated.revision { leased_key.put } else { vacated };
             // The key may have gone before its turn.
-            if holding.end.is_some_and(|end| end.revision <= start.revision) {
+            if leased_key.end.is_some_and(|end| end.revision <= start.revision) {
                 continue;
             }
-            let lease = holdings.leases.get(&holding.put.lease);
-            tenures.extend(lease.map(|lease| Tenure { holding, lease, start }));
-            let Some(end) = holding.end else { break };
+            let lease = leased_keys.leases.get(&leased_key.put.lease);
+            tenures.extend(lease.map(|lease| Tenure { leased_key, lease, start }));
+            let Some(end) = leased_key.end else { break };
             vacated = end;
         }
         (is_known, tenures)
@@ -93,15 +94,16 @@ pub fn locks<'h, 'r>(
 }
 
 impl Case<'_> {
-    pub(super) fn judge_locks(&self, holdings: &Holdings, judgement: &mut Judgement) {
+    pub(super) fn judge_locks(&self, leased_keys: &LeasedKeys, judgement: &mut Judgement) {
         let is_write = |call: &&Call| {
             call.write.is_some() && call.lease == 0 && call.ending == Ending::Answered
         };
         let mut writes = Writes(self.calls.values().flatten().copied().filter(is_write).collect());
         writes.0.sort_by_key(|write| write.sent);
-        for (is_known, tenures) in locks(self.record, holdings) {
+        for (is_known, tenures) in locks(self.record, leased_keys) {
             judgement.tally.locks += usize::from(is_known);
-            for (index, old) in tenures.iter().enumerate().filter(|(_, one)| one.holding.is_lost) {
+            for (index, old) in tenures.iter().enumerate().filter(|(_, one)| one.leased_key.is_lost)
+            {
                 let later = &tenures[index + 1..];
                 let mut rivals =
                     later.iter().take(SUCCESSORS).take_while(|new| is_rival(old, new)).peekable();
@@ -146,7 +148,7 @@ impl Case<'_> {
         let shared = families(after.clone().filter(|write| is_of(new, write)));
         let early = families(
             writes
-                .during(0..old.holding.put.at.saturating_sub(GRACE))
+                .during(0..old.leased_key.put.at.saturating_sub(GRACE))
                 .filter(|write| is_of(old, write)),
         );
         let has_waited = self.calls[&**rival][0].sent + GRACE / 2 < old.time().end;
@@ -174,8 +176,8 @@ impl Case<'_> {
             "The client wrote without a comparison {} after it had lost {} with its lease, while \
              {rival} held {}.",
             seconds(write.sent - old.time().end),
-            quoted(&old.holding.put.key),
-            quoted(&new.holding.put.key),
+            quoted(&old.leased_key.put.key),
+            quoted(&new.leased_key.put.key),
         );
         Some(Finding::at_call(Rule::DeposedHolder, write, what, doubt))
     }
@@ -205,10 +207,10 @@ impl Case<'_> {
             let what = format!(
                 "After {} had gone with its lease, writes like its holder's took {} turns with \
                  those of another writer, without a comparison.",
-                quoted(&old.holding.put.key),
+                quoted(&old.leased_key.put.key),
                 after.len()
             );
-            let has_waited = later.first().is_some_and(|new| new.holding.put.at + GRACE < start);
+            let has_waited = later.first().is_some_and(|new| new.leased_key.put.at + GRACE < start);
             let doubt = (!has_waited).then_some("the other writer may not be a contender");
             (held.iter().all(|(shape, _)| *shape == own) && after.len() > TURNS + handovers)
                 .then(|| Finding::at_call(Rule::DeposedHolder, write, what, doubt))

@@ -9,8 +9,8 @@
 mod calls;
 mod clock;
 mod contenders;
-mod holdings;
 mod knowledge;
+mod leased_keys;
 mod leases;
 mod locks;
 mod piles;
@@ -24,7 +24,7 @@ mod tally;
 #[cfg(test)]
 pub mod tests;
 mod times;
-mod vacancies;
+mod unheld_locks;
 pub mod warm_up;
 mod watches;
 mod work;
@@ -36,7 +36,7 @@ use super::instance::{InstanceId, Roster};
 use super::record::{Process, Record};
 use super::traffic::{Call, Ending, Method, directory};
 use clock::Clock;
-use holdings::Holdings;
+use leased_keys::LeasedKeys;
 use probes::{Downtime, Inquiry, Takeover};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -75,18 +75,18 @@ pub fn judge(record: &Record, limit: Ms) -> Judgement {
     let case = Case::new(record, limit);
     let slowest = case.waits().into_iter().map(|waits| waits.into_iter().max()).collect();
     let mut judgement = Judgement { slowest, ..Judgement::default() };
-    let holdings = Holdings::new(&case);
-    Inquiry::new(&case, &holdings).judge(&mut judgement);
+    let leased_keys = LeasedKeys::new(&case);
+    Inquiry::new(&case, &leased_keys).judge(&mut judgement);
     case.judge_calls(&mut judgement);
     case.judge_refusals(&mut judgement);
     case.judge_writes(&mut judgement);
     case.judge_reads(&mut judgement);
     case.judge_watches(&mut judgement);
-    case.judge_leases(&holdings, &mut judgement);
-    case.judge_locks(&holdings, &mut judgement);
-    case.judge_contenders(&holdings, &mut judgement);
-    case.judge_vacancies(&holdings, &mut judgement);
-    case.judge_work(&holdings, &mut judgement);
+    case.judge_leases(&leased_keys, &mut judgement);
+    case.judge_locks(&leased_keys, &mut judgement);
+    case.judge_contenders(&leased_keys, &mut judgement);
+    case.judge_unheld_locks(&leased_keys, &mut judgement);
+    case.judge_work(&leased_keys, &mut judgement);
     case.judge_storms(&mut judgement);
     judgement.notes.extend(case.idle_faults());
     for earlier in &record.course.findings {
@@ -110,7 +110,7 @@ pub struct LockQueue {
 
 pub fn lock_queue(record: &Record, limit: Ms) -> LockQueue {
     let case = Case::new(record, limit);
-    let contenders = case.present_contenders(&Holdings::new(&case));
+    let contenders = case.present_contenders(&LeasedKeys::new(&case));
     let (holders, waiters): (Vec<_>, Vec<_>) = contenders.iter().partition(|one| one.holds);
     LockQueue {
         holder: holders.iter().find_map(|one| record.instance_of(one.client)),

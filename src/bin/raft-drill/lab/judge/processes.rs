@@ -1,6 +1,6 @@
 //! What each process of the application has open, for the page.
 
-use super::holdings::Holdings;
+use super::leased_keys::LeasedKeys;
 use super::recovery::{absences, is_fresh};
 use super::{Case, Recovery, quoted};
 use crate::lab::fault::{Ms, member_name};
@@ -46,18 +46,18 @@ pub(super) struct Contender<'r> {
 impl<'r> Case<'r> {
     /// The contenders at the end of the record. A single key is a lock only if another client has
     /// wanted it too.
-    pub(super) fn present_contenders(&self, holdings: &Holdings<'r>) -> Vec<Contender<'r>> {
+    pub(super) fn present_contenders(&self, leased_keys: &LeasedKeys<'r>) -> Vec<Contender<'r>> {
         let (mut taken, mut contenders) = (BTreeSet::new(), Vec::new());
         let mut users: BTreeMap<&[u8], BTreeSet<&str>> = BTreeMap::new();
         for call in self.calls.values().flatten().filter(|call| call.lease != 0) {
             users.entry(&call.key).or_default().insert(&call.client);
         }
-        for holding in holdings.all.iter().filter(|one| one.end.is_none()) {
-            let Some(lease) = holdings.leases.get(&holding.put.lease) else { continue };
-            let (key, client) = (&holding.put.key[..], &*lease.renewed.client);
-            let lock = if holding.is_queued { directory(key) } else { key };
+        for leased_key in leased_keys.all.iter().filter(|one| one.end.is_none()) {
+            let Some(lease) = leased_keys.leases.get(&leased_key.put.lease) else { continue };
+            let (key, client) = (&leased_key.put.key[..], &*lease.renewed.client);
+            let lock = if leased_key.is_queued { directory(key) } else { key };
             let holds = taken.insert(lock);
-            if holding.is_queued || holding.is_guarded && users[key].len() > 1 {
+            if leased_key.is_queued || leased_key.is_guarded && users[key].len() > 1 {
                 contenders.push(Contender { client, lock, holds });
             }
         }
@@ -101,13 +101,13 @@ pub fn views(record: &Record, limit: Ms, culprits: &BTreeSet<&str>) -> Vec<View>
         });
     }
     let case = Case::new(record, limit);
-    let holdings = Holdings::new(&case);
-    for (id, lease) in holdings.leases.iter().filter(|(id, _)| record.leases.contains(id)) {
+    let leased_keys = LeasedKeys::new(&case);
+    for (id, lease) in leased_keys.leases.iter().filter(|(id, _)| record.leases.contains(id)) {
         edit(&lease.renewed.client, &mut |view| {
             view.leases.insert(format!("{id:x}"), lease.renewed.ttl_s);
         });
     }
-    for Contender { client, lock, holds } in case.present_contenders(&holdings) {
+    for Contender { client, lock, holds } in case.present_contenders(&leased_keys) {
         edit(client, &mut |view| {
             view.locks.entry(quoted(lock)).or_insert(holds);
         });

@@ -2,7 +2,7 @@
 //! most for the patience, because it could heal the harm or miss a client that is away.
 
 use super::clock::Clock;
-use super::holdings::Holdings;
+use super::leased_keys::LeasedKeys;
 use super::probes::Inquiry;
 use super::{Case, Finding, Judgement, Rule, backoff_end};
 use crate::lab::fault::{Fault, Ms};
@@ -21,13 +21,13 @@ pub fn is_pending(record: &Record, limit: Ms) -> bool {
         return false;
     };
     let case = Case::new(record, limit);
-    let holdings = Holdings::new(&case);
+    let leased_keys = LeasedKeys::new(&case);
     let has_time =
         |one: &Finding| is_fresh(record, one) && case.calm.during(one.at..record.end) <= limit;
     case.backs_off(fault)
-        || Inquiry::new(&case, &holdings).is_pending()
-        || case.awaits_lease(&holdings)
-        || case.awaits_work(&holdings)
+        || Inquiry::new(&case, &leased_keys).is_pending()
+        || case.awaits_lease(&leased_keys)
+        || case.awaits_work(&leased_keys)
         || absences(record, 0).iter().any(has_time)
 }
 
@@ -56,7 +56,7 @@ pub(super) fn absences(record: &Record, limit: Ms) -> Vec<Finding> {
     let mut judgement = Judgement::default();
     case.judge_calls(&mut judgement);
     case.judge_watches(&mut judgement);
-    case.judge_leases(&Holdings::new(&case), &mut judgement);
+    case.judge_leases(&LeasedKeys::new(&case), &mut judgement);
     judgement.findings.retain(|one| ABSENCES.contains(&one.rule));
     judgement.findings
 }
@@ -77,9 +77,9 @@ impl Case<'_> {
     }
 
     /// Whether a key is about to go with a lease that was kept alive, and is overdue.
-    fn awaits_lease(&self, holdings: &Holdings) -> bool {
-        let open = holdings.all.iter().filter(|holding| holding.end.is_none());
-        open.filter_map(|holding| holdings.leases.get(&holding.put.lease)).any(|lease| {
+    fn awaits_lease(&self, leased_keys: &LeasedKeys) -> bool {
+        let open = leased_keys.all.iter().filter(|leased_key| leased_key.end.is_none());
+        open.filter_map(|leased_key| leased_keys.leases.get(&leased_key.put.lease)).any(|lease| {
             let due = lease.renewed.ended + lease.ttl().min(TTL_MAX) / 2;
             // An election prolongs a lease.
             let is_lasting = self.calm.during(due..self.record.end) > 2 * TTL_MAX;

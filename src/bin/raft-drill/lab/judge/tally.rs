@@ -1,7 +1,7 @@
 //! What a run has put to the test.
 
 use super::Case;
-use super::holdings::NOTICED_WITHIN;
+use super::leased_keys::NOTICED_WITHIN;
 use crate::lab::fault::{Fault, Kind, Ms};
 use crate::lab::finding::Rule;
 use crate::lab::traffic::Ending;

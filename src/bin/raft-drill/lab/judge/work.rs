@@ -3,7 +3,7 @@
 //!
 //! Work may pass from one instance to another, so only its end in the whole application is proof.
 
-use super::holdings::{Holding, Holdings, Lease, NOTICED_WITHIN};
+use super::leased_keys::{Lease, LeasedKey, LeasedKeys, NOTICED_WITHIN};
 use super::locks::locks;
 use super::{Case, Finding, Judgement, Rule, family, seconds};
 use crate::lab::fault::{Fault, Ms};
@@ -84,8 +84,8 @@ impl<'r> Case<'r> {
         (is_busy || is_timer || is_late_busy()).then(|| pauses[pauses.len() * 3 / 4])
     }
 
-    pub(super) fn judge_work(&self, holdings: &Holdings<'r>, judgement: &mut Judgement) {
-        let all = self.work(holdings);
+    pub(super) fn judge_work(&self, leased_keys: &LeasedKeys<'r>, judgement: &mut Judgement) {
+        let all = self.work(leased_keys);
         for work in &all {
             let is_regular = self.pause(&work.beats).is_some();
             judgement.tally.regular_work += usize::from(is_regular && work.kind != Kind::Share);
@@ -101,20 +101,21 @@ impl<'r> Case<'r> {
                             .contains(&one.at)
                 });
                 if !is_known {
-                    judgement.findings.extend(self.stoppage(&all, work, &gap, holdings));
+                    judgement.findings.extend(self.stoppage(&all, work, &gap, leased_keys));
                 }
             }
         }
     }
 
     /// Whether some work is overdue, and still has time to resume.
-    pub(super) fn awaits_work(&self, holdings: &Holdings<'r>) -> bool {
-        let gaps = self.work(holdings).iter().flat_map(|work| self.gaps(work)).collect::<Vec<_>>();
+    pub(super) fn awaits_work(&self, leased_keys: &LeasedKeys<'r>) -> bool {
+        let gaps =
+            self.work(leased_keys).iter().flat_map(|work| self.gaps(work)).collect::<Vec<_>>();
         gaps.iter()
-            .any(|gap| gap.is_open && self.idle_time(&gap.time, holdings) <= self.allowance(gap))
+            .any(|gap| gap.is_open && self.idle_time(&gap.time, leased_keys) <= self.allowance(gap))
     }
 
-    fn work(&self, holdings: &Holdings<'r>) -> Vec<Work<'r>> {
+    fn work(&self, leased_keys: &LeasedKeys<'r>) -> Vec<Work<'r>> {
         // A test suite moves from one kind of work to the next.
         if self.restarts().len() > self.record.course.crashes.len() {
             return Vec::new();
@@ -142,9 +143,9 @@ impl<'r> Case<'r> {
         all.retain(|(kind, family, _), _| {
             *kind != Kind::Share || writers.get(family).is_some_and(|all| all.len() > 1)
         });
-        for tenure in locks(self.record, holdings).flat_map(|(_, tenures)| tenures) {
-            let (key, call) = (&tenure.holding.put.key[..], tenure.lease.renewed);
-            if tenure.holding.is_queued {
+        for tenure in locks(self.record, leased_keys).flat_map(|(_, tenures)| tenures) {
+            let (key, call) = (&tenure.leased_key.put.key[..], tenure.lease.renewed);
+            if tenure.leased_key.is_queued {
                 let beat = Beat { at: tenure.start.at, key, call };
                 all.entry((Kind::Lock, directory(key).to_vec(), "")).or_default().push(beat);
             }
@@ -190,23 +191,23 @@ impl<'r> Case<'r> {
 
     /// The calm part of `time` in which no abandoned lock stood in the way. A correct client that
     /// cannot release its lock lets the lease expire, and all others have to wait for that.
-    fn idle_time(&self, time: &Range<Ms>, holdings: &Holdings) -> Ms {
+    fn idle_time(&self, time: &Range<Ms>, leased_keys: &LeasedKeys) -> Ms {
         let mut queues = BTreeSet::new();
-        let abandonment = |holding: &Holding| {
-            let lease = holdings.leases.get(&holding.put.lease);
-            let renewed = lease.map_or(holding.put.at, |lease| lease.renewed.sent);
+        let abandonment = |leased_key: &LeasedKey| {
+            let lease = leased_keys.leases.get(&leased_key.put.lease);
+            let renewed = lease.map_or(leased_key.put.at, |lease| lease.renewed.sent);
             let ttl = lease.map_or(0, Lease::ttl);
-            if let Some(end) = holding.end.filter(|end| end.at <= time.end) {
+            if let Some(end) = leased_key.end.filter(|end| end.at <= time.end) {
                 let has_lapsed = renewed.saturating_add(ttl) <= end.at + 2 * NOTICED_WITHIN;
                 return has_lapsed.then_some(renewed..end.at);
             }
             let is_first =
-                !holding.is_queued || queues.insert(directory(&holding.put.key).to_vec());
-            let is_kept = renewed > time.start.max(holding.put.at) + 2 * NOTICED_WITHIN
+                !leased_key.is_queued || queues.insert(directory(&leased_key.put.key).to_vec());
+            let is_kept = renewed > time.start.max(leased_key.put.at) + 2 * NOTICED_WITHIN
                 && renewed.saturating_add(ttl / 2) > time.end;
             (is_first && !is_kept && time.end == self.record.end).then_some(renewed..time.end)
         };
-        let early = holdings.all.iter().take_while(|one| one.put.at <= time.start + self.limit);
+        let early = leased_keys.all.iter().take_while(|one| one.put.at <= time.start + self.limit);
         let locks = early.filter(|one| one.is_queued || one.is_guarded);
         let mut blocks: Vec<Range<Ms>> = locks.filter_map(abandonment).collect();
         blocks.sort_by_key(|block| block.start);
@@ -249,12 +250,12 @@ impl<'r> Case<'r> {
         all: &[Work],
         work: &Work,
         gap: &Gap,
-        holdings: &Holdings,
+        leased_keys: &LeasedKeys,
     ) -> Option<Finding> {
         let Gap { last, time, pause, fault, .. } = gap;
         let stuck = self.stuck_time(gap).filter(|time| *time > self.limit);
         let idle =
-            Some(self.idle_time(&gap.time, holdings)).filter(|time| *time > self.allowance(gap));
+            Some(self.idle_time(&gap.time, leased_keys)).filter(|time| *time > self.allowance(gap));
         let length = seconds(idle.or(stuck)?);
         let what = match work.kind {
             Kind::Puts | Kind::Share => "Such keys were written",

@@ -47,7 +47,7 @@ impl Report<'_> {
         let colour = match self.verdict.outcome {
             Outcome::Passed => "good",
             Outcome::Failed => "bad",
-            Outcome::Void => "warn",
+            Outcome::Inconclusive => "warn",
         };
         writeln!(
             out,

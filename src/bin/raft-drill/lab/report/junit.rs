@@ -16,7 +16,7 @@ impl Report<'_> {
             (0..charges.len()).filter(is_own).map(|at| self.text(at)).collect::<Vec<_>>().join("\n")
         };
         let result = |failure: String, lack: Option<&&str>| match reason {
-            Some(why) if *outcome == Outcome::Void => Some(("error", why.clone())),
+            Some(why) if *outcome == Outcome::Inconclusive => Some(("error", why.clone())),
             _ if !failure.is_empty() => Some(("failure", failure)),
             _ => lack.map(|why| ("skipped", (*why).to_owned())),
         };

@@ -108,7 +108,7 @@ impl<'r> Report<'r> {
         let outcome = match self.verdict.outcome {
             Outcome::Passed => "passed",
             Outcome::Failed => "failed",
-            Outcome::Void => "void",
+            Outcome::Inconclusive => "void",
         };
         let verdict = json!({
             "outcome": outcome, "reason": self.verdict.reason, "findings": self.findings(),
@@ -143,7 +143,7 @@ impl<'r> Report<'r> {
         let (faults, warnings) = (self.record.faults.len(), charges.len() - failures);
         let counts = format!("faults: {faults}, findings: {failures}, warnings: {warnings}");
         match (outcome, reason) {
-            (Outcome::Void, why) => format!("Void: {}", why.as_deref().unwrap_or_default()),
+            (Outcome::Inconclusive, why) => format!("Void: {}", why.as_deref().unwrap_or_default()),
             (Outcome::Failed, Some(why)) => format!("Failed: {why} ({counts})"),
             (Outcome::Failed, None) => format!("Failed ({counts})"),
             (Outcome::Passed, _) => format!("Passed ({counts})"),

@@ -81,7 +81,7 @@ impl RunArgs {
     pub fn run(&self, setup: &Setup) -> Outcome {
         let unwritable = |why| {
             output::progress(&format!("raft-drill: --report {}: {why}", self.report.display()));
-            Outcome::Void
+            Outcome::Inconclusive
         };
         if let Err(why) = std::fs::create_dir_all(&self.report) {
             return unwritable(why);

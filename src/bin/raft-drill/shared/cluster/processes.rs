@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// The time limit for a member's exit.
-const EXIT_PATIENCE: Duration = Duration::from_secs(30);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The lines of a member's log that a failure shows.
 const LOG_TAIL_LINES: usize = 5;
 
@@ -112,7 +112,7 @@ impl Processes {
                 return Ok(());
             }
             drop(children);
-            if begun.elapsed() > EXIT_PATIENCE {
+            if begun.elapsed() > EXIT_TIMEOUT {
                 return Err(format!("{} does not end", self.name(member)));
             }
             std::thread::sleep(Duration::from_millis(5));

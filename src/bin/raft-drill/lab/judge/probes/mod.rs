@@ -8,7 +8,7 @@ mod lanes;
 mod leaders;
 mod readiness;
 
-use super::holdings::{Holdings, NOTICED_WITHIN};
+use super::leased_keys::{LeasedKeys, NOTICED_WITHIN};
 use super::times::Times;
 use super::{Case, Judgement, backoff_end};
 use crate::lab::fault::{Kind, Ms};
@@ -49,7 +49,7 @@ impl Gap {
 /// The case, as far as the instances are concerned.
 pub(super) struct Inquiry<'c, 'r> {
     case: &'c Case<'r>,
-    holdings: &'c Holdings<'r>,
+    leased_keys: &'c LeasedKeys<'r>,
     /// By the index of the instance.
     conducts: Vec<Conduct>,
     /// Some instance said that it leads.
@@ -61,7 +61,7 @@ pub(super) struct Inquiry<'c, 'r> {
 }
 
 impl<'c, 'r> Inquiry<'c, 'r> {
-    pub fn new(case: &'c Case<'r>, holdings: &'c Holdings<'r>) -> Self {
+    pub fn new(case: &'c Case<'r>, leased_keys: &'c LeasedKeys<'r>) -> Self {
         let record = case.record;
         let conducts = Conduct::of_all(record, record.end);
         let outages = record.faults.iter().filter(|fault| fault.kind.is_outage());
@@ -71,7 +71,7 @@ impl<'c, 'r> Inquiry<'c, 'r> {
         let service = case.serving().without(&withheld).without(&backoffs);
         let chances = service.and(&Times::union(conducts.iter().map(|one| &one.able)));
         let led = Times::union(conducts.iter().map(|one| &one.leading));
-        Self { case, holdings, conducts, led, service, chances }
+        Self { case, leased_keys, conducts, led, service, chances }
     }
 
     pub fn judge(&self, judgement: &mut Judgement) {
@@ -144,16 +144,17 @@ impl<'c, 'r> Inquiry<'c, 'r> {
     /// excuse.
     fn lease_waits(&self, gap: &Range<Ms>) -> Times {
         let (case, asks_leads) = (self.case, self.case.record.course.asks_leads);
-        if asks_leads && self.holdings.all.is_empty() {
+        if asks_leads && self.leased_keys.all.is_empty() {
             return Times::from(gap.start..gap.start + UNSEEN_LEASE);
         }
-        let waits = self.holdings.all.iter().filter_map(|holding| {
-            let lease = self.holdings.leases.get(&holding.put.lease)?;
-            let may_block =
-                lease.is_kept() || holding.is_queued || asks_leads && lease.ttl() <= LEASE_WAIT_MAX;
-            let at = holding.put.at;
+        let waits = self.leased_keys.all.iter().filter_map(|leased_key| {
+            let lease = self.leased_keys.leases.get(&leased_key.put.lease)?;
+            let may_block = lease.is_kept()
+                || leased_key.is_queued
+                || asks_leads && lease.ttl() <= LEASE_WAIT_MAX;
+            let at = leased_key.put.at;
             let is_early = at <= gap.start + case.limit || case.is_disturbed(at);
-            let end = holding.end.map_or(case.record.end, |end| end.at + NOTICED_WITHIN);
+            let end = leased_key.end.map_or(case.record.end, |end| end.at + NOTICED_WITHIN);
             (may_block && is_early).then(|| lease.renewed.sent.max(at)..end)
         });
         waits.collect()

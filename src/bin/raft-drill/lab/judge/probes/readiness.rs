@@ -70,13 +70,16 @@ impl Inquiry<'_, '_> {
     }
 
     /// The patience, and the time that the probe itself takes.
-    fn patience(&self) -> Ms {
+    fn recovery_timeout(&self) -> Ms {
         let instances = self.case.record.instances.iter();
         self.case.limit + instances.filter_map(|one| one.ready.usual_time).max().unwrap_or_default()
     }
 
     pub(super) fn downtimes(&self) -> Vec<Gap> {
-        self.down().spans().map(|time| self.gap(time, &self.chances, self.patience())).collect()
+        self.down()
+            .spans()
+            .map(|time| self.gap(time, &self.chances, self.recovery_timeout()))
+            .collect()
     }
 
     /// The times in which `own` could have come back: between the faults.
@@ -93,7 +96,7 @@ impl Inquiry<'_, '_> {
         for (index, own) in self.conducts.iter().enumerate() {
             let down =
                 own.running.within(&(self.case.first_fault()..record.end)).without(&own.ready);
-            let (calm, allowed) = (self.calm(own), self.patience().max(REJOIN_MAX));
+            let (calm, allowed) = (self.calm(own), self.recovery_timeout().max(REJOIN_MAX));
             let gaps = down.spans().map(|time| self.gap(time, &calm, allowed));
             all.extend(gaps.map(|gap| (InstanceId::from_index(index), gap)));
         }

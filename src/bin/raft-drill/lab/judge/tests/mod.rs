@@ -6,7 +6,7 @@ mod locks;
 mod probes;
 mod recovery;
 mod refusals;
-mod vacancies;
+mod unheld_locks;
 mod warm_up;
 mod watches;
 mod work;

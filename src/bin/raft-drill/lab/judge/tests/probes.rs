@@ -293,8 +293,8 @@ fn unknown_leader_at_the_end_is_no_pass() {
         leads(&mut record, 1, turns);
         decide(&record, &Standard::default()).outcome
     };
-    assert_eq!(outcome(&[(0, No), (12, Silence)]), Outcome::Void);
-    assert_eq!(outcome(&[(0, No), (16, Yes), (115, No)]), Outcome::Void);
+    assert_eq!(outcome(&[(0, No), (12, Silence)]), Outcome::Inconclusive);
+    assert_eq!(outcome(&[(0, No), (16, Yes), (115, No)]), Outcome::Inconclusive);
     assert_eq!(outcome(&[(0, No), (12, Silence), (60, Yes)]), Outcome::Passed);
     assert_eq!(outcome(&[(0, No), (16, Yes), (119, Silence)]), Outcome::Passed);
 }
@@ -310,7 +310,7 @@ fn long_overlap_of_leaders_during_a_stall_is_no_pass() {
         (verdict.outcome, doubts.count())
     };
     assert_eq!(verdict(18), (Outcome::Passed, 0));
-    assert_eq!(verdict(24), (Outcome::Void, 1));
+    assert_eq!(verdict(24), (Outcome::Inconclusive, 1));
     assert_eq!(verdict(30), (Outcome::Failed, 0));
 }
 

@@ -132,7 +132,7 @@ fn take(
             return Ok(vec![copy]);
         }
         Force => return force(world, own, one),
-        Restore => return restore_founders(world, own, number),
+        Restore => return restore_initial_members(world, own, number),
     }
     Ok(Vec::new())
 }
@@ -179,14 +179,14 @@ fn force(world: &mut World, members: &[usize], forced: usize) -> Result<Vec<usiz
 }
 
 /// Restores two founders. The old machines return, and are then emptied or retired.
-fn restore_founders(
+fn restore_initial_members(
     world: &mut World,
     members: &mut Vec<usize>,
     backup: u64,
 ) -> Result<Vec<usize>, Failed> {
-    let (founders, joined): (Vec<usize>, Vec<usize>) =
+    let (initial_members, joined): (Vec<usize>, Vec<usize>) =
         members.iter().partition(|at| !world.hosts[**at].env.peers.is_empty());
-    let [first, second, third] = founders[..] else { return Ok(Vec::new()) };
+    let [first, second, third] = initial_members[..] else { return Ok(Vec::new()) };
     for at in members.iter() {
         world.kill(*at);
     }
@@ -198,7 +198,7 @@ fn restore_founders(
     }
     world.hosts[third].env.restore = Some(backup);
     world.wipe(third);
-    *members = founders;
+    *members = initial_members;
     Ok(old)
 }
 

@@ -16,7 +16,7 @@ use crate::host::{Host, Role};
 use crate::plan::{Plan, Return, Step};
 use crate::requests::{Request, plain_put};
 use crate::session::{Session, call};
-use crate::{Fallible, ensure, state, swap, until};
+use crate::{Fallible, ensure, migration, state, until};
 
 const LEASE: i64 = 98;
 
@@ -31,42 +31,42 @@ pub async fn compare(history: &mut History, plan: &Plan) -> Fallible<()> {
         }
         Box::pin(history.take(*step)).await.map_err(|why| format!("{step:?}: {why}"))?;
     }
-    Box::pin(history.end_swapped(plan.way_back)).await?;
+    Box::pin(history.end_migrated(plan.rollback)).await?;
     let History { cluster, tally, .. } = history;
     let at = cluster.leader().await?;
-    let backup = match plan.way_back {
+    let backup = match plan.rollback {
         Return::Backup => Some(save(&cluster.hosts[at]).await?),
         _ => None,
     };
-    if matches!(plan.way_back, Return::Sigterm) {
+    if matches!(plan.rollback, Return::Sigterm) {
         cluster.stop_all().await?;
     }
     cluster.kill_all();
 
-    swap::copy_directories(cluster);
+    migration::copy_directories(cluster);
     for at in cluster.with_data() {
         let report = cluster.revert(at, backup.as_deref());
         tally.add("undecided entries", usize::from(!report.contains("once committed: 0")));
     }
-    cluster.is_swapped = false;
+    cluster.is_migrated = false;
     let etcds = Box::pin(served(cluster, at)).await?;
     renew_leases(&cluster.hosts[at]).await?;
     cluster.surely(plain_put("a/0", 1)).await?;
     cluster.kill_all();
 
     for host in &mut cluster.hosts {
-        host.data_dir = swap::copy_of(host);
+        host.data_dir = migration::copy_of(host);
     }
-    cluster.is_swapped = true;
+    cluster.is_migrated = true;
     let ours = Box::pin(served(cluster, at)).await?;
-    swap::assert_equal(("the replacement", &ours), ("etcd after the way back", &etcds));
-    tally.add(format!("back: {:?}", plan.way_back), 1);
+    migration::assert_equal(("the replacement", &ours), ("etcd after the way back", &etcds));
+    tally.add(format!("back: {:?}", plan.rollback), 1);
     Ok(())
 }
 
 /// Starts the replacement again, and learns the ids that the import gave the members.
 async fn resume(cluster: &mut Cluster) -> Fallible<()> {
-    cluster.is_swapped = true;
+    cluster.is_migrated = true;
     cluster.restart(&cluster.with_data(), &[]).await?;
     let listed = until("the members", async || cluster.root().await?.members().await).await?;
     for host in &mut cluster.hosts {

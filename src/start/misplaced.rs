@@ -13,7 +13,7 @@ const DATABASE: &str = "member/snap/db";
 /// A file of etcd's, or the note in place of retired ones. *Own* is `RAFT_DATA_DIR`, and *named* is
 /// `RAFT_ETCD_DATA_DIR`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Stray {
+pub enum Misplaced {
     DatabaseInOwn(PathBuf),
     NoteInOwn(PathBuf),
     /// Of a cluster that did not begin empty.
@@ -21,7 +21,7 @@ pub enum Stray {
     DatabaseNearNamed(PathBuf),
 }
 
-impl Stray {
+impl Misplaced {
     pub(super) fn is_in_own_directory(&self) -> bool {
         matches!(self, Self::DatabaseInOwn(_) | Self::NoteInOwn(_))
     }
@@ -35,16 +35,17 @@ impl Stray {
     }
 }
 
-pub(super) fn find(fs: &impl FileSystem, config: &NodeConfig) -> Option<Stray> {
+pub(super) fn find(fs: &impl FileSystem, config: &NodeConfig) -> Option<Misplaced> {
     let own = &config.data_dir;
-    let in_own = database_in(fs, own).map(Stray::DatabaseInOwn);
-    in_own.or_else(|| note_in(fs, own).map(Stray::NoteInOwn)).or_else(|| {
+    let in_own = database_in(fs, own).map(Misplaced::DatabaseInOwn);
+    in_own.or_else(|| note_in(fs, own).map(Misplaced::NoteInOwn)).or_else(|| {
         let named = config.etcd_data_dir.as_deref()?;
         // Some of etcd's images work in `/`, so a relative path meant another place there.
         let in_root = Path::new("/").join(named).join(DATABASE);
         let in_root = Some(in_root).filter(|path| named.is_relative() && fs.is_file(path));
-        let note = note_in(fs, named).filter(|_| !began_empty(fs, named)).map(Stray::NoteInNamed);
-        note.or_else(|| database_in(fs, named).or(in_root).map(Stray::DatabaseNearNamed))
+        let note =
+            note_in(fs, named).filter(|_| !began_empty(fs, named)).map(Misplaced::NoteInNamed);
+        note.or_else(|| database_in(fs, named).or(in_root).map(Misplaced::DatabaseNearNamed))
     })
 }
 
@@ -82,22 +83,22 @@ mod tests {
     #[test]
     fn files_of_etcd_are_found_in_and_near_both_directories() {
         let root = tempfile::tempdir().unwrap();
-        let (volume, swapped) = (root.path().join("volume"), root.path().join("swapped"));
+        let (volume, migrated) = (root.path().join("volume"), root.path().join("swapped"));
         let data = volume.join("data");
         fs::create_dir_all(data.join("member/snap")).unwrap();
         fs::write(data.join(DATABASE), "").unwrap();
-        fs::create_dir_all(swapped.join("member")).unwrap();
-        fs::write(swapped.join("member/snap"), "").unwrap();
+        fs::create_dir_all(migrated.join("member")).unwrap();
+        fs::write(migrated.join("member/snap"), "").unwrap();
         let is_found = |named: &Path, own: &Path| {
             let directories = [("RAFT_ETCD_DATA_DIR", named), ("RAFT_DATA_DIR", own)];
             find(&RealFileSystem, &NodeConfig::from_pairs(directories).unwrap()).is_some()
         };
         let (own, sibling) = (root.path().join("own"), volume.join("other"));
-        for named in [volume.as_path(), data.strip_prefix("/").unwrap(), swapped.as_path()] {
+        for named in [volume.as_path(), data.strip_prefix("/").unwrap(), migrated.as_path()] {
             assert!(is_found(named, &own), "{named:?}");
         }
-        assert!(!is_found(&sibling, &own) && is_found(&sibling, &swapped));
-        fs::write(swapped.join("member/began-empty"), "").unwrap();
-        assert!(!is_found(&swapped, &own), "nothing was imported");
+        assert!(!is_found(&sibling, &own) && is_found(&sibling, &migrated));
+        fs::write(migrated.join("member/began-empty"), "").unwrap();
+        assert!(!is_found(&migrated, &own), "nothing was imported");
     }
 }

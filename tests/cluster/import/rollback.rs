@@ -57,7 +57,7 @@ async fn import_without_a_leader_is_discarded() {
     deployment.stop(Signal::TERM).await;
     for host in &mut deployment.hosts {
         host.flags.push("--election-timeout=40000".to_owned());
-        host.start_swapped();
+        host.start_migrated();
         host.flags.pop();
     }
     let have_records = async || {
@@ -78,7 +78,7 @@ async fn import_without_a_leader_is_discarded() {
     deployment.healthy().await;
     deployment.hosts[0].client().surely_put("back", "yes").await;
     deployment.stop(Signal::TERM).await;
-    deployment.start_swapped().await;
+    deployment.start_migrated().await;
     for key in ["key", "back"] {
         assert!(deployment.hosts[2].client().sure_value(key).await.is_some(), "{key}");
     }
@@ -93,7 +93,7 @@ async fn crash_under_load_loses_no_acknowledged_write() {
     std::mem::swap(&mut first.data_dir, &mut second.data_dir);
     assert_refused(first, "--check", "Mount each member's own volume");
     std::mem::swap(&mut first.data_dir, &mut second.data_dir);
-    deployment.start_swapped().await;
+    deployment.start_migrated().await;
 
     let (client, acknowledged) = (deployment.hosts[0].client(), Cell::new(0));
     let write = async {
@@ -121,7 +121,7 @@ async fn crash_under_load_loses_no_acknowledged_write() {
     deployment.hosts[0].client().surely_put("back", "yes").await;
 
     deployment.stop(Signal::KILL).await;
-    deployment.start_swapped().await;
+    deployment.start_migrated().await;
     assert_eq!(deployment.hosts[2].client().sure_value("back").await, Some(b"yes".to_vec()));
 }
 
@@ -137,7 +137,7 @@ async fn refusal_changes_nothing_and_a_backup_needs_no_directory() {
     assert_nothing_to_revert(host, "never imported");
     assert_eq!(files(&host.data_dir), before);
 
-    host.start_swapped();
+    host.start_migrated();
     host.client().surely_put("key", "saved").await;
     let of_backup = format!("--revert={}", save(host, "backup.db"));
     host.client().surely_put("key", "later").await;
@@ -185,7 +185,7 @@ async fn wal_dir_is_recalled_or_demanded() {
     let mut deployment = Deployment::of_etcd(1, &[&flag]).await;
     let host = &mut deployment.hosts[0];
     host.stop(Signal::TERM).await;
-    host.start_swapped();
+    host.start_migrated();
     host.client().surely_put("key", "kept").await;
     host.logged("stale, and retired").await;
     host.stop(Signal::TERM).await;
@@ -199,7 +199,7 @@ async fn wal_dir_is_recalled_or_demanded() {
     host.start_etcd();
     assert_eq!(host.client().sure_value("key").await, Some(b"kept".to_vec()));
     host.stop(Signal::TERM).await;
-    host.start_swapped();
+    host.start_migrated();
     host.client().surely_put("key", "again").await;
     host.logged("stale, and retired").await;
     host.stop(Signal::TERM).await;
@@ -287,7 +287,7 @@ async fn last_change_of_users_or_members_reaches_etcd() {
     let mut deployment = Deployment::of_etcd(3, &[]).await;
     set_up(&deployment.hosts[0]).await;
     deployment.stop(Signal::TERM).await;
-    deployment.start_swapped().await;
+    deployment.start_migrated().await;
     let root = User::login(&deployment.hosts[0], "root").await;
     let add =
         pb::AuthUserAddRequest { name: "new".into(), password: "new".into(), ..<_>::default() };
@@ -303,7 +303,7 @@ async fn last_change_of_users_or_members_reaches_etcd() {
     assert_is_root(&deployment.hosts[1], "new").await;
 
     deployment.stop(Signal::TERM).await;
-    deployment.start_swapped().await;
+    deployment.start_migrated().await;
     let root = User::login(&deployment.hosts[0], "root").await;
     let urls = vec![format!("http://127.0.0.1:{}", harness::free_port())];
     let add = pb::MemberAddRequest { peer_ur_ls: urls.clone(), is_learner: true };
@@ -318,18 +318,18 @@ async fn last_change_of_users_or_members_reaches_etcd() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reverted_member_stops_nobody_and_returns() {
     let mut deployment = Deployment::of_hosts(3, &[]);
-    deployment.start_swapped().await;
+    deployment.start_migrated().await;
     deployment.hosts[0].client().surely_put("before", "the revert").await;
     let (reverted, others) = deployment.hosts.split_first_mut().expect("three");
     reverted.stop(Signal::TERM).await;
     assert_reverted(reverted, "--revert");
     others[0].client().surely_put("after", "the revert").await;
 
-    reverted.start_swapped();
+    reverted.start_migrated();
     reverted.logged("To return to that cluster, move the contents of").await;
     reverted.stop(Signal::TERM).await;
     fs::remove_dir_all(&reverted.data_dir).expect("removed");
-    reverted.start_swapped();
+    reverted.start_migrated();
     assert_eq!(reverted.client().sure_value("after").await, Some(b"the revert".to_vec()));
     deployment.healthy().await;
 }
@@ -338,7 +338,7 @@ async fn reverted_member_stops_nobody_and_returns() {
 #[ignore = "needs etcd"]
 async fn etcd_does_not_start_empty_after_the_first_write() {
     let mut deployment = Deployment::of_hosts(1, &[]);
-    deployment.start_swapped().await;
+    deployment.start_migrated().await;
     let host = &mut deployment.hosts[0];
     assert!(!host.data_dir.join("member").exists(), "an unused cluster has nothing to lose");
     host.client().surely_put("key", "value").await;
@@ -349,5 +349,5 @@ async fn etcd_does_not_start_empty_after_the_first_write() {
 
     // The note does not stand in the way of an emptied member.
     fs::remove_dir_all(host.own_dir()).expect("removed");
-    deployment.start_swapped().await;
+    deployment.start_migrated().await;
 }

@@ -23,7 +23,7 @@ enum Verdict {
 
 pub async fn compare(cluster: &mut Cluster, plan: &Plan, tally: &mut Tally) -> Fallible<()> {
     let mut is_replay_due = plan.leaves_entries_to_replay();
-    let importer = match swap(cluster).await {
+    let importer = match migrate(cluster).await {
         Verdict::ImportedBy(at) => at,
         Verdict::RefusedBy(at) => {
             check_refusal(cluster, at, plan);
@@ -32,7 +32,7 @@ pub async fn compare(cluster: &mut Cluster, plan: &Plan, tally: &mut Tally) -> F
             // The remedy that the refusal names.
             cluster.restart(&cluster.with_data(), &[]).await?;
             cluster.stop_all().await?;
-            let Verdict::ImportedBy(at) = swap(cluster).await else { panic!("refused again") };
+            let Verdict::ImportedBy(at) = migrate(cluster).await else { panic!("refused again") };
             at
         }
     };
@@ -86,11 +86,11 @@ fn use_directories(cluster: &mut Cluster, directories: Vec<PathBuf>) {
 }
 
 /// Copies the directories, and starts the replacement on the originals.
-async fn swap(cluster: &mut Cluster) -> Verdict {
+async fn migrate(cluster: &mut Cluster) -> Verdict {
     let members = cluster.with_data();
     copy_directories(cluster);
     for &at in &members {
-        cluster.start_swapped(at);
+        cluster.start_migrated(at);
     }
     let verdict = until("an import or a refusal", async || {
         for &at in &members {

@@ -15,10 +15,11 @@ pub(super) fn are_compared(caller: &Report, receiver: &Report) -> bool {
     mutate!(UnlistedCompared => let is_listed = true);
     // Only a founder can begin a second history by accident. A member that joined got its data
     // from the cluster that accepted it.
-    let is_founder = receiver.is_founder;
-    mutate!(JoinerClaimed => let is_founder = true);
+    let is_initial_member = receiver.is_initial_member;
+    mutate!(JoinerClaimed => let is_initial_member = true);
     is_listed
-        && (caller.shares_a_directory(receiver) || (is_founder && !conflict(caller, receiver)))
+        && (caller.shares_a_directory(receiver)
+            || (is_initial_member && !conflict(caller, receiver)))
 }
 
 /// Whether the two have a member of the same id at different addresses. A single address in
@@ -32,7 +33,7 @@ fn conflict(caller: &Report, receiver: &Report) -> bool {
     };
     let ids = || caller.members.keys();
     let agree_on_another = ids().any(|id| *id != receiver.id && agree(id) == Some(true));
-    mutate!(EmptyFounderClaimed => let agree_on_another = true);
+    mutate!(EmptyInitialMemberClaimed => let agree_on_another = true);
     let have_met = |id| caller.directory_of(id).is_some() && receiver.directory_of(id).is_some();
     ids().any(|id| agree(id) == Some(false) && (have_met(*id) || !agree_on_another))
 }

@@ -31,7 +31,7 @@ impl Lease<'_> {
 }
 
 /// A key during the time in which it had one lease.
-pub struct Holding<'r> {
+pub struct LeasedKey<'r> {
     pub put: &'r Change,
     /// The deletion, or the put without this lease.
     pub end: Option<&'r Change>,
@@ -43,20 +43,20 @@ pub struct Holding<'r> {
     pub is_queued: bool,
 }
 
-impl Holding<'_> {
+impl LeasedKey<'_> {
     /// The time of the holding, if the run ends at `end`.
     pub fn time(&self, end: Ms) -> Range<Ms> {
         self.put.at..self.end.map_or(end, |change| change.at)
     }
 }
 
-pub struct Holdings<'r> {
+pub struct LeasedKeys<'r> {
     pub leases: BTreeMap<i64, Lease<'r>>,
     /// In the order of their puts.
-    pub all: Vec<Holding<'r>>,
+    pub all: Vec<LeasedKey<'r>>,
 }
 
-impl<'r> Holdings<'r> {
+impl<'r> LeasedKeys<'r> {
     pub(super) fn new(case: &Case<'r>) -> Self {
         let mut by_lease: BTreeMap<i64, Vec<&Call>> = BTreeMap::new();
         for call in case.calls.values().flatten().filter(|call| call.lease != 0) {
@@ -67,25 +67,31 @@ impl<'r> Holdings<'r> {
         let guarded: BTreeSet<_> = guarded.map(|call| (call.lease, &call.key)).collect();
         let leases = by_lease.into_iter().filter_map(|(id, calls)| Some((id, lease(case, calls)?)));
         let leases: BTreeMap<i64, Lease> = leases.collect();
-        let (mut all, mut held) = (Vec::<Holding>::new(), BTreeMap::<&[u8], usize>::new());
+        let (mut all, mut held) = (Vec::<LeasedKey>::new(), BTreeMap::<&[u8], usize>::new());
         for change in &case.record.changes {
             if let Some(&index) = held.get(&change.key[..]) {
-                let holding = &mut all[index];
-                if holding.put.lease == change.lease && !change.is_delete {
+                let leased_key = &mut all[index];
+                if leased_key.put.lease == change.lease && !change.is_delete {
                     continue;
                 }
-                let expiry = leases.get(&holding.put.lease).and_then(|lease| lease.expiry);
+                let expiry = leases.get(&leased_key.put.lease).and_then(|lease| lease.expiry);
                 // The lab polls leases but watches keys, so it sees the deletion first.
                 let is_cause = |at: Ms| case.served.during(change.at..at) <= 2 * NOTICED_WITHIN;
-                holding.is_lost = change.is_delete && expiry.is_some_and(is_cause);
-                holding.end = Some(change);
+                leased_key.is_lost = change.is_delete && expiry.is_some_and(is_cause);
+                leased_key.end = Some(change);
                 held.remove(&change.key[..]);
             }
             if change.lease != 0 && !change.is_delete {
                 held.insert(&change.key, all.len());
                 let is_guarded = guarded.contains(&(change.lease, &change.key));
                 let is_queued = case.is_queued(&change.key, change.lease, is_guarded);
-                all.push(Holding { put: change, end: None, is_lost: false, is_guarded, is_queued });
+                all.push(LeasedKey {
+                    put: change,
+                    end: None,
+                    is_lost: false,
+                    is_guarded,
+                    is_queued,
+                });
             }
         }
         Self { leases, all }

@@ -22,13 +22,13 @@ impl<T: Replies> Engine<T> {
 
     pub(super) fn stop(&mut self) {
         self.stopping = true;
-        self.hand_over_if_unfit();
+        self.transfer_leadership_if_unfit();
     }
 
     /// A leader that stops, whose disk hangs, or whose state machine has halted, cannot serve
     /// clients. The core refuses the transfer when no other member can lead, so each tick repeats
     /// it.
-    pub(super) fn hand_over_if_unfit(&mut self) {
+    pub(super) fn transfer_leadership_if_unfit(&mut self) {
         let unfit = self.disk_stalled() || self.stopping || self.leads_halted();
         if self.seen.role == Role::Leader && unfit {
             if self.disk_stalled() {

@@ -51,7 +51,7 @@ impl Uses {
 /// environment.
 pub(super) fn beside(uses: Uses, command: impl FnOnce(&NodeConfig) -> ExitCode) -> ExitCode {
     let own: Variables = std::env::vars_os().collect();
-    let found = Neighbour::find(&own).ok().and_then(|member| member.config(&own));
+    let found = LocalMember::find(&own).ok().and_then(|member| member.config(&own));
     match found.map_or_else(|| NodeConfig::for_command(&own, &uses.variables()), Ok) {
         Ok(config) => command(&config),
         Err(faults) => complain(exit::CONFIGURATION, &faults.to_string()),
@@ -68,17 +68,18 @@ pub(super) fn has_own_settings() -> bool {
 }
 
 pub(super) fn runs_here() -> bool {
-    Neighbour::find(&std::env::vars_os().collect()).is_ok()
+    LocalMember::find(&std::env::vars_os().collect()).is_ok()
 }
 
 /// The command `raft-node stop`. An image without a shell has no `kill`.
 pub(super) fn stop() -> ExitCode {
-    let stopped =
-        Neighbour::find(&std::env::vars_os().collect()).and_then(|Neighbour { pid, .. }| {
+    let stopped = LocalMember::find(&std::env::vars_os().collect()).and_then(
+        |LocalMember { pid, .. }| {
             // First, because this process ends with the member's container.
             say(&format!("stopping the member with process id {}", pid.as_raw_nonzero()));
             kill_process(pid, Signal::TERM).map_err(|error| format!("it is not stopped: {error}"))
-        });
+        },
+    );
     stopped.map_or_else(|why| complain(exit::UNHEALTHY, &why), |()| ExitCode::from(exit::CLEAN))
 }
 
@@ -89,7 +90,7 @@ pub(super) fn own_dialer(config: &NodeConfig) -> Dialer {
 
 /// The standard error of the member beside this command.
 pub(super) fn log_of_member() -> Option<PathBuf> {
-    Some(Neighbour::find(&std::env::vars_os().collect()).ok()?.directory.join("fd/2"))
+    Some(LocalMember::find(&std::env::vars_os().collect()).ok()?.directory.join("fd/2"))
 }
 
 fn is_ours(name: &OsStr) -> bool {
@@ -97,7 +98,7 @@ fn is_ours(name: &OsStr) -> bool {
 }
 
 /// A running member.
-struct Neighbour {
+struct LocalMember {
     pid: Pid,
     /// Its directory in `/proc`.
     directory: PathBuf,
@@ -106,7 +107,7 @@ struct Neighbour {
     variables: Variables,
 }
 
-impl Neighbour {
+impl LocalMember {
     /// The only member that runs this executable in this network namespace, and that has all
     /// `RAFT_*` variables of the command, with the same values. Among several, the only one in the
     /// command's working directory.

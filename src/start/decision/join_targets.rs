@@ -80,8 +80,8 @@ impl Rules<'_> {
                         Some(old) => self.member_to_replace(identity, address, old.into())?,
                         None => None,
                     };
-                    let (sponsor, applicant) = (address.clone(), applicant.clone());
-                    return act(ClusterAct::Join { sponsor, applicant, replaces });
+                    let (join_target, applicant) = (address.clone(), applicant.clone());
+                    return act(ClusterAct::Join { join_target, applicant, replaces });
                 }
                 (_, Some(one)) if are_too_old || is_final(one, address, applicant) => {
                     return Break(Step::Refuse(Cause::Declined(address.clone(), one.clone())));
@@ -103,11 +103,11 @@ impl Rules<'_> {
     fn member_to_replace(
         &mut self,
         identity: &Identity,
-        sponsor: &HostPort,
+        join_target: &HostPort,
         old: NodeId,
     ) -> Rule<ClusterAct, Option<NodeId>> {
         mutate!(LiveMemberReplaced => return Continue(Some(old)));
-        let Some(cluster) = self.inquire(identity, sponsor)?.report() else {
+        let Some(cluster) = self.inquire(identity, join_target)?.report() else {
             self.warn_of_kept_member(old, "is not known to be down");
             return Continue(None);
         };

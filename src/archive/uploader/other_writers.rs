@@ -28,7 +28,7 @@ const INTERVALS_PER_SEARCH: u32 = 24;
 const NOTE_INTERVAL: Duration = Duration::from_hours(24);
 
 /// Another history.
-struct Neighbour {
+struct OtherWriter {
     newest: Option<Name>,
     pause: Duration,
     due: Instant,
@@ -38,49 +38,49 @@ struct Neighbour {
 }
 
 #[derive(Default)]
-struct Neighbours {
-    known: BTreeMap<History, Neighbour>,
+struct OtherWriters {
+    known: BTreeMap<History, OtherWriter>,
     /// The last listing of the histories, and this cluster's last entry at that time.
     searched: Option<(Instant, u64)>,
 }
 
 impl<B: Bucket, M: Member> Uploader<B, M> {
-    pub(super) async fn watch_neighbours(&self, own: History) -> Infallible {
-        let mut neighbours = Neighbours::default();
+    pub(super) async fn watch_other_writers(&self, own: History) -> Infallible {
+        let mut other_writers = OtherWriters::default();
         let silence = 5 * HEARTBEAT.max(self.settings.interval);
         loop {
             // The other jobs report a bucket that is down.
-            let is_listed = self.probe(own, &mut neighbours).await.is_ok();
+            let is_listed = self.probe(own, &mut other_writers).await.is_ok();
             let is_written =
-                |other: &Neighbour| other.written.is_some_and(|at| at.elapsed() < silence);
-            let written = neighbours.known.iter().find(|(_, other)| is_written(other));
+                |other: &OtherWriter| other.written.is_some_and(|at| at.elapsed() < silence);
+            let written = other_writers.known.iter().find(|(_, other)| is_written(other));
             let shared = written.map(|(history, _)| Error::Shared(history.to_string()));
-            self.note(Job::Neighbours, shared.map_or(Ok(()), Err));
+            self.note(Job::OtherWriters, shared.map_or(Ok(()), Err));
             let intervals = if is_listed { INTERVALS_PER_PROBE_MIN } else { INTERVALS_PER_SEARCH };
             sleep(self.settings.interval * intervals).await;
         }
     }
 
-    async fn probe(&self, own: History, neighbours: &mut Neighbours) -> Result<(), Error> {
+    async fn probe(&self, own: History, other_writers: &mut OtherWriters) -> Result<(), Error> {
         let (interval, index) = (self.settings.interval, self.feed.head().0.index);
-        let is_search_due = neighbours.searched.is_none_or(|(at, then)| {
+        let is_search_due = other_writers.searched.is_none_or(|(at, then)| {
             at.elapsed() >= self.settings.round()
                 || (index > then && at.elapsed() >= interval * INTERVALS_PER_SEARCH)
         });
         if is_search_due {
             let histories = self.archive.histories().await?;
-            neighbours.known.retain(|history, _| histories.contains(history));
+            other_writers.known.retain(|history, _| histories.contains(history));
             for history in histories.into_iter().filter(|history| *history != own) {
-                if let Entry::Vacant(entry) = neighbours.known.entry(history) {
+                if let Entry::Vacant(entry) = other_writers.known.entry(history) {
                     let newest = self.archive.newest(history).await?;
                     let pause = interval * INTERVALS_PER_PROBE_MIN;
                     let due = Instant::now() + pause;
-                    entry.insert(Neighbour { newest, pause, due, written: None, noted: None });
+                    entry.insert(OtherWriter { newest, pause, due, written: None, noted: None });
                 }
             }
-            neighbours.searched = Some((Instant::now(), index));
+            other_writers.searched = Some((Instant::now(), index));
         }
-        for (&history, other) in &mut neighbours.known {
+        for (&history, other) in &mut other_writers.known {
             if other.due > Instant::now() {
                 continue;
             }

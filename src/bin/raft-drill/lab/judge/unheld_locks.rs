@@ -1,7 +1,7 @@
 //! Locks that are wanted, and have no acting holder. With `--leads`, the instances' own answers
 //! replace these rules.
 
-use super::holdings::{Holding, Holdings};
+use super::leased_keys::{LeasedKey, LeasedKeys};
 use super::locks::{Tenure, locks};
 use super::times::Times;
 use super::{Case, Judgement, quoted, seconds};
@@ -10,7 +10,7 @@ use crate::lab::traffic::{Call, Ending, Method, directory};
 use std::collections::BTreeMap;
 
 impl Case<'_> {
-    pub(super) fn judge_vacancies(&self, holdings: &Holdings, judgement: &mut Judgement) {
+    pub(super) fn judge_unheld_locks(&self, leased_keys: &LeasedKeys, judgement: &mut Judgement) {
         if self.record.course.asks_leads {
             return;
         }
@@ -24,18 +24,19 @@ impl Case<'_> {
         }
         for (lock, mut campaigns) in refused {
             campaigns.sort_by_key(|call| call.sent);
-            judgement.findings.extend(self.futile_campaigns(holdings, lock, &campaigns));
+            judgement.findings.extend(self.futile_campaigns(leased_keys, lock, &campaigns));
         }
-        for tenure in locks(self.record, holdings).flat_map(|(_, tenures)| tenures) {
-            let is_known =
-                |one: &Finding| one.rule == Rule::SelfDeadlock && one.key == tenure.holding.put.key;
-            if tenure.holding.is_queued
-                && tenure.holding.end.is_none_or(|end| end.at > tenure.start.at + self.limit)
+        for tenure in locks(self.record, leased_keys).flat_map(|(_, tenures)| tenures) {
+            let is_known = |one: &Finding| {
+                one.rule == Rule::SelfDeadlock && one.key == tenure.leased_key.put.key
+            };
+            if tenure.leased_key.is_queued
+                && tenure.leased_key.end.is_none_or(|end| end.at > tenure.start.at + self.limit)
                 && !judgement.findings.iter().any(is_known)
             {
                 let found = self
-                    .unaware_holder(holdings, &tenure)
-                    .or_else(|| self.forgotten_key(holdings, &tenure));
+                    .unaware_holder(leased_keys, &tenure)
+                    .or_else(|| self.forgotten_key(leased_keys, &tenure));
                 judgement.findings.extend(found);
             }
         }
@@ -45,7 +46,7 @@ impl Case<'_> {
     /// each of its `campaigns`.
     fn futile_campaigns(
         &self,
-        holdings: &Holdings,
+        leased_keys: &LeasedKeys,
         lock: &[u8],
         campaigns: &[&Call],
     ) -> Option<Finding> {
@@ -54,9 +55,9 @@ impl Case<'_> {
         if campaigns[0].key == lock && !is_contested {
             return None;
         }
-        let is_own = |one: &&Holding| one.put.key == lock || directory(&one.put.key) == lock;
+        let is_own = |one: &&LeasedKey| one.put.key == lock || directory(&one.put.key) == lock;
         let held =
-            holdings.all.iter().filter(is_own).map(|one| one.time(self.record.end)).collect();
+            leased_keys.all.iter().filter(is_own).map(|one| one.time(self.record.end)).collect();
         let vacant = Times::from(self.first_fault()..self.record.end).without(&held);
         vacant.spans().find_map(|vacancy| {
             let mut own = campaigns.iter().filter(|call| vacancy.contains(&call.sent));
@@ -74,27 +75,27 @@ impl Case<'_> {
 
     /// The keys that queue behind `tenure`.
     fn waiters<'h, 'r>(
-        holdings: &'h Holdings<'r>,
+        leased_keys: &'h LeasedKeys<'r>,
         tenure: &Tenure,
-    ) -> impl Iterator<Item = &'h Holding<'r>> {
-        let (head, queue) = (tenure.holding.put, directory(&tenure.holding.put.key));
-        let is_behind = move |one: &&Holding| {
+    ) -> impl Iterator<Item = &'h LeasedKey<'r>> {
+        let (head, queue) = (tenure.leased_key.put, directory(&tenure.leased_key.put.key));
+        let is_behind = move |one: &&LeasedKey| {
             one.put.revision > head.revision && directory(&one.put.key) == queue
         };
-        holdings.all.iter().filter(is_behind)
+        leased_keys.all.iter().filter(is_behind)
     }
 
     /// `no-leader`: others wait for longer than the patience behind a key whose `Lock` or
     /// `Campaign` has failed, and whose client still renews its lease.
-    fn unaware_holder(&self, holdings: &Holdings, tenure: &Tenure) -> Option<Finding> {
-        let key = &tenure.holding.put.key;
+    fn unaware_holder(&self, leased_keys: &LeasedKeys, tenure: &Tenure) -> Option<Finding> {
+        let key = &tenure.leased_key.put.key;
         let attempts: Vec<_> = tenure.lease.calls.iter().filter(|call| call.key == *key).collect();
         let last = attempts.last()?;
         let is_unaware =
             attempts.iter().all(|call| call.method.queues() && call.ending != Ending::Answered);
         let since = tenure.start.at.max(last.ended);
-        let until = tenure.holding.time(self.record.end).end.min(tenure.lease.renewed.sent);
-        let wanted: Times = Self::waiters(holdings, tenure).map(|one| one.time(until)).collect();
+        let until = tenure.leased_key.time(self.record.end).end.min(tenure.lease.renewed.sent);
+        let wanted: Times = Self::waiters(leased_keys, tenure).map(|one| one.time(until)).collect();
         let time: u64 =
             wanted.within(&(since..until)).spans().map(|span| self.calm.during(span)).sum();
         let what = format!(
@@ -113,14 +114,14 @@ impl Case<'_> {
 
     /// `no-leader`: a client waits for longer than the patience behind a key of its own, whose
     /// lease it neither renews nor tries to revoke.
-    fn forgotten_key(&self, holdings: &Holdings, tenure: &Tenure) -> Option<Finding> {
-        let Tenure { holding, lease, start } = tenure;
-        let (renewed, end) = (lease.renewed, holding.time(self.record.end).end);
-        let is_own = |one: &&Holding| {
-            let owner = holdings.leases.get(&one.put.lease).map(|lease| &lease.renewed.client);
+    fn forgotten_key(&self, leased_keys: &LeasedKeys, tenure: &Tenure) -> Option<Finding> {
+        let Tenure { leased_key, lease, start } = tenure;
+        let (renewed, end) = (lease.renewed, leased_key.time(self.record.end).end);
+        let is_own = |one: &&LeasedKey| {
+            let owner = leased_keys.leases.get(&one.put.lease).map(|lease| &lease.renewed.client);
             owner == Some(&renewed.client) && one.put.at > renewed.sent
         };
-        let next = Self::waiters(holdings, tenure).find(is_own)?;
+        let next = Self::waiters(leased_keys, tenure).find(is_own)?;
         let is_tended =
             lease.calls.iter().any(|call| call.method == Method::Revoke || call.sent > next.put.at);
         let is_overdue = renewed.sent + lease.ttl() / 2 < end;
@@ -133,7 +134,7 @@ impl Case<'_> {
         );
         let doubt = Some("the forgotten key expires with its lease");
         let finding = Finding::at_call(Rule::NoLeader, renewed, what, doubt);
-        let (at, key) = (start.at.max(next.put.at), holding.put.key.clone());
+        let (at, key) = (start.at.max(next.put.at), leased_key.put.key.clone());
         (!is_tended && is_overdue && time > self.limit).then_some(Finding { at, key, ..finding })
     }
 }

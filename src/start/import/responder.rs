@@ -15,13 +15,13 @@ use super::copy::{EtcdCopy, has_met, id_of};
 
 /// A member that has etcd's data.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Witness {
+pub struct Responder {
     pub copy: EtcdCopy,
     /// A random number for this process.
     pub process: u64,
 }
 
-impl Witness {
+impl Responder {
     /// None unless `caller` has taken the place of one of etcd's members by accident.
     pub fn answer(&self, caller: &Report) -> Option<Report> {
         let id = *caller.targets.first()?;
@@ -57,7 +57,7 @@ impl Witness {
         Report {
             members: BTreeMap::from([(id, address.clone())]),
             cluster_id: self.copy.offer.cluster_id,
-            is_founder: true,
+            is_initial_member: true,
             directory: DirectoryId::new(0, self.process).digest(),
             process: self.process,
             is_unused: false,
@@ -89,17 +89,17 @@ mod tests {
             last_entry,
             database_checksum,
         };
-        let witness = Witness { copy, process: 5 };
+        let responder = Responder { copy, process: 5 };
         let emptied = Report {
             cluster_id: 8,
             family: Some(8),
             targets: [own].into(),
             members: [(own, "a:1".to_owned())].into(),
-            ..witness.report(other, "b:1".to_owned())
+            ..responder.report(other, "b:1".to_owned())
         };
-        assert!(witness.answer(&emptied).is_some_and(|own| own.has_history()));
-        let unused = EtcdCopy { has_data: false, ..witness.copy.clone() };
-        assert_eq!(Witness { copy: unused, process: 5 }.answer(&emptied), None);
+        assert!(responder.answer(&emptied).is_some_and(|own| own.has_history()));
+        let unused = EtcdCopy { has_data: false, ..responder.copy.clone() };
+        assert_eq!(Responder { copy: unused, process: 5 }.answer(&emptied), None);
         for caller in [
             Report { address: "stranger:1".to_owned(), ..emptied.clone() },
             Report { targets: [].into(), ..emptied.clone() },
@@ -108,7 +108,7 @@ mod tests {
             Report { removed: [own].into(), ..emptied.clone() },
             Report { directories: [(own, DirectoryId(3))].into(), ..emptied.clone() },
         ] {
-            assert_eq!(witness.answer(&caller), None, "{caller:?}");
+            assert_eq!(responder.answer(&caller), None, "{caller:?}");
         }
     }
 }
