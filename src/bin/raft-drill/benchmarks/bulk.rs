@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 /// etcd refuses more operations than this in one transaction.
 const TXN_OPS_MAX: u64 = 128;
-/// etcd refuses requests above 1.5 MiB; stay well below.
+/// Maximum size of a transaction: well below etcd's request limit of 1.5 MiB.
 const TXN_BYTES_MAX: u64 = 1 << 20;
 /// Deadline of one write. Long, because a full disk queue is not a failure.
 const WRITE_DEADLINE: Duration = Duration::from_secs(30);
@@ -90,7 +90,7 @@ pub fn key(prefix: &str, number: u64) -> Bytes {
     Bytes::from(format!("{prefix}{number:0KEY_DIGITS$}"))
 }
 
-/// Writes keys `0..keys` in transactions, each link with its share of the clients.
+/// Writes keys `0..keys` in transactions, from `clients` tasks that are spread over `links`.
 pub async fn fill(
     links: &[Arc<Link>],
     prefix: &str,
@@ -101,7 +101,7 @@ pub async fn fill(
     let per_txn = (TXN_BYTES_MAX / (value_bytes as u64 + 64)).clamp(1, TXN_OPS_MAX);
     let next = Arc::new(AtomicU64::new(0));
     let done = Arc::new(AtomicU64::new(0));
-    let telling = tokio::spawn(tell(done.clone(), keys));
+    let progress = tokio::spawn(print_progress(done.clone(), keys));
     let tasks: Vec<_> = (0..clients)
         .map(|client| {
             let link = links[client as usize % links.len()].clone();
@@ -117,7 +117,7 @@ pub async fn fill(
                     let count = numbers.end - numbers.start;
                     let puts = numbers.map(|number| put(&prefix, number, value_bytes, &mut noise));
                     let txn = TxnRequest { success: puts.collect(), ..Default::default() };
-                    write_patiently(&link, &txn).await?;
+                    write_with_retries(&link, &txn).await?;
                     done.fetch_add(count, Ordering::Relaxed);
                 }
             })
@@ -128,12 +128,12 @@ pub async fn fill(
         let ended = task.await.map_err(|stopped| stopped.to_string());
         outcome = outcome.and(ended.and_then(|ended| ended));
     }
-    telling.abort();
+    progress.abort();
     outcome
 }
 
 /// Prints how many of `keys` are written, until it is stopped.
-async fn tell(done: Arc<AtomicU64>, keys: u64) {
+async fn print_progress(done: Arc<AtomicU64>, keys: u64) {
     let (started, mut ticker) = (Instant::now(), output::Ticker::start());
     loop {
         tokio::time::sleep_until(ticker.next().into()).await;
@@ -154,7 +154,7 @@ fn put(prefix: &str, number: u64, value_bytes: usize, noise: &mut Noise) -> Requ
 }
 
 /// Retries the transaction until it is accepted: writing it twice does no harm.
-async fn write_patiently(link: &Link, txn: &TxnRequest) -> Result<(), String> {
+async fn write_with_retries(link: &Link, txn: &TxnRequest) -> Result<(), String> {
     let started = Instant::now();
     loop {
         match link.unary::<TxnResponse>(grpc::TXN, txn, WRITE_DEADLINE).await {
@@ -194,13 +194,13 @@ pub fn run_hash(args: &HashArgs) -> Result<(), String> {
     })
 }
 
-/// Compares the members' hashes at `revision`, or at the newest one if it is 0. Prints the hashes,
-/// and returns what they show.
+/// Compares the members' hashes at `revision`, or at the newest revision if it is 0. Prints the
+/// hashes, and returns a one-line conclusion.
 async fn compare(links: &[Arc<Link>], revision: i64) -> Result<&'static str, String> {
     let mut attempts = 1;
     let (revision, answers) = loop {
         let (revision, answers) = hashes(links, revision).await?;
-        if cover_the_same(&answers) || attempts == HASH_ATTEMPTS_MAX {
+        if same_compact_revision(&answers) || attempts == HASH_ATTEMPTS_MAX {
             break (revision, answers);
         }
         attempts += 1;
@@ -216,8 +216,8 @@ async fn compare(links: &[Arc<Link>], revision: i64) -> Result<&'static str, Str
     };
     let rows: Vec<_> = links.iter().zip(&answers).map(row).collect();
     output::table(&["member", "revision", "compacted", "hash"], &rows);
-    if !cover_the_same(&answers) {
-        return Err("the hashes do not compare: the members have compacted up to different \
+    if !same_compact_revision(&answers) {
+        return Err("cannot compare the hashes: the members have compacted up to different \
                     revisions"
             .to_owned());
     }
@@ -230,8 +230,9 @@ async fn compare(links: &[Arc<Link>], revision: i64) -> Result<&'static str, Str
     })
 }
 
-/// Whether the hashes cover the same history. A compaction between two responses breaks that.
-fn cover_the_same(answers: &[HashKvResponse]) -> bool {
+/// Whether all members have compacted up to the same revision. Only then are their hashes
+/// comparable.
+fn same_compact_revision(answers: &[HashKvResponse]) -> bool {
     answers.windows(2).all(|pair| pair[0].compact_revision == pair[1].compact_revision)
 }
 
@@ -255,7 +256,7 @@ async fn newest_revision(link: &Link) -> Result<i64, String> {
     Ok(answer.header.map_or(0, |header| header.revision))
 }
 
-/// Retries, because a lagging member answers "future revision" for a while.
+/// Returns a member's hash at `revision`. Retries while a lagging member answers "future revision".
 async fn hash_at(link: &Link, revision: i64) -> Result<HashKvResponse, String> {
     let started = Instant::now();
     loop {
@@ -297,9 +298,9 @@ mod tests {
         for flaw in [Flaw::None, Flaw::CompactsLate] {
             assert_eq!(compared(flaw).await, Ok("all members agree"), "{flaw:?}");
         }
-        let lost = compared(Flaw::Forgets).await.expect_err("it lacks a key");
+        let lost = compared(Flaw::Forgets).await.expect_err("one member lacks a key");
         assert!(lost.contains("DISAGREE"), "{lost}");
-        let unlike = compared(Flaw::KeepsHistory).await.expect_err("it is asked a few times only");
-        assert!(unlike.contains("do not compare"), "{unlike}");
+        let unlike = compared(Flaw::KeepsHistory).await.expect_err("the retries are limited");
+        assert!(unlike.contains("cannot compare"), "{unlike}");
     }
 }

@@ -1,6 +1,6 @@
 //! `echo`: a bare h2 server that answers each call with its own request.
 //!
-//! `load put` against it shows what a request costs before a store does anything for it.
+//! `load put` against this server measures the cost of HTTP/2 alone, without a store.
 
 use crate::shared::runtime;
 use bytes::Bytes;

@@ -20,7 +20,7 @@ const DEADLINE: Duration = Duration::from_secs(30);
 const GRANTS: u32 = 256;
 /// How often etcd's client sends the keep-alives that are due.
 const PACE: Duration = Duration::from_millis(500);
-/// Long enough that no kept-alive lease expires during a run.
+/// The default TTL for the keep-alive benchmark: long enough that no lease expires during a run.
 const KEPT_TTL_S: i64 = 600;
 /// Maximum time from the end of the TTL until the leases are gone.
 const EXPIRY_MAX: Duration = Duration::from_mins(5);
@@ -68,7 +68,8 @@ pub fn run(args: &LeaseArgs) -> Result<(), String> {
     })
 }
 
-/// Includes the process id, so that different runs use different leases.
+/// The id of lease `number`. It includes the process id, so that different runs use different
+/// leases.
 fn lease_id(number: u32) -> i64 {
     (i64::from(std::process::id()) << 32) + i64::from(number)
 }
@@ -94,7 +95,7 @@ async fn grant(args: &LeaseArgs, link: &Arc<Link>, ttl_s: i64) -> Result<Instant
     Ok(Instant::now())
 }
 
-/// The time from when the last lease was due until the last one was gone.
+/// Lets all leases expire, and reports the time from the end of the last TTL until all are revoked.
 async fn expire(args: &LeaseArgs, link: &Arc<Link>, ttl_s: i64) -> Result<(), String> {
     let due = grant(args, link, ttl_s).await? + Duration::from_secs(ttl_s.unsigned_abs());
     let cpu_s = args.measuring.cpu_s();
@@ -104,13 +105,13 @@ async fn expire(args: &LeaseArgs, link: &Arc<Link>, ttl_s: i64) -> Result<(), St
             .unary(grpc::LEASE_LEASES, &request, DEADLINE)
             .await
             .map_err(|failure| failure.to_string())?;
-        let own = lease_id(1)..=lease_id(args.leases);
-        let left = left.leases.iter().filter(|lease| own.contains(&lease.id)).count();
+        let granted_ids = lease_id(1)..=lease_id(args.leases);
+        let left = left.leases.iter().filter(|lease| granted_ids.contains(&lease.id)).count();
         if left == 0 {
             break;
         }
         if Instant::now() > due + EXPIRY_MAX {
-            return Err(format!("{left} leases are left"));
+            return Err(format!("timed out waiting for expiry: {left} leases are left"));
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -141,13 +142,18 @@ async fn keep_alive(args: &LeaseArgs, link: &Arc<Link>) -> Result<(), String> {
         } else {
             (args.window, None)
         };
-        tokio::task::spawn_local(async move { keep(&link, &ids, &answered, window, pace).await });
+        tokio::task::spawn_local(async move {
+            renew_leases(&link, &ids, &answered, window, pace).await
+        });
     }
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let (before, cpu_s, began) = (answered.get(), args.measuring.cpu_s(), Instant::now());
+    let before = answered.get();
+    let cpu_s = args.measuring.cpu_s();
+    let began = Instant::now();
     tokio::time::sleep(Duration::from_secs(args.duration_s)).await;
     let count = (answered.get() - before) as f64;
-    let (cpu_s, seconds) = (args.measuring.cpu_s() - cpu_s, began.elapsed().as_secs_f64());
+    let cpu_s = args.measuring.cpu_s() - cpu_s;
+    let seconds = began.elapsed().as_secs_f64();
     if count == 0.0 {
         return Err("not one keep-alive was answered".to_owned());
     }
@@ -163,9 +169,9 @@ async fn keep_alive(args: &LeaseArgs, link: &Arc<Link>) -> Result<(), String> {
     Ok(())
 }
 
-/// Renews the leases round-robin: `window` of them at each tick of `pace`, or without `pace` with
-/// `window` requests in flight.
-async fn keep(
+/// Renews the leases round-robin. With `pace`, sends `window` keep-alives at each tick. Otherwise
+/// keeps `window` keep-alives in flight.
+async fn renew_leases(
     link: &Link,
     ids: &[i64],
     answered: &Cell<u64>,

@@ -27,14 +27,15 @@ const PREFIX: &str = "load/";
 const PREFIX_END: &[u8] = b"load0";
 /// A request that takes longer counts as an error.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
-/// After an error, so that a dead member does not make the loop spin.
+/// A client's backoff after an error, so that a dead member does not make the loop spin.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
 /// The longest latency that the histogram can hold.
 const LATENCY_NS_MAX: u64 = 60_000_000_000;
 
-/// Figures of this tool itself: `summary` leaves them out.
+/// The name of the figure for this tool's own CPU time. `summary` leaves it out.
 pub const GENERATOR_CPU: &str = "µs of the generator's processor per operation";
-/// A lag far above the latencies means that the machine stalled, and the run is invalid.
+/// The name of the figure for this tool's worst scheduling lag. `summary` leaves it out. A lag far
+/// above the latencies means that the machine stalled, and the run is invalid.
 pub const GENERATOR_LATE: &str = "ms by which the generator was late at the worst";
 
 /// The members to connect to.
@@ -114,7 +115,7 @@ pub struct LoadArgs {
 }
 
 impl LoadArgs {
-    /// What is measured, in a few words.
+    /// A short description of the workload, for the report.
     fn what(&self) -> String {
         let Self { clients, connections, value_bytes, .. } = self;
         let serializable = if self.serializable { "serializable " } else { "" };
@@ -153,8 +154,8 @@ impl Tally {
         Self { late: Duration::ZERO, operations: 0, latency_ns, errors: BTreeMap::new() }
     }
 
-    /// A request that outlasts the window does not count for the rate. Its latency does count, or
-    /// a pause at the end of a run would not show.
+    /// Records a successful request. If it ends after the window, it counts for the latency but not
+    /// for the rate, so that a stall at the end of a run still shows.
     fn note_answered(&mut self, request: Range<Instant>, (from, to): Window) {
         if request.start >= from {
             self.operations += u64::from(request.end <= to);
@@ -258,7 +259,7 @@ async fn targets(args: &LoadArgs) -> Result<Vec<Endpoint>, String> {
         }
     }
     if left.is_empty() {
-        return Err("no such member among the endpoints".to_owned());
+        return Err("no endpoint matches --target; check --endpoints".to_owned());
     }
     Ok(left)
 }
@@ -268,7 +269,7 @@ fn share(total: u32, threads: u32, thread: u32) -> u32 {
     total / threads + u32::from(thread < total % threads)
 }
 
-/// This thread's share: every `threads`-th client and connection.
+/// Runs this thread's share of the clients and connections, and returns their results.
 fn run_thread(
     args: &LoadArgs,
     thread: u32,
@@ -292,7 +293,8 @@ fn run_thread(
         for task in tasks {
             task.await.map_err(|stopped| stopped.to_string())?;
         }
-        // Includes lag after the window: it delays responses to requests sent within it.
+        // Count lag after the window too, because it delays responses to requests sent in the
+        // window.
         tally.lock().expect("no client panicked").late = lag.worst(&(window.0..Instant::now()));
         Ok::<(), String>(())
     })?;
@@ -335,7 +337,7 @@ async fn run_client(
     }
 }
 
-/// One client's requests, cut from two prepared frames.
+/// Generates one client's requests from two pre-encoded frames, a put and a get.
 struct Requests {
     put: Template,
     get: Template,

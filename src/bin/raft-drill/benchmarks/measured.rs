@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 /// Linux counts CPU time in hundredths of a second.
 const CPU_TICKS_PER_S: f64 = 100.0;
 
-/// Where the figures go, and which processes are measured.
+/// The benchmarks' common flags: which processes to measure, and how to print the results.
 #[derive(Args)]
 pub struct Measuring {
     /// Process ids of the members, to measure their CPU time and memory
@@ -32,14 +32,14 @@ pub struct Measuring {
     label: String,
 }
 
-/// What was measured, and each figure by its name with its unit.
+/// The result of one benchmark run.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Measured {
-    /// `--label`.
+    /// The name of the measured system, from `--label`.
     pub label: String,
-    /// What was done.
+    /// A description of the workload.
     pub what: String,
-    /// The figures.
+    /// The measured values by name. Each name includes the unit.
     pub figures: BTreeMap<String, f64>,
 }
 
@@ -59,7 +59,8 @@ impl Measuring {
         self.disk.as_deref().and_then(written_bytes).unwrap_or(f64::NAN)
     }
 
-    /// NaN without processes: an empty sum would be reported as a measured 0.
+    /// Sums a value over all members' processes. Returns NaN without `--pids`, because 0 would look
+    /// like a measurement.
     fn sum(&self, of: impl Fn(u32) -> f64) -> f64 {
         if self.pids.is_empty() { f64::NAN } else { self.pids.iter().copied().map(of).sum() }
     }
@@ -87,14 +88,15 @@ impl Measuring {
 /// CPU time of all threads of a process; 0 where there is no `/proc`.
 pub fn cpu_seconds(process: &str) -> f64 {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
-    // After the name, which may hold anything but ends with the last parenthesis, user and system
-    // time are the twelfth and thirteenth fields.
+    // User and system time are the 12th and 13th fields after the process name. The name may
+    // contain any character, so split at the last parenthesis.
     let fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace();
     let ticks: f64 = fields.skip(11).take(2).filter_map(|field| field.parse::<f64>().ok()).sum();
     ticks / CPU_TICKS_PER_S
 }
 
-/// Uses the device's counter, because that of a process counts the page cache that it dirtied.
+/// Total bytes written to the block device of `directory`. The per-process counter is unsuitable,
+/// because it counts dirtied page cache.
 fn written_bytes(directory: &Path) -> Option<f64> {
     const SECTOR_BYTES: f64 = 512.0;
     let device = directory.metadata().ok()?.dev() as rustix::fs::Dev;

@@ -32,7 +32,7 @@ pub fn run(args: &SummaryArgs) -> Result<(), String> {
     let name = args.file.display();
     let text = std::fs::read_to_string(&args.file).map_err(|error| format!("{name}: {error}"))?;
     let mut series: BTreeMap<String, [Vec<f64>; 2]> = BTreeMap::new();
-    // In order of first appearance.
+    // The keys of `series`, in order of first appearance.
     let mut names = Vec::new();
     for (index, line) in text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty()) {
         let run: Measured = serde_json::from_str(line)
@@ -55,19 +55,19 @@ pub fn run(args: &SummaryArgs) -> Result<(), String> {
     Ok(())
 }
 
-fn row(what: &str, theirs: &[f64], ours: &[f64]) -> Vec<String> {
+fn row(what: &str, base: &[f64], other: &[f64]) -> Vec<String> {
     let by_round: Vec<String> =
-        theirs.iter().zip(ours).map(|(theirs, ours)| cell(ours / theirs)).collect();
+        base.iter().zip(other).map(|(base, other)| cell(other / base)).collect();
     vec![
         what.to_owned(),
-        cell(median(theirs)),
-        cell(median(ours)),
-        cell(median(ours) / median(theirs)),
+        cell(median(base)),
+        cell(median(other)),
+        cell(median(other) / median(base)),
         by_round.join(" "),
     ]
 }
 
-/// At least three digits, or a dash for what was not measured.
+/// Formats a figure with at least three digits, or as a dash if it was not measured.
 fn cell(figure: f64) -> String {
     match figure.abs() {
         0.0..10.0 => format!("{figure:.2}"),

@@ -59,8 +59,8 @@ pub struct WatchArgs {
     measuring: Measuring,
 }
 
-/// The responses that the watches have received.
-struct Told {
+/// Statistics of the responses that the watches have received.
+struct Received {
     began: Instant,
     created: u64,
     events: u64,
@@ -68,7 +68,7 @@ struct Told {
     failed: Option<String>,
 }
 
-type Shared = (Rc<RefCell<Told>>, Arc<Notify>);
+type Shared = (Rc<RefCell<Received>>, Arc<Notify>);
 
 /// `raft-drill watch`.
 pub fn run(args: &WatchArgs) -> Result<(), String> {
@@ -81,8 +81,8 @@ async fn measure(args: &WatchArgs) -> Result<(), String> {
     let writer = runtime::connect(endpoint, 1).await?.remove(0);
     let latency_us = Histogram::new_with_max(60_000_000, 3).expect("valid bounds");
     let (began, failed) = (Instant::now(), None);
-    let told = Told { began, created: 0, events: 0, latency_us, failed };
-    let shared: Shared = (Rc::new(RefCell::new(told)), Arc::new(Notify::new()));
+    let received = Received { began, created: 0, events: 0, latency_us, failed };
+    let shared: Shared = (Rc::new(RefCell::new(received)), Arc::new(Notify::new()));
     let before_bytes = args.measuring.memory_bytes();
     let links = runtime::connect(endpoint, args.streams.min(10) as usize).await?;
     if args.watchers > 0 {
@@ -93,15 +93,18 @@ async fn measure(args: &WatchArgs) -> Result<(), String> {
             tokio::task::spawn_local(follow(link, creates, shared.clone()));
         }
     }
-    until(&shared, |told| told.created == args.watchers).await?;
+    until(&shared, |received| received.created == args.watchers).await?;
     let after_bytes = args.measuring.memory_bytes();
     write(args, &writer, &shared, Duration::from_secs(1)).await?;
     shared.0.borrow_mut().latency_us.reset();
-    let (events, cpu_s, began) = (shared.0.borrow().events, args.measuring.cpu_s(), Instant::now());
+    let events = shared.0.borrow().events;
+    let cpu_s = args.measuring.cpu_s();
+    let began = Instant::now();
     let puts = write(args, &writer, &shared, Duration::from_secs(args.duration_s)).await?;
-    let (seconds, cpu_s) = (began.elapsed().as_secs_f64(), args.measuring.cpu_s() - cpu_s);
-    let told = shared.0.borrow();
-    let events = (told.events - events) as f64;
+    let seconds = began.elapsed().as_secs_f64();
+    let cpu_s = args.measuring.cpu_s() - cpu_s;
+    let received = shared.0.borrow();
+    let events = (received.events - events) as f64;
     let memory = (after_bytes - before_bytes) / args.watchers as f64;
     let what = format!(
         "{} watches of {} keys on {} streams{}",
@@ -110,9 +113,9 @@ async fn measure(args: &WatchArgs) -> Result<(), String> {
         args.streams,
         if args.idle { ", others put" } else { "" }
     );
-    let us = |quantile: f64| match told.latency_us.len() {
+    let us = |quantile: f64| match received.latency_us.len() {
         0 => f64::NAN,
-        _ => told.latency_us.value_at_quantile(quantile) as f64,
+        _ => received.latency_us.value_at_quantile(quantile) as f64,
     };
     let seen = if events > 0.0 { events } else { f64::NAN };
     args.measuring.report(
@@ -150,7 +153,7 @@ async fn write(
             while began.elapsed() < duration {
                 let number = next.replace_with(|next| *next + 1);
                 let due = before + (number + 1_u64).saturating_sub(window) * per_put;
-                until(&shared, |told| told.events >= due).await?;
+                until(&shared, |received| received.events >= due).await?;
                 let mut value = vec![b'.'; value_bytes.max(8)];
                 let now_us = shared.0.borrow().began.elapsed().as_micros() as u64;
                 value[..8].copy_from_slice(&now_us.to_be_bytes());
@@ -167,33 +170,33 @@ async fn write(
         writer.await.map_err(|stopped| stopped.to_string())??;
     }
     let puts = *next.borrow();
-    until(shared, |told| told.events >= before + puts * per_put).await?;
+    until(shared, |received| received.events >= before + puts * per_put).await?;
     Ok(puts)
 }
 
 /// Waits until the received responses satisfy `reached`.
-async fn until(shared: &Shared, reached: impl Fn(&Told) -> bool) -> Result<(), String> {
+async fn until(shared: &Shared, reached: impl Fn(&Received) -> bool) -> Result<(), String> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let notified = shared.1.notified();
         {
-            let told = shared.0.borrow();
-            if let Some(failure) = &told.failed {
+            let received = shared.0.borrow();
+            if let Some(failure) = &received.failed {
                 return Err(failure.clone());
             }
-            if reached(&told) {
+            if reached(&received) {
                 return Ok(());
             }
         }
         let late = tokio::time::timeout_at(deadline.into(), notified).await;
         late.map_err(|_| {
-            let told = shared.0.borrow();
-            format!("only {} watches and {} events arrived", told.created, told.events)
+            let received = shared.0.borrow();
+            format!("only {} watches and {} events arrived", received.created, received.events)
         })?;
     }
 }
 
-/// One stream with a watch of each of these keys.
+/// Watches all `keys` on one stream. Records a failure when the stream ends.
 async fn follow(link: Arc<Link>, keys: Vec<u64>, shared: Shared) {
     let outcome = receive(&link, &keys, &shared).await;
     let why = outcome.err().unwrap_or_else(|| "a stream ended".to_owned());
@@ -210,27 +213,28 @@ async fn receive(link: &Link, keys: &[u64], shared: &Shared) -> Result<(), Strin
     }
     let opened = link.open_stream(grpc::WATCH, requests.freeze());
     let opened = tokio::time::timeout(CONNECT_DEADLINE, opened).await;
-    let mut stream = opened.map_err(|_| "no stream")?.map_err(|failure| failure.to_string())?;
+    let opened = opened.map_err(|_| "timed out opening a watch stream")?;
+    let mut stream = opened.map_err(|failure| failure.to_string())?;
     while let Some(message) = stream.next().await.map_err(|failure| failure.to_string())? {
-        take(message, &mut shared.0.borrow_mut())?;
+        record_response(message, &mut shared.0.borrow_mut())?;
         shared.1.notify_waiters();
     }
     Ok(())
 }
 
-fn take(message: Bytes, told: &mut Told) -> Result<(), String> {
+fn record_response(message: Bytes, received: &mut Received) -> Result<(), String> {
     let response = WatchResponse::decode(message).map_err(|error| error.to_string())?;
     if response.canceled {
         return Err(format!("a watch was cancelled: {}", response.cancel_reason));
     }
-    told.created += u64::from(response.created);
-    let now_us = told.began.elapsed().as_micros() as u64;
+    received.created += u64::from(response.created);
+    let now_us = received.began.elapsed().as_micros() as u64;
     for event in response.events {
         let value = event.kv.map(|kv| kv.value).unwrap_or_default();
         if value.len() >= 8 {
-            told.latency_us.saturating_record(now_us.saturating_sub((&value[..]).get_u64()));
+            received.latency_us.saturating_record(now_us.saturating_sub((&value[..]).get_u64()));
         }
-        told.events += 1;
+        received.events += 1;
     }
     Ok(())
 }

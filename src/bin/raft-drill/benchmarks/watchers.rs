@@ -1,4 +1,5 @@
-//! `watchers`: watches as a load, beside which `load` measures the latency of other clients.
+//! `watchers`: opens watches as background load, while `load` measures the latency of other
+//! clients.
 //!
 //! Events are not decoded, so that this takes little CPU time from the members.
 
