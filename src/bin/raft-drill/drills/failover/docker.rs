@@ -13,7 +13,7 @@ const PEER_NETWORK_SUFFIX: &str = "_peers";
 /// Where the image keeps a member's data.
 const DATA: &str = "/data";
 
-/// Running containers, each a member.
+/// A cluster whose members are running containers.
 #[derive(Clone)]
 pub struct Docker {
     containers: Vec<String>,
@@ -62,7 +62,7 @@ impl Docker {
 
     /// The network between the members.
     pub fn peer_network(&self) -> Result<&str, String> {
-        let missing = "no network of the containers ends in _peers: `drill --network` names it";
+        let missing = "no network of the containers ends in _peers: name it with `drill --network`";
         self.peer_network.as_deref().ok_or_else(|| missing.to_owned())
     }
 
@@ -154,7 +154,7 @@ impl Cluster for Docker {
     }
 
     fn log_tail(&self, member: usize) -> String {
-        // The nodes log to standard error, which `docker logs` keeps apart.
+        // Read both streams: members log to standard error, and `docker logs` preserves that.
         let container = &self.containers[member];
         match Command::new("docker").args(["logs", "--tail", "5", container]).output() {
             Ok(logs) => String::from_utf8_lossy(&[logs.stdout, logs.stderr].concat()).into_owned(),

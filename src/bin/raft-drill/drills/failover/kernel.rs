@@ -1,4 +1,4 @@
-//! Faults for which docker has no command: the Linux kernel causes them for a single container.
+//! Injects faults for which docker has no command into one container, with iptables and cgroups.
 //!
 //! This needs Linux, root, and the docker engine on the same host. If one of these is missing,
 //! `obstacle` returns the reason.
@@ -31,7 +31,8 @@ enum Version {
     Two,
 }
 
-/// At this rate one page of the log takes seconds, and later writes queue behind it.
+/// The write rate of a throttled disk. One page of the log takes seconds, and later writes queue
+/// behind it.
 const SLOW_BYTES_PER_S: u32 = 1024;
 
 impl Container {
@@ -124,7 +125,8 @@ fn disk_group(groups: &str) -> Option<(&str, Version)> {
         .or_else(|| second.map(|(_, path)| (*path, Version::Two)))
 }
 
-/// Limits are for whole disks, not for their partitions.
+/// Returns `major:minor` of the disk that holds this device, because cgroups cannot throttle a
+/// single partition.
 fn whole_disk(major: u32, minor: u32) -> Result<String, String> {
     let device = format!("{major}:{minor}");
     let entry = PathBuf::from(format!("/sys/dev/block/{device}"));

@@ -1,8 +1,8 @@
 //! `drill`: causes the same fault at the leader again and again, and measures each failover.
 //!
 //! Meanwhile the probe writes and reads at every member. A round ends when the member is healthy
-//! again, has caught up, and its return has caused no election. One transfer to a preferred leader
-//! is no disturbance.
+//! again and has caught up. Its return must cause no election, except for one leadership transfer
+//! to a preferred leader.
 
 pub mod docker;
 mod kernel;

@@ -7,10 +7,10 @@ use crate::shared::output;
 use crate::shared::verdict::{self, LAG_OF_AN_ELECTION_MS, RunError};
 use serde::Serialize;
 
-/// One fault, from its beginning until the member is back.
+/// The measurements of one round, from the injection of the fault until the member has recovered.
 #[derive(Clone, Debug, Serialize)]
 pub struct Round {
-    /// Counted from 1.
+    /// The round's number, counted from 1.
     pub number: u32,
     /// The leader that had the fault.
     pub leader: String,
@@ -26,7 +26,7 @@ pub struct Round {
     pub own_lag_ms: f64,
     /// Unacknowledged writes, including those to the faulty member.
     pub failed_writes: u64,
-    /// From the end of the fault until healthy and caught up.
+    /// The time from the end of the fault until the member was healthy and had caught up.
     pub back_ms: f64,
     /// The increase of the term caused by the fault.
     pub terms: u64,
@@ -36,7 +36,7 @@ pub struct Round {
     pub election_on_return: bool,
     /// The member is a preferred leader, and got leadership back after its return.
     pub handed_back: bool,
-    /// Responses with an older state than one that was returned before their request began.
+    /// Stale responses: those that missed a revision which was visible before their request began.
     pub stale: u64,
     /// Acknowledged writes of the round that a member lacks.
     pub lost: u64,
@@ -58,18 +58,18 @@ impl Round {
     /// Checks both gaps against `limits`, and that the return caused no election.
     fn outcomes(&self, limits: GapLimits) -> [Result<(), RunError>; 3] {
         let (number, lag_ms) = (self.number, self.own_lag_ms);
-        let held = |when: &str, gap_ms, max: Option<u64>| {
+        let check_gap = |when: &str, gap_ms, max: Option<u64>| {
             let when = format!("round {number}, {when}, ");
             max.map_or(Ok(()), |max_ms| verdict::gap(&when, gap_ms, lag_ms, max_ms))
         };
         [
-            self.calm_return(),
-            held("during the fault", self.gap_ms, limits.fault_ms),
-            held("on return", self.return_gap_ms, limits.return_ms),
+            self.check_no_election_on_return(),
+            check_gap("during the fault", self.gap_ms, limits.fault_ms),
+            check_gap("on return", self.return_gap_ms, limits.return_ms),
         ]
     }
 
-    fn calm_return(&self) -> Result<(), RunError> {
+    fn check_no_election_on_return(&self) -> Result<(), RunError> {
         if !self.election_on_return {
             return Ok(());
         }
@@ -96,7 +96,7 @@ impl Round {
             self.failed_writes.to_string(),
             self.terms.to_string(),
             format!("{:.0}", self.back_ms),
-            if self.handed_back { "hand-over".to_owned() } else { yes_no(self.election_on_return) },
+            if self.handed_back { "transfer".to_owned() } else { yes_no(self.election_on_return) },
             self.lost.to_string(),
             self.stale.to_string(),
         ]
@@ -106,11 +106,11 @@ impl Round {
 /// All rounds, and the read-back after them.
 #[derive(Clone, Debug, Serialize)]
 pub struct DrillReport {
-    /// The fault of the leaders.
+    /// The fault that each round injected into the leader.
     pub fault: Fault,
-    /// In order.
+    /// The rounds, in order.
     pub rounds: Vec<Round>,
-    /// Everything that was written, read back once more at the end.
+    /// The result of reading all writes back after the last round.
     pub read_back: Findings,
     /// Stale responses in all rounds.
     pub stale: Violations,
@@ -146,8 +146,8 @@ impl DrillReport {
         output::line(&format!("{} × {}", self.rounds.len(), self.fault.name()));
         say("without an acknowledged write during the fault", of(|round| round.gap_ms));
         say("without an acknowledged write on return", of(|round| round.return_gap_ms));
-        say("the same at one of the others, whole round", of(|round| round.survivors_gap_ms));
-        say("by which the probe itself was late", of(|round| round.own_lag_ms));
+        say("without a write at one surviving member", of(|round| round.survivors_gap_ms));
+        say("scheduling lag of the probe", of(|round| round.own_lag_ms));
         say("until healthy and caught up again", of(|round| round.back_ms));
         output::line(&format!("elections caused by a return: {}", self.elections_on_return()));
         probe::print_violations("stale answers", &self.stale);
@@ -158,33 +158,35 @@ impl DrillReport {
         self.rounds.iter().filter(|round| round.election_on_return).count()
     }
 
-    /// Success, or the most severe failure: first a consistency violation, then another failure of
-    /// the cluster, last one that this host may have caused.
+    /// Returns the most severe failure, if any. A consistency violation ranks first, then any other
+    /// failure of the cluster, then an inconclusive round.
     pub fn verdict(&self, limits: GapLimits) -> Result<(), RunError> {
-        let promises_kept =
+        let is_consistent =
             |round: &Round| round.lost + round.duplicated + round.phantom + round.stale == 0;
-        let kept = self.rounds.iter().all(promises_kept);
-        if !kept || !self.read_back.clean() || self.stale.count > 0 {
-            return Err(RunError::Failed("the cluster broke its promises".to_owned()));
+        let all_consistent = self.rounds.iter().all(is_consistent);
+        if !all_consistent || !self.read_back.clean() || self.stale.count > 0 {
+            return Err(RunError::Failed("the cluster violated consistency".to_owned()));
         }
-        let (mut failed, mut void) = (None, None);
+        let (mut failed, mut inconclusive) = (None, None);
         for outcome in self.rounds.iter().flat_map(|round| round.outcomes(limits)) {
             match outcome {
                 Ok(()) => {}
                 Err(failure @ RunError::Failed(_)) => failed = failed.or(Some(failure)),
-                Err(failure @ RunError::Inconclusive(_)) => void = void.or(Some(failure)),
+                Err(failure @ RunError::Inconclusive(_)) => {
+                    inconclusive = inconclusive.or(Some(failure))
+                }
             }
         }
-        failed.or(void).map_or(Ok(()), Err)
+        failed.or(inconclusive).map_or(Ok(()), Err)
     }
 }
 
 /// Maximum time without an acknowledged write; `None` means unlimited.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct GapLimits {
-    /// During the fault.
+    /// The limit during the fault.
     pub fault_ms: Option<u64>,
-    /// From the end of the fault to the end of the round.
+    /// The limit from the end of the fault to the end of the round.
     pub return_ms: Option<u64>,
 }
 
@@ -249,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn busy_host_voids_run_but_hides_no_violation() {
+    fn busy_host_makes_run_inconclusive_but_hides_no_violation() {
         let mut busy = report();
         busy.rounds[0].own_lag_ms = 120.0;
         busy.rounds[0].election_on_return = true;
@@ -259,7 +261,9 @@ mod tests {
         assert_eq!(busy.verdict(limits).map_err(|why| why.exit_code()), Err(1));
         let mut other = report();
         other.rounds.push(busy.rounds[0].clone());
-        (other.rounds[0].gap_ms, other.rounds[1].lost) = (900.0, 0);
-        assert_eq!(other.verdict(limits).map_err(|why| why.exit_code()), Err(1), "a calm round");
+        other.rounds[0].gap_ms = 900.0;
+        other.rounds[1].lost = 0;
+        let code = other.verdict(limits).map_err(|why| why.exit_code());
+        assert_eq!(code, Err(1), "a long gap in a round without lag fails the run");
     }
 }

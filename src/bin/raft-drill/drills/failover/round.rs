@@ -17,7 +17,7 @@ pub const RETURN_TIMEOUT: Duration = Duration::from_secs(90);
 /// A fault to inject, and how long to watch its effects.
 #[derive(Clone, Copy)]
 pub struct Injection {
-    /// The fault of the leader.
+    /// The fault to inject into the leader.
     pub fault: Fault,
     /// How long the fault lasts once another member leads.
     pub hold: Duration,
@@ -38,32 +38,33 @@ pub struct Trace {
 }
 
 impl Injection {
-    /// Runs one round. The fault is healed even if the round fails. `held` is called before
-    /// healing, to observe the fault.
+    /// Runs one round. The fault is healed even if the round fails. `before_heal` is called with
+    /// the faulty member while the fault still lasts.
     pub async fn run(
         self,
         cluster: &Arc<dyn Cluster>,
         probe: &Probe,
         number: u32,
-        held: impl AsyncFn(usize),
+        before_heal: impl AsyncFn(usize),
     ) -> Result<(Round, Trace), String> {
         let mut faulty = None;
         let outcome =
-            interruptible(self.undisturbed(cluster, probe, number, held, &mut faulty)).await;
+            interruptible(self.run_phases(cluster, probe, number, before_heal, &mut faulty)).await;
         if let (Err(_), Some(member)) = (&outcome, faulty) {
             output::progress(&format!("healing {}", cluster.name(member)));
-            let _the_first_failure_is_the_one_to_tell = heal(cluster, member, self.fault).await;
+            let _best_effort = heal(cluster, member, self.fault).await;
         }
         outcome
     }
 
-    /// `faulty` tells the caller which member to heal if this is interrupted.
-    async fn undisturbed(
+    /// Injects the fault, heals it, and measures the round. Sets `faulty` to the member that the
+    /// caller must heal if the round fails or is interrupted.
+    async fn run_phases(
         self,
         cluster: &Arc<dyn Cluster>,
         probe: &Probe,
         number: u32,
-        held: impl AsyncFn(usize),
+        before_heal: impl AsyncFn(usize),
         faulty: &mut Option<usize>,
     ) -> Result<(Round, Trace), String> {
         let links = probe.links();
@@ -87,7 +88,7 @@ impl Injection {
         let after = electing?;
         probe.all_writing(&survivors, ELECTION_WAIT_MAX).await?;
         tokio::time::sleep(self.hold).await;
-        held(member).await;
+        before_heal(member).await;
         let held = survey::until_steady(links, &survivors, ELECTION_WAIT_MAX).await?;
 
         let heal_at = Instant::now();
@@ -144,20 +145,20 @@ pub fn ms(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1e3
 }
 
-/// Injects the fault off the traffic's thread: `docker stop` may take seconds.
+/// Injects the fault on a blocking thread, because `docker stop` may take seconds.
 pub async fn inject(cluster: &Arc<dyn Cluster>, member: usize, fault: Fault) -> Result<(), String> {
     let cluster = cluster.clone();
-    beside(move || cluster.inject(member, fault)).await
+    run_blocking(move || cluster.inject(member, fault)).await
 }
 
-/// Heals the fault off the traffic's thread.
+/// Heals the fault on a blocking thread.
 pub async fn heal(cluster: &Arc<dyn Cluster>, member: usize, fault: Fault) -> Result<(), String> {
     let cluster = cluster.clone();
-    beside(move || cluster.heal(member, fault)).await
+    run_blocking(move || cluster.heal(member, fault)).await
 }
 
-/// Runs blocking work off the traffic's thread.
-pub async fn beside<T: Send + 'static>(
+/// Runs `work` on a blocking thread, so that it does not delay the probe's requests.
+pub async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
     tokio::task::spawn_blocking(work).await.map_err(|stopped| stopped.to_string())?

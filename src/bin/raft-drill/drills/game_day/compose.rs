@@ -72,7 +72,7 @@ impl Compose {
         &self.image
     }
 
-    /// The running containers that answer clients, by name.
+    /// The name and client endpoint of each running member, sorted by name.
     pub fn members(&self) -> Result<Vec<(String, Endpoint)>, String> {
         let project = format!("label=com.docker.compose.project={}", self.name);
         let names = docker(&["ps", "--filter", &project, "--format", "{{.Names}}"])?;
@@ -82,7 +82,7 @@ impl Compose {
         Ok(names.iter().filter_map(endpoint).collect())
     }
 
-    /// Why a machine cannot join temporarily: its directory may already contain data.
+    /// Why `spare` cannot be used, if so: its container exists already, or its volume holds data.
     pub fn obstacle(&self, spare: Spare) -> Option<String> {
         let name = spare.name;
         if docker(&["container", "inspect", name]).is_ok() {
@@ -115,8 +115,8 @@ impl Compose {
             .try_for_each(|volume| docker(&["volume", "rm", volume]).map(drop))
     }
 
-    /// Appends unused member ids to the project's `.env`, because the default ids of the compose
-    /// file are used up and the next machine must not join with one.
+    /// Appends unused member ids to the project's `.env`. The game day has used up the compose
+    /// file's default ids, and a member id must not be reused.
     pub fn remember_ids(&self, next: u64) -> Result<PathBuf, String> {
         let path = self.directory.join(".env");
         let lines: Vec<String> =
@@ -146,7 +146,8 @@ impl Compose {
     }
 }
 
-/// The files' paths may be absolute, and the directory on another host.
+/// Returns `directory` if it exists, else the current directory. The project's directory may be on
+/// another host, and absolute paths of compose files work without it.
 fn directory_or_here(directory: &Path) -> &Path {
     if directory.is_dir() { directory } else { Path::new(".") }
 }
@@ -176,7 +177,7 @@ fn client_endpoint(container: &str) -> Result<Endpoint, String> {
     reachable(published.lines().next().unwrap_or_default()).parse()
 }
 
-/// A port that is published on all addresses is reached on loopback.
+/// Replaces a wildcard host in a published address with loopback.
 fn reachable(published: &str) -> String {
     match published.rsplit_once(':') {
         Some(("0.0.0.0" | "[::]" | "::", port)) => format!("127.0.0.1:{port}"),

@@ -19,11 +19,11 @@ pub enum Health {
     Leads,
     /// `ready` is SERVING.
     Ready,
-    /// It answers that it cannot serve.
+    /// The member responds, but `ready` is not SERVING.
     Unready,
-    /// It does not answer.
+    /// The member does not respond.
     Silent,
-    /// It was removed, and is no longer polled.
+    /// The member was removed, and is no longer polled.
     Gone,
 }
 
@@ -90,7 +90,7 @@ impl Drop for HealthWatch {
 }
 
 fn lock(timeline: &Mutex<Timeline>) -> MutexGuard<'_, Timeline> {
-    timeline.lock().expect("nothing panics with it in hand")
+    timeline.lock().expect("the lock is not poisoned")
 }
 
 async fn watch(link: Link, member: usize, timeline: Arc<Mutex<Timeline>>) {
@@ -119,13 +119,14 @@ pub struct Timeline {
 impl Timeline {
     fn note(&mut self, change: Change) {
         let last = self.changes.iter().rev().find(|last| last.member == change.member);
-        let news = match last {
+        let is_change = match last {
             // A member's timeline begins with its first response.
             None => change.health != Health::Silent,
-            // `Gone` is final: a response may still have been in flight.
+            // Ignore a repeated state, and any response that was still in flight when the member
+            // was removed.
             Some(last) => ![change.health, Health::Gone].contains(&last.health),
         };
-        if news {
+        if is_change {
             self.changes.push(change);
         }
     }
@@ -145,9 +146,10 @@ impl Timeline {
         &self.changes
     }
 
-    /// The time since which all members report correctly: one leads, the others are ready, and the
-    /// `faulty` one reports the given state. Otherwise the error says which report is wrong.
-    pub fn truth(
+    /// Returns the time since which all members report the expected health: the `faulty` member
+    /// reports the given state, one member leads, and the rest are ready. The error names a wrong
+    /// report.
+    pub fn correct_since(
         &self,
         members: &[usize],
         faulty: Option<(usize, Health)>,
@@ -162,8 +164,8 @@ impl Timeline {
                 None => [Health::Leads, Health::Ready].contains(&last.health),
             };
             if !right {
-                let told = last.health.name();
-                return Err(format!("the health of {} was wrong: \"{told}\"", name(*member)));
+                let reported = last.health.name();
+                return Err(format!("the health of {} was wrong: \"{reported}\"", name(*member)));
             }
             leaders += usize::from(last.health == Health::Leads);
             since = since.max(Some(last.at));
@@ -177,7 +179,7 @@ impl Timeline {
 mod tests {
     use super::*;
 
-    fn told(changes: &[(u64, usize, Health)]) -> (Instant, Timeline) {
+    fn timeline_of(changes: &[(u64, usize, Health)]) -> (Instant, Timeline) {
         let start = Instant::now();
         let change = |(ms, member, health): &(u64, usize, Health)| Change {
             at: start + Duration::from_millis(*ms),
@@ -191,34 +193,40 @@ mod tests {
     #[test]
     fn health_changes_are_recorded_from_first_response() {
         use Health::{Gone, Leads, Ready, Silent};
-        let (_, timeline) =
-            told(&[(0, 0, Silent), (1, 0, Leads), (2, 1, Ready), (3, 0, Leads), (4, 1, Silent)]);
+        let (_, timeline) = timeline_of(&[
+            (0, 0, Silent),
+            (1, 0, Leads),
+            (2, 1, Ready),
+            (3, 0, Leads),
+            (4, 1, Silent),
+        ]);
         let noted = |timeline: &Timeline| -> Vec<_> {
-            timeline.changes().iter().map(|one| (one.member, one.health)).collect()
+            timeline.changes().iter().map(|change| (change.member, change.health)).collect()
         };
         assert_eq!(noted(&timeline), [(0, Leads), (1, Ready), (1, Silent)]);
-        let (_, timeline) = told(&[(0, 0, Ready), (1, 0, Gone), (2, 0, Ready)]);
+        let (_, timeline) = timeline_of(&[(0, 0, Ready), (1, 0, Gone), (2, 0, Ready)]);
         assert_eq!(noted(&timeline), [(0, Ready), (0, Gone)]);
     }
 
     #[test]
     fn health_converges_when_last_member_reports_correctly() {
         use Health::{Leads, Ready, Silent};
-        let truth = |changes: &[(u64, usize, Health)], faulty| {
-            let (start, timeline) = told(changes);
-            let since = timeline.truth(&[0, 1, 2], faulty, |member| format!("node{}", member + 1));
+        let correct_since = |changes: &[(u64, usize, Health)], faulty| {
+            let (start, timeline) = timeline_of(changes);
+            let since =
+                timeline.correct_since(&[0, 1, 2], faulty, |member| format!("node{}", member + 1));
             since.map(|at| (at - start).as_millis())
         };
         let whole = [(0, 0, Leads), (0, 1, Ready), (7, 2, Ready)];
-        assert_eq!(truth(&whole, None), Ok(7));
-        assert!(truth(&whole[..2], None).unwrap_err().contains("node3 never answered"));
+        assert_eq!(correct_since(&whole, None), Ok(7));
+        assert!(correct_since(&whole[..2], None).unwrap_err().contains("node3 never answered"));
         let killed = [&whole[..], &[(50, 0, Silent)]].concat();
         let faulty = Some((0, Silent));
-        assert!(truth(&killed, faulty).unwrap_err().contains("0 members said"));
+        assert!(correct_since(&killed, faulty).unwrap_err().contains("0 members said"));
         let led = [&killed[..], &[(80, 1, Leads)]].concat();
-        assert_eq!(truth(&led, faulty), Ok(80));
-        assert!(truth(&led, None).unwrap_err().contains("node1 was wrong: \"no answer\""));
+        assert_eq!(correct_since(&led, faulty), Ok(80));
+        assert!(correct_since(&led, None).unwrap_err().contains("node1 was wrong: \"no answer\""));
         let two = [&whole[..], &[(90, 2, Leads)]].concat();
-        assert!(truth(&two, None).unwrap_err().contains("2 members said"));
+        assert!(correct_since(&two, None).unwrap_err().contains("2 members said"));
     }
 }

@@ -4,10 +4,10 @@ use super::plot::{self, WIDE};
 use super::report::{Figures, GameDayReport, StepReport};
 use std::fmt::Write as _;
 
-/// The whole file.
+/// Renders the report as Markdown.
 pub fn render(report: &GameDayReport) -> String {
     let mut text = String::new();
-    write(report, &mut text).expect("a string takes whatever is written to it");
+    write(report, &mut text).expect("writing to a string cannot fail");
     text
 }
 
@@ -27,8 +27,8 @@ fn write(report: &GameDayReport, out: &mut String) -> std::fmt::Result {
     }
     writeln!(out, "\n{}\n", super::page::LANES)?;
     writeln!(out, "## Health transitions\n\n| at | member | health |\n|---|---|---|")?;
-    for one in &report.health {
-        writeln!(out, "| {:.2} s | {} | {} |", one.at_s, one.member, one.health.name())?;
+    for change in &report.health {
+        writeln!(out, "| {:.2} s | {} | {} |", change.at_s, change.member, change.health.name())?;
     }
     Ok(())
 }

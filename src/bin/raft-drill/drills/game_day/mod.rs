@@ -112,10 +112,10 @@ async fn run_all(
     runner.probe.stop().await;
     match runner.remember_ids() {
         None => {}
-        Some(Ok(said) | Err(said)) => output::progress(&said),
+        Some(Ok(message) | Err(message)) => output::progress(&message),
     }
     output::progress("reading everything back from every member");
-    // Also after a step from which the cluster did not recover: then the report matters most.
+    // Read back even if the cluster did not recover from a step: the report matters most then.
     let read_back = interruptible(runner.probe.read_all_back()).await;
     if let Err(why) = runner.probe.clean_up().await {
         output::progress(&format!("the drill's keys are still there: {why}"));
@@ -151,17 +151,17 @@ async fn run_steps(args: &GameDayArgs, runner: &mut Runner, began: Instant) -> V
         .collect();
     let mut reports = Vec::new();
     // The reason to skip all remaining steps.
-    let mut over: Option<String> = None;
+    let mut skip_reason: Option<String> = None;
     for (at, step) in chosen.iter().enumerate() {
         output::progress(&format!("{:2}/{} {}", at + 1, chosen.len(), step.name()));
-        let report = match &over {
+        let report = match &skip_reason {
             Some(why) => {
                 StepReport { step: *step, outcome: Outcome::Skipped(why.clone()), figures: None }
             }
             None => run_step(args, runner, *step, began).await,
         };
         if report.figures.is_none() && matches!(report.outcome, Outcome::Failed(_)) {
-            over = after_failure(runner, *step, &report).await;
+            skip_reason = after_failure(runner, *step, &report).await;
         }
         output::progress(&format!("      {}", describe(&report)));
         reports.push(report);
@@ -188,13 +188,14 @@ async fn run_step(
     StepReport { step, outcome, figures: None }
 }
 
-/// After a failed step: the reason to skip the remaining ones, or `None` if the cluster recovers.
+/// Tries to recover the cluster after a failed step. Returns the reason to skip the remaining
+/// steps, or `None` to continue.
 async fn after_failure(runner: &mut Runner, step: Step, report: &StepReport) -> Option<String> {
-    let lasting = runner.recover().await;
+    let recovered = runner.recover().await;
     if report.outcome == Outcome::Failed(INTERRUPTED.to_owned()) {
         return Some(INTERRUPTED.to_owned());
     }
-    lasting.err().map(|why| format!("the cluster did not recover from {}: {why}", step.name()))
+    recovered.err().map(|why| format!("the cluster did not recover from {}: {why}", step.name()))
 }
 
 /// A one-line summary of a step.
@@ -211,7 +212,7 @@ fn describe(report: &StepReport) -> String {
 /// This host's current time, to the second.
 fn now() -> String {
     let mut text = String::new();
-    let _a_string_takes_it = SystemTime.format_time(&mut Writer::new(&mut text));
+    let _infallible = SystemTime.format_time(&mut Writer::new(&mut text));
     let seconds = text.split('.').next().unwrap_or_default();
     format!("{} UTC", seconds.replace('T', " "))
 }

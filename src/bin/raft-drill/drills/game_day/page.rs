@@ -27,10 +27,10 @@ pub fn facts(report: &GameDayReport) -> String {
     )
 }
 
-/// The whole page.
+/// Renders the report as an HTML page.
 pub fn render(report: &GameDayReport) -> String {
     let mut text = String::new();
-    write(report, &mut text).expect("a string takes whatever is written to it");
+    write(report, &mut text).expect("writing to a string cannot fail");
     text
 }
 
@@ -66,9 +66,9 @@ fn write(report: &GameDayReport, out: &mut String) -> std::fmt::Result {
     }
     writeln!(out, "</ol>\n<h2>Health transitions</h2>\n<details><summary>All</summary>\n<table>")?;
     writeln!(out, "<tr><th>at</th><th>member</th><th>health</th></tr>")?;
-    for one in &report.health {
-        let (member, health) = (escaped(&one.member), one.health.name());
-        writeln!(out, "<tr><td>{:.2} s</td><td>{member}</td><td>{health}</td></tr>", one.at_s)?;
+    for change in &report.health {
+        let (member, health) = (escaped(&change.member), change.health.name());
+        writeln!(out, "<tr><td>{:.2} s</td><td>{member}</td><td>{health}</td></tr>", change.at_s)?;
     }
     writeln!(out, "</table>\n</details>\n</body>\n</html>")
 }
@@ -91,13 +91,13 @@ fn write_step(number: usize, step: &StepReport, out: &mut String) -> std::fmt::R
     }
     if let Some(figures) = &step.figures {
         let Figures { what, gap_ms, gap_max_ms, health_ms, lost, stale, .. } = figures;
-        let told = health_ms.map_or(String::new(), |ms| {
-            format!("After {ms:.0} ms every member told the truth of its health. ")
+        let health = health_ms.map_or(String::new(), |ms| {
+            format!("After {ms:.0} ms every member reported its health correctly. ")
         });
         write!(
             out,
             "<p>{}.</p><p class=\"faint\">{gap_ms:.0} ms without a write, at most {gap_max_ms} ms \
-             allowed. {told}{lost} lost writes, {stale} stale answers.</p>",
+             allowed. {health}{lost} lost writes, {stale} stale answers.</p>",
             escaped(what)
         )?;
     }

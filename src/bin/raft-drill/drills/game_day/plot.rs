@@ -68,7 +68,7 @@ struct Canvas(String);
 
 impl Canvas {
     fn add(&mut self, element: std::fmt::Arguments<'_>) {
-        self.0.write_fmt(element).expect("a string takes whatever is written to it");
+        self.0.write_fmt(element).expect("writing to a string cannot fail");
     }
 
     fn rect(&mut self, class: &str, [x, y, width, height]: [f64; 4]) {
@@ -89,7 +89,7 @@ impl Canvas {
     }
 }
 
-/// A bar for each step.
+/// Plots the longest write gap of each step as a bar.
 fn gaps(report: &GameDayReport, width: f64) -> Plot {
     const FIGURE: f64 = 62.0;
     let mut canvas = Canvas::default();
@@ -130,7 +130,8 @@ impl TimeAxis {
         LABELS + (self.width - LABELS) * (at_s / self.seconds).clamp(0.0, 1.0)
     }
 
-    /// A band for each step, with its name where that fits, else with its number.
+    /// Draws a background band for each step, labelled with its name if that fits, else with its
+    /// number.
     fn bands(&self, canvas: &mut Canvas, steps: &[StepReport], height: f64) {
         for (at, step) in steps.iter().enumerate() {
             let Some(Figures { from_s, to_s, .. }) = &step.figures else { continue };
@@ -156,15 +157,16 @@ impl TimeAxis {
     }
 }
 
-/// Two lines on a logarithmic scale, broken where no write was acknowledged.
+/// Plots the median and p99 write latency on a logarithmic scale. The lines break where no write
+/// was acknowledged.
 fn latency(report: &GameDayReport, width: f64) -> Plot {
     const HEIGHT: f64 = 170.0;
     let mut canvas = Canvas::default();
     let axis = TimeAxis { width, seconds: report.seconds };
     axis.bands(&mut canvas, &report.steps, HEIGHT);
     let shown = |of: fn(&Latency) -> f64| report.latency.iter().map(of);
-    let lowest = shown(|one| one.median_ms).fold(1.0, f64::min).max(0.01).log10().floor();
-    let highest = shown(|one| one.p99_ms).fold(10.0, f64::max) / 1.1;
+    let lowest = shown(|point| point.median_ms).fold(1.0, f64::min).max(0.01).log10().floor();
+    let highest = shown(|point| point.p99_ms).fold(10.0, f64::max) / 1.1;
     let highest = highest.log10().ceil();
     let y = |ms: f64| {
         let part = (ms.max(0.01).log10() - lowest) / (highest - lowest);
@@ -180,12 +182,13 @@ fn latency(report: &GameDayReport, width: f64) -> Plot {
     let parts: Vec<f64> =
         report.latency.windows(2).map(|pair| pair[1].at_s - pair[0].at_s).collect();
     let part = parts.iter().copied().fold(f64::INFINITY, f64::min);
-    for (class, of) in
-        [("p99", (|one| one.p99_ms) as fn(&Latency) -> f64), ("median", |one| one.median_ms)]
-    {
-        for run in report.latency.chunk_by(|one, next| next.at_s - one.at_s < 1.5 * part) {
+    for (class, of) in [
+        ("p99", (|point| point.p99_ms) as fn(&Latency) -> f64),
+        ("median", |point| point.median_ms),
+    ] {
+        for run in report.latency.chunk_by(|point, next| next.at_s - point.at_s < 1.5 * part) {
             let points: Vec<(f64, f64)> =
-                run.iter().map(|one| (axis.x(one.at_s), y(of(one)))).collect();
+                run.iter().map(|point| (axis.x(point.at_s), y(of(point)))).collect();
             canvas.line(class, &points);
         }
     }
@@ -199,23 +202,24 @@ fn latency(report: &GameDayReport, width: f64) -> Plot {
     }
 }
 
-/// A lane for each member. The healthier, the higher.
+/// Plots each member's health over time in its own row. A healthier state has a taller bar.
 fn health(report: &GameDayReport, width: f64) -> Plot {
     const TOP: f64 = 22.0;
     let mut canvas = Canvas::default();
-    let members: BTreeSet<&str> = report.health.iter().map(|one| one.member.as_str()).collect();
+    let members: BTreeSet<&str> =
+        report.health.iter().map(|change| change.member.as_str()).collect();
     let height = TOP + members.len() as f64 * ROW;
     let axis = TimeAxis { width, seconds: report.seconds };
     axis.bands(&mut canvas, &report.steps, height);
-    for (lane, member) in members.iter().enumerate() {
-        let bottom = TOP + (lane + 1) as f64 * ROW - 4.0;
+    for (row, member) in members.iter().enumerate() {
+        let bottom = TOP + (row + 1) as f64 * ROW - 4.0;
         canvas.text("", "start", (0.0, bottom - 4.0), member);
-        let of = report.health.iter().filter(|one| one.member == *member);
+        let of = report.health.iter().filter(|change| change.member == *member);
         let changes: Vec<_> = of.collect();
         for (at, change) in changes.iter().enumerate() {
             let to_s = changes.get(at + 1).map_or(report.seconds, |next| next.at_s);
             let (from, to) = (axis.x(change.at_s), axis.x(to_s));
-            if let Some((class, part)) = look(change.health) {
+            if let Some((class, part)) = bar_style(change.health) {
                 let high = part * (ROW - 6.0);
                 canvas.rect(class, [from, bottom - high, (to - from).max(0.7), high]);
             }
@@ -236,7 +240,7 @@ fn legend(canvas: &mut Canvas, baseline: f64) {
     const SWATCH: f64 = 14.0;
     let mut x = 0.0;
     for health in [Health::Leads, Health::Ready, Health::Unready, Health::Silent] {
-        let Some((class, part)) = look(health) else { continue };
+        let Some((class, part)) = bar_style(health) else { continue };
         let high = part * SWATCH;
         canvas.rect(class, [x, baseline - high, SWATCH, high]);
         canvas.text("", "start", (x + SWATCH + 5.0, baseline), health.name());
@@ -244,8 +248,8 @@ fn legend(canvas: &mut Canvas, baseline: f64) {
     }
 }
 
-/// The colour of a state, and its height as a fraction of the lane.
-fn look(health: Health) -> Option<(&'static str, f64)> {
+/// The CSS class of a state, and the height of its bar as a fraction of the row.
+fn bar_style(health: Health) -> Option<(&'static str, f64)> {
     match health {
         Health::Leads => Some(("leads", 1.0)),
         Health::Ready => Some(("ready", 0.65)),

@@ -1,7 +1,7 @@
 //! The result of a game day: one entry for each step, and whether all passed.
 
 use super::health::Health;
-use super::runner::{Done, TRUTH_TIMEOUT};
+use super::runner::{Done, HEALTH_TIMEOUT};
 use super::step::Step;
 use crate::drills::failover::round::ms;
 use crate::drills::probe::{self, Ack, Findings, Violations};
@@ -27,12 +27,12 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// One word, and the reason where there is one.
+    /// The outcome's name and its reason, which is empty for `Passed`.
     pub fn parts(&self) -> (&'static str, &str) {
         match self {
             Self::Passed => ("passed", ""),
             Self::Failed(why) => ("failed", why),
-            Self::Inconclusive(why) => ("void", why),
+            Self::Inconclusive(why) => ("inconclusive", why),
             Self::Skipped(why) => ("skipped", why),
         }
     }
@@ -47,7 +47,7 @@ impl From<RunError> for Outcome {
     }
 }
 
-/// One step.
+/// The result of one step.
 #[derive(Clone, Debug, Serialize)]
 pub struct StepReport {
     /// The step that is reported.
@@ -67,7 +67,7 @@ pub struct Figures {
     pub what: String,
     /// The start, in seconds into the run.
     pub from_s: f64,
-    /// The end: all members had been serving again for a while.
+    /// The end, in seconds into the run. It includes the settle time after the recovery.
     pub to_s: f64,
     /// The longest time without an acknowledged write at any member.
     pub gap_ms: f64,
@@ -81,11 +81,11 @@ pub struct Figures {
     pub failed_writes: u64,
     /// Acknowledged writes that a member lacks.
     pub lost: u64,
-    /// Responses with an older state than one that was returned before their request began.
+    /// Stale responses: those that missed a revision which was visible before their request began.
     pub stale: u64,
 }
 
-/// The health of one member from a moment on.
+/// A change of one member's health.
 #[derive(Clone, Debug, Serialize)]
 pub struct Transition {
     /// Seconds into the run.
@@ -110,19 +110,19 @@ pub struct Latency {
 /// The report of a whole game day.
 #[derive(Clone, Debug, Serialize)]
 pub struct GameDayReport {
-    /// When it began, by this host's clock.
+    /// When the run began, by this host's clock.
     pub began: String,
     /// The compose project.
     pub project: String,
     /// The members' image.
     pub image: String,
-    /// How long it took.
+    /// The duration of the run.
     pub seconds: f64,
     /// The steps, in order.
     pub steps: Vec<StepReport>,
     /// Acknowledged writes.
     pub writes: u64,
-    /// Everything that was written, read back in the end from every member.
+    /// The result of reading all writes back from every member after the last step.
     pub read_back: Findings,
     /// Why the read-back failed, if it did.
     pub unread: Option<String>,
@@ -151,14 +151,15 @@ pub fn judge(step: Step, done: &Done, began: Instant, max_gap_ms: Option<u64>) -
         stale: impact.stale,
     };
     let outcome = if !impact.read_back.clean() || impact.stale > 0 {
-        Outcome::Failed("the cluster broke its promises".to_owned())
-    } else if let Err(lie) = &done.health {
-        // The health was wrong until the timeout. An election that a short lag causes ends sooner.
+        Outcome::Failed("the cluster violated consistency".to_owned())
+    } else if let Err(why) = &done.health {
+        // The health stayed wrong for the whole timeout. Only a long lag of this host can explain
+        // that, because an election caused by a short lag ends sooner.
         let lag_ms = figures.own_lag_ms;
-        if impact.own_lag < TRUTH_TIMEOUT / 2 {
-            Outcome::Failed(lie.clone())
+        if impact.own_lag < HEALTH_TIMEOUT / 2 {
+            Outcome::Failed(why.clone())
         } else {
-            Outcome::Inconclusive(format!("{lie}, and this tool itself was late by {lag_ms:.1} ms"))
+            Outcome::Inconclusive(format!("{why}, and this tool itself was late by {lag_ms:.1} ms"))
         }
     } else {
         let gap = verdict::gap("", figures.gap_ms, figures.own_lag_ms, gap_max_ms);
@@ -167,7 +168,7 @@ pub fn judge(step: Step, done: &Done, began: Instant, max_gap_ms: Option<u64>) -
     StepReport { step, outcome, figures: Some(figures) }
 }
 
-/// A time, or a dash.
+/// Formats the time until all health reports were correct, or a dash if it was not measured.
 pub fn health(after_ms: Option<f64>) -> String {
     after_ms.map_or_else(|| "-".to_owned(), |ms| format!("{ms:.0}"))
 }
@@ -178,7 +179,7 @@ pub fn latencies(acks: &[Ack], began: Instant, part: Duration) -> Vec<Latency> {
     let percentile = |sorted: &[Duration], percent: usize| {
         ms(sorted[(sorted.len() * percent / 100).min(sorted.len() - 1)])
     };
-    let parts = acks.chunk_by(|one, next| number(one) == number(next));
+    let parts = acks.chunk_by(|ack, next| number(ack) == number(next));
     let latency = |acks: &[Ack]| {
         let mut sorted: Vec<Duration> = acks.iter().map(|ack| ack.latency).collect();
         sorted.sort_unstable();
@@ -192,14 +193,15 @@ pub fn latencies(acks: &[Ack], began: Instant, part: Duration) -> Vec<Latency> {
 }
 
 impl GameDayReport {
-    /// Success, or the most severe failure: first a consistency violation, then a failed step, last
-    /// a failure that this host may have caused.
+    /// Returns the most severe failure, if any. A consistency violation ranks first, then a failed
+    /// step, then an inconclusive step.
     pub fn verdict(&self) -> Result<(), RunError> {
         if !self.read_back.clean() || self.stale.count > 0 {
-            return Err(RunError::Failed("the cluster broke its promises".to_owned()));
+            return Err(RunError::Failed("the cluster violated consistency".to_owned()));
         }
-        let unread = self.unread.as_ref().map(|why| RunError::Failed(why.clone()));
-        let (mut failed, mut void, mut passed) = (unread, None, 0);
+        let mut failed = self.unread.as_ref().map(|why| RunError::Failed(why.clone()));
+        let mut inconclusive = None;
+        let mut passed = 0;
         for StepReport { step, outcome, .. } in &self.steps {
             let name = step.name();
             match outcome {
@@ -208,13 +210,13 @@ impl GameDayReport {
                     failed.get_or_insert(RunError::Failed(format!("{name}: {why}")));
                 }
                 Outcome::Inconclusive(why) => {
-                    void.get_or_insert(RunError::Inconclusive(format!("{name}: {why}")));
+                    inconclusive.get_or_insert(RunError::Inconclusive(format!("{name}: {why}")));
                 }
                 Outcome::Skipped(_) => {}
             }
         }
-        let nothing = || RunError::Failed("no step could be made here".to_owned());
-        failed.or(void).or_else(|| (passed == 0).then(nothing)).map_or(Ok(()), Err)
+        let nothing = || RunError::Failed("all steps were skipped".to_owned());
+        failed.or(inconclusive).or_else(|| (passed == 0).then(nothing)).map_or(Ok(()), Err)
     }
 
     /// The verdict in a sentence.
@@ -227,11 +229,10 @@ impl GameDayReport {
             Some(why) => format!("Whether writes were lost is not known ({why})"),
         };
         let mut text = format!("{lost}. {} of {} steps passed", count("passed"), self.steps.len());
-        for other in ["failed", "void", "skipped"] {
+        for other in ["failed", "inconclusive", "skipped"] {
             let count = count(other);
             if count > 0 {
-                write!(text, ", {count} {other}")
-                    .expect("a string takes whatever is written to it");
+                write!(text, ", {count} {other}").expect("writing to a string cannot fail");
             }
         }
         text + "."

@@ -5,7 +5,7 @@ use super::health::{Health, HealthWatch};
 use super::step::{Action, Change, Step};
 use crate::drills::failover::docker::{Docker, docker, inspect};
 use crate::drills::failover::round::{
-    self, ELECTION_WAIT_MAX, INTERRUPTED, Injection, RETURN_TIMEOUT, Trace, beside,
+    self, ELECTION_WAIT_MAX, INTERRUPTED, Injection, RETURN_TIMEOUT, Trace, run_blocking,
 };
 use crate::drills::probe::{Impact, PaceArgs, Probe};
 use crate::shared::cluster::control::{Cluster, Fault};
@@ -22,9 +22,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const REQUEST_DEADLINE: Duration = Duration::from_secs(5);
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout for a change to show in every member's health, even on a busy machine.
-pub const TRUTH_TIMEOUT: Duration = Duration::from_secs(10);
+pub const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The peer port inside every container.
 const PEER_PORT: u16 = 5001;
 /// gRPC's code for a member that is removed already.
@@ -36,7 +36,7 @@ const NONE_JOINED: &str = "this step needs a machine that has joined";
 pub struct Runner {
     compose: Compose,
     docker: Docker,
-    /// The clients.
+    /// The probe that writes and reads at every member.
     pub probe: Probe,
     /// The health that the members report.
     pub health: HealthWatch,
@@ -58,12 +58,12 @@ struct Joined {
 pub struct Done {
     /// A one-sentence description.
     pub what: String,
-    /// When it began.
+    /// When the step began.
     pub from: Instant,
     /// The impact on clients.
     pub impact: Impact,
-    /// The time from the fault until all members reported their health correctly, or the wrong
-    /// report.
+    /// The time from the fault until all members reported their health correctly; `None` for a step
+    /// without a fault. The error describes a wrong report.
     pub health: Result<Option<Duration>, String>,
 }
 
@@ -102,9 +102,9 @@ impl Runner {
 
     /// Why `step` cannot run here, or `None` if it can.
     pub async fn obstacle(&self, step: Step) -> Result<Option<String>, String> {
-        let (docker, compose, none_joined) =
-            (self.docker.clone(), self.compose.clone(), self.joined.is_empty());
-        beside(move || {
+        let (docker, compose) = (self.docker.clone(), self.compose.clone());
+        let none_joined = self.joined.is_empty();
+        run_blocking(move || {
             Ok(match step.action() {
                 Action::Inject(fault) => docker.obstacle(0, fault),
                 Action::Change(Change::Restart) => None,
@@ -136,7 +136,7 @@ impl Runner {
         let what = self.uninterrupted(change).await?;
         let (health, impact) = round::interruptible(async {
             tokio::time::sleep(settle).await;
-            let health = self.truth(None).await.map(|_| None);
+            let health = self.await_correct_health(None).await.map(|_| None);
             Ok((health, self.probe.impact_since(&start).await?))
         })
         .await?;
@@ -145,16 +145,16 @@ impl Runner {
 
     async fn inject(&self, injection: Injection) -> Result<Done, String> {
         let fault = injection.fault;
-        let told = Cell::new(None);
-        let held = async |faulty| {
-            told.set(Some(self.truth(Some((faulty, health_while(fault)))).await));
+        let checked = Cell::new(None);
+        let before_heal = async |faulty| {
+            checked.set(Some(self.await_correct_health(Some((faulty, health_while(fault)))).await));
         };
-        let (_, trace) = injection.run(&self.cluster(), &self.probe, 1, held).await?;
+        let (_, trace) = injection.run(&self.cluster(), &self.probe, 1, before_heal).await?;
         let Trace { member, next_leader, injected_at, impact } = trace;
         let after = |at: Instant| Some(at.saturating_duration_since(injected_at));
-        let health = match told.take() {
-            Some(Ok(at)) => self.truth(None).await.map(|_| after(at)),
-            Some(Err(lie)) => Err(format!("during the fault, {lie}")),
+        let health = match checked.take() {
+            Some(Ok(at)) => self.await_correct_health(None).await.map(|_| after(at)),
+            Some(Err(why)) => Err(format!("during the fault, {why}")),
             None => Err("the fault ended before health was checked".to_owned()),
         };
         let (faulty, next) = (self.name(member), self.name(next_leader));
@@ -164,28 +164,32 @@ impl Runner {
 
     /// Waits until all members, including the `faulty` one, report their health correctly. Returns
     /// the time since which they do.
-    async fn truth(&self, faulty: Option<(usize, Health)>) -> Result<Instant, String> {
+    async fn await_correct_health(
+        &self,
+        faulty: Option<(usize, Health)>,
+    ) -> Result<Instant, String> {
         let members = self.probe.members();
         let begun = Instant::now();
         loop {
             let name = |member| self.name(member);
-            match self.health.timeline().truth(&members, faulty, name) {
-                Err(_) if begun.elapsed() < TRUTH_TIMEOUT => {
-                    tokio::time::sleep(ASK_AGAIN_AFTER).await;
+            match self.health.timeline().correct_since(&members, faulty, name) {
+                Err(_) if begun.elapsed() < HEALTH_TIMEOUT => {
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
-                told => return told,
+                checked => return checked,
             }
         }
     }
 
-    /// An interruption waits until the change is done: half of one would leave a machine behind.
+    /// Runs `change` to its end even after Ctrl-C, because a partial change would leave a machine
+    /// behind.
     async fn uninterrupted(&mut self, change: Change) -> Result<String, String> {
         let mut changing = pin!(self.change(change));
         tokio::select! {
             what = &mut changing => return what,
             _interrupted = tokio::signal::ctrl_c() => {}
         }
-        output::progress("interrupted: this change is finished first");
+        output::progress("interrupted: finishing the current change first");
         changing.await?;
         Err(INTERRUPTED.to_owned())
     }
@@ -200,7 +204,7 @@ impl Runner {
         }
     }
 
-    /// Restarts the leader last: otherwise its successor might be restarted while it leads.
+    /// Restarts the members one by one. The leader goes last, so that leadership changes only once.
     async fn restart(&self) -> Result<String, String> {
         let leader = self.steady().await?.leader;
         let mut order = self.probe.members();
@@ -246,7 +250,7 @@ impl Runner {
         self.last_id = Some(id);
         self.joined.push(Joined { spare, id, member: None });
         let compose = self.compose.clone();
-        let endpoint = beside(move || compose.start(spare, id, replaces)).await?;
+        let endpoint = run_blocking(move || compose.start(spare, id, replaces)).await?;
         self.docker = self.docker.and(spare.name, endpoint.clone());
         self.health.add(&endpoint);
         let joined = Joined { spare, id, member: Some(self.probe.add(&endpoint)) };
@@ -266,7 +270,10 @@ impl Runner {
         let begun = Instant::now();
         loop {
             let listed = self.members().await.ok().and_then(|members| {
-                members.iter().find(|member| member.peer_ur_ls.contains(&url)).map(|one| one.id)
+                members
+                    .iter()
+                    .find(|member| member.peer_ur_ls.contains(&url))
+                    .map(|member| member.id)
             });
             if let Some(id) = listed {
                 return Ok(id);
@@ -277,19 +284,19 @@ impl Runner {
             if let Err(why) = added
                 && begun.elapsed() > ELECTION_WAIT_MAX
             {
-                return Err(format!("{} is not added: {why}", spare.name));
+                return Err(format!("could not add {}: {why}", spare.name));
             }
-            tokio::time::sleep(ASK_AGAIN_AFTER).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// The machine that joined starts again under its id, with an empty disk.
+    /// Restarts the last joined machine with the same id and an empty disk.
     async fn lose_disk(&self) -> Result<String, String> {
         let Some(lost) = self.joined.last().copied() else {
             return Err(NONE_JOINED.to_owned());
         };
         let (name, compose) = (lost.spare.name, self.compose.clone());
-        beside(move || {
+        run_blocking(move || {
             docker(&["kill", name])?;
             compose.discard(lost.spare)?;
             compose.start(lost.spare, lost.id, None)
@@ -307,7 +314,7 @@ impl Runner {
         };
         let name = lost.spare.name;
         let compose = self.compose.clone();
-        beside(move || {
+        run_blocking(move || {
             docker(&["kill", name])?;
             compose.discard(lost.spare)
         })
@@ -328,7 +335,8 @@ impl Runner {
         self.remove(joined).await?;
         let begun = Instant::now();
         loop {
-            let state = beside(move || inspect(name, "{{.State.Status}} {{.State.ExitCode}}"));
+            let state =
+                run_blocking(move || inspect(name, "{{.State.Status}} {{.State.ExitCode}}"));
             let state = state.await?;
             if state == "exited 0" {
                 break;
@@ -336,10 +344,10 @@ impl Runner {
             if begun.elapsed() > RETURN_TIMEOUT {
                 return Err(format!("{name} was removed, but has not exited: it is {state}"));
             }
-            tokio::time::sleep(ASK_AGAIN_AFTER).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         let compose = self.compose.clone();
-        beside(move || compose.discard(joined.spare)).await?;
+        run_blocking(move || compose.discard(joined.spare)).await?;
         Ok(format!("{name} was removed, and ended by itself"))
     }
 
@@ -353,9 +361,9 @@ impl Runner {
             match removed {
                 Ok(_) | Err(CallError::Status { code: NOT_FOUND, .. }) => break,
                 Err(why) if begun.elapsed() > ELECTION_WAIT_MAX => {
-                    return Err(format!("{} is not removed: {why}", joined.spare.name));
+                    return Err(format!("could not remove {}: {why}", joined.spare.name));
                 }
-                Err(_) => tokio::time::sleep(ASK_AGAIN_AFTER).await,
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
         self.gone(joined).await
@@ -368,19 +376,19 @@ impl Runner {
             self.health.retire(member);
             self.probe.retire(member).await;
         }
-        self.until(&format!("{} to be no member", joined.spare.name), |members| {
+        self.until(&format!("{} to leave the member list", joined.spare.name), |members| {
             members.iter().all(|member| member.id != joined.id)
         })
         .await
     }
 
-    async fn until(&self, what: &str, is_so: impl Fn(&[Member]) -> bool) -> Result<(), String> {
+    async fn until(&self, what: &str, condition: impl Fn(&[Member]) -> bool) -> Result<(), String> {
         let begun = Instant::now();
-        while !self.members().await.is_ok_and(|members| is_so(&members)) {
+        while !self.members().await.is_ok_and(|members| condition(&members)) {
             if begun.elapsed() > RETURN_TIMEOUT {
                 return Err(format!("waited {} s for {what}", RETURN_TIMEOUT.as_secs()));
             }
-            tokio::time::sleep(ASK_AGAIN_AFTER).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -393,7 +401,8 @@ impl Runner {
         Ok(list.members)
     }
 
-    /// After a step that failed: starts what is down, and waits until all serve again.
+    /// Recovers from a failed step: removes the joined machines, starts stopped members, and waits
+    /// until all serve again.
     pub async fn recover(&mut self) -> Result<(), String> {
         self.remove_joined().await;
         for member in self.probe.members() {
@@ -408,9 +417,9 @@ impl Runner {
     /// Removes the machines that joined and are still there.
     pub async fn remove_joined(&mut self) {
         for joined in self.joined.clone() {
-            let _the_first_failure_is_the_one_to_tell = self.remove(joined).await;
+            let _best_effort = self.remove(joined).await;
             let compose = self.compose.clone();
-            let _it_may_be_gone = beside(move || compose.discard(joined.spare)).await;
+            let _it_may_be_gone = run_blocking(move || compose.discard(joined.spare)).await;
         }
     }
 
@@ -436,7 +445,7 @@ fn in_words(fault: Fault) -> &'static str {
         Fault::Kill => "was killed",
         Fault::Freeze => "was frozen",
         Fault::Partition => "was cut off from the others",
-        Fault::OneWay => "heard none of the others any more",
+        Fault::OneWay => "stopped receiving from the other members",
         Fault::SlowDisk => "needed seconds for a write to its disk",
     }
 }

@@ -5,7 +5,7 @@ use crate::shared::cluster::control::Fault;
 use clap::ValueEnum;
 use serde::Serialize;
 
-/// What is done to the cluster. A fault is one of the leader.
+/// One step of a game day. Faults are always injected into the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Step {
@@ -60,13 +60,15 @@ pub enum Change {
     Shrink,
 }
 
-/// Maximum write gaps on a quiet machine, named by what ends them. A
-/// hand-over takes a fraction of this limit, but a starting container takes CPU time from the
-/// members.
-const HANDED_OVER_MS: u64 = 150;
+/// Maximum write gap of a leadership transfer on a quiet machine. The transfer takes a fraction of
+/// this limit, but a starting container takes CPU time from the members.
+const LEADERSHIP_TRANSFER_MS: u64 = 150;
+/// Maximum write gap if the followers detect the failure by a broken connection.
 const CONNECTION_BROKEN_MS: u64 = 250;
+/// Maximum write gap if the failure is detected by a timeout.
 const TIMED_OUT_MS: u64 = 600;
-/// A leader that can still send keeps its followers until it steps down; then they time out.
+/// Maximum write gap if the leader can send but not receive. Its followers time out only after it
+/// has stepped down.
 const STEPPED_DOWN_MS: u64 = 1200;
 
 impl Step {
@@ -108,9 +110,9 @@ impl Step {
     pub fn gap_max_ms(self) -> u64 {
         match self {
             Self::Stop | Self::Restart | Self::Grow | Self::LoseDisk | Self::Shrink => {
-                HANDED_OVER_MS
+                LEADERSHIP_TRANSFER_MS
             }
-            // The dead machine may have led.
+            // `Replace` also kills a machine, which may be the leader.
             Self::Kill | Self::Replace => CONNECTION_BROKEN_MS,
             Self::Freeze | Self::Partition | Self::SlowDisk => TIMED_OUT_MS,
             Self::OneWay => STEPPED_DOWN_MS,

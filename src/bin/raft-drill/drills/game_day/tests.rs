@@ -1,4 +1,4 @@
-//! When a step and a whole game day pass, and what the reports must not contain.
+//! Tests of the verdicts on a step and on a whole game day, and of the rendered reports.
 
 use super::report::{GameDayReport, Outcome, StepReport, judge, latencies};
 use super::runner::Done;
@@ -7,7 +7,7 @@ use super::{markdown, page, plot};
 use crate::drills::probe::{Ack, Findings, Gap, Impact, Violations, WriteId};
 use std::time::{Duration, Instant};
 
-/// A member was killed at the start, and 40 ms later its health said so.
+/// A passing step: a member was killed at `start`, and all health reports were correct 40 ms later.
 fn killed(start: Instant) -> Done {
     let impact = Impact {
         until: start + Duration::from_millis(500),
@@ -54,8 +54,8 @@ fn step_fails_on_lost_write_stale_read_wrong_health_or_long_gap() {
     let health_ms = sound.figures.and_then(|figures| figures.health_ms);
     assert!(health_ms.is_some_and(|ms| (ms - 40.0).abs() < 0.1), "{health_ms:?}");
     let flaws: [Flaw; 4] = [
-        (|done| done.impact.read_back.lost.add("gone".to_owned()), "broke its promises"),
-        (|done| done.impact.stale = 1, "broke its promises"),
+        (|done| done.impact.read_back.lost.add("gone".to_owned()), "violated consistency"),
+        (|done| done.impact.stale = 1, "violated consistency"),
         (|done| done.health = Err("node1 was wrong".to_owned()), "node1 was wrong"),
         (|done| done.impact.gap.length *= 3, "no write was acknowledged for 270.0 ms"),
     ];
@@ -70,11 +70,11 @@ fn step_fails_on_lost_write_stale_read_wrong_health_or_long_gap() {
         });
         judged.outcome.parts().0
     };
-    assert_eq!([200, 6000].map(wrong_health_with_lag), ["failed", "void"]);
+    assert_eq!([200, 6000].map(wrong_health_with_lag), ["failed", "inconclusive"]);
 }
 
 #[test]
-fn game_day_needs_passed_steps_and_no_failed_one() {
+fn game_day_passes_only_if_a_step_passed_and_none_failed() {
     let step = |outcome| StepReport { step: Step::Grow, outcome, figures: None };
     let why = || "why".to_owned();
     let code = |steps| report(steps).verdict().map_err(|failure| failure.exit_code());
@@ -108,7 +108,7 @@ fn report_page_is_self_contained_and_escapes_text() {
 }
 
 #[test]
-fn latencies_are_computed_per_part() {
+fn latencies_are_computed_per_interval() {
     let start = Instant::now();
     let ack = |at_ms, latency_ms| Ack {
         at: start + Duration::from_millis(at_ms),
@@ -120,7 +120,7 @@ fn latencies_are_computed_per_part() {
     let found = latencies(&acks, start, Duration::from_millis(100));
     let found: Vec<_> = found
         .iter()
-        .map(|one| [one.at_s * 1e3, one.median_ms, one.p99_ms].map(f64::round))
+        .map(|point| [point.at_s * 1e3, point.median_ms, point.p99_ms].map(f64::round))
         .collect();
     assert_eq!(found, [[50.0, 2.0, 3.0], [350.0, 7.0, 7.0]]);
 }

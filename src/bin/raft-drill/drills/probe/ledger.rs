@@ -6,10 +6,10 @@
 //! once, with that value. Each read requests the key of the acknowledged write with the highest
 //! revision, so even a slightly stale state is detected.
 //!
-//! Every response contains its revision, and revisions give one order of all requests. A history is
-//! linearizable if each response is correct at its place in that order, which keys and values show,
-//! and if the order agrees with real time: a request that begins after a response has a later
-//! place. So the check is complete, and cheap.
+//! Every response contains its revision, so revisions order all requests. A history is linearizable
+//! if two conditions hold. First, each response has the right keys and values for its revision.
+//! Second, the order agrees with real time: a request that begins after a response is ordered after
+//! it. The ledger checks both, which is complete and cheap.
 
 use bytes::Bytes;
 use raft_node::proto::mvccpb::KeyValue;
@@ -22,12 +22,12 @@ const VALUE_BYTES: usize = 128;
 /// Maximum number of examples kept per kind of violation; all violations are counted.
 const EXAMPLES_MAX: usize = 5;
 
-/// One write: the member that it was sent to, and its number there.
+/// Identifies a write by the member that it was sent to and a sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct WriteId {
     /// The member's index among the endpoints.
     pub member: usize,
-    /// Counted from 0 for each member.
+    /// The sequence number, counted from 0 for each member.
     pub number: u64,
 }
 
@@ -37,8 +37,9 @@ pub struct Begun {
     /// The write's id.
     pub id: WriteId,
     at: Instant,
-    /// The highest revision in any response before the write began. Its own must be higher.
-    shown: i64,
+    /// The highest revision in any response before the write began. The write's revision must be
+    /// higher.
+    highest_seen: i64,
 }
 
 /// A read in flight.
@@ -46,20 +47,21 @@ pub struct Begun {
 pub struct Expected {
     /// The newest acknowledged write when the read began. The read requests its key.
     pub newest: Ack,
-    /// The highest revision in any response before the read began. Its own must not be lower.
-    shown: i64,
+    /// The highest revision in any response before the read began. The read's revision must not be
+    /// lower.
+    highest_seen: i64,
 }
 
 /// An acknowledged write.
 #[derive(Clone, Copy, Debug)]
 pub struct Ack {
-    /// When the answer arrived.
+    /// When the response arrived.
     pub at: Instant,
-    /// How long it took.
+    /// The time from the request to the response.
     pub latency: Duration,
     /// The write's id.
     pub id: WriteId,
-    /// The revision that the answer named.
+    /// The revision in the response.
     pub revision: i64,
 }
 
@@ -103,7 +105,7 @@ impl Outcomes {
 /// A stretch of time without an acknowledged write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gap {
-    /// The last acknowledgement before it.
+    /// The time of the last acknowledgement before the gap.
     pub from: Instant,
     /// The duration.
     pub length: Duration,
@@ -136,13 +138,13 @@ pub struct Ledger {
     pub writes: Vec<Outcomes>,
     /// Linearizable reads, by member.
     pub reads: Vec<Outcomes>,
-    /// Responses with an older state than one that was returned before their request began.
+    /// Stale responses: those that missed a revision which was visible before their request began.
     pub stale: Violations,
     acks: Vec<Ack>,
     revisions: HashMap<WriteId, i64>,
     newest: Option<Ack>,
     /// The highest revision in any answer so far.
-    shown: i64,
+    highest_seen: i64,
 }
 
 impl Ledger {
@@ -156,7 +158,7 @@ impl Ledger {
             acks: Vec::new(),
             revisions: HashMap::new(),
             newest: None,
-            shown: 0,
+            highest_seen: 0,
         }
     }
 
@@ -176,14 +178,14 @@ impl Ledger {
     pub fn begin_write(&mut self, member: usize, at: Instant) -> Begun {
         let number = self.writes[member].sent;
         self.writes[member].sent += 1;
-        Begun { id: WriteId { member, number }, at, shown: self.shown }
+        Begun { id: WriteId { member, number }, at, highest_seen: self.highest_seen }
     }
 
     /// Records an acknowledgement: from now on the write must always be visible.
     pub fn acknowledged(&mut self, write: Begun, revision: i64, at: Instant) {
         let id = write.id;
         let ack = Ack { at, latency: at - write.at, id, revision };
-        assert!(self.acks.last().is_none_or(|last| last.at <= at), "one thread, one clock");
+        assert!(self.acks.last().is_none_or(|last| last.at <= at), "acks arrive in time order");
         self.writes[id.member].ok += 1;
         self.acks.push(ack);
         let known = self.revisions.insert(id, revision);
@@ -191,15 +193,15 @@ impl Ledger {
         if self.newest.is_none_or(|newest| newest.revision < revision) {
             self.newest = Some(ack);
         }
-        if revision <= write.shown {
+        if revision <= write.highest_seen {
             self.stale.add(format!(
                 "member {} made a write at revision {revision} that began after revision {} was \
                  shown",
                 id.member + 1,
-                write.shown
+                write.highest_seen
             ));
         }
-        self.shown = self.shown.max(revision);
+        self.highest_seen = self.highest_seen.max(revision);
     }
 
     /// Records a failure: the write may or may not have been applied.
@@ -211,7 +213,7 @@ impl Ledger {
     pub fn begin_read(&mut self, member: usize) -> Option<Expected> {
         let newest = self.newest?;
         self.reads[member].sent += 1;
-        Some(Expected { newest, shown: self.shown })
+        Some(Expected { newest, highest_seen: self.highest_seen })
     }
 
     /// Checks the response to a read against `expected`.
@@ -227,24 +229,24 @@ impl Ledger {
         let good = seen.is_some_and(|kv| {
             kv.value == value(&self.key(newest.id)) && kv.mod_revision == newest.revision
         });
-        if !good || at < expected.shown {
+        if !good || at < expected.highest_seen {
             self.stale.add(format!(
                 "member {} answered at revision {at}, {}, to a read that began after revision {} \
                  was shown",
                 member + 1,
                 if good { "complete" } else { "without the newest write" },
-                expected.shown
+                expected.highest_seen
             ));
         }
-        self.shown = self.shown.max(at);
+        self.highest_seen = self.highest_seen.max(at);
     }
 
-    /// Records a failed read, which constrains nothing.
+    /// Counts a failed read. It has no effect on the consistency checks.
     pub fn read_failed(&mut self, member: usize, why: String) {
         *self.reads[member].failed.entry(why).or_default() += 1;
     }
 
-    /// Numbers of the writes begun so far, by member.
+    /// How many writes have begun so far, by member.
     pub fn sent(&self) -> Vec<u64> {
         self.writes.iter().map(|writes| writes.sent).collect()
     }
@@ -254,8 +256,8 @@ impl Ledger {
         Bytes::from(format!("{}{}/{:010}", self.prefix, id.member, id.number))
     }
 
-    /// The longest time within `window` in which no member (or not this one) acknowledged a write.
-    /// The edges of the window count as acknowledgements.
+    /// The longest time within `window` without an acknowledged write: at `member` if given, else
+    /// at any member. The edges of the window count as acknowledgements.
     pub fn longest_gap(&self, window: &Range<Instant>, member: Option<usize>) -> Gap {
         let acks = self.acks(window).iter();
         let times = acks.filter(|ack| member.is_none_or(|member| ack.id.member == member));
@@ -286,34 +288,35 @@ impl Ledger {
     /// The key and revision of each acknowledged write among `numbers` of `writer`.
     ///
     /// Call this before the read-back begins, which need not see writes acknowledged later.
-    pub fn promised(&self, writer: usize, numbers: Range<u64>) -> BTreeMap<Bytes, i64> {
+    pub fn acked_writes(&self, writer: usize, numbers: Range<u64>) -> BTreeMap<Bytes, i64> {
         let ids = numbers.map(|number| WriteId { member: writer, number });
         ids.filter_map(|id| Some((self.key(id), *self.revisions.get(&id)?))).collect()
     }
 
-    /// Checks the keys `found` at `reader` against the `promised` writes.
+    /// Checks the keys `found` at the member `reader` against the acknowledged writes.
     pub fn judge(
         &self,
         reader: usize,
-        promised: BTreeMap<Bytes, i64>,
+        acked_writes: BTreeMap<Bytes, i64>,
         found: &[KeyValue],
         findings: &mut Findings,
     ) {
         let reader = reader + 1;
-        findings.checked += promised.len() as u64;
-        let mut absent = promised;
+        findings.checked += acked_writes.len() as u64;
+        let mut absent = acked_writes;
         for kv in found {
             let key = String::from_utf8_lossy(&kv.key);
-            let promised = absent.remove(&kv.key);
+            let acked_revision = absent.remove(&kv.key);
             if !self.was_sent(&key) {
                 findings.phantom.add(format!("member {reader} holds {key}, which no client wrote"));
             } else if kv.value != value(&kv.key) {
                 findings.lost.add(format!("member {reader} holds another value at {key}"));
-            } else if kv.version != 1 || promised.is_some_and(|promise| promise != kv.mod_revision)
+            } else if kv.version != 1
+                || acked_revision.is_some_and(|acked| acked != kv.mod_revision)
             {
                 findings.duplicated.add(format!(
                     "member {reader} has {key} at revision {}, version {}; \
-                     acknowledged: {promised:?}",
+                     acknowledged: {acked_revision:?}",
                     kv.mod_revision, kv.version
                 ));
             }
@@ -398,7 +401,7 @@ mod tests {
     fn read_back_accepts_intact_data() {
         let (ledger, _, found) = three_acks();
         let mut findings = Findings::default();
-        ledger.judge(1, ledger.promised(0, 0..3), &found, &mut findings);
+        ledger.judge(1, ledger.acked_writes(0, 0..3), &found, &mut findings);
         assert!(findings.clean());
         assert_eq!(findings.checked, 3);
     }
@@ -408,7 +411,7 @@ mod tests {
         let (ledger, _, found) = three_acks();
         let judged = |found: &[KeyValue]| {
             let mut findings = Findings::default();
-            ledger.judge(0, ledger.promised(0, 0..3), found, &mut findings);
+            ledger.judge(0, ledger.acked_writes(0, 0..3), found, &mut findings);
             findings
         };
         assert_eq!(judged(&found[..2]).lost.count, 1);
@@ -430,13 +433,13 @@ mod tests {
     #[test]
     fn write_acknowledged_during_the_read_back_may_be_missing_from_it() {
         let (mut ledger, start, found) = three_acks();
-        let promised = ledger.promised(0, 0..4);
+        let acked_writes = ledger.acked_writes(0, 0..4);
         let write = ledger.begin_write(0, start);
         ledger.acknowledged(write, 5, start + Duration::from_secs(1));
         let mut findings = Findings::default();
-        ledger.judge(0, promised, &found, &mut findings);
+        ledger.judge(0, acked_writes, &found, &mut findings);
         assert!(findings.clean());
-        ledger.judge(0, ledger.promised(0, 0..4), &found, &mut findings);
+        ledger.judge(0, ledger.acked_writes(0, 0..4), &found, &mut findings);
         assert_eq!(findings.lost.count, 1);
     }
 
@@ -446,9 +449,9 @@ mod tests {
         let id = ledger.begin_write(0, start).id;
         ledger.write_failed(id, "no answer".to_owned());
         let mut findings = Findings::default();
-        ledger.judge(0, ledger.promised(0, 0..4), &found, &mut findings);
+        ledger.judge(0, ledger.acked_writes(0, 0..4), &found, &mut findings);
         found.push(stored(&ledger, id, 5));
-        ledger.judge(0, ledger.promised(0, 0..4), &found, &mut findings);
+        ledger.judge(0, ledger.acked_writes(0, 0..4), &found, &mut findings);
         assert!(findings.clean());
     }
 
@@ -469,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn revisions_agree_with_time() {
+    fn revision_that_contradicts_real_time_order_is_stale() {
         let (mut ledger, start, found) = three_acks();
         let read = ledger.begin_read(0).unwrap();
         let [early, late] = [0, 1].map(|member| ledger.begin_write(member, start));
@@ -477,14 +480,14 @@ mod tests {
         ledger.read_answered(0, read, Some(&found[2]), 9);
         let at = start + Duration::from_secs(1);
         ledger.acknowledged(early, 8, at);
-        assert_eq!(ledger.stale.count, 0, "it began before");
+        assert_eq!(ledger.stale.count, 0, "the write began before revision 9 was seen");
         let read = ledger.begin_read(1).unwrap();
         let kv = stored(&ledger, early.id, 8);
         ledger.read_answered(1, read, Some(&kv), 8);
-        assert_eq!(ledger.stale.count, 1, "it holds the newest promise, and misses revision 9");
+        assert_eq!(ledger.stale.count, 1, "the read has the newest write, but misses revision 9");
         ledger.acknowledged(late, 10, at);
         let write = ledger.begin_write(0, at);
         ledger.acknowledged(write, 7, at);
-        assert_eq!(ledger.stale.count, 2, "a write after revision 10 has none below it");
+        assert_eq!(ledger.stale.count, 2, "a write begun after revision 10 got revision 7");
     }
 }

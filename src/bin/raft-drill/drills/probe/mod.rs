@@ -92,7 +92,8 @@ pub struct ProbeArgs {
 /// A running probe.
 pub struct Probe {
     shared: Arc<Shared>,
-    /// One per member, for the read-back, so that it does not queue behind the traffic.
+    /// A separate connection to each member, so that the read-back does not queue behind the
+    /// probe's traffic.
     links: Vec<Arc<Link>>,
     traffic: Vec<Traffic>,
     started: Instant,
@@ -100,7 +101,7 @@ pub struct Probe {
     args: PaceArgs,
 }
 
-/// The requests to one member.
+/// The tasks that send requests to one member.
 struct Traffic {
     stop: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<()>>,
@@ -127,9 +128,9 @@ pub struct Impact {
     pub own_lag: Duration,
     /// Unacknowledged writes.
     pub failed_writes: u64,
-    /// Stale answers.
+    /// The number of stale responses.
     pub stale: u64,
-    /// The writes begun since, read back from every member.
+    /// The result of reading back, from every member, the writes that began since the mark.
     pub read_back: Findings,
 }
 
@@ -269,8 +270,9 @@ impl Probe {
 
     /// Stops the traffic, and waits for outstanding responses.
     pub async fn stop(&mut self) {
+        // Signal all members' tasks before waiting for any, because each may take a while to drain.
         for traffic in &self.traffic {
-            traffic.stop.store(true, Ordering::Relaxed); // all at once: each may take a while
+            traffic.stop.store(true, Ordering::Relaxed);
         }
         for traffic in &mut self.traffic {
             traffic.end().await;
@@ -284,15 +286,16 @@ impl Probe {
         self.read_back(&all).await
     }
 
-    /// Reads back and checks the writes `numbers`, indexed by writer.
+    /// Reads writes back from every member, and checks them. `numbers[i]` selects among the writes
+    /// that were sent to member `i`.
     async fn read_back(&self, numbers: &[Range<u64>]) -> Result<Findings, String> {
         let mut findings = Findings::default();
         for reader in self.members() {
             let link = &self.links[reader];
             for (writer, numbers) in numbers.iter().enumerate() {
-                let promised = self.shared.ledger().promised(writer, numbers.clone());
+                let acked_writes = self.shared.ledger().acked_writes(writer, numbers.clone());
                 let found = self.read_range(link, writer, numbers).await?;
-                self.shared.ledger().judge(reader, promised, &found, &mut findings);
+                self.shared.ledger().judge(reader, acked_writes, &found, &mut findings);
             }
         }
         Ok(findings)
@@ -314,7 +317,7 @@ impl Probe {
                 limit: READ_BACK_PAGE,
                 ..Default::default()
             };
-            let page = patiently::<RangeResponse>(link, grpc::RANGE, &request).await?;
+            let page = call_with_retries::<RangeResponse>(link, grpc::RANGE, &request).await?;
             let last = page.kvs.last().map(|kv| kv.key.clone());
             found.extend(page.kvs);
             match last {
@@ -336,7 +339,8 @@ impl Probe {
         let range_end = Bytes::from(range_end);
         let member = *self.members().first().expect("a cluster has a member");
         let request = DeleteRangeRequest { key, range_end, prev_kv: false };
-        patiently::<DeleteRangeResponse>(&self.links[member], grpc::DELETE_RANGE, &request).await?;
+        call_with_retries::<DeleteRangeResponse>(&self.links[member], grpc::DELETE_RANGE, &request)
+            .await?;
         Ok(())
     }
 
@@ -371,7 +375,7 @@ impl Traffic {
     }
 }
 
-async fn patiently<A: prost::Message + Default>(
+async fn call_with_retries<A: prost::Message + Default>(
     link: &Link,
     path: &'static str,
     request: &impl prost::Message,
@@ -468,7 +472,7 @@ pub fn print_findings(findings: &Findings) {
 
 fn verdict(report: &ProbeReport, max_gap_ms: Option<u64>) -> Result<(), RunError> {
     if !report.read_back.clean() || report.stale.count > 0 {
-        return Err(RunError::Failed("the cluster broke its promises".to_owned()));
+        return Err(RunError::Failed("the cluster violated consistency".to_owned()));
     }
     max_gap_ms
         .map_or(Ok(()), |max_ms| verdict::gap("", report.longest_gap_ms, report.own_lag_ms, max_ms))

@@ -70,7 +70,8 @@ async fn lost_write_is_found() {
 #[tokio::test]
 async fn stale_read_is_found() {
     let seen = probed(Flaw::ReadsThePast).await;
-    // Not all hundred: a read that takes as long as five writes may validly return the old state.
+    // Expect only some of the 100 reads to be stale. A read that overlaps five writes may validly
+    // return the old state.
     assert!(seen.stale.count >= 10, "{:?}", seen.stale);
 }
 

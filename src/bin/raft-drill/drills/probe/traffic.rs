@@ -15,8 +15,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::time::MissedTickBehavior;
 
-/// With a 5 ms interval and a deadline of a second, a silent member has 200 requests in flight.
-const UNDER_WAY_MAX: usize = 256;
+/// Maximum writes, or reads, in flight to one member. At the default interval and deadline, an
+/// unresponsive member has 200 writes in flight.
+const IN_FLIGHT_MAX: usize = 256;
 const READ_DEADLINE: Duration = Duration::from_secs(10);
 /// A member that is silent for this long gets a new connection.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
@@ -24,9 +25,9 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// The intervals and the timeout of the requests.
 #[derive(Clone, Copy)]
 pub struct Pace {
-    /// Between two writes to the same member.
+    /// The time between two writes to the same member.
     pub write_interval: Duration,
-    /// Between two reads from the same member.
+    /// The time between two reads from the same member.
     pub read_interval: Duration,
     /// The timeout of a write.
     pub write_deadline: Duration,
@@ -45,7 +46,7 @@ impl Shared {
 
     /// Locks the ledger. Never hold the guard across an await.
     pub fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.0.lock().expect("no task panics with the ledger in hand")
+        self.0.lock().expect("the lock is not poisoned")
     }
 }
 
@@ -65,30 +66,30 @@ pub async fn write_loop(shared: Arc<Shared>, target: Target, pace: Pace) {
     let Target { member, link, stop } = target;
     let mut ticks = tokio::time::interval(pace.write_interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    let under_way = Arc::new(AtomicUsize::new(0));
+    let in_flight = Arc::new(AtomicUsize::new(0));
     let mut last_answers = 0;
     let mut silent_since = Instant::now();
     while !stop.load(Ordering::Relaxed) {
         ticks.tick().await;
         let answers = shared.ledger().writes[member].ok;
-        if answers != last_answers || under_way.load(Ordering::Relaxed) == 0 {
+        if answers != last_answers || in_flight.load(Ordering::Relaxed) == 0 {
             last_answers = answers;
             silent_since = Instant::now();
         } else if silent_since.elapsed() > SILENCE_MAX {
             link.give_up();
             silent_since = Instant::now();
         }
-        if under_way.load(Ordering::Relaxed) >= UNDER_WAY_MAX {
-            continue; // nothing was sent, so nothing failed
+        if in_flight.load(Ordering::Relaxed) >= IN_FLIGHT_MAX {
+            continue; // A skipped write does not count as a failure.
         }
-        under_way.fetch_add(1, Ordering::Relaxed);
-        let (shared, link, under_way) = (shared.clone(), link.clone(), under_way.clone());
+        in_flight.fetch_add(1, Ordering::Relaxed);
+        let (shared, link, in_flight) = (shared.clone(), link.clone(), in_flight.clone());
         tokio::spawn(async move {
             write(&shared, &link, member, pace.write_deadline).await;
-            under_way.fetch_sub(1, Ordering::Relaxed);
+            in_flight.fetch_sub(1, Ordering::Relaxed);
         });
     }
-    drained(&under_way).await;
+    drained(&in_flight).await;
 }
 
 /// Reads from one member until stopped, then waits for the reads in flight.
@@ -96,28 +97,28 @@ pub async fn read_loop(shared: Arc<Shared>, target: Target, pace: Pace) {
     let Target { member, link, stop } = target;
     let mut ticks = tokio::time::interval(pace.read_interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    let under_way = Arc::new(AtomicUsize::new(0));
+    let in_flight = Arc::new(AtomicUsize::new(0));
     while !stop.load(Ordering::Relaxed) {
         ticks.tick().await;
-        if under_way.load(Ordering::Relaxed) >= UNDER_WAY_MAX {
+        if in_flight.load(Ordering::Relaxed) >= IN_FLIGHT_MAX {
             continue;
         }
         let Some(expected) = shared.ledger().begin_read(member) else {
             continue;
         };
-        under_way.fetch_add(1, Ordering::Relaxed);
-        let (shared, link, under_way) = (shared.clone(), link.clone(), under_way.clone());
+        in_flight.fetch_add(1, Ordering::Relaxed);
+        let (shared, link, in_flight) = (shared.clone(), link.clone(), in_flight.clone());
         tokio::spawn(async move {
             read(&shared, &link, member, expected, pace.serializable).await;
-            under_way.fetch_sub(1, Ordering::Relaxed);
+            in_flight.fetch_sub(1, Ordering::Relaxed);
         });
     }
-    drained(&under_way).await;
+    drained(&in_flight).await;
 }
 
-async fn drained(under_way: &AtomicUsize) {
+async fn drained(in_flight: &AtomicUsize) {
     let give_up_at = Instant::now() + READ_DEADLINE;
-    while under_way.load(Ordering::Relaxed) > 0 && Instant::now() < give_up_at {
+    while in_flight.load(Ordering::Relaxed) > 0 && Instant::now() < give_up_at {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
