@@ -20,19 +20,19 @@ use tokio::net::{TcpListener, TcpStream};
 pub enum Flaw {
     /// No defect.
     None,
-    /// It acknowledges every tenth write and forgets it.
+    /// Acknowledges every tenth write without storing it.
     Forgets,
-    /// Its reads show the state of five writes ago.
+    /// Serves reads from the state of five writes ago.
     ReadsThePast,
-    /// It applies every tenth write twice.
+    /// Applies every tenth write twice.
     WritesTwice,
-    /// It refuses everything, as a member without a leader does.
+    /// Refuses every request with "no leader".
     Refuses,
-    /// It ends each connection at its third request.
+    /// Closes each connection at its third request.
     HangsUp,
-    /// It compacts its history only after it was asked for its hash once.
+    /// Compacts its history only after the first hash request.
     CompactsLate,
-    /// It never compacts its history.
+    /// Never compacts its history.
     KeepsHistory,
 }
 
@@ -47,7 +47,7 @@ struct Store {
     hashed: u32,
 }
 
-/// Serves until the test's runtime ends.
+/// Starts a fake member, and returns its endpoint. It serves until the test's runtime ends.
 pub async fn member(flaw: Flaw) -> Endpoint {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has free ports");
     let addr = listener.local_addr().expect("it is bound");
@@ -95,12 +95,12 @@ async fn answer(
     }
     let message = &frame[5..];
     let answer = {
-        let mut store = store.lock().expect("no test panics with the store in hand");
+        let mut store = store.lock().expect("the lock is not poisoned");
         match path.as_str() {
             grpc::PUT => store.put(PutRequest::decode(message).expect("a put"), flaw),
             grpc::RANGE => store.range(&RangeRequest::decode(message).expect("a range"), flaw),
             grpc::HASH_KV => store.hash(flaw),
-            other => panic!("the fake member knows no {other}"),
+            other => panic!("the fake member does not implement {other}"),
         }
     };
     trailers.insert("grpc-status", http::HeaderValue::from_static("0"));
@@ -156,7 +156,7 @@ impl Store {
         grpc::encode_frame(&RangeResponse {
             header: Some(header(revision)),
             more: visible.len() > limit,
-            count: 0, // not looked at here
+            count: 0, // The tests do not read the count.
             kvs: visible.into_iter().take(limit).collect(),
         })
     }

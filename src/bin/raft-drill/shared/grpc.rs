@@ -5,7 +5,7 @@
 //! map per call: the head of the request is cloned, and the body is one prepared frame. It also
 //! tests the protocol independently of tonic.
 //!
-//! Deliberately absent: compression.
+//! The client deliberately does not support compression.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use h2::client::SendRequest;
@@ -134,7 +134,8 @@ impl Link {
     pub fn open_with(endpoint: Endpoint, tls: Option<Dialling>) -> Self {
         let current = Arc::new(watch::Sender::new(None));
         let redial = Arc::new(Notify::new());
-        let task = tokio::spawn(keep_up(endpoint.clone(), tls, current.clone(), redial.clone()));
+        let task =
+            tokio::spawn(keep_connected(endpoint.clone(), tls, current.clone(), redial.clone()));
         Self { endpoint, current, redial, task, token: Mutex::new(None) }
     }
 
@@ -144,7 +145,7 @@ impl Link {
     }
 
     fn token(&self) -> MutexGuard<'_, Option<http::HeaderValue>> {
-        self.token.lock().expect("nothing panics with this lock")
+        self.token.lock().expect("the lock is not poisoned")
     }
 
     fn head(&self, path: &'static str) -> http::Request<()> {
@@ -174,13 +175,13 @@ impl Link {
         self.redial.notify_one();
     }
 
-    /// Sends one prepared frame and returns the frame that answers it, without its head.
+    /// Sends one encoded request frame, and returns the response message without the frame header.
     pub async fn call(&self, path: &'static str, frame: Bytes) -> Result<Bytes, CallError> {
         let sender = self.current.borrow().clone().ok_or(CallError::NotConnected)?;
         exchange(sender, self.head(path), frame).await
     }
 
-    /// As [`Link::call`], but no longer than `deadline`.
+    /// Like [`Link::call`], but times out after `deadline`.
     pub async fn call_within(
         &self,
         path: &'static str,
@@ -208,7 +209,7 @@ impl Link {
         Ok(Stream { requests, answers, buffer: BytesMut::new() })
     }
 
-    /// Encodes, calls and decodes.
+    /// Makes a unary call: encodes `request`, sends it, and decodes the response.
     pub async fn unary<A: Message + Default>(
         &self,
         path: &'static str,
@@ -268,7 +269,7 @@ pub fn encode_frame(message: &impl Message) -> Bytes {
     frame.freeze()
 }
 
-async fn keep_up(
+async fn keep_connected(
     endpoint: Endpoint,
     tls: Option<Dialling>,
     current: Arc<watch::Sender<Option<SendRequest<Bytes>>>>,
@@ -291,16 +292,16 @@ async fn keep_up(
 /// The TLS settings for all connections; plain text if unset.
 static TLS: OnceLock<Dialling> = OnceLock::new();
 
-/// From now on every member is reached over TLS.
+/// Enables TLS for all links that [`Link::open`] creates from now on.
 pub fn secure(tls: Dialling) {
-    assert!(TLS.set(tls).is_ok(), "said once, before anything is dialled");
+    assert!(TLS.set(tls).is_ok(), "TLS is configured only once");
 }
 
 /// Why the first TLS handshake failed. Calls see only that there is no connection.
 static HANDSHAKE_ERROR: OnceLock<String> = OnceLock::new();
 
-/// What to change if TLS may be the cause of `failure`. A member closes the connection of a client
-/// without TLS or without a certificate, which looks the same as a crash.
+/// Returns advice on the TLS flags if TLS may have caused `failure`. A member closes the connection
+/// of a client without TLS or without a certificate, which looks the same as a crash.
 pub fn tls_advice(failure: &str) -> Option<String> {
     if let Some(error) = HANDSHAKE_ERROR.get() {
         return Some(format!("a TLS handshake failed: {error}; check --cacert, --cert and --key"));
@@ -313,7 +314,7 @@ pub fn tls_advice(failure: &str) -> Option<String> {
     signs.iter().any(|sign| failure.contains(&sign.to_string())).then(|| advice.to_owned())
 }
 
-fn note_refusal(error: &std::io::Error) {
+fn record_handshake_error(error: &std::io::Error) {
     HANDSHAKE_ERROR.get_or_init(|| error.to_string());
 }
 
@@ -327,15 +328,15 @@ async fn dial(
     let stream = TcpStream::connect(endpoint.0.as_str()).await.ok()?;
     stream.set_nodelay(true).ok()?;
     match tls {
-        None => greet(stream).await,
+        None => http2_handshake(stream).await,
         Some(tls) => {
             let secured = tls.secure(endpoint.0.host(), None, stream).await;
-            greet(secured.inspect_err(note_refusal).ok()?).await
+            http2_handshake(secured.inspect_err(record_handshake_error).ok()?).await
         }
     }
 }
 
-async fn greet(
+async fn http2_handshake(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
 ) -> Option<(SendRequest<Bytes>, Connection)> {
     let (sender, connection) = h2::client::Builder::new()
@@ -397,7 +398,7 @@ fn unframe(mut frame: Bytes) -> Result<Bytes, CallError> {
     Ok(body)
 }
 
-/// Requests differ only in their path; cloning static names and values copies no text.
+/// Builds the HTTP request head for `path`. All names and values are static, so no text is copied.
 fn head(path: &'static str) -> http::Request<()> {
     let mut request = http::Request::new(());
     *request.method_mut() = http::Method::POST;
@@ -457,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_checked() {
+    fn truncated_or_empty_frame_is_rejected() {
         let frame = encode_frame(&"abc".to_owned());
         assert_eq!(unframe(frame.clone()).unwrap().len(), frame.len() - FRAME_HEAD_BYTES);
         assert!(unframe(frame.slice(..frame.len() - 1)).is_err());

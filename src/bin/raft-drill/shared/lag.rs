@@ -10,8 +10,8 @@ use tokio::task::JoinHandle;
 
 /// The sampling interval.
 const INTERVAL: Duration = Duration::from_millis(5);
-/// Smaller lags are within the precision of timers, whatever the machine does.
-const WORTH_NOTING: Duration = Duration::from_millis(3);
+/// Lags up to this length are not recorded, because they are within the precision of timers.
+const LAG_MIN: Duration = Duration::from_millis(3);
 
 /// When this process woke too late, and by how much.
 type Late = Vec<(Instant, Duration)>;
@@ -32,7 +32,7 @@ impl LagMeter {
 
     /// The worst lag that overlaps `window`.
     pub fn worst(&self, window: &Range<Instant>) -> Duration {
-        worst(&self.late.lock().expect("nothing panics with it in hand"), window)
+        worst(&self.late.lock().expect("the lock is not poisoned"), window)
     }
 }
 
@@ -48,8 +48,8 @@ async fn watch(late: Arc<Mutex<Late>>) {
         tokio::time::sleep_until(due.into()).await;
         let now = Instant::now();
         let by = now - due;
-        if by > WORTH_NOTING {
-            late.lock().expect("nothing panics with it in hand").push((now, by));
+        if by > LAG_MIN {
+            late.lock().expect("the lock is not poisoned").push((now, by));
         }
     }
 }
@@ -71,9 +71,9 @@ mod tests {
         let late = [(at(100), Duration::from_millis(50)), (at(300), Duration::from_millis(20))];
         let worst_ms = |from, to| worst(&late, &(at(from)..at(to))).as_millis();
         assert_eq!(worst_ms(0, 400), 50);
-        assert_eq!(worst_ms(90, 200), 50, "the end of it");
-        assert_eq!(worst_ms(0, 60), 50, "its beginning");
-        assert_eq!(worst_ms(100, 280), 0, "between the two");
+        assert_eq!(worst_ms(90, 200), 50, "the window overlaps the end of the lag");
+        assert_eq!(worst_ms(0, 60), 50, "the window overlaps the start of the lag");
+        assert_eq!(worst_ms(100, 280), 0, "the window lies between the two lags");
         assert_eq!(worst_ms(120, 400), 20);
     }
 
@@ -84,7 +84,7 @@ mod tests {
         tokio::task::yield_now().await;
         std::thread::sleep(Duration::from_millis(60));
         while meter.worst(&(start..Instant::now())) < Duration::from_millis(40) {
-            assert!(start.elapsed() < Duration::from_secs(30), "the lateness is not noted");
+            assert!(start.elapsed() < Duration::from_secs(30), "the lag was not recorded");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }

@@ -1,5 +1,5 @@
-//! Starts other programs: members, etcd and the compose tool. The integration tests share this
-//! file, so it names nothing else of the drill.
+//! Starts other programs: members, etcd and the compose tool. The integration tests include this
+//! file, so it must not import other modules of `raft-drill`.
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
@@ -84,8 +84,8 @@ pub fn etcd(
     command
 }
 
-/// Compose v2 if it is installed, else its predecessor. The result is cached, because the latter
-/// takes about as long to print its version as to start a container.
+/// Returns `docker compose` if it is installed, else `docker-compose`. The result is cached,
+/// because `docker-compose version` takes about as long as starting a container.
 pub fn compose_tool() -> Result<&'static [&'static str], String> {
     static TOOL: LazyLock<Option<&'static [&'static str]>> = LazyLock::new(|| {
         let tools: [&[&str]; 2] = [&["docker", "compose"], &["docker-compose"]];

@@ -10,20 +10,20 @@ use std::time::{Duration, Instant};
 
 static FIRST_ERROR: OnceLock<io::Error> = OnceLock::new();
 
-/// One line of the report.
+/// Prints one line of the report to standard output.
 pub fn line(text: &str) {
     if let Err(error) = writeln!(io::stdout().lock(), "{text}") {
         FIRST_ERROR.get_or_init(|| error);
     }
 }
 
-/// Whether the reader has got the whole report, or has left before its end.
+/// Fails if a write to standard output has failed. A closed pipe is not an error.
 pub fn delivered() -> Result<(), String> {
     let lost = FIRST_ERROR.get().filter(|error| error.kind() != io::ErrorKind::BrokenPipe);
     lost.map_or(Ok(()), |error| Err(format!("cannot write to standard output: {error}")))
 }
 
-/// One line of progress; never part of the report.
+/// Prints one line of progress to standard error.
 pub fn progress(text: &str) {
     let _closed_pipe_is_fine = writeln!(io::stderr().lock(), "{text}");
 }
@@ -39,7 +39,7 @@ pub struct Ticker {
 }
 
 impl Ticker {
-    /// The first line is due after one interval.
+    /// Creates a ticker whose first line is due after one interval.
     pub fn start() -> Self {
         let on_terminal = io::stderr().is_terminal();
         let interval = if on_terminal { ON_TERMINAL } else { ELSEWHERE };
@@ -51,7 +51,7 @@ impl Ticker {
         self.next
     }
 
-    /// Writes a line.
+    /// Prints a progress line, and schedules the next one.
     pub fn tick(&mut self, text: &str) {
         self.next += self.interval;
         progress(text);
@@ -65,7 +65,8 @@ pub fn table(head: &[&str], rows: &[Vec<String>]) {
     }
 }
 
-/// Columns padded to their widest cell; the first is left-aligned, the others right-aligned.
+/// Formats a table, with each column padded to its widest cell. The first column is left-aligned,
+/// the others right-aligned.
 pub fn table_lines(head: &[&str], rows: &[Vec<String>]) -> Vec<String> {
     let mut lines = Vec::new();
     let widths: Vec<usize> = head
@@ -86,7 +87,7 @@ pub fn table_lines(head: &[&str], rows: &[Vec<String>]) -> Vec<String> {
             } else {
                 write!(text, "  {cell:>width$}")
             };
-            written.expect("a string takes whatever is written to it");
+            written.expect("writing to a string cannot fail");
         }
         lines.push(text.trim_end().to_owned());
     }

@@ -1,4 +1,4 @@
-//! The runtime of a command, and its first connections.
+//! Creates a command's Tokio runtime and its connections to the members.
 
 use super::grpc::{Endpoint, Link};
 use std::sync::Arc;
@@ -7,13 +7,13 @@ use std::time::Duration;
 /// How long the first connection may take.
 pub const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
 
-/// A single-threaded runtime: it uses less CPU time, which the servers need.
+/// Creates a single-threaded runtime, which leaves more CPU time to the measured servers.
 pub fn runtime() -> tokio::runtime::Runtime {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("a runtime needs nothing but memory and a few descriptors")
 }
 
-/// A link to each endpoint, all connected.
+/// Opens `count` links, round-robin over `endpoints`, and waits until all are connected.
 pub async fn connect(endpoints: &[Endpoint], count: usize) -> Result<Vec<Arc<Link>>, String> {
     let links: Vec<Arc<Link>> = (0..count)
         .map(|index| Arc::new(Link::open(endpoints[index % endpoints.len()].clone())))

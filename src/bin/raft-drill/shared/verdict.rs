@@ -1,16 +1,16 @@
-//! The result of a run: passed, failed, or void.
+//! The result of a run: passed, failed, or inconclusive.
 //!
-//! A run is void if the host was so busy that it may itself have caused an interruption or an
-//! election: then the result says nothing about the cluster. A lost write or a stale read always
-//! fails the run, because no delay can explain it.
+//! A run is inconclusive if the host was so busy that it may itself have caused an interruption or
+//! an election. A lost write or a stale read always fails the run, because no delay can explain it.
 
 use std::fmt;
 
-/// The lag of this tool from which the host may have caused an election. It is less than the
-/// default election timeout, because the preceding heartbeats were late too.
+/// If this tool's scheduling lag reaches this value, the busy host may have caused an election. The
+/// value is below the default election timeout, because a busy host delays the preceding heartbeats
+/// too.
 pub const LAG_OF_AN_ELECTION_MS: f64 = 75.0;
 
-/// The exit code of a void run, `EX_TEMPFAIL` of sysexits: try again.
+/// The exit code of an inconclusive run: `EX_TEMPFAIL` of sysexits, which means "try again".
 pub const INCONCLUSIVE: u8 = 75;
 
 /// Why a run did not pass.
@@ -23,7 +23,7 @@ pub enum RunError {
 }
 
 impl RunError {
-    /// 1, or [`INCONCLUSIVE`].
+    /// The exit code: 1 for a failed run, else [`INCONCLUSIVE`].
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Failed(_) => 1,
@@ -42,12 +42,13 @@ impl fmt::Display for RunError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Failed(why) => write!(f, "failed: {why}"),
-            Self::Inconclusive(why) => write!(f, "void, this host was too busy: {why}"),
+            Self::Inconclusive(why) => write!(f, "inconclusive, this host was too busy: {why}"),
         }
     }
 }
 
-/// Checks a gap against its limit. The run is void if this tool's own lag can explain the excess.
+/// Checks a write gap against its limit. The run is inconclusive if this tool's own lag can explain
+/// the excess.
 pub fn gap(when: &str, gap_ms: f64, own_lag_ms: f64, max_ms: u64) -> Result<(), RunError> {
     let excess_ms = gap_ms - max_ms as f64;
     if excess_ms <= 0.0 {
@@ -57,8 +58,8 @@ pub fn gap(when: &str, gap_ms: f64, own_lag_ms: f64, max_ms: u64) -> Result<(), 
         "{when}no write was acknowledged for {gap_ms:.1} ms; at most {max_ms} ms are allowed"
     );
     if own_lag_ms >= excess_ms {
-        let own = format!("{why}, and this tool itself was late by {own_lag_ms:.1} ms");
-        return Err(RunError::Inconclusive(own));
+        let with_lag = format!("{why}, and this tool itself was late by {own_lag_ms:.1} ms");
+        return Err(RunError::Inconclusive(with_lag));
     }
     Err(RunError::Failed(why))
 }
@@ -68,11 +69,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lag_voids_only_gaps_that_it_explains() {
+    fn long_gap_is_inconclusive_only_if_lag_explains_the_excess() {
         assert_eq!(gap("", 40.0, 90.0, 50), Ok(()));
         let code = |gap_ms, lag_ms| gap("", gap_ms, lag_ms, 50).map_err(|why| why.exit_code());
         assert_eq!(code(90.0, 10.0), Err(1));
         assert_eq!(code(90.0, 40.0), Err(75));
-        assert_eq!(code(500.0, 40.0), Err(1), "the host was late, and the cluster much later");
+        assert_eq!(code(500.0, 40.0), Err(1), "the lag is too short to explain the gap");
     }
 }

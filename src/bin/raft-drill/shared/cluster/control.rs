@@ -4,8 +4,8 @@
 use crate::shared::grpc::Endpoint;
 use clap::ValueEnum;
 
-/// A fault of one member, named as in the lab. Reports in JSON have the aliases, which programs
-/// rely on.
+/// A fault of one member, named as in the lab. JSON reports use the aliases `pause` and
+/// `disconnect`, because programs rely on those names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fault {
@@ -34,7 +34,8 @@ impl Fault {
     }
 }
 
-/// Injects and heals faults. Calls block, so they run off the traffic's thread.
+/// Injects and heals faults. The methods block, so do not call them on the thread that sends
+/// requests.
 pub trait Cluster: Send + Sync {
     /// The client endpoints of the members.
     fn endpoints(&self) -> Vec<Endpoint>;

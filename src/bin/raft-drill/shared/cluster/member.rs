@@ -20,7 +20,7 @@ pub enum System {
 /// `member`'s arguments.
 #[derive(Args)]
 pub struct Member {
-    /// The program that --binary is
+    /// Which system --binary runs
     #[arg(long, value_enum, default_value_t = System::RaftNode)]
     pub system: System,
     /// The member's binary
@@ -41,7 +41,7 @@ pub struct Member {
     /// How many of the last --peer-ports are those of replicas, which join the others
     #[arg(long, default_value_t = 0, value_name = "N")]
     pub replicas: usize,
-    /// The port on which it listens for peers, if a proxy has its place in --peer-ports
+    /// Its real peer port, if --peer-ports lists a proxy instead
     #[arg(long, value_name = "PORT")]
     pub peer_listen_port: Option<u16>,
     /// The address under which clients reach it, if that is a proxy's
@@ -86,8 +86,8 @@ impl Member {
         }
     }
 
-    /// The call of `raft-drill member` for this member. Only the new process itself can tie its
-    /// life to its parent's.
+    /// Builds the `raft-drill member` command that starts this member. The extra step is needed
+    /// because only the child process itself can ask to be killed when its parent dies.
     pub fn launcher(&self) -> std::io::Result<Command> {
         let ports: Vec<String> = self.peer_ports.iter().map(u16::to_string).collect();
         let mut command = Command::new(std::env::current_exe()?);
@@ -144,7 +144,7 @@ impl Member {
                 let peer_urls: Vec<String> = peer_ports.iter().map(url).collect();
                 let mut command =
                     launch::etcd(binary, data_dir, &url(client_port), &peer_urls, *index);
-                // Of a repeated flag, etcd takes the last.
+                // Override the flags set above: etcd uses the last value of a repeated flag.
                 if self.peer_listen_port.is_some() {
                     command.args(["--listen-peer-urls", &url(&peer_port)]);
                 }
@@ -162,7 +162,8 @@ impl Member {
     /// `raft-drill member`. The member replaces this process, so the caller can signal it.
     pub fn exec(&self) -> Result<(), String> {
         if self.with_parent {
-            // Ctrl-C is then for the parent alone, and Linux gives each session a share of the CPU.
+            // Start a new session, so that Ctrl-C reaches only the parent. Linux also gives each
+            // session its own share of the CPU.
             rustix::process::setsid().ok();
         }
         #[cfg(target_os = "linux")]

@@ -17,7 +17,7 @@ impl Port {
         reserved.map_err(|why| format!("cannot listen on {address}: {why}"))
     }
 
-    /// Any `count` ports of loopback.
+    /// Reserves `count` free ports on loopback.
     pub fn free(count: usize) -> Result<Vec<Self>, String> {
         (0..count).map(|_| Self::reserve((Ipv4Addr::LOCALHOST, 0).into())).collect()
     }

@@ -16,14 +16,14 @@ use tempfile::TempDir;
 
 /// The time limit for a member's exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// The lines of a member's log that a failure shows.
+/// How many lines of a member's log are printed after a failure.
 const LOG_TAIL_LINES: usize = 5;
 
 pub fn member_name(index: usize) -> String {
     format!("node{}", index + 1)
 }
 
-/// The processes are ended, and their directory is removed, on drop.
+/// A cluster of local processes. Dropping it kills them and removes their directory.
 pub struct Processes {
     /// The command lines, which may be changed before the start.
     pub members: Vec<Member>,
@@ -36,7 +36,7 @@ pub struct Processes {
 /// A directory that only this user can read.
 pub fn temporary_directory() -> Result<TempDir, String> {
     let temporary = std::env::temp_dir();
-    // The image has no /tmp, but a volume for data.
+    // Fall back to the data volume, because the image has no /tmp.
     let volume = std::env::var_os("RAFT_DATA_DIR").filter(|_| !temporary.is_dir());
     (tempfile::Builder::new().prefix("raft-drill-").permissions(Permissions::from_mode(0o700)))
         .tempdir_in(volume.map_or(temporary, PathBuf::from))
@@ -64,12 +64,13 @@ impl Processes {
     }
 
     fn children(&self) -> MutexGuard<'_, Vec<Option<Process>>> {
-        self.children.lock().expect("no thread panics with this lock")
+        self.children.lock().expect("the lock is not poisoned")
     }
 
     pub fn spawn(&self, member: usize) -> Result<(), String> {
         let child = self.members[member].launcher().and_then(|mut command| {
-            // etcd refuses a variable beside the flag of the same name.
+            // Remove inherited `ETCD_*` variables: etcd refuses a setting that is given as both a
+            // variable and a flag.
             if self.members[member].with_parent {
                 let names = std::env::vars_os().map(|(name, _)| name);
                 for name in names.filter(|name| name.as_encoded_bytes().starts_with(b"ETCD_")) {
@@ -92,7 +93,7 @@ impl Processes {
         let Some(child) = &mut children[member] else {
             return Ok(());
         };
-        // After an exit, the id may belong to another process.
+        // Signal only a running child: after its exit, the pid may belong to another process.
         if matches!(child.try_wait(), Ok(None)) {
             child.signal(signal).map_err(|error| error.to_string())?;
         }
@@ -113,7 +114,7 @@ impl Processes {
             }
             drop(children);
             if begun.elapsed() > EXIT_TIMEOUT {
-                return Err(format!("{} does not end", self.name(member)));
+                return Err(format!("{} did not exit in time", self.name(member)));
             }
             std::thread::sleep(Duration::from_millis(5));
         }

@@ -9,12 +9,13 @@ use std::time::{Duration, Instant};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
-const ASK_DEADLINE: Duration = Duration::from_millis(500);
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(20);
+const REQUEST_DEADLINE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const HEALTH_CHECK: &str = "/grpc.health.v1.Health/Check";
 /// The gRPC code of a health check for an unknown service.
 const NOT_FOUND: i32 = 5;
-/// Only a preferred leader knows this service. It serves once the member expects no hand-over.
+/// A health service that exists only on a preferred leader. It is SERVING once the member expects
+/// no leadership transfer.
 const PREFERRED_LEADER: &str = "preferred-leader";
 
 /// The leader and term that the members agree on.
@@ -65,7 +66,7 @@ pub async fn until_steady(
         if begun.elapsed() > within {
             return Err(format!("no leader that all agree on within {} s", within.as_secs()));
         }
-        tokio::time::sleep(ASK_AGAIN_AFTER).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -84,23 +85,23 @@ pub async fn until_back(
         if goal.is_none() {
             goal = status(&links[leader]).await.map(|status| status.raft_index);
         }
-        let lacking = match goal {
-            Some(goal) => lacking(cluster, &links[member], member, goal).await?,
+        let reason = match goal {
+            Some(goal) => why_not_recovered(cluster, &links[member], member, goal).await?,
             None => Some("the leader does not answer"),
         };
-        let Some(lacking) = lacking else {
+        let Some(reason) = reason else {
             return Ok(());
         };
         if begun.elapsed() > within {
             let name = cluster.name(member);
-            return Err(format!("{name} is not back after {} s: {lacking}", within.as_secs()));
+            return Err(format!("{name} is not back after {} s: {reason}", within.as_secs()));
         }
-        tokio::time::sleep(ASK_AGAIN_AFTER).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Why the member has not recovered yet, if it has not.
-async fn lacking(
+async fn why_not_recovered(
     cluster: &Arc<dyn Cluster>,
     link: &Link,
     member: usize,
@@ -119,7 +120,7 @@ async fn lacking(
         return Ok(Some("its gRPC health is not SERVING"));
     }
     let read = RangeRequest { key: b"\0"[..].into(), ..Default::default() };
-    if link.unary::<RangeResponse>(grpc::RANGE, &read, ASK_DEADLINE).await.is_err() {
+    if link.unary::<RangeResponse>(grpc::RANGE, &read, REQUEST_DEADLINE).await.is_err() {
         return Ok(Some("it answers no linearizable read"));
     }
     let cluster = cluster.clone();
@@ -139,7 +140,8 @@ async fn serves(link: &Link) -> bool {
     false
 }
 
-/// Whether the member is a preferred leader. If so, this waits until it expects no hand-over.
+/// Returns whether the member is a preferred leader. If it is, first waits until it expects no
+/// leadership transfer.
 pub async fn await_preference(link: &Link, within: Duration) -> Result<bool, String> {
     let begun = Instant::now();
     loop {
@@ -149,14 +151,14 @@ pub async fn await_preference(link: &Link, within: Duration) -> Result<bool, Str
             Ok(false) | Err(_) if begun.elapsed() > within => {
                 return Err(format!("a member is not settled after {} s", within.as_secs()));
             }
-            Ok(false) | Err(_) => tokio::time::sleep(ASK_AGAIN_AFTER).await,
+            Ok(false) | Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }
 
 /// Whether the member's gRPC health reports `service` as SERVING.
 pub async fn is_serving(link: &Link, service: &str) -> Result<bool, CallError> {
-    is_serving_within(link, service, ASK_DEADLINE).await
+    is_serving_within(link, service, REQUEST_DEADLINE).await
 }
 
 /// As [`is_serving`], with another deadline.
@@ -170,7 +172,7 @@ pub async fn is_serving_within(
     Ok(answer.status() == ServingStatus::Serving)
 }
 
-/// `Maintenance.Status`.
+/// Calls `Maintenance.Status`. Returns `None` if the call fails.
 pub async fn status(link: &Link) -> Option<StatusResponse> {
-    link.unary(grpc::STATUS, &StatusRequest::default(), ASK_DEADLINE).await.ok()
+    link.unary(grpc::STATUS, &StatusRequest::default(), REQUEST_DEADLINE).await.ok()
 }
