@@ -1,4 +1,4 @@
-//! The arguments of the commands, as clap reads them, and their checks.
+//! Parses and validates the arguments of `raft-node archive`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -26,8 +26,8 @@ RAFT_ARCHIVE_URL names the archive.";
 pub(crate) struct Arguments {
     #[command(subcommand)]
     action: Action,
-    // Release 0.2.0 takes these two flags before the command too. With clap's global flag, one
-    // after the command would silently override one before it.
+    // Accept these two flags before the subcommand too, as release 0.2.0 does. They are not global
+    // clap flags, because a second occurrence would then silently override the first.
     #[arg(long = "history", hide = true, allow_hyphen_values = true)]
     early_history: Option<String>,
     #[arg(long = "to", hide = true)]
@@ -168,7 +168,8 @@ impl Arguments {
         }
     }
 
-    /// Reads the times. `remark` learns how a time without a zone or a date was read.
+    /// Validates the arguments, and resolves times relative to `now`. Calls `remark` to report how
+    /// a time without a zone or a date was interpreted.
     pub(super) fn resolve<Z: TimeZone>(
         &self,
         now: &DateTime<Z>,
@@ -176,7 +177,8 @@ impl Arguments {
     ) -> Result<Command<'_>, String> {
         let mut target = |flag: &str, raw: &str| {
             let typed = Target::parse(raw, now).map_err(|why| format!("{flag} {raw:?}: {why}"))?;
-            // `--until 05:57:26` must include what `log` prints as 05:57:26.907.
+            // `--until` takes the end of the given interval: `--until 05:57:26` includes
+            // 05:57:26.907.
             let target = if flag == UNTIL { typed.last } else { typed.first };
             match typed.assumption {
                 Some(Assumption::LocalZone(offset)) => remark(&format!(
@@ -188,7 +190,8 @@ impl Arguments {
             if matches!(typed.first, Target::Time(ms) if ms.cast_signed() > now.timestamp_millis())
             {
                 let why = format!("{flag} {raw:?} is in the future: add a date, or `yesterday`");
-                // A window may end in the future. Elsewhere, the archive refuses such a time.
+                // Only warn, because `--until` may be in the future. For other flags, the archive
+                // refuses the time later.
                 remark(&format!("warning: {why}"));
             }
             Ok::<_, String>(target)
@@ -201,7 +204,7 @@ impl Arguments {
                 let to = match to.as_ref().or(early_to.as_ref()) {
                     Some(raw) => target("--to", raw)?,
                     None if is_dated(&name) || Target::parse(&name, now).is_err() => Target::Latest,
-                    None => Err(format!("{name:?} is a target, and no file: put --to before it"))?,
+                    None => Err(format!("{name:?} is a time or revision: put --to before it"))?,
                 };
                 Command::Restore { to, history, file }
             }
@@ -223,7 +226,7 @@ impl Arguments {
     }
 }
 
-/// Whether `name` is a date or a stamp, such as backups are named after.
+/// Whether `name` may be a date or timestamp used as a backup's file name, such as `2026-12-27`.
 fn is_dated(name: &str) -> bool {
     let is_number = name.bytes().all(|byte| byte.is_ascii_digit());
     name.len() >= "2026-12-27".len() && !name.contains([':', ' ']) && !is_number
@@ -277,7 +280,7 @@ impl Undo {
             }
             Aim::Changes(Window { since: None, .. }) => {
                 Err("name the changes with --revision or --since. `raft-node archive log` lists \
-                 them, and ends with the command")?;
+                     them, and prints the undo command")?;
             }
             _ => {}
         }
@@ -317,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_stand_anywhere_and_only_once() {
+    fn flags_parse_in_any_position_and_invalid_combinations_are_refused() {
         for line in ["restore --to 5 a=b", "restore a=b --to=5", "--to 5 restore a=b"] {
             let Ok(Command::Restore { to, history: None, file }) = parsed(line) else {
                 panic!("{line}")
@@ -366,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn only_until_takes_the_end_of_a_second() {
+    fn until_resolves_to_the_end_of_a_second_and_other_flags_to_its_start() {
         let Ok(Command::Log(log)) = parsed("log --since @7 --until @7") else { panic!() };
         let ends = [log.window.since, log.window.until];
         assert_eq!(ends, [7000, 7999].map(|time_ms| Some(Target::Time(time_ms))));
@@ -377,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn undo_writes_without_a_question_only_for_yes_alone() {
+    fn yes_skips_confirmation_and_dry_run_overrides_yes() {
         for (flags, expected) in
             [("", Consent::Ask), (" --yes", Consent::Given), (" --yes --dry-run", Consent::DryRun)]
         {

@@ -42,25 +42,25 @@ pub(super) struct UndoOptions<'a> {
     pub(super) scope: Scope,
     pub(super) consent: Consent,
     pub(super) lists_all_keys: bool,
-    /// Whether the undo goes on although the cluster never had the target.
+    /// Whether to proceed even if the cluster never had the archived state (`--other-cluster`).
     pub(super) allows_other_cluster: bool,
     pub(super) connection: &'a Connection,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Aim {
-    /// Take back these changes, and keep later work.
+    /// Undo the changes in this window, and keep later changes.
     Changes(Window),
-    /// Return to this state.
+    /// Restore the selected keys to this state.
     State(Target),
 }
 
-/// Which differences an undo takes back.
+/// Which keys an undo may write: `--keep-new`, `--include-leased` and `--overwrite`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Scope {
     pub(super) keeps_new: bool,
     pub(super) includes_leased: bool,
-    /// Whether keys that have changed since are returned too.
+    /// Whether to also restore keys that were written again after the selected changes.
     pub(super) overwrites: bool,
 }
 

@@ -11,15 +11,15 @@ const NO_USER: &str = "-";
 /// The most users that a hint lists.
 const LISTED_USERS_MAX: usize = 10;
 
-/// The default selects every change.
+/// Selects changes by kind and by user. The default selects every change.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Criteria {
     only_deletions: bool,
-    /// As [`user_word`] spells them. An empty list selects all users.
+    /// The users of `--by`, escaped as by [`user_word`]. An empty list selects all users.
     users: Vec<String>,
 }
 
-/// The user of a change, as one word.
+/// Formats the user of a change as one escaped word, or as `-` if there was no login.
 pub(super) fn user_word(user: Option<&str>) -> String {
     word(user.unwrap_or(NO_USER).as_bytes())
 }
@@ -29,13 +29,14 @@ impl Criteria {
         Self { only_deletions, users: users.iter().map(|user| word(&unescaped(user))).collect() }
     }
 
-    /// Whether `user`'s change of this key is selected. A transaction can so be selected in part.
+    /// Whether this change of one key by `user` is selected. Selection is per key, so it may cover
+    /// only part of a transaction.
     pub(super) fn selects(&self, user: &str, change: &KeyChange) -> bool {
-        let is_of_user = self.users.is_empty() || self.users.iter().any(|one| one == user);
+        let is_of_user = self.users.is_empty() || self.users.iter().any(|name| name == user);
         is_of_user && (!self.only_deletions || change.value.is_none())
     }
 
-    /// The flags for a shell, each after a space.
+    /// Renders the criteria as shell-quoted flags, each with a leading space.
     pub(super) fn flags(&self) -> String {
         let users = self.users.iter().map(|user| format!(" --by {}", argument(user)));
         self.only_deletions.then(|| " --deletions".to_owned()).into_iter().chain(users).collect()
@@ -56,7 +57,7 @@ impl<'a> AbsentUsers<'a> {
     }
 
     pub(super) fn observe(&mut self, user: &str) {
-        self.absent.retain(|one| *one != user);
+        self.absent.retain(|name| *name != user);
         if !self.absent.is_empty() && self.present.len() < LISTED_USERS_MAX {
             self.present.insert(user.to_owned());
         }
@@ -85,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn change_needs_one_of_the_users_and_the_right_kind() {
+    fn change_is_selected_only_if_user_and_kind_match() {
         for (only_deletions, users, user, is_deletion, expected) in [
             (false, "", Some("ann"), false, true),
             (true, "", Some("ann"), false, false),
@@ -112,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn misspelt_user_gets_the_names_of_the_others() {
+    fn hint_for_misspelt_user_lists_the_users_who_made_changes() {
         let criteria = criteria(false, "ann,bbo");
         let mut users = AbsentUsers::of(&criteria);
         for user in ["ann", "bob", "ann"] {

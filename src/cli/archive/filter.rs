@@ -3,50 +3,55 @@
 use super::criteria::Criteria;
 use super::text::{argument, unescaped, word};
 
-/// A key must have one of the prefixes, and match one of the patterns. An empty list admits all.
+/// Selects the keys that have one of the prefixes and match one of the patterns. An empty list
+/// imposes no condition.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Filter {
-    prefixes: Vec<Term>,
-    patterns: Vec<Term>,
-    /// Selects among the changes of the admitted keys.
+    prefixes: Vec<Selector>,
+    patterns: Vec<Selector>,
+    /// Further conditions on the changes of those keys: `--deletions` and `--by`.
     pub(super) criteria: Criteria,
 }
 
+/// One `--prefix` or `--match` argument.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Term {
+enum Selector {
     Prefix(Vec<u8>),
-    /// The literal parts between the stars.
+    /// A pattern, stored as the literal parts between its `*` wildcards.
     Pattern(Vec<Vec<u8>>),
 }
 
 impl Filter {
     pub(super) fn parse(prefixes: &[String], patterns: &[String]) -> Result<Self, String> {
-        // `docker exec` and `kubectl exec` pass this character for bytes that are not UTF-8.
+        // Refuse U+FFFD, because `docker exec` and `kubectl exec` substitute it for bytes that are
+        // not UTF-8.
         if prefixes.iter().chain(patterns).any(|text| text.contains(char::REPLACEMENT_CHARACTER)) {
             let why = r"write a byte that is not UTF-8 like \xff, and U+FFFD as \xef\xbf\xbd";
             return Err(format!("--prefix and --match: {why}"));
         }
-        let pattern = |text: &String| Term::Pattern(text.split('*').map(unescaped).collect());
+        let pattern = |text: &String| Selector::Pattern(text.split('*').map(unescaped).collect());
         Ok(Self {
-            prefixes: prefixes.iter().map(|text| Term::Prefix(unescaped(text))).collect(),
+            prefixes: prefixes.iter().map(|text| Selector::Prefix(unescaped(text))).collect(),
             patterns: patterns.iter().map(pattern).collect(),
             criteria: Criteria::default(),
         })
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.terms().next().is_none()
+        self.selectors().next().is_none()
     }
 
     pub(super) fn admits(&self, key: &[u8]) -> bool {
-        let admits = |terms: &[Term]| terms.is_empty() || terms.iter().any(|one| one.admits(key));
+        let admits = |selectors: &[Selector]| {
+            selectors.is_empty() || selectors.iter().any(|selector| selector.admits(key))
+        };
         admits(&self.prefixes) && admits(&self.patterns)
     }
 
-    /// Prefixes that cover all admitted keys: in order, and none within another.
+    /// Returns sorted, non-overlapping prefixes that together cover all admitted keys.
     pub(super) fn cover(&self) -> Vec<Vec<u8>> {
-        let terms = if self.prefixes.is_empty() { &self.patterns } else { &self.prefixes };
-        let mut heads: Vec<_> = terms.iter().map(|term| term.head().to_vec()).collect();
+        let selectors = if self.prefixes.is_empty() { &self.patterns } else { &self.prefixes };
+        let mut heads: Vec<_> = selectors.iter().map(|selector| selector.head().to_vec()).collect();
         heads.sort();
         heads.dedup_by(|later, earlier| later.starts_with(earlier));
         if heads.is_empty() { vec![Vec::new()] } else { heads }
@@ -57,13 +62,13 @@ impl Filter {
         if let [only] = &self.cover()[..] { only.len() } else { 0 }
     }
 
-    /// The flags for a shell, each after a space.
+    /// Renders the filter as shell-quoted flags, each with a leading space.
     pub(super) fn flags(&self) -> String {
         self.key_flags() + &self.criteria.flags()
     }
 
     fn key_flags(&self) -> String {
-        self.terms().flat_map(|term| [" ".to_owned(), term.flag()]).collect()
+        self.selectors().flat_map(|selector| [" ".to_owned(), selector.flag()]).collect()
     }
 
     pub(super) fn describe(&self) -> String {
@@ -78,12 +83,12 @@ impl Filter {
         }
     }
 
-    fn terms(&self) -> impl Iterator<Item = &Term> {
+    fn selectors(&self) -> impl Iterator<Item = &Selector> {
         self.prefixes.iter().chain(&self.patterns)
     }
 }
 
-impl Term {
+impl Selector {
     fn head(&self) -> &[u8] {
         match self {
             Self::Prefix(prefix) => prefix,
@@ -95,7 +100,8 @@ impl Term {
         let Some(rest) = key.strip_prefix(self.head()) else { return false };
         let Self::Pattern(parts) = self else { return true };
         let [_, inner @ .., last] = &parts[..] else { return rest.is_empty() };
-        // The earliest place of each part leaves the most room for the later ones.
+        // Match each inner part at its first occurrence, which leaves the most room for later
+        // parts.
         let rest = inner.iter().try_fold(rest, |rest, part| {
             (0..=rest.len()).find_map(|at| rest[at..].strip_prefix(&part[..]))
         });
@@ -113,7 +119,8 @@ impl Term {
         format!("{flag} {}", argument(&text))
     }
 
-    /// The terms of which this one may be a slip: blanks, a wildcard, or the leading slash.
+    /// Guesses what the user meant if this selector has a typo in its whitespace, wildcards or
+    /// leading slash.
     fn corrections(&self) -> Vec<Self> {
         let mut found = match self {
             Self::Prefix(prefix) => {
@@ -131,48 +138,52 @@ impl Term {
                 vec![Self::Pattern(rooted), Self::Pattern([&parts[..], &[Vec::new()]].concat())]
             }
         };
-        found.retain(|term| term != self && *term != Self::Prefix(Vec::new()));
+        found.retain(|selector| selector != self && *selector != Self::Prefix(Vec::new()));
         found
     }
 }
 
-/// Finds the terms of a filter that admit no key, and similar terms that do.
-pub(super) struct Slips<'a> {
-    suspects: Vec<Suspect<'a>>,
-    /// Among several terms, a wrong one would go unnoticed.
+/// Finds the prefixes and patterns that match no key, and suggests corrections that do match.
+pub(super) struct TypoDetector<'a> {
+    unmatched: Vec<Unmatched<'a>>,
+    /// Whether the filter has several selectors. If so, an unmatched selector is reported even
+    /// without a correction, because the others' matches would hide it.
     has_several: bool,
 }
 
-struct Suspect<'a> {
-    term: &'a Term,
-    corrections: Vec<Term>,
+struct Unmatched<'a> {
+    selector: &'a Selector,
+    corrections: Vec<Selector>,
     meant: Option<usize>,
 }
 
-impl<'a> Slips<'a> {
+impl<'a> TypoDetector<'a> {
     pub(super) fn of(filter: &'a Filter) -> Self {
-        let suspect =
-            |term: &'a Term| Suspect { term, corrections: term.corrections(), meant: None };
+        let entry = |selector: &'a Selector| Unmatched {
+            selector,
+            corrections: selector.corrections(),
+            meant: None,
+        };
         Self {
-            suspects: filter.terms().map(suspect).collect(),
-            has_several: filter.terms().count() > 1,
+            unmatched: filter.selectors().map(entry).collect(),
+            has_several: filter.selectors().count() > 1,
         }
     }
 
     pub(super) fn observe(&mut self, key: &[u8]) {
-        self.suspects.retain(|suspect| !suspect.term.admits(key));
-        for Suspect { corrections, meant, .. } in &mut self.suspects {
-            *meant = meant.or_else(|| corrections.iter().position(|term| term.admits(key)));
+        self.unmatched.retain(|entry| !entry.selector.admits(key));
+        for Unmatched { corrections, meant, .. } in &mut self.unmatched {
+            *meant = meant.or_else(|| corrections.iter().position(|selector| selector.admits(key)));
         }
     }
 
     pub(super) fn hints(&self) -> Vec<String> {
-        let hint = |Suspect { term, corrections, meant }: &Suspect<'_>| {
+        let hint = |Unmatched { selector, corrections, meant }: &Unmatched<'_>| {
             let guess = meant.map(|at| format!(". Did you mean {}?", corrections[at].flag()));
             let guess = guess.or(self.has_several.then(String::new))?;
-            Some(format!("{} selects no key{guess}", term.flag()))
+            Some(format!("{} selects no key{guess}", selector.flag()))
         };
-        self.suspects.iter().filter_map(hint).collect()
+        self.unmatched.iter().filter_map(hint).collect()
     }
 }
 
@@ -186,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn key_needs_one_prefix_and_one_pattern() {
+    fn key_is_admitted_if_it_matches_a_prefix_and_a_pattern() {
         let namespace = ["/registry/*/shop/*", "/registry/namespaces/shop"];
         for (prefixes, patterns, admitted, others) in [
             (&[][..], &[][..], "a /", ""),
@@ -221,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn slip_is_corrected_only_by_a_key_that_exists() {
+    fn correction_is_suggested_only_if_it_matches_an_existing_key() {
         for (prefixes, patterns, expected) in [
             (&["/app/*"][..], &[][..], Some("--prefix /app/?")),
             (&["app/"], &[], Some("--prefix /app/?")),
@@ -234,10 +245,10 @@ mod tests {
             (&["/nothing/*"], &[], None),
         ] {
             let filter = filter(prefixes, patterns);
-            let mut slips = Slips::of(&filter);
-            slips.observe(b"/app/a");
-            slips.observe(b"/other");
-            let hints = slips.hints();
+            let mut typos = TypoDetector::of(&filter);
+            typos.observe(b"/app/a");
+            typos.observe(b"/other");
+            let hints = typos.hints();
             let meant = hints.first().and_then(|hint| hint.rsplit("mean ").next());
             assert_eq!(meant, expected, "{filter:?}");
         }

@@ -1,5 +1,5 @@
-//! The largest changes of a listing. A mistake such as a deleted prefix is one line among
-//! thousands, but it changes more keys than ordinary writes do. No I/O.
+//! Tracks the changes with the most keys in `archive log`. They help to find a mistake such as a
+//! deleted prefix among thousands of ordinary writes. No I/O.
 
 const NAMED_MAX: usize = 5;
 
@@ -9,16 +9,16 @@ pub(super) struct LargeChange {
     pub(super) revision: i64,
     pub(super) key_count: usize,
     pub(super) description: String,
-    /// Whether a lease took the keys with it. No undo returns such keys.
+    /// Whether the keys were deleted because their lease ended. An undo cannot restore such keys.
     pub(super) is_end_of_lease: bool,
 }
 
-/// The largest first. Of equal changes, the earliest are kept.
+/// The largest changes so far, in descending size. Ties favour the earlier change.
 #[derive(Debug, Default)]
 pub(super) struct Largest(Vec<LargeChange>);
 
 impl Largest {
-    /// Calls `describe` only for a change that is among the largest so far.
+    /// Records a change if it is among the largest so far. Calls `describe` only in that case.
     pub(super) fn consider(&mut self, key_count: usize, describe: impl FnOnce() -> LargeChange) {
         let rank = self.0.partition_point(|known| known.key_count >= key_count);
         if key_count > 1 && rank < NAMED_MAX {
@@ -27,7 +27,8 @@ impl Largest {
         }
     }
 
-    /// None if each change has only one key. `undo` gives the command for one revision.
+    /// Lists the largest changes, each with the command that `undo` builds for its revision.
+    /// Returns `None` if no change has more than one key.
     pub(super) fn text(&self, undo: impl Fn(i64) -> String) -> Option<String> {
         let entry = |LargeChange { revision, description, is_end_of_lease, .. }: &LargeChange| {
             let no_undo = || "no undo returns these keys, because their lease has ended".to_owned();
@@ -47,7 +48,8 @@ impl Largest {
 mod tests {
     use super::*;
 
-    /// The changes have the revisions 1, 2, …, and a change of 7 keys is the end of a lease.
+    /// Renders the list for changes of these sizes, at revisions 1, 2, …. A change of 7 keys is
+    /// marked as the end of a lease.
     fn named(key_counts: &[usize]) -> Option<String> {
         let mut largest = Largest::default();
         for (revision, &key_count) in (1..).zip(key_counts) {
@@ -64,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn five_largest_changes_are_named_with_their_own_commands() {
+    fn five_largest_changes_are_listed_with_their_undo_commands() {
         let expected =
             "900 keys undo 8; 3 keys undo 4; 2 keys undo 1; 2 keys undo 3; 2 keys undo 5;";
         assert_eq!(named(&[2, 1, 2, 3, 2, 2, 2, 900, 2]).as_deref(), Some(expected));
@@ -72,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn end_of_a_lease_is_named_without_a_command() {
+    fn deletion_by_an_ended_lease_is_listed_without_an_undo_command() {
         assert!(named(&[7]).is_some_and(|text| text.starts_with("7 keys no undo returns")));
     }
 }

@@ -1,4 +1,4 @@
-//! An archive after its listing, and a replay that shows its progress.
+//! Opens an archive, lists its histories, and replays one of them with progress output.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -25,7 +25,7 @@ pub(super) struct Listed<'a> {
 impl<'a> Listed<'a> {
     pub(super) async fn open(config: &'a NodeConfig) -> Result<Self, Refusal> {
         let unset = "RAFT_ARCHIVE_URL is unset: set the variables that the members have. If \
-                     several run here, you may also change to the working directory of one";
+                     several members run here, you can instead change to one's working directory";
         let url = &config.archiving.as_ref().ok_or_else(|| Refusal::wrong(unset))?.url;
         let archive = Archive::open(url, &config.archive_access, Usage::Restore);
         let archive = archive.map_err(Refusal::wrong)?;

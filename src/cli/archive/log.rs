@@ -18,9 +18,11 @@ use super::text::{Refusal, escaped, grouped, keys, remark, word};
 pub(super) async fn log(listed: &Listed<'_>, options: &LogOptions<'_>) -> Result<(), Refusal> {
     let LogOptions { filter, window, history, .. } = options;
     let (catalog, _) = listed.history_of(*window, *history)?;
-    let (mut out, mut written, mut tally) =
-        (BufWriter::new(io::stdout()), Ok(()), Tally::default());
-    let (shared, unwritable) = (filter.shared_bytes(), Notify::new());
+    let mut out = BufWriter::new(io::stdout());
+    let mut written = Ok(());
+    let mut tally = Tally::default();
+    let shared = filter.shared_bytes();
+    let unwritable = Notify::new();
     let visit = |change: &Change<'_>, ChangedKeys { selected, .. }| {
         if written.is_err() {
             unwritable.notify_one();
@@ -39,7 +41,7 @@ pub(super) async fn log(listed: &Listed<'_>, options: &LogOptions<'_>) -> Result
         () = unwritable.notified() => <_>::default(),
     };
     match written {
-        // As after `| head`.
+        // A closed pipe, as with `| head`, is not an error.
         Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(()),
         Err(error) => return Err(Refusal(exit::DISK, format!("cannot write the list: {error}"))),
         Ok(()) if tally.count == 0 => remark("no archived change matches"),
@@ -63,7 +65,7 @@ pub(super) async fn log(listed: &Listed<'_>, options: &LogOptions<'_>) -> Result
     Ok(())
 }
 
-/// What the end of a listing says about its changes.
+/// Totals of the listed changes, used to suggest undo commands after the list.
 #[derive(Default)]
 struct Tally {
     count: usize,
@@ -85,8 +87,9 @@ impl Tally {
         });
     }
 
-    /// `undo` gives the command for a range of revisions. The largest changes come last, because
-    /// people paste the last command, and the command for all changes takes back good writes too.
+    /// Suggests undo commands, which `undo` builds from a range of revisions. The largest changes
+    /// come last, because users tend to paste the last command, and the command for all changes
+    /// undoes good writes too.
     fn undo_commands(&self, undo: impl Fn(i64, i64) -> String) -> Option<String> {
         let (first, last) = self.revisions?;
         if first == last {
@@ -111,17 +114,17 @@ struct Summary {
 }
 
 impl Summary {
-    /// All keys share their first `shared` bytes.
+    /// Summarizes the keys of one change. All keys must share their first `shared` bytes.
     fn of(changed: &[KeyChange], shared: usize) -> Self {
         let mut place = changed.first().map(|first| first.key.to_vec()).unwrap_or_default();
         for KeyChange { key, .. } in changed {
-            place.truncate(place.iter().zip(key).take_while(|(one, two)| one == two).count());
+            place.truncate(place.iter().zip(key).take_while(|(left, right)| left == right).count());
         }
         let folder = place.iter().rposition(|byte| *byte == b'/');
         if let Some(folder) = folder.filter(|_| changed.len() > 1) {
             place.truncate(shared.max(folder + 1));
         }
-        let puts = changed.iter().filter(|one| one.value.is_some()).count();
+        let puts = changed.iter().filter(|change| change.value.is_some()).count();
         Self { puts, deletions: changed.len() - puts, place }
     }
 
@@ -148,16 +151,18 @@ impl Summary {
     }
 }
 
-/// As etcdctl prints it.
+/// Formats a lease id in hexadecimal, as etcdctl does.
 fn lease_name(id: i64) -> String {
     if id < 0 { format!("-{:015x}", id.unsigned_abs()) } else { format!("{id:016x}") }
 }
 
-/// A change in other words than its line in the list, so that a search for such lines finds each
-/// change once.
+/// Describes a change for the list of largest changes. The format differs from the main list, so
+/// that a grep for that list's lines finds each change only once.
 fn describe(change: &Change<'_>, summary: &Summary) -> String {
     let by = change.user.as_ref().map(|user| format!(" by {}", word(user.as_bytes())));
-    let (what, cause, time) = (summary.text(), cause_note(change.cause), Utc(change.at.time_ms));
+    let what = summary.text();
+    let cause = cause_note(change.cause);
+    let time = Utc(change.at.time_ms);
     format!("{what}{cause},{} at {time}", by.unwrap_or_default())
 }
 

@@ -1,5 +1,5 @@
-//! The commands `raft-node archive …`. They only read the archive, and all but `undo` need no
-//! running member.
+//! The commands `raft-node archive …`. None writes to the archive, and only `undo` needs a running
+//! member.
 
 mod arguments;
 mod command;
@@ -37,7 +37,7 @@ pub(super) fn run(config: &NodeConfig, arguments: &Arguments) -> ExitCode {
 }
 
 async fn execute(config: &NodeConfig, arguments: &Arguments) -> Result<(), Refusal> {
-    // "10m ago" counts from the call, however long the listing takes.
+    // Resolve relative times such as "10m ago" first, because listing the archive may take long.
     let command = arguments.resolve(&chrono::Local::now(), &mut remark);
     let command = command.map_err(Refusal::wrong)?;
     let listed = Listed::open(config).await?;

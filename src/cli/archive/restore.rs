@@ -26,7 +26,7 @@ pub(super) fn list(listed: &Listed<'_>) -> Result<(), Refusal> {
         }
         if !catalog.restores_its_end() {
             let end = end.moment();
-            print(&format!("  GAP        up to {end}: a base or a segment is missing"))?;
+            print(&format!("  GAP        up to {end}: a base snapshot or a segment is missing"))?;
         }
         for other in archive::overlapping(&listed.catalogs, catalog) {
             print(&format!("  OVERLAP    another cluster wrote history {other} at the same time"))?;
@@ -51,7 +51,7 @@ pub(super) async fn verify(
     history: Option<&str>,
     age_max: Duration,
 ) -> Result<(), Refusal> {
-    // The replay may take long, and the listing is from before it.
+    // Read the clock before the replay, so that a long replay does not add to the archive's age.
     let now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
     let (catalog, restored) = listed.replay(Target::Latest, history).await?;
     if !restored.warnings.is_empty() {
@@ -61,7 +61,7 @@ pub(super) async fn verify(
     let evidence = match restored.compared_at {
         Some(revision) => format!("at revision {revision} its hash equals the cluster's"),
         None => "its checksums and revisions agree, and the leader has archived no hash since the \
-                 last base"
+                 last base snapshot"
             .to_owned(),
     };
     report(&format!(
@@ -74,7 +74,8 @@ pub(super) async fn verify(
     Ok(())
 }
 
-/// Judges the time of the last upload. Even an idle cluster uploads once a minute.
+/// Fails if the last upload is more than `age_max` away from now. Even an idle cluster uploads once
+/// a minute.
 fn check_age(end_ms: u64, now_ms: u64, age_max: Duration) -> Result<String, String> {
     let distance = Duration::from_secs(now_ms.abs_diff(end_ms) / 1000);
     let (end, shown) = (Utc(end_ms), humantime::format_duration(distance));
@@ -113,8 +114,11 @@ pub(super) async fn restore(
     };
     written.map_err(unwritten)?;
     let say = if file.is_some() { report } else { remark };
-    let (store, history) = (restored.machine.store(), catalog.history);
-    let (revision, keys, leases) = (store.revision(), store.live_keys(), store.leases().count());
+    let store = restored.machine.store();
+    let history = catalog.history;
+    let revision = store.revision();
+    let keys = store.live_keys();
+    let leases = store.leases().count();
     say(&format!("restored {} to {path:?}: {keys} keys, {leases} leases", reached(&restored)));
     if let Some(end) = catalog.end().filter(|_| target == Target::Latest) {
         say(&format!("the archive has every write up to {}", Utc(end.time_ms)));
@@ -123,7 +127,8 @@ pub(super) async fn restore(
         let earliest = Utc(restored.time_ms.saturating_sub(restored.uncertainty_ms));
         say(&format!("the time is not exact: the last write may be as old as {earliest}"));
     }
-    // Users and leases may change later, within the same revision.
+    // Put the log index into the URL too, because users and leases can change without a new
+    // revision.
     let index = restored.end.index;
     let bump = archive::bump(
         &listed.catalogs,

@@ -10,11 +10,11 @@ use crate::archive::{
 };
 
 use super::criteria::{AbsentUsers, user_word};
-use super::filter::{Filter, Slips};
+use super::filter::{Filter, TypoDetector};
 use super::listed::Listed;
 use super::text::{Refusal, remark};
 
-/// From 2020 to 2100, in seconds.
+/// Numbers that look like a Unix time in seconds: the years 2020 to 2100.
 const UNIX_TIMES: std::ops::Range<i64> = 1_577_836_800..4_102_444_800;
 const YEARS: std::ops::Range<i32> = 2020..2100;
 
@@ -22,19 +22,20 @@ pub(super) struct Selection {
     pub(super) gaps: Vec<(Moment, Moment)>,
     /// The store after the last change that was replayed.
     pub(super) state: Option<Restored>,
-    /// What the user may have meant by a part of the filter that selects nothing.
+    /// Hints about the parts of the filter that matched nothing, with suggested corrections.
     pub(super) hints: Vec<String>,
 }
 
 /// The keys of one change that the filter admits.
 pub(super) struct ChangedKeys {
     pub(super) selected: Vec<KeyChange>,
-    /// The keys whose change the criteria do not select. An undo must keep these changes.
+    /// The changes that `--deletions` or `--by` exclude. An undo must keep them.
     pub(super) unselected: Vec<KeyChange>,
 }
 
 impl Listed<'_> {
-    /// The history that has the window's end, or else the newest. Checks the window.
+    /// Returns the history that contains the window's end, or else the newest history, and its
+    /// archived range. Fails if the window is reversed or outside that range.
     pub(super) fn history_of(
         &self,
         window: Window,
@@ -64,14 +65,14 @@ impl Listed<'_> {
         (window, filter): (Window, &Filter),
         mut visit: impl FnMut(&Change<'_>, ChangedKeys),
     ) -> Result<Selection, RestoreFailure> {
-        let (read, mut slips) = (Cell::new(0), Slips::of(filter));
+        let (read, mut typos) = (Cell::new(0), TypoDetector::of(filter));
         let mut absent_users = AbsentUsers::of(&filter.criteria);
         let visit = &mut |change: &Change<'_>| {
-            let keys = change.keys().inspect(|one| slips.observe(&one.key));
+            let keys = change.keys().inspect(|changed| typos.observe(&changed.key));
             let user = user_word(change.user.as_deref());
             let (selected, unselected): (Vec<_>, Vec<_>) = keys
-                .filter(|one| filter.admits(&one.key))
-                .partition(|one| filter.criteria.selects(&user, one));
+                .filter(|changed| filter.admits(&changed.key))
+                .partition(|changed| filter.criteria.selects(&user, changed));
             if !selected.is_empty() || !unselected.is_empty() {
                 absent_users.observe(&user);
                 visit(change, ChangedKeys { selected, unselected });
@@ -83,11 +84,12 @@ impl Listed<'_> {
             replayed = replay => replayed?,
             never = self.archive.report_waits(|| read.get(), remark) => match never {},
         };
-        let hints = slips.hints().into_iter().chain(absent_users.hints()).collect();
+        let hints = typos.hints().into_iter().chain(absent_users.hints()).collect();
         Ok(Selection { gaps, state, hints })
     }
 
-    /// The flag that names `catalog` after a space, if the archive has other histories.
+    /// Returns ` --history NAME` for `catalog`, or an empty string if the archive has only one
+    /// history.
     pub(super) fn history_flag(&self, catalog: &Catalog) -> String {
         if self.catalogs.len() > 1 {
             format!(" --history {}", catalog.history)
@@ -97,7 +99,8 @@ impl Listed<'_> {
     }
 }
 
-/// Refuses a window about which the archive knows nothing, because "no change" would be a guess.
+/// Refuses a window that is reversed or outside the archived range. An empty result would wrongly
+/// suggest that nothing changed.
 fn check(Window { since, until }: Window, known: Range) -> Result<(), String> {
     for (flag, target) in [("--since", since), ("--until", until)] {
         let outside = target.filter(|target| !target.is_within(&known));
@@ -124,13 +127,14 @@ fn check(Window { since, until }: Window, known: Range) -> Result<(), String> {
     }
 }
 
-/// For a revision that the archive lacks: how to write the date or the time that it resembles.
+/// If an unarchived revision looks like a date or a Unix time, returns a hint on how to write it as
+/// a time.
 pub(super) fn time_hint(target: Target) -> Option<String> {
     let Target::Revision(number) = target else { return None };
     let digits = number.to_string();
     let date = NaiveDate::parse_from_str(&digits, "%Y%m%d").ok();
     let date = date.filter(|date| digits.len() == "20261227".len() && YEARS.contains(&date.year()));
-    let seconds = [number, number / 1000].into_iter().find(|one| UNIX_TIMES.contains(one));
+    let seconds = [number, number / 1000].into_iter().find(|value| UNIX_TIMES.contains(value));
     let spelling = (date.map(|date| format!("a date, write {date}")))
         .or(seconds.map(|seconds| format!("a Unix time, write @{seconds}")))?;
     Some(format!(
@@ -138,7 +142,7 @@ pub(super) fn time_hint(target: Target) -> Option<String> {
     ))
 }
 
-/// The flags that select exactly these revisions, after a space.
+/// The flags that select exactly these revisions, with a leading space.
 pub(super) fn revision_flags(first: i64, last: i64) -> String {
     if first == last {
         format!(" --revision {first}")

@@ -50,7 +50,8 @@ pub(super) fn print(line: &str) -> Result<(), Refusal> {
     deliver(line).map_err(|why| Refusal(exit::DISK, why))
 }
 
-/// For the result of finished work, which the exit code tells truly even without the output.
+/// Prints the result of completed work. Falls back to standard error instead of failing, so that
+/// the exit code still reflects the work.
 pub(super) fn report(line: &str) {
     if print(line).is_err() {
         remark(line);
@@ -61,12 +62,13 @@ pub(super) fn remark(line: &str) {
     log::print(&mut io::stderr(), line);
 }
 
-/// As the console shows bytes: `\xff` for those that are not visible UTF-8, and `\\`.
+/// Escapes bytes as the console does: `\xff` for a byte that is not printable UTF-8, and `\\` for a
+/// backslash.
 pub(super) fn escaped(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     let hex = |text: &mut String, bytes: &[u8]| {
         for byte in bytes {
-            write!(text, "\\x{byte:02x}").expect("a string grows");
+            write!(text, "\\x{byte:02x}").expect("writing to a string cannot fail");
         }
     };
     for chunk in bytes.utf8_chunks() {
@@ -82,13 +84,14 @@ pub(super) fn escaped(bytes: &[u8]) -> String {
     text
 }
 
-/// A key or a name as one word, so that it cannot imitate the rest of its line.
+/// Like [`escaped`], but also escapes spaces, so that a key or name cannot be mistaken for other
+/// fields of its line.
 pub(super) fn word(bytes: &[u8]) -> String {
     escaped(bytes).replace(' ', r"\x20")
 }
 
-/// A [`word`] as an argument for a shell. The commands read the escape of a quote, so no quote ends
-/// the argument.
+/// Quotes a [`word`] for a shell. A single quote becomes `\x27`, which the commands decode, so it
+/// cannot end the quoting.
 pub(super) fn argument(word: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-:".contains(&byte);
     if !word.is_empty() && word.bytes().all(is_plain) {
@@ -116,12 +119,12 @@ pub(super) fn unescaped(text: &str) -> Vec<u8> {
     bytes
 }
 
-/// `1 key`, or `5,210 keys`.
+/// Formats a number of keys, such as `1 key` or `5,210 keys`.
 pub(super) fn keys(count: usize) -> String {
     format!("{} key{}", grouped(count), if count == 1 { "" } else { "s" })
 }
 
-/// `5,210`.
+/// Formats a number with thousands separators, such as `5,210`.
 pub(super) fn grouped(count: usize) -> String {
     let mut digits = count.to_string();
     for at in (1..digits.len()).rev().skip(2).step_by(3) {
@@ -135,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_key_is_one_visible_word_that_reads_back() {
+    fn escaped_key_is_one_printable_word_and_round_trips() {
         for (key, shown) in [
             ("/größe/'a\"".as_bytes(), "/größe/'a\""),
             (b"a b\n\x1b[2J", r"a\x20b\x0a\x1b[2J"),
@@ -148,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_are_grouped() {
+    fn counts_have_thousands_separators() {
         let counts = [1, 999, 5210, 1_234_567].map(keys);
         assert_eq!(counts, ["1 key", "999 keys", "5,210 keys", "1,234,567 keys"]);
     }

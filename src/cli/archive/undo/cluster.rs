@@ -27,7 +27,8 @@ const PAGE_BYTES: usize = 2 << 20;
 const SAMPLE_KEYS: i64 = 8;
 const BATCH_KEYS_MAX: usize = 64;
 const BATCH_BYTES_MAX: usize = 512 << 10;
-/// A member ignores a request for progress while the watch is catching up.
+/// How often a watch repeats its progress request. A member ignores the request while the watch is
+/// catching up.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A range of keys, as a request names them.
@@ -49,7 +50,7 @@ impl Span {
         Self { key: Bytes::copy_from_slice(key), range_end: end.into() }
     }
 
-    /// Both ends are included.
+    /// The span from `first` to `last`, inclusive.
     pub(super) fn from_to(first: &Bytes, last: &[u8]) -> Self {
         Self { key: first.clone(), range_end: [last, &[0]].concat().into() }
     }
@@ -92,8 +93,9 @@ async fn lease(client: &mut Client<'_>, id: i64) -> Result<pb::LeaseTimeToLiveRe
     client.read(pb::LeaseTimeToLiveRequest { id, keys: false }, call).await
 }
 
-/// The newest keys of the whole store that have not changed after `revision`. A copy of a cluster
-/// shares the oldest keys with its original. Empty if the client cannot have them.
+/// Returns the most recently modified keys that have not changed after `revision`, to identify the
+/// cluster. Old keys would not distinguish a cluster from a copy of it. Returns no keys if the read
+/// is denied or too large.
 pub(super) async fn sample(
     client: &mut Client<'_>,
     revision: i64,
@@ -118,8 +120,9 @@ pub(super) async fn sample(
     }
 }
 
-/// Visits the present keys. Each page is as new as possible, so no compaction can end the
-/// scan, and the guard of each write makes up for the difference.
+/// Visits the current keys in `span`. Each page is read at the latest revision, so a compaction
+/// cannot fail the scan. The pages need not be consistent, because each write checks its key's
+/// revision.
 pub(super) async fn scan(
     client: &mut Client<'_>,
     mut span: Span,
@@ -163,8 +166,9 @@ pub(super) async fn skip_ended_leases(
     Ok(())
 }
 
-/// Skips the absent keys that were written after the revision `read_at`. If they were deleted
-/// again, no comparison of a transaction can see that.
+/// Skips each key to be recreated that was written after the revision `read_at`. This needs a
+/// watch, because a transaction's comparison cannot detect a key that was created and deleted
+/// again.
 pub(super) async fn skip_rewritten(
     client: &mut Client<'_>,
     spans: &[Span],
@@ -178,7 +182,9 @@ pub(super) async fn skip_rewritten(
     let now = header(client, &spans[0]).await?.revision;
     let mut skip = |key: &[u8]| {
         let found = changes.binary_search_by(|change| change.key[..].cmp(key));
-        if let Some(change) = found.ok().map(|at| &mut changes[at]).filter(|one| is_absent(one)) {
+        if let Some(change) =
+            found.ok().map(|at| &mut changes[at]).filter(|change| is_absent(change))
+        {
             change.skip = Some(Skip::Changed);
         }
     };
@@ -200,13 +206,15 @@ pub(super) async fn written_keys(
     for span in spans.iter().filter(|_| after < now) {
         let mut start = after + 1;
         while let Some(compacted) = watch(client, span.clone(), (start, now), visit).await? {
-            (start, is_complete) = (compacted.max(start + 1), false);
+            start = compacted.max(start + 1);
+            is_complete = false;
         }
     }
     Ok(is_complete)
 }
 
-/// Returns the compacted revision, if that has ended the watch.
+/// Visits the keys that were written from `start_revision` up to at least `now`. If a compaction
+/// cancels the watch, returns the compacted revision.
 async fn watch(
     client: &Client<'_>,
     Span { key, range_end }: Span,
@@ -243,13 +251,15 @@ async fn watch(
     }
 }
 
-/// Writes the changes that are not skipped, and skips those that fail. Counts the others.
+/// Writes the changes that are not skipped, in batches. Counts successful writes in `written`, and
+/// marks refused ones as skipped.
 pub(super) async fn write(
     client: &mut Client<'_>,
     changes: &mut [Change],
     written: &mut usize,
 ) -> Result<(), Status> {
-    let mut due: Vec<&mut Change> = changes.iter_mut().filter(|one| one.skip.is_none()).collect();
+    let mut due: Vec<&mut Change> =
+        changes.iter_mut().filter(|change| change.skip.is_none()).collect();
     let (mut rest, mut keys_max) = (&mut due[..], BATCH_KEYS_MAX);
     while !rest.is_empty() {
         let mut bytes = 0;
@@ -280,19 +290,19 @@ pub(super) async fn write(
 fn is_refusal(status: &Status) -> bool {
     match status.code() {
         Code::NotFound | Code::PermissionDenied | Code::InvalidArgument => true,
-        // A full store has the same code.
+        // Check the message too, because a full store has the same code as an oversized request.
         Code::ResourceExhausted | Code::OutOfRange => status.message().contains("large"),
         _ => false,
     }
 }
 
-/// One transaction of transactions, so that a conflict affects one key only. The archive recognises
-/// an undo by this shape.
+/// Writes a batch as one transaction with a nested transaction per key, so that a conflict affects
+/// only that key. The archive recognises an undo by this structure.
 async fn write_batch(client: &mut Client<'_>, batch: &mut [&mut Change]) -> Result<usize, Status> {
     let success = batch.iter().map(|change| guarded(change)).collect();
     let call = async |channel, request| KvClient::new(channel).txn(request).await;
     let response = client.call(pb::TxnRequest { success, ..<_>::default() }, call).await?;
-    let mut outcomes = response.responses.into_iter().map(|one| one.response);
+    let mut outcomes = response.responses.into_iter().map(|op| op.response);
     for change in batch.iter_mut() {
         let is_written =
             matches!(outcomes.next(), Some(Some(Outcome::ResponseTxn(txn))) if txn.succeeded);
@@ -302,7 +312,8 @@ async fn write_batch(client: &mut Client<'_>, batch: &mut [&mut Change]) -> Resu
 }
 
 fn guarded(change: &Change) -> pb::RequestOp {
-    let (key, op) = (change.key.clone(), |request| pb::RequestOp { request: Some(request) });
+    let key = change.key.clone();
+    let op = |request| pb::RequestOp { request: Some(request) };
     let compare = pb::Compare {
         key: key.clone(),
         target: pb::compare::CompareTarget::Mod.into(),

@@ -1,4 +1,4 @@
-//! Reads from the archive to which state each key returns.
+//! Reads each key's goal from the archive: the state to which the undo restores the key.
 
 use std::collections::BTreeMap;
 
@@ -23,15 +23,15 @@ pub(super) struct Goals<'a> {
     pub(super) by_key: BTreeMap<Bytes, Goal>,
     /// The keys to read in the cluster.
     pub(super) spans: Vec<Span>,
-    /// A state that the cluster must have had.
+    /// The replayed store. The undo checks that the cluster once had this state.
     pub(super) state: Restored,
     pub(super) catalog: &'a Catalog,
-    /// The first and the last revision that are taken back. None for a return to `state`.
+    /// The first and the last revision to undo. `None` with `--to`, which restores `state`.
     pub(super) revisions: Option<(i64, i64)>,
     pub(super) ending: Ending,
 }
 
-/// What is notable about the last change up to the target, or in the window.
+/// The kind of the last change in the window, or of the change at the target revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ending {
     /// The window ends with the writes of an undo.
@@ -65,7 +65,8 @@ fn for_client(kv: kv::KeyValue) -> KeyValue {
     KeyValue { key, create_revision, mod_revision, version, value, lease }
 }
 
-/// `has_others`: the archive also has histories that `listed` leaves out.
+/// Reads the goals of an undo. `has_others` says whether the archive has histories that `listed`
+/// leaves out.
 pub(super) async fn read<'a>(
     listed: &'a Listed<'_>,
     has_others: bool,
@@ -97,9 +98,11 @@ async fn of_state<'a>(
     let by_key = found
         .filter(|kv| filter.admits(&kv.key))
         .map(|kv| (kv.key.clone(), Goal { earlier: Some(for_client(kv)), left: Left::Anything }));
-    let (by_key, revision) = (by_key.collect(), state.end.revision);
+    let by_key = by_key.collect();
+    let revision = state.end.revision;
     let events = state.machine.store().events(revision);
-    let deleted = events.filter(|one| one.kind != EventKind::Put && filter.admits(&one.kv.key));
+    let deleted =
+        events.filter(|event| event.kind != EventKind::Put && filter.admits(&event.kv.key));
     let mut ending = Ending::Other;
     if let (deleted @ 1.., Target::Revision(_)) = (deleted.count(), target) {
         ending = Ending::DeletionAtTarget;
@@ -112,7 +115,8 @@ async fn of_state<'a>(
     Ok(Goals { by_key, spans, state, catalog, revisions: None, ending })
 }
 
-/// The selected changes, and the keys that other changes have touched since.
+/// Collects each key's goal from the changes to undo, and marks the keys that other changes wrote
+/// afterwards.
 #[derive(Default)]
 struct Mistakes {
     by_key: BTreeMap<Bytes, Goal>,
@@ -122,15 +126,16 @@ struct Mistakes {
 
 impl Mistakes {
     fn add(&mut self, window: Window, change: &Change<'_>, changed: ChangedKeys) {
-        let (revision, ChangedKeys { selected, unselected }) = (change.at.revision, changed);
+        let revision = change.at.revision;
+        let ChangedKeys { selected, unselected } = changed;
         for kept in unselected {
             self.keep(&kept.key);
         }
-        for one in selected {
+        for key_change in selected {
             if window.is_before(change.at) {
-                self.keep(&one.key);
+                self.keep(&key_change.key);
             } else {
-                self.take_back(revision, one);
+                self.take_back(revision, key_change);
                 self.ends_with_undo = change.is_undo;
             }
         }
@@ -143,8 +148,8 @@ impl Mistakes {
         }
     }
 
-    /// A key returns no further than to the last change that is kept. For example, if `--by ann`
-    /// finds writes by ann, bob and ann, the key gets bob's value.
+    /// Records a change to undo. The key's goal is its value after the last change that is kept.
+    /// For example, if `--by ann` finds writes by ann, bob and ann, the key gets bob's value.
     fn take_back(&mut self, revision: i64, KeyChange { key, value, previous }: KeyChange) {
         self.revisions = Some((self.revisions.map_or(revision, |(first, _)| first), revision));
         let goal = self.by_key.entry(key).or_default();
@@ -183,7 +188,8 @@ async fn of_changes<'a>(
         let add = |change: &Change<'_>, changed| mistakes.add(window, change, changed);
         listed.select(catalog, (replayed, filter), add).await.map(|selection| (mistakes, selection))
     };
-    // Only the later changes show that a deleted key was created, and deleted again.
+    // Replay past the window's end, to detect a deleted key that was later created and deleted
+    // again.
     let (mistakes, selection) = match replay(Window { until: None, ..window }).await {
         Err(failure) if failure.error.is_unreadable_object() && window.until.is_some() => {
             remark(&format!("warning: {}", failure.error));
@@ -203,14 +209,14 @@ async fn of_changes<'a>(
         return Err(Refusal::needs_attention(format!("no archived change matches\n{hints}")));
     };
     selection.hints.iter().for_each(|hint| remark(&format!("warning: {hint}")));
-    // The user may lack the right to read more than the changed keys.
+    // Narrow each span to the changed keys, because the user may lack permission to read more.
     let spans = filter.cover().into_iter().filter_map(|prefix| {
         let mut changed = by_key.keys().filter(|key| key.starts_with(&prefix));
         let first = changed.next()?;
         Some(Span::from_to(first, changed.next_back().unwrap_or(first)))
     });
-    let (spans, ending) =
-        (spans.collect(), if ends_with_undo { Ending::Undo } else { Ending::Other });
+    let spans = spans.collect();
+    let ending = if ends_with_undo { Ending::Undo } else { Ending::Other };
     Ok(Goals { by_key, spans, state, catalog, revisions, ending })
 }
 
@@ -219,8 +225,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn key_returns_no_further_than_to_the_last_kept_change() {
-        // One letter for each write of one key, from revision 1 on: selected, or kept.
+    fn undo_restores_the_value_of_the_preceding_kept_change() {
+        // Each letter is a write of the key, from revision 1 on: `s` is selected for the undo, `k`
+        // is kept.
         for (writes, earlier_revision, left) in [
             ("kss", 1, Left::Revision(3)),
             ("ksks", 3, Left::Revision(4)),

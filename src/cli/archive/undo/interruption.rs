@@ -6,11 +6,11 @@ use crate::cli::archive::command::{Consent, UndoOptions};
 use crate::cli::archive::text::Refusal;
 use crate::output::exit;
 
-/// A shell reports the death by a signal as this number plus the signal's.
+/// A shell reports a process killed by a signal with this exit code plus the signal's number.
 const SIGNAL_EXIT_BASE: u8 = 128;
 
-/// Once this exists, the signals no longer end the process. So it must be made after the question,
-/// which blocks the thread.
+/// Handlers for SIGINT and SIGTERM. Install them only after the confirmation prompt: the prompt
+/// blocks the thread, so Ctrl-C could no longer abort it.
 pub(super) struct Interruptions {
     interrupt: Signal,
     terminate: Signal,
@@ -37,8 +37,8 @@ impl Interruptions {
     }
 }
 
-/// Says how to write the rest. `selection` has the flags that name the same revisions again,
-/// because a time such as `10m` would have moved.
+/// Returns a message with the command that resumes an interrupted undo. `selection` must name
+/// absolute revisions, because a relative time such as `10m` would select other changes later.
 pub(super) fn continuation(options: &UndoOptions<'_>, selection: &str) -> String {
     let UndoOptions { filter, scope, connection, .. } = options;
     let switches = [

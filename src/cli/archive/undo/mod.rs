@@ -23,7 +23,7 @@ use crate::proto::etcdserverpb::ResponseHeader;
 use crate::proto::mvccpb::KeyValue;
 
 use super::command::{Aim, Consent, UndoOptions};
-use super::filter::Slips;
+use super::filter::TypoDetector;
 use super::listed::Listed;
 use super::text::{Refusal, grouped, keys, print, remark, report, word};
 
@@ -33,7 +33,7 @@ use interruption::{Interruptions, continuation};
 use plan::{Change, Left, Plan, Planner, Skip, contradicts};
 use preview::{confirm, preview, skipped_lines};
 
-/// How long an upload may take, beyond the interval between two.
+/// The time allowed for an upload, in addition to the upload interval.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -50,20 +50,25 @@ pub(super) async fn undo(
     if let Some((_, None)) = access.login {
         return Err(Refusal::wrong(NO_PASSWORD));
     }
-    // A wrong address or password shows before the replay. Each later step connects again, because
-    // the replay and the question leave a connection unattended.
+    // Connect now, to report a wrong address or password before the replay. Each later step
+    // reconnects, because nothing drives a connection during the replay or the confirmation prompt.
     let header = identify(&access, options).await?;
     if let Aim::Changes(window) = options.aim {
-        let interval = config.archiving.as_ref().map_or(Duration::ZERO, |one| one.interval);
+        let interval =
+            config.archiving.as_ref().map_or(Duration::ZERO, |archiving| archiving.interval);
         await_upload(&mut listed, &header, window, 2 * interval + UPLOAD_TIMEOUT).await?;
     }
-    let (cluster_id, all) = (header.cluster_id, listed.catalogs.len());
-    listed.catalogs.retain(|one| options.history.is_some() || one.cluster_id() == cluster_id);
+    let cluster_id = header.cluster_id;
+    let history_count = listed.catalogs.len();
+    listed
+        .catalogs
+        .retain(|catalog| options.history.is_some() || catalog.cluster_id() == cluster_id);
     if listed.catalogs.is_empty() {
         let why = format!("the archive has no history of the cluster {cluster_id:016x}");
         return Err(Refusal::needs_attention(format!("{why}. {OTHER_HISTORIES}")));
     }
-    let mut goals = goals::read(&listed, listed.catalogs.len() < all, options).await?;
+    let has_other_histories = listed.catalogs.len() < history_count;
+    let mut goals = goals::read(&listed, has_other_histories, options).await?;
     let (plan, read_at) = plan(&access, &mut goals, options).await?;
     preview(&plan.changes, options.lists_all_keys)?;
     let due = plan.changes.iter().filter(|change| change.skip.is_none()).count();
@@ -97,19 +102,20 @@ pub(super) async fn undo(
     };
     skipped_lines(&changes).for_each(|line| report(&line));
     if let Err(Refusal(code, why)) = outcome {
-        // The last batch may have been written without an acknowledgement.
+        // Say "at least", because the last batch may have been written without an acknowledgement.
         let progress = format!("At least {} of {} were written", grouped(written), keys(due));
         return Err(Refusal(code, format!("{why}. {progress}. {continuation}")));
     }
     report(&format!("Returned {} to {state}. Skipped {}.", keys(written), keys(planned - written)));
-    match changes.iter().filter(|one| one.skip.as_ref().is_some_and(Skip::is_failure)).count() {
+    match changes.iter().filter(|change| change.skip.as_ref().is_some_and(Skip::is_failure)).count()
+    {
         0 => Ok(()),
         failed => Err(Refusal::needs_attention(format!("{} could not be written", keys(failed)))),
     }
 }
 
-/// Writes the `changes` of a plan that has read `spans` since the revision `read_at`, and counts
-/// the acknowledged keys in `written`.
+/// Writes the planned `changes`, and counts the acknowledged keys in `written`. `read_at` is the
+/// revision at which the plan began to read `spans`.
 async fn write(
     access: &Access,
     spans: &[Span],
@@ -125,12 +131,12 @@ async fn write(
     Ok(client.check("finish the undo", outcome).await?)
 }
 
-/// The cluster's id and revision.
+/// Connects, and returns a response header with the cluster's id and revision.
 async fn identify(access: &Access, options: &UndoOptions<'_>) -> Result<ResponseHeader, Refusal> {
     let mut client = access.connect().await?;
     let header = match options.filter.cover().first().filter(|prefix| !prefix.is_empty()) {
         Some(prefix) => cluster::header(&mut client, &Span::of(prefix)).await,
-        // The user may lack the right to read all keys.
+        // Without a prefix, read no key: the user may lack permission for the whole key space.
         None => cluster::any_header(&mut client).await,
     };
     Ok(client.check("read the keys", header).await?)
@@ -142,17 +148,20 @@ async fn await_upload(
     listed: &mut Listed<'_>,
     header: &ResponseHeader,
     window: Window,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<(), Refusal> {
     let began = Instant::now();
     loop {
-        let own = listed.catalogs.iter().filter(|one| one.cluster_id() == header.cluster_id);
-        let end = own.filter_map(|one| Some(one.end()?.moment())).max_by_key(|end| end.time_ms);
+        let histories =
+            listed.catalogs.iter().filter(|catalog| catalog.cluster_id() == header.cluster_id);
+        let end = histories
+            .filter_map(|catalog| Some(catalog.end()?.moment()))
+            .max_by_key(|end| end.time_ms);
         let is_open = |end: &Moment| window.until.is_none_or(|until| until.compare(*end).is_gt());
         let Some(end) = end.filter(|end| end.revision < header.revision && is_open(end)) else {
             return Ok(());
         };
-        if began.elapsed() > patience {
+        if began.elapsed() > timeout {
             return Err(Refusal::needs_attention(format!(
                 "the cluster is at revision {}, but its archive ends at {end}. Check --endpoints, \
                  and `raft-node doctor`. To take back only archived changes, add --until {}",
@@ -164,21 +173,25 @@ async fn await_upload(
     }
 }
 
-/// The plan, and a revision from before the first read of a key.
+/// Plans the undo, and checks that the cluster matches the archive. Also returns the cluster's
+/// revision from before the selected keys were read.
 async fn plan(
     access: &Access,
     goals: &mut Goals<'_>,
     options: &UndoOptions<'_>,
 ) -> Result<(Plan, i64), Refusal> {
-    let (mut client, known) = (access.connect().await?, goals.moment());
-    // After a mistake, the selected keys are often gone, and cannot identify the cluster.
+    let mut client = access.connect().await?;
+    let known = goals.moment();
+    // Identify the cluster by a sample of the whole store, because the selected keys are often
+    // deleted.
     let sample = cluster::sample(&mut client, known.revision).await;
     let sample = client.check("identify the cluster", sample).await?;
     let read = read_cluster(&mut client, goals, options).await;
     let (plan, read_at, foreign) = client.check("read the keys", read).await?;
     let is_foreign =
         |kv: &&KeyValue| contradicts(kv, goals.archived(&kv.key).as_ref(), known.revision);
-    // Many clusters share a cluster id.
+    // Look for evidence of a different cluster. Equal ids prove nothing, because many clusters
+    // share an id.
     let evidence = match foreign.or(sample.iter().find(is_foreign).map(|kv| word(&kv.key))) {
         Some(key) => Some(format!("its key {key} differs, although it is older")),
         None => (read_at < known.revision).then(|| format!("it is only at revision {read_at}")),
@@ -209,23 +222,26 @@ async fn plan(
     Ok((plan, read_at))
 }
 
-/// The plan, the revision before the reads, and a key that contradicts the archive.
+/// Compares the cluster's keys with `goals`. Returns the plan, the revision before the reads, and
+/// the first key that contradicts the archive, if any.
 async fn read_cluster(
     client: &mut Client<'_>,
     goals: &mut Goals<'_>,
     options: &UndoOptions<'_>,
 ) -> Result<(Plan, i64, Option<String>), Status> {
-    let (mut by_key, known) = (std::mem::take(&mut goals.by_key), goals.moment().revision);
+    let mut by_key = std::mem::take(&mut goals.by_key);
+    let known = goals.moment().revision;
     let read_at = cluster::header(client, &goals.spans[0]).await?.revision;
     if goals.revisions.is_some() {
-        // The archive is some seconds behind the cluster.
+        // Mark the keys that were written after the archive's end, which lags the cluster by some
+        // seconds.
         let mut rewrite =
             |key: &[u8]| _ = by_key.get_mut(key).map(|goal| goal.left = Left::Rewritten);
         cluster::written_keys(client, &goals.spans, (known, read_at), &mut rewrite).await?;
     }
-    let mut slips = Slips::of(&options.filter);
+    let mut typos = TypoDetector::of(&options.filter);
     for key in by_key.keys() {
-        slips.observe(key);
+        typos.observe(key);
     }
     let mut planner = Planner::new(by_key, goals.revisions.is_none(), options.scope);
     let mut foreign = None;
@@ -235,7 +251,7 @@ async fn read_cluster(
                 foreign = Some(word(&kv.key));
             }
             if options.filter.admits(&kv.key) {
-                slips.observe(&kv.key);
+                typos.observe(&kv.key);
                 planner.add(kv);
             }
         };
@@ -243,14 +259,15 @@ async fn read_cluster(
     }
     let mut plan = planner.finish();
     if goals.revisions.is_none() && plan.has_keys {
-        slips.hints().iter().for_each(|hint| remark(&format!("warning: {hint}")));
+        typos.hints().iter().for_each(|hint| remark(&format!("warning: {hint}")));
     }
     cluster::skip_ended_leases(client, &mut plan.changes).await?;
     Ok((plan, read_at, foreign))
 }
 
-/// An undo without a write is a success only if it repeats a finished one, or if the keys exist and
-/// are as the user wants them. Returns the reason.
+/// Decides the outcome of an undo that has nothing to write, and returns the explanation. It
+/// succeeds only if the undo was done before, or if the keys exist and already have the wanted
+/// state.
 async fn check_nothing_is_due(
     listed: &Listed<'_>,
     access: &Access,
@@ -260,7 +277,8 @@ async fn check_nothing_is_due(
 ) -> Result<String, Refusal> {
     let has_conflict = plan.changes.iter().any(|change| change.skip == Some(Skip::ChangedSince));
     let skipped = plan.changes.iter().any(|change| change.skip.is_some());
-    // A client may have returned a key too, so a skipped key may be all that the user misses.
+    // Point out skipped keys: a client may have restored the other keys, and the skipped ones may
+    // be all that the user wants back.
     let done = if skipped { DONE_IN_PART } else { DONE }.to_owned();
     if plan.has_returned || (goals.ending == Ending::Undo && !has_conflict) {
         return Ok(done);
@@ -276,15 +294,18 @@ async fn check_nothing_is_due(
         let why = if skipped { "every key is skipped" } else { "these changes cancel each other" };
         return fail(why, &look);
     }
-    // A finished undo that only deleted keys leaves no trace but its own change.
-    let (mut last, window) = (None, Window { since: Some(Target::Revision(target)), until: None });
+    // Search the archive for an earlier undo. If it only deleted keys, the current keys do not show
+    // that it ran.
+    let mut last = None;
+    let window = Window { since: Some(Target::Revision(target)), until: None };
     let note = |change: &Archived<'_>, _| last = Some((change.at.revision, change.is_undo));
     let selection = listed.select(catalog, (window, filter), note).await?;
     let archived = selection.state.map_or(target, |state| state.end.revision);
-    let (mut client, mut is_fresh) = (access.connect().await?, false);
+    let mut client = access.connect().await?;
+    let mut has_unarchived_write = false;
     let fresh = async {
         let now = cluster::header(&mut client, &spans[0]).await?.revision;
-        let mut note = |key: &[u8]| is_fresh |= filter.admits(key);
+        let mut note = |key: &[u8]| has_unarchived_write |= filter.admits(key);
         cluster::written_keys(&client, &spans, (archived, now), &mut note).await
     };
     let fresh = fresh.await;
@@ -294,9 +315,13 @@ async fn check_nothing_is_due(
         format!("To take back {what}: raft-node archive undo{flags} --revision {revision}{rest}")
     };
     let hint = match last {
+        // The last archived change of these keys is an undo after the target.
         Some((revision, true)) if revision > target => return Ok(done),
-        _ if is_fresh && !skipped && !scope.keeps_new => return Ok(done),
+        // A write that is not archived yet has restored the target state.
+        _ if has_unarchived_write && !skipped && !scope.keeps_new => return Ok(done),
+        // The user probably meant the state before the deletion.
         _ if ending == Ending::DeletionAtTarget => take_back("that deletion", target),
+        // The user may have meant the state before the last change.
         Some((revision, _)) if !skipped => take_back("the last change of these keys", revision),
         _ if selection.hints.is_empty() => look,
         _ => selection.hints.join("\n"),

@@ -21,18 +21,21 @@ pub(super) enum Verb {
 /// Why a key is not written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Skip {
-    /// The key has a lease, or would return to one. Either way, the lease's owner would not notice.
+    /// The key has a lease, now or in its earlier state. The lease's owner would not notice the
+    /// write.
     Leased,
-    /// Without its lease, the key would never expire.
+    /// The key's earlier lease has ended. Restored without it, the key would never expire.
     LeaseEnded,
-    /// The former owner would hold the lock again without knowing it.
+    /// The key is a released lock. Restoring it would give the lock back to its former owner
+    /// unnoticed.
     ReleasedLock,
+    /// The key was deleted and created again, and `--keep-new` is set.
     CreatedAgain,
-    /// After the changes that the undo takes back.
+    /// The key was written again after the changes to undo.
     ChangedSince,
-    /// After the preview.
+    /// The key was written after the preview.
     Changed,
-    /// The cluster's reason.
+    /// The cluster refused the write with this message.
     Refused(String),
 }
 
@@ -49,29 +52,29 @@ impl Skip {
         }
     }
 
-    /// Whether the undo was meant to write the key.
+    /// Whether a planned write failed, as opposed to a key that was skipped on purpose.
     pub(super) fn is_failure(&self) -> bool {
         matches!(self, Self::Changed | Self::Refused(_))
     }
 }
 
-/// The state to which a key returns.
+/// The state to which the undo restores a key.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Goal {
-    /// None if the key did not exist.
+    /// The key's earlier state; `None` if it did not exist.
     pub(super) earlier: Option<KeyValue>,
     pub(super) left: Left,
 }
 
-/// What the changes that are taken back have left of a key.
+/// The state in which the selected changes left a key. The planner uses it to detect later writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Left {
-    /// All changes up to now are taken back.
+    /// Any current state may be overwritten, because all changes up to now are undone (`--to`).
     #[default]
     Anything,
-    /// The key with this revision; 0 if they deleted it.
+    /// The selected changes left the key at this `mod_revision`; 0 if they deleted it.
     Revision(i64),
-    /// A later change has followed them.
+    /// Another change wrote the key after the selected changes.
     Rewritten,
 }
 
@@ -108,19 +111,20 @@ impl Change {
 
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    /// In the order of their keys.
+    /// The changes, sorted by key.
     pub(super) changes: Vec<Change>,
     /// Whether any key exists, now or in its goal.
     pub(super) has_keys: bool,
-    /// Whether a key has returned to its goal already, as by an earlier run.
+    /// Whether some key has already been restored to its goal, for example by an earlier run.
     pub(super) has_returned: bool,
 }
 
 /// Compares the cluster's keys with their goals.
 pub(super) struct Planner {
-    /// Those that the cluster has not shown yet.
+    /// The goals of the keys that the scan of the cluster has not found yet.
     goals: BTreeMap<Bytes, Goal>,
-    /// Whether a key without a goal did not exist. Otherwise it is none of the undo's business.
+    /// Whether to delete keys that have no goal, because they did not exist at the target. If
+    /// false, such keys are ignored.
     deletes_others: bool,
     scope: Scope,
     plan: Plan,
@@ -143,7 +147,7 @@ impl Planner {
         while let Some((key, goal)) = self.goals.pop_first() {
             self.compare(&key, &goal, None);
         }
-        self.plan.changes.sort_unstable_by(|one, two| one.key.cmp(&two.key));
+        self.plan.changes.sort_unstable_by(|left, right| left.key.cmp(&right.key));
         self.plan
     }
 
@@ -172,7 +176,7 @@ impl Planner {
             _ => None,
         };
         self.plan.changes.push(Change {
-            // A slice would keep its whole page in memory.
+            // Copy the key, because a slice would keep the whole range response in memory.
             key: Bytes::copy_from_slice(key),
             earlier: earlier.map(content),
             mod_revision: revision(current),
@@ -182,7 +186,8 @@ impl Planner {
     }
 }
 
-/// Whether the cluster that has `current` cannot have had `earlier` at `revision`.
+/// Whether the cluster's `current` key proves that its state at `revision` differed from the
+/// archived state `earlier`.
 pub(super) fn contradicts(current: &KeyValue, earlier: Option<&KeyValue>, revision: i64) -> bool {
     if current.mod_revision <= revision {
         return earlier != Some(current);
@@ -191,7 +196,8 @@ pub(super) fn contradicts(current: &KeyValue, earlier: Option<&KeyValue>, revisi
         && earlier.is_none_or(|earlier| earlier.create_revision != current.create_revision)
 }
 
-/// etcd's locks and elections name a key after its lease.
+/// Whether the key belongs to an etcd lock or election. Such a key ends with its lease id in
+/// hexadecimal.
 fn is_lock(kv: &KeyValue) -> bool {
     let sign = if kv.lease < 0 { "-" } else { "" };
     kv.lease != 0 && kv.key.ends_with(format!("/{sign}{:x}", kv.lease.unsigned_abs()).as_bytes())
@@ -203,7 +209,8 @@ mod tests {
 
     use super::*;
 
-    /// The verb or the reason for one key, and whether it has returned.
+    /// Plans the undo of one key. Returns the action or the reason to skip it, and whether the key
+    /// is already restored.
     fn judge(key: &str, goal: Goal, current: Option<&KeyValue>, scope: Scope) -> (String, bool) {
         let mut planner = Planner::new([(key.to_owned().into(), goal)].into(), false, scope);
         current.inspect(|current| planner.add(current));
@@ -221,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_agree_with_the_table_of_the_console() {
+    fn planner_passes_the_cases_shared_with_the_console() {
         let cases: Vec<Value> = serde_json::from_str(include_str!("cases.json")).expect("JSON");
         for case in cases {
             let key = case["key"].as_str().expect("a key");
@@ -240,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn later_work_is_skipped_unless_it_is_overwritten() {
+    fn key_changed_later_is_skipped_unless_overwrite_is_set() {
         let (old, changed) = (Some(kv("old", 2, 2)), "it has changed since");
         for (earlier, left, current, expected, overwritten, has_returned) in [
             (&old, Left::Revision(5), Some(kv("bad", 2, 5)), "revert", "revert", false),
@@ -266,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn key_that_the_archive_has_otherwise_is_a_contradiction() {
+    fn key_whose_past_state_differs_from_the_archive_is_a_contradiction() {
         for (current, earlier, expected) in [
             (kv("new", 3, 6), Some(kv("old", 3, 4)), false),
             (kv("new", 6, 7), Some(kv("old", 3, 4)), false),

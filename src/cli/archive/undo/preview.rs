@@ -1,4 +1,4 @@
-//! What an undo shows before it writes, and its question.
+//! Prints the preview of an undo, and asks for confirmation.
 
 use std::io;
 
@@ -6,7 +6,7 @@ use crate::cli::archive::text::{Refusal, keys, print, remark, word};
 
 use super::plan::{Change, Skip, Verb};
 
-/// Keys of each kind that a preview lists without `--keys`. Skipped keys are always named.
+/// Maximum keys per action that a preview lists without `--keys`. Skipped keys are always listed.
 const LISTED_MAX: usize = 20;
 const VERBS: [(Verb, &str); 3] =
     [(Verb::Delete, "delete"), (Verb::Revert, "revert"), (Verb::Recreate, "recreate")];
@@ -63,5 +63,5 @@ pub(super) fn confirm(due: usize) -> Result<(), Refusal> {
     if is_read && ["yes", "y"].contains(&answer.trim().to_ascii_lowercase().as_str()) {
         return Ok(());
     }
-    Err(Refusal::needs_attention("Nothing was written. To write without the question, add --yes"))
+    Err(Refusal::needs_attention("Nothing was written. To write without confirmation, add --yes"))
 }
