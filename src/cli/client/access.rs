@@ -1,4 +1,4 @@
-//! Which members a command calls, and as whom.
+//! Resolves flags and variables into a command's endpoints, TLS settings, credentials and timeouts.
 
 use std::io;
 use std::time::Duration;
@@ -15,14 +15,15 @@ use super::flags::{Connection, TlsFlags, boolean_setting, setting};
 
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longer than a member waits for the outcome of a request, so that the member's error is shown.
+/// The default timeout of a call. It exceeds a member's own request timeout, so that the user sees
+/// the member's error.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
-/// Go's gRPC raises a shorter interval to this one, because a server closes a connection that pings
-/// too often.
+/// The minimum keepalive interval, as in Go's gRPC. A server closes a connection that pings too
+/// often.
 const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_secs(10);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Where to connect, and as whom.
+/// The resolved connection settings of a command.
 pub struct Access {
     pub(crate) addresses: Vec<HostPort>,
     pub(crate) dialer: Dialer,
@@ -43,7 +44,7 @@ pub(super) enum Security {
     MutualTls,
 }
 
-/// The pings on a connection that waits for a response.
+/// Settings for HTTP/2 keepalive pings, which are sent while a request is in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Keepalive {
     pub(super) interval: Duration,
@@ -51,8 +52,9 @@ pub(super) struct Keepalive {
 }
 
 impl Connection {
-    /// A flag wins over etcdctl's variable, which wins over the settings of the `member` on this
-    /// machine. The member's own certificate is never used as the client's.
+    /// Resolves the connection settings. Flags take precedence over etcdctl's variables, and those
+    /// over the settings of the local `member`. The member's certificate is never used as a client
+    /// certificate.
     pub fn access(&self, member: Option<&NodeConfig>) -> Result<Access, String> {
         if let Some(domain) = self.discovery.domain() {
             return Err(format!(
@@ -61,10 +63,10 @@ impl Connection {
             ));
         }
         let flagged = (!self.endpoints.is_empty()).then(|| self.endpoints.join(","));
-        let own =
-            member.map_or(DEFAULT_ENDPOINT.to_owned(), |one| one.client_loopback().to_string());
+        let fallback = member
+            .map_or(DEFAULT_ENDPOINT.to_owned(), |member| member.client_loopback().to_string());
         let (addresses, is_https) =
-            parse_endpoints(&setting(flagged.as_ref(), "ENDPOINTS").unwrap_or(own))?;
+            parse_endpoints(&setting(flagged.as_ref(), "ENDPOINTS").unwrap_or(fallback))?;
         let mut tls = self.tls.clone().or_variables()?;
         let of_member = member.and_then(|member| member.client_tls.as_ref());
         tls.cacert = tls.cacert.or_else(|| of_member?.ca_file.clone());
@@ -114,7 +116,7 @@ fn duration(flag: Option<&String>, name: &str) -> Result<Option<Duration>, Strin
 }
 
 impl Access {
-    /// Without a login, and whatever etcdctl's variables say.
+    /// Creates settings with default timeouts and no login. Ignores etcdctl's variables.
     pub(crate) fn new(
         addresses: Vec<HostPort>,
         tls: &TlsFlags,
@@ -137,7 +139,7 @@ impl Access {
         })
     }
 
-    /// The line of `--debug`. It holds no secret.
+    /// Describes the settings for `--debug`, without any secret.
     fn describe(&self, tls: &TlsFlags) -> String {
         let endpoints: Vec<&str> = self.addresses.iter().map(HostPort::as_str).collect();
         let transport = match &tls.cacert {
@@ -157,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_follow_etcds_client() {
+    fn timeout_and_keepalive_flags_are_interpreted_as_in_etcdctl() {
         let pings = |interval_s, timeout_s| {
             let [interval, timeout] = [interval_s, timeout_s].map(Duration::from_secs);
             Some(Keepalive { interval, timeout })
@@ -174,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn unusable_flag_is_refused_by_name() {
+    fn error_for_an_unusable_flag_names_the_flag() {
         for (line, named, nearest_valid) in [
             ("-d example.com", "--discovery-srv", "--discovery-srv="),
             ("--keepalive-time=5", "--keepalive-time", "--keepalive-time=5s"),

@@ -25,7 +25,8 @@ pub fn parse_endpoint(text: &str) -> Result<ParsedEndpoint, String> {
         "https" => Some(true),
         _ => return Err(wrong("begins with neither http:// nor https://")),
     };
-    // Go dials this machine for an unspecified host, so people copy their listen addresses.
+    // Treat an unspecified host as loopback, as Go does. Users rely on that when they copy a listen
+    // address.
     let address = match rest.trim_end_matches('/').rsplit_once(':') {
         Some(("" | "0.0.0.0", port)) => format!("127.0.0.1:{port}").parse(),
         Some(("[::]", port)) => format!("[::1]:{port}").parse(),
@@ -34,15 +35,16 @@ pub fn parse_endpoint(text: &str) -> Result<ParsedEndpoint, String> {
     Ok(ParsedEndpoint { address: address.map_err(|why| wrong(&why.to_string()))?, is_https })
 }
 
-/// The addresses, and whether their schemes ask for TLS.
+/// Parses a comma-separated list. Returns the addresses, and whether any scheme is `https` (`None`
+/// if no endpoint has a scheme).
 pub fn parse_endpoints(list: &str) -> Result<(Vec<HostPort>, Option<bool>), String> {
-    let items = list.split(',').map(str::trim).filter(|one| !one.is_empty());
+    let items = list.split(',').map(str::trim).filter(|item| !item.is_empty());
     let endpoints: Vec<ParsedEndpoint> = items.map(parse_endpoint).collect::<Result<_, _>>()?;
     if endpoints.is_empty() {
         return Err(format!("{list:?}: --endpoints and ETCDCTL_ENDPOINTS need an endpoint"));
     }
-    let is_https = endpoints.iter().filter_map(|one| one.is_https).max();
-    Ok((endpoints.into_iter().map(|one| one.address).collect(), is_https))
+    let is_https = endpoints.iter().filter_map(|endpoint| endpoint.is_https).max();
+    Ok((endpoints.into_iter().map(|endpoint| endpoint.address).collect(), is_https))
 }
 
 #[cfg(test)]

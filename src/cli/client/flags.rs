@@ -70,8 +70,9 @@ pub struct TlsFlags {
     pub(crate) insecure_skip_tls_verify: Option<bool>,
 }
 
-/// etcdctl's flags for finding members in DNS. A domain is refused by name, because a command that
-/// ignored it would call another cluster. The other two flags have no effect without a domain.
+/// etcdctl's flags for DNS discovery, which is not supported. `--discovery-srv` is an error,
+/// because ignoring it would connect to the wrong cluster. The other two flags have no effect
+/// without it.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(about = None, long_about = None)]
 pub(super) struct DiscoveryFlags {
@@ -111,7 +112,7 @@ pub(super) fn boolean_setting(flag: Option<bool>, name: &str) -> Result<Option<b
     if flag.is_some() { Ok(flag) } else { variable(name).map(parse).transpose() }
 }
 
-/// Go also spells a boolean with one letter.
+/// Parses a boolean, including Go's one-letter forms `t` and `f`.
 fn boolean(raw: &str) -> Result<bool, String> {
     match raw.trim() {
         "t" | "T" => Ok(true),
@@ -127,14 +128,15 @@ impl DiscoveryFlags {
 }
 
 impl Connection {
-    /// Whether the flags or variables ask for more than plain text to the default endpoint.
+    /// Whether the flags or variables ask for TLS or DNS discovery. Invalid TLS variables count
+    /// too.
     pub(crate) fn has_tls_or_discovery(&self) -> bool {
         let tls = self.tls.clone().or_variables();
         self.discovery.domain().is_some() || !tls.is_ok_and(|tls| !tls.asks_for_tls())
     }
 
-    /// The flags for a shell that reach the same cluster again, each after a space. They leave out
-    /// the password and the token.
+    /// Renders the connection flags for a suggested command, shell-quoted and each with a leading
+    /// space. Omits the password and the token.
     pub(crate) fn flags(&self) -> String {
         let endpoints = (!self.endpoints.is_empty()).then(|| self.endpoints.join(","));
         let user = self.user.as_ref().map(|user| match user.split_once(':') {
@@ -206,8 +208,8 @@ impl TlsFlags {
             || self.insecure_skip_tls_verify == Some(true)
     }
 
-    /// None for plain text. `is_https` is what the endpoints' schemes say, and it wins over the
-    /// flags, as in etcdctl.
+    /// Returns the TLS configuration, or `None` for plain text. The endpoints' scheme (`is_https`)
+    /// takes precedence over the flags, as in etcdctl.
     pub fn dialling(&self, is_https: Option<bool>) -> Result<Option<Dialling>, String> {
         if self.cert.is_some() != self.key.is_some() {
             return Err("--cert and --key belong together".to_owned());
@@ -267,7 +269,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn repeated_flags_are_safe_in_a_shell_and_hold_no_secret() {
+    fn rendered_flags_are_shell_quoted_and_omit_secrets() {
         for (line, expected, has_secret) in [
             ("", "", false),
             (

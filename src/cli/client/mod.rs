@@ -27,9 +27,9 @@ pub use access::Access;
 pub use endpoints::{ParsedEndpoint, parse_endpoint, parse_endpoints};
 pub use flags::{Connection, TlsFlags, variable};
 
-/// How long an endpoint is tried alone, before the next one is tried beside it.
+/// The delay before the next endpoint is tried in parallel with the earlier ones.
 const HEAD_START: Duration = Duration::from_millis(250);
-/// How long a closed port is dialled again, because its member may be starting.
+/// How long to retry a refused connection, because the member may be starting.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
 const REDIAL_PAUSE: Duration = Duration::from_millis(50);
 
@@ -57,8 +57,8 @@ impl Access {
         self.first(|address| self.connect_to(address)).await
     }
 
-    /// The first success of `attempt` at any endpoint. The attempts overlap, as in Happy Eyeballs,
-    /// so a frozen member delays nothing.
+    /// Runs `attempt` at each endpoint, and returns the first success or permanent failure. The
+    /// attempts overlap, as in Happy Eyeballs, so a frozen member does not block the others.
     pub(crate) async fn first<'a, T, F>(
         &'a self,
         attempt: impl Fn(&'a HostPort) -> F,
@@ -106,7 +106,8 @@ impl Access {
             has_answered: false,
         };
         client.log_in().await?;
-        // An open port proves nothing: its member may be frozen, or cut off from the quorum.
+        // With several endpoints, test this member with a linearizable read. It may accept
+        // connections while frozen or partitioned from the quorum.
         if self.addresses.len() > 1
             && let Err(status) = client.members().await
             && is_outage(&status)
@@ -116,7 +117,7 @@ impl Access {
         Ok(client)
     }
 
-    /// The failure of a connection to `address`, with the option that is missing.
+    /// Builds the error for a failed connection to `address`, with advice that fits the `cause`.
     pub(crate) async fn unanswered(&self, address: &HostPort, cause: &str) -> StepFailure {
         let remedy = match self.security {
             _ if is_closed(cause) => "Start the member, or name another with --endpoints",
@@ -159,7 +160,7 @@ fn is_closed(cause: &str) -> bool {
     cause.contains("Connection refused")
 }
 
-/// Whether another member may answer better.
+/// Whether the member is unreachable or unavailable, so that a retry at another member may succeed.
 fn is_outage(status: &Status) -> bool {
     status.source().is_some()
         || matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled)
@@ -182,7 +183,7 @@ impl Client<'_> {
         let request = pb::AuthenticateRequest { name, password };
         match AuthClient::new(self.channel.clone()).authenticate(request).await {
             Ok(response) => self.token = response.into_inner().token.parse().ok(),
-            // etcdctl goes on too.
+            // Continue without a token if authentication is off, as etcdctl does.
             Err(status) if status.message().ends_with("authentication is not enabled") => {}
             Err(status) => return Err(self.failure("log in", &status).await),
         }
@@ -220,7 +221,8 @@ impl Client<'_> {
         outcome.map(Response::into_inner)
     }
 
-    /// Makes a call that changes nothing, and repeats it at another member after an outage.
+    /// Makes a read-only call. If the member is unavailable and there are other endpoints,
+    /// reconnects and retries once.
     pub async fn read<T: Clone, R>(
         &mut self,
         message: T,
@@ -235,13 +237,14 @@ impl Client<'_> {
         }
     }
 
-    /// The members. The read is linearizable, so it waits for the end of an election.
+    /// Lists the members. The read is linearizable, so it waits for an election to finish.
     pub async fn members(&mut self) -> Result<pb::MemberListResponse, Status> {
         let call = async |channel, request| ClusterClient::new(channel).member_list(request).await;
         self.call(pb::MemberListRequest { linearizable: true }, call).await
     }
 
-    /// Explains the failure of a call that was to `verb`.
+    /// Converts a failed call into an error with advice. `verb` names the action, as in "cannot
+    /// read the key".
     pub async fn check<R>(&self, verb: &str, outcome: Result<R, Status>) -> Result<R, StepFailure> {
         match outcome {
             Ok(response) => Ok(response),
@@ -250,7 +253,7 @@ impl Client<'_> {
     }
 
     async fn failure(&self, verb: &str, status: &Status) -> StepFailure {
-        // Only an error of the transport has a source.
+        // A status with a source is a transport error, not a response of the member.
         if let Some(cause) = status.source().map(describe) {
             if cause.contains("Timeout expired") {
                 let waited = humantime::format_duration(self.access.command_timeout);
