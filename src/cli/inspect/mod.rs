@@ -48,8 +48,8 @@ impl Found {
         match self {
             Self::Directory(view) => {
                 view.damages.retain(is_seen);
-                view.segments.iter_mut().for_each(|one| one.damages.retain(is_seen));
-                view.snapshots.iter_mut().for_each(|one| one.damages.retain(is_seen));
+                view.segments.iter_mut().for_each(|segment| segment.damages.retain(is_seen));
+                view.snapshots.iter_mut().for_each(|snapshot| snapshot.damages.retain(is_seen));
             }
             Self::Segment(view) => view.damages.retain(is_seen),
             Self::Snapshot(view) => view.damages.retain(is_seen),
@@ -71,7 +71,7 @@ pub(super) struct Arguments {
 pub(super) fn run(Arguments { path, json }: &Arguments) -> ExitCode {
     match path {
         Some(path) if path.as_os_str() == "-" => {
-            complain(exit::CONFIGURATION, "name a file: a pipe will not do")
+            complain(exit::CONFIGURATION, "cannot inspect a pipe: name a file")
         }
         Some(path) => show(path, *json),
         None => beside(Uses::DataDirectory, |config| show(&config.data_dir, *json)),
@@ -84,7 +84,7 @@ fn show(path: &Path, as_json: bool) -> ExitCode {
         Err(why) => return complain(exit::DISK, &why),
     };
     let output = if as_json {
-        serde_json::to_string_pretty(&found).expect("it is made of text and numbers")
+        serde_json::to_string_pretty(&found).expect("the views always serialize")
     } else {
         text::render(&found)
     };
@@ -107,7 +107,7 @@ fn read_twice(path: &Path) -> Result<Found, String> {
 
 fn read(path: &Path) -> Result<Found, String> {
     let unreadable = |error: io::Error| format!("{}: {error}", path.display());
-    // Opening a data directory that does not exist would create it.
+    // Check that the path exists first, because opening a missing data directory would create it.
     let metadata = fs::metadata(path).map_err(unreadable)?;
     let open = |directory: &Path| RealDisk::open(directory).map_err(|error| error.to_string());
     if metadata.is_dir() {

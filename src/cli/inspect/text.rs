@@ -16,7 +16,9 @@ pub(super) fn render(found: &Found) -> String {
         Found::Snapshot(view) => snapshot(&mut out, view),
         Found::Backup(view) => backup(&mut out, view),
     };
-    written.and_then(|()| damages(&mut out, found.damages())).expect("a string takes everything");
+    written
+        .and_then(|()| damages(&mut out, found.damages()))
+        .expect("writing to a string cannot fail");
     out
 }
 
@@ -127,8 +129,8 @@ fn backup(out: &mut String, view: &BackupView) -> Written {
     if !view.largest_prefixes.is_empty() {
         writeln!(out, "\nlargest prefixes, as the quota counts them")?;
     }
-    for one in &view.largest_prefixes {
-        writeln!(out, "  {:<14} {}", bytesize::ByteSize(one.bytes).to_string(), one.prefix)?;
+    for usage in &view.largest_prefixes {
+        writeln!(out, "  {:<14} {}", bytesize::ByteSize(usage.bytes).to_string(), usage.prefix)?;
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! The content of an inspection, in the form of its JSON. Random numbers of 64 bits are hexadecimal
-//! text, since many JSON readers would round them.
+//! The results of an inspection, structured as in its JSON output. Random 64-bit ids are
+//! hexadecimal strings, because many JSON parsers would round them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,7 +11,7 @@ use crate::raft::{Configuration, EntryId, NodeId};
 use crate::storage::inspect::{DirectoryReport, LogReport, SegmentReport, SnapshotReport};
 use crate::storage::{self, Identity};
 
-/// A damaged place.
+/// One instance of damage in a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct DamageView {
     /// A description, with the file and the offset if there is one.
@@ -19,7 +19,7 @@ pub(super) struct DamageView {
     /// The offset in the file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) offset_bytes: Option<u64>,
-    /// The file is intact as far as can be seen, and another release wrote it.
+    /// Whether the file looks intact, but has the unknown format of another release.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) unknown_format: bool,
 }
@@ -51,8 +51,8 @@ impl EntryView {
 #[derive(Debug, Serialize)]
 pub(super) struct MemberView {
     pub(super) id: u64,
-    /// `voter`, `learner`, `replica`, or `outgoing`: it votes until the change of the membership
-    /// is complete.
+    /// `voter`, `learner`, `replica` or `outgoing`. An outgoing member votes until the membership
+    /// change is complete.
     pub(super) role: &'static str,
     pub(super) name: String,
     pub(super) peer_addr: String,
@@ -178,9 +178,10 @@ pub(super) struct DirectoryView {
     pub(super) node_id: Option<u64>,
     /// The present cluster of the member.
     pub(super) cluster_id: Option<String>,
-    /// The clusters that it has left with its data (`RAFT_FORCE_NEW_CLUSTER`).
+    /// The clusters that the member has left, keeping its data (`RAFT_FORCE_NEW_CLUSTER`).
     pub(super) left_clusters: Vec<String>,
-    /// If the cluster began with a backup: the fingerprint of the file and of its bump.
+    /// The fingerprint of the backup file and the revision bump, if the cluster was restored from a
+    /// backup.
     pub(super) restored_from: Option<String>,
     /// Why the member does not serve this directory.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -189,7 +190,7 @@ pub(super) struct DirectoryView {
     /// The id of the directory, which the other members know. Scripts read it as `instance`.
     #[serde(rename = "instance")]
     pub(super) directory_id: Option<String>,
-    /// If the member has lost an earlier directory: the term in which it began again.
+    /// The term in which the member rejoined, if it has lost an earlier data directory.
     pub(super) rejoined_in_term: Option<u64>,
     #[serde(rename = "peer_instances")]
     pub(super) peer_directories: BTreeMap<u64, String>,
@@ -204,11 +205,11 @@ pub(super) struct DirectoryView {
     pub(super) damages: Vec<DamageView>,
 }
 
-/// The least that a replica has. Both are null if it has not recorded that.
+/// A lower bound of a replica's progress. Both fields are null if the replica has recorded none.
 #[derive(Debug, Serialize)]
 pub(super) struct ReplicaView {
     pub(super) revision: Option<i64>,
-    /// It has every write that was acknowledged before this time.
+    /// The replica has every write that was acknowledged before this time.
     pub(super) current_at: Option<String>,
 }
 
@@ -231,8 +232,8 @@ impl DirectoryView {
         let formed_in = report.identity.map(|Identity { cluster_id, .. }| cluster_id);
         let new = report.new_cluster.as_ref();
         let directories = report.directories.as_ref();
-        let peers = directories.into_iter().flat_map(|one| &one.recorded);
-        let rejoined = directories.and_then(|one| one.rejoined);
+        let peers = directories.into_iter().flat_map(|ids| &ids.recorded);
+        let rejoined = directories.and_then(|ids| ids.rejoined);
         Self {
             path: path.display().to_string(),
             node_id: report.identity.map(|identity| identity.node_id.get()),
@@ -241,7 +242,7 @@ impl DirectoryView {
             fence: report.fence.as_ref().map(|fence| fence.reason.as_str()),
             restored_from: report.restored_from.map(hex),
             starts: report.restarts,
-            directory_id: directories.map(|one| hex(one.own.0)),
+            directory_id: directories.map(|ids| hex(ids.own.0)),
             rejoined_in_term: rejoined.map(|rejoined| rejoined.term.0),
             peer_directories: peers.map(|(id, directory)| (id.get(), hex(directory.0))).collect(),
             log: report.log.as_ref().map(LogView::of),
@@ -261,7 +262,7 @@ pub(super) struct BackupView {
     pub(super) path: String,
     pub(super) file_bytes: u64,
     pub(super) revision: i64,
-    /// The number of keys; in a file of etcd, of their versions.
+    /// The number of keys. For a file written by etcd, the number of key versions.
     pub(super) keys: u64,
     pub(super) leases: u64,
     pub(super) users: u64,
