@@ -31,43 +31,46 @@ pub(crate) struct Arguments {
     seconds: u64,
 }
 
-/// Long enough for a member on a busy node.
+/// The timeout of an HTTP request: long enough for a member on a busy node.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Longer than an election.
+/// The minimum duration of [`Decision::Linger`], chosen to outlast an election. Also the connect
+/// timeout of a probe.
 const TIMEOUT_MIN: Duration = Duration::from_secs(5);
-/// Longer than the members take to follow a declared size. They may never do so, as after an
-/// upgrade that has failed.
+/// How long to wait for the member removals of a scale-down. They normally take less time, but may
+/// never happen, for example after a failed upgrade.
 const SHRINK_WAIT: Duration = DNS_CACHE_MAX.saturating_mul(2);
-/// Every cluster's DNS has this name.
+/// A name that resolves in every Kubernetes cluster, used to test whether DNS works.
 const KNOWN_NAME: &str = "kubernetes.default.svc";
 
-/// Another voter.
+/// The observed state of another voter.
 #[derive(Clone, Copy, Debug)]
 struct Voter {
-    /// Whether it is ready, and its former address has left the caches of the DNS.
+    /// Whether the voter is ready, and has run long enough for its old address to expire from DNS
+    /// caches.
     is_settled: bool,
     fate: Fate,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
-    /// The Service lists its pod, which therefore is not deleted.
+    /// The Service lists the voter's pod, so the pod is not being deleted.
     Stays,
-    /// Its pod has a lower ordinal. Of several deleted pods the highest stops first, so that no two
-    /// count on each other.
+    /// The voter's pod may be terminating, but has a lower ordinal than this pod. Deleted pods stop
+    /// from the highest ordinal down, so that no two rely on each other for the quorum.
     StopsLater,
     Unknown,
 }
 
-/// What the declared size means for this pod.
+/// Whether the declared cluster size implies a scale-down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Size {
-    /// Members are about to be removed, which takes a quorum of the present ones.
+    /// Members are about to be removed, which needs a quorum of the current members.
     Shrinks,
-    /// The same, but the removal takes longer than [`SHRINK_WAIT`].
+    /// Members are to be removed, but that has not happened within [`SHRINK_WAIT`].
     ShrinksLate,
-    /// This is the last pod, so a declaration that is still on its way would remove its member.
+    /// No scale-down is visible yet. This pod has the highest ordinal, so a scale-down that is
+    /// still propagating would remove its member.
     MayShrink,
     Stays,
 }
@@ -76,7 +79,8 @@ enum Size {
 struct HookFacts {
     /// Whether this member is a voter, and ready.
     is_ready: bool,
-    /// If the DNS is down, a Service without addresses proves nothing.
+    /// Whether DNS works. If not, a Service without addresses does not mean that all pods are
+    /// deleted.
     has_dns: bool,
     size: Size,
     others: Vec<Voter>,
@@ -88,22 +92,30 @@ enum Decision {
     /// The quorum needs the member. This many other voters would remain.
     Stay(usize),
     AwaitRemoval,
-    /// The quorum is lost, or would be anyway. The member stops if that lasts.
+    /// The quorum is lost, or would be lost even if this member stayed. The member stops if that
+    /// lasts until a timeout.
     Linger,
 }
 
 fn decide(HookFacts { is_ready, has_dns, size, others }: &HookFacts) -> Decision {
     let voters = others.len() + 1;
-    let remain = others.iter().filter(|one| one.is_settled && one.fate != Fate::Unknown).count();
-    let is_wanted =
-        !has_dns || *size == Size::ShrinksLate || others.iter().any(|one| one.fate == Fate::Stays);
+    let remain =
+        others.iter().filter(|voter| voter.is_settled && voter.fate != Fate::Unknown).count();
+    let is_wanted = !has_dns
+        || *size == Size::ShrinksLate
+        || others.iter().any(|voter| voter.fate == Fate::Stays);
     match (size, voters) {
+        // Stay during a scale-down, because removing members needs a quorum.
         (Size::Shrinks, _) => Decision::AwaitRemoval,
+        // The higher of two voters waits briefly, in case a scale-down becomes visible.
         (Size::MayShrink, 2) => Decision::Linger,
+        // An overdue removal still needs both voters.
         (Size::ShrinksLate, 2) if *is_ready => Decision::Stay(remain),
-        // With fewer than three voters, every stop takes the quorum.
+        // With fewer than three voters, any stop breaks the quorum, so waiting does not help.
         (_, ..3) => Decision::Stop,
+        // The other voters form a quorum without this member.
         _ if remain > voters / 2 => Decision::Stop,
+        // The quorum needs this member, and the cluster is probably not being deleted as a whole.
         _ if *is_ready && is_wanted => Decision::Stay(remain),
         _ => Decision::Linger,
     }
@@ -111,9 +123,13 @@ fn decide(HookFacts { is_ready, has_dns, size, others }: &HookFacts) -> Decision
 
 pub(crate) fn run(Arguments { service, seconds }: &Arguments) -> ExitCode {
     beside(Uses::ClientPort, |config| {
-        let probes = config.metrics_listen.iter().find(|one| !one.tls).map(|one| one.address);
+        let probes = config
+            .metrics_listen
+            .iter()
+            .find(|listener| !listener.tls)
+            .map(|listener| listener.address);
         let Some(probes) = probes else {
-            let why = "all pods need the same plain port in RAFT_METRICS_LISTEN for this";
+            let why = "this hook needs the same plain port in RAFT_METRICS_LISTEN on all pods";
             return complain(exit::CONFIGURATION, why);
         };
         let hook = Hook { config, service, probes, settling: Duration::from_secs(*seconds) };
@@ -144,8 +160,9 @@ struct Member {
 
 impl Hook<'_> {
     async fn run(&self) {
-        // The DNS also caches for this long that no pod is ready.
-        let patience = self.settling.max(TIMEOUT_MIN);
+        // Linger for at least the settling time, because DNS may cache for that long that no pod is
+        // ready.
+        let linger_timeout = self.settling.max(TIMEOUT_MIN);
         if let Some(Err(error)) = self.config.pod.as_ref().map(mark_deleted) {
             self.log(&format!("a scale-down cannot remove this member while it runs: {error}"));
         }
@@ -167,7 +184,7 @@ impl Hook<'_> {
                     }
                 }
                 Decision::AwaitRemoval => {}
-                Decision::Linger if needed_at.elapsed() <= patience => {}
+                Decision::Linger if needed_at.elapsed() <= linger_timeout => {}
                 Decision::Linger | Decision::Stop => return,
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -176,7 +193,8 @@ impl Hook<'_> {
 
     async fn facts(&self, is_late: bool) -> HookFacts {
         let own = PodAddress::parse(self.config.peer_advertise.as_str());
-        let (addresses, staying) = (self.other_voters().await, resolve(self.service).await);
+        let addresses = self.other_voters().await;
+        let staying = resolve(self.service).await;
         let others = addresses.iter().map(|other| self.voter(other, own.as_ref(), &staying));
         let others = join_all(others).await;
         let has_dns = !staying.is_empty() || !resolve(KNOWN_NAME).await.is_empty();
@@ -198,19 +216,23 @@ impl Hook<'_> {
         }
     }
 
-    /// Their peer addresses. If this member does not say, each configured member counts as a voter.
+    /// The peer addresses of the other voters, from the local member's `/status`. If that request
+    /// fails, each configured member counts as a voter.
     async fn other_voters(&self) -> Vec<HostPort> {
         let Self { config, .. } = self;
         let (dialer, own) = (own_dialer(config), config.client_loopback());
         let response = dialer.get(&own, "/status", TIMEOUT).await;
         match response.ok().and_then(|response| serde_json::from_slice(response.body()).ok()) {
-            // The quorum needs no learner.
-            Some(Status { members }) if members.iter().any(|one| one.this && one.learner) => {
+            // If this member is a learner, report no voters, so that it may stop: no quorum needs
+            // it.
+            Some(Status { members })
+                if members.iter().any(|member| member.this && member.learner) =>
+            {
                 Vec::new()
             }
             Some(Status { members }) => {
-                let voters = members.iter().filter(|one| !one.this && !one.learner);
-                voters.filter_map(|one| one.peer_addr.parse().ok()).collect()
+                let voters = members.iter().filter(|member| !member.this && !member.learner);
+                voters.filter_map(|member| member.peer_addr.parse().ok()).collect()
             }
             None if config.peers.is_empty() => config.other_members(),
             None => config.others_of(config.node_id, &config.peers, &[]),
@@ -227,7 +249,7 @@ impl Hook<'_> {
             Some(own) if is_lower(own) => Fate::StopsLater,
             _ => Fate::Unknown,
         };
-        // In a pod with two addresses, the port may be open at one only.
+        // Probe every address, because a pod with two addresses may listen on only one.
         let answers = join_all(found.iter().map(|ip| self.is_settled(*ip))).await;
         Voter { is_settled: answers.contains(&Some(true)), fate }
     }
@@ -244,21 +266,22 @@ impl Hook<'_> {
     /// The body of the response, if its status is 200.
     async fn get(&self, ip: IpAddr, path: &str) -> Option<String> {
         let address = reachable(SocketAddr::new(ip, self.probes.port()));
-        // The address of a pod that is gone drops packets, and must not delay the others long.
+        // Use a short connect timeout: a deleted pod's address drops packets, which would delay the
+        // whole check.
         let (dialer, request) = (Dialer::plain(), (Method::GET, path, Bytes::new()));
         let response = timeout(TIMEOUT, dialer.fetch(&address, request, TIMEOUT_MIN)).await;
         let response = response.ok()?.ok().filter(|response| response.status().is_success())?;
         String::from_utf8(response.into_body().into()).ok()
     }
 
-    /// Kubernetes discards the output of a hook, so this goes to the member's log.
+    /// Appends `message` to the member's log, because Kubernetes discards a hook's output.
     fn log(&self, message: &str) {
         let line = match self.config.log_format {
             LogFormat::Json => serde_json::json!({"level": "WARN", "message": message}).to_string(),
             LogFormat::Text => message.to_owned(),
         };
         let log = log_of_member().and_then(|path| OpenOptions::new().append(true).open(path).ok());
-        // The pod has to stay even if the log is closed.
+        // Ignore write errors: the hook must keep the pod running even if the log is closed.
         drop(log.map(|mut log| log.write_all(format!("{line}\n").as_bytes())));
     }
 }
@@ -278,7 +301,7 @@ mod tests {
             // Two pods are deleted: the higher one stops, and the lower one stays.
             (true, true, &[(true, StopsLater), (true, Stays)], Stop),
             (true, true, &[(true, Stays), (true, Unknown)], Stay(1)),
-            // All pods are deleted, unless the DNS is down.
+            // No pod is listed. That means all pods are being deleted, unless DNS is down.
             (true, true, &[(true, Unknown), (true, Unknown)], Linger),
             (true, false, &[(false, Unknown), (false, Unknown)], Stay(0)),
             (false, true, &[(false, Stays), (false, Unknown)], Linger),

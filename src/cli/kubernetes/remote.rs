@@ -1,4 +1,5 @@
-//! The cluster's Service, for commands that run in a pod of their own.
+//! Connection flags for commands that run in their own pod and reach the cluster through its
+//! Service.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -36,7 +37,8 @@ impl Remote {
         Ok(access)
     }
 
-    /// Before an upgrade, the Secret that the upgrade creates does not exist yet.
+    /// Reads root's password. A missing file means no login, because a Secret that an upgrade
+    /// creates does not exist before that upgrade.
     fn password(&self) -> Result<Option<String>, StepFailure> {
         let Some(path) = &self.password_file else { return Ok(None) };
         match std::fs::read_to_string(path) {

@@ -29,7 +29,7 @@ pub(crate) struct Arguments {
 
 const POD_ADDRESS: &str = "expected a pod's address, such as store-3.members:5001";
 
-/// How long attempts are repeated without a removal.
+/// How long to keep retrying after the start or the last successful removal.
 const TIMEOUT: Duration = Duration::from_mins(1);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -41,7 +41,8 @@ pub(crate) fn run(Arguments { remote, last_pod, check }: &Arguments) -> ExitCode
 }
 
 async fn shrink(remote: &Remote, last: &PodAddress, only_checks: bool) -> ExitCode {
-    let (name, mut is_shrinking) = (last.name_of(last.ordinal), has_later_pod(last).await);
+    let name = last.name_of(last.ordinal);
+    let mut is_shrinking = has_later_pod(last).await;
     let mut progress = Instant::now();
     loop {
         let failure = match step(remote, last, only_checks, &mut is_shrinking).await {
@@ -56,7 +57,8 @@ async fn shrink(remote: &Remote, last: &PodAddress, only_checks: bool) -> ExitCo
             Err(failure) => failure,
         };
         let why = failure.why;
-        // An upgrade that deletes no pod may be the repair of a cluster that is down.
+        // Ignore the failure if the upgrade deletes no pod: it may be meant to repair a cluster
+        // that is down.
         if !is_shrinking {
             say(&format!("there is no pod after {name}. The members were not checked: {why}"));
             return ExitCode::from(exit::CLEAN);
@@ -69,7 +71,8 @@ async fn shrink(remote: &Remote, last: &PodAddress, only_checks: bool) -> ExitCo
     }
 }
 
-/// `kubectl scale` can add a pod that `RAFT_JOIN` lacks, and stop one that it has.
+/// Whether there is a pod with a higher ordinal than `last`. Checks both `RAFT_JOIN` and DNS,
+/// because `kubectl scale` adds and stops pods without updating `RAFT_JOIN`.
 async fn has_later_pod(last: &PodAddress) -> bool {
     let present = std::env::var("RAFT_JOIN").unwrap_or_default();
     let is_listed = present.split(',').any(|pod| last.ordinal_of(pod) > Some(last.ordinal));
@@ -79,8 +82,8 @@ async fn has_later_pod(last: &PodAddress) -> bool {
     }
 }
 
-/// Removes one member, and returns whether there was one. Each step has its own connection, since
-/// the Service may have chosen the member that is removed.
+/// Removes the highest surplus member, and returns whether there was one. Each step reconnects,
+/// because the Service may have routed the last connection to the removed member.
 async fn step(
     remote: &Remote,
     last: &PodAddress,
