@@ -1,4 +1,4 @@
-//! The files in which the scripts of Bitnami's image remember a member, up to chart 10.
+//! Updates the files in which Bitnami's etcd image records a member's state, up to chart 10.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -8,19 +8,23 @@ use std::path::Path;
 use crate::os::durable::sync_directory;
 use crate::start::pod::BITNAMI_RECORD;
 
-/// In etcd's data directory. The image exits at its start if the cluster lacks this member.
+/// The file with the member's id, in etcd's data directory. The image exits at startup if the
+/// cluster lacks that member.
 const MEMBER_ID: &str = "member_id";
-/// Beside etcd's data directory. If the file records a removal, the image deletes the data.
+/// A file next to etcd's data directory. If it records a member removal, the image deletes the
+/// data.
 const REMOVAL_LOG: &str = "member_removal.log";
 
 /// Makes the files describe the reverted member. Does nothing in the directory of a plain etcd.
 pub(super) fn update_files(directory: &Path, member_id: u64) -> io::Result<()> {
     let (id_file, volume) = (directory.join(MEMBER_ID), directory.join(".."));
-    // A volume that the chart has filled lacks the file, and older images need it.
+    // Also recognise a Bitnami volume by its record file. A volume that raft-node's chart
+    // initialized has no id file, but older images need one.
     if !id_file.exists() && !volume.join(BITNAMI_RECORD).exists() {
         return Ok(());
     }
-    // A new file, so that root follows no link of the directory's owner.
+    // Replace the file instead of overwriting it, so that root does not follow a symlink planted by
+    // the directory's owner.
     remove(&id_file)?;
     let mut file = File::create_new(id_file)?;
     writeln!(file, "{member_id:x}")?;

@@ -1,4 +1,4 @@
-//! Whether a directory is given back to etcd.
+//! Decides whether a data directory can be rolled back to etcd.
 
 use std::path::Path;
 
@@ -14,12 +14,12 @@ pub struct RollbackFacts {
     pub is_etcd_running: bool,
     /// What a start would do with etcd's files.
     pub import: Import,
-    /// Whether there are files of etcd that are not retired.
+    /// Whether etcd's data files are in place, rather than absent or moved aside after an import.
     pub has_etcds_data: bool,
     pub has_own_data: bool,
     /// See [`is_import_unused`].
     pub is_import_unused: bool,
-    /// Whether an earlier way back has ended here.
+    /// Whether an earlier rollback has completed in this directory.
     pub was_reverted: bool,
     pub names_backup: bool,
 }
@@ -29,10 +29,10 @@ pub enum Decision {
     Revert,
     /// Nothing was imported, so etcd continues with its own files.
     NotImported,
-    /// The member's directory is set aside, and etcd continues with its own files. Other members
-    /// may not have imported, and would not know the new id that a revert gives.
+    /// Move the unused import aside, so that etcd continues with its own files. Other members may
+    /// not have imported, and would not know the new member id that a full rollback writes.
     DiscardImport,
-    /// The command is repeated, perhaps with other flags.
+    /// An earlier run did the rollback, perhaps with other flags.
     Done,
     /// etcd's files may have writes that the member lacks.
     Conflict(Conflict),
@@ -57,7 +57,7 @@ impl Refusal {
             }
             Self::NoData => {
                 "it has no data of raft-node. Run this with the member's flags and volumes, in its \
-                 working directory. A member that was added after the way back needs no revert: \
+                 working directory. A member that was added after the rollback needs no revert: \
                  take this command out of its init container. If only this member has lost its \
                  data, start etcd on the others, and replace it with `etcdctl member remove` and \
                  `member add`. If all have, use --revert=BACKUP on all members"
@@ -67,23 +67,29 @@ impl Refusal {
     }
 }
 
-/// Whether a member has neither seen a commit since the import, nor holds an entry that a client
-/// could rely on. `applied` and `entries` are those of its log.
+/// Whether the import can be discarded without losing a write: the member has applied nothing
+/// since, and its log holds only no-op entries.
 pub fn is_import_unused(import: &Outcome, applied: Index, entries: &[Entry]) -> bool {
-    // A release that records no checksum leaves stale files of etcd in place.
+    // Require a checksum, because the releases that record none leave stale etcd files in place.
     import.store_checksum.is_some()
         && applied <= snapshot_index(import)
         && entries.iter().all(|entry| matches!(entry.payload, Payload::Noop))
 }
 
 pub fn decide(facts: RollbackFacts) -> Decision {
-    let is_etcds = facts.has_etcds_data && matches!(facts.import, Import::Import | Import::Repeat);
+    let is_etcd_data_current =
+        facts.has_etcds_data && matches!(facts.import, Import::Import | Import::Repeat);
     match facts.import {
         _ if facts.is_etcd_running => Decision::Refuse(Refusal::EtcdIsRunning),
         Import::Refuse(why) => Decision::Conflict(why),
-        _ if is_etcds && facts.was_reverted => Decision::Done,
-        _ if is_etcds && facts.names_backup => Decision::Refuse(Refusal::BackupOverEtcd),
-        _ if is_etcds => Decision::NotImported,
+        // etcd's files are the result of an earlier rollback.
+        _ if is_etcd_data_current && facts.was_reverted => Decision::Done,
+        // Never replace etcd's current data with a backup, which may be older.
+        _ if is_etcd_data_current && facts.names_backup => {
+            Decision::Refuse(Refusal::BackupOverEtcd)
+        }
+        _ if is_etcd_data_current => Decision::NotImported,
+        // The import was never used, so etcd's original files are still up to date.
         Import::Resume if facts.has_etcds_data && facts.is_import_unused && !facts.names_backup => {
             Decision::DiscardImport
         }
@@ -142,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn import_is_used_from_the_first_commit_or_change() {
+    fn import_counts_as_used_after_a_commit_or_a_membership_entry() {
         let last = Position { term: 2, index: 30 };
         let import = Outcome { cluster_id: 7, last, members: vec![], store_checksum: Some(1) };
         let entry = |payload| Entry { id: EntryId::default(), payload };

@@ -1,8 +1,8 @@
-//! Puts etcd's new files in place, and the member's own directory aside. Deletes no data.
+//! Moves etcd's new files into place, and raft-node's data directory aside. Deletes no data.
 //!
-//! After an interruption, neither program serves old data or none. etcd cannot start until its
-//! database arrives, which is the last of its files. From then on, a start of the member finds
-//! etcd's files replaced, and its refusal names the step that is left.
+//! After an interruption, neither etcd nor raft-node serves stale or empty data. etcd cannot start
+//! until its database is in place, which is moved last. From then on, raft-node detects the
+//! replaced files, refuses to start, and names the remaining step.
 
 use std::fs::{self, DirBuilder, Permissions};
 use std::io::{self, ErrorKind};
@@ -28,19 +28,20 @@ use super::settings::{OF_REVERT, default_wal_dir, resolved, wal_dir_needed};
 use super::source::{SourceDirectory, is_of_member, lock};
 use super::{DISCARDED, Error, KEPT, bitnami};
 
-/// Holds the new files until they are verified, in etcd's `--data-dir` and in its `--wal-dir`.
+/// The subdirectory of etcd's `--data-dir` and `--wal-dir` that holds the new files until they are
+/// verified.
 const STAGING: &str = "reverting.tmp";
 
-/// An earlier run whose files are replaced.
+/// The paths of an earlier rollback whose files this run replaces.
 #[derive(Clone, Copy)]
 pub(super) struct Earlier<'a> {
-    /// The member's own directory.
+    /// Where the earlier rollback moved raft-node's data directory.
     pub(super) kept: &'a Path,
     /// The folder with etcd's log.
     pub(super) log: &'a Path,
 }
 
-/// The latest path that [`unused_name`] gave for `name`.
+/// The last existing path in the series `name`, `name.2`, … that [`unused_name`] generates.
 pub(super) fn last_named(directory: &Path, name: &str) -> Option<PathBuf> {
     let names = [name.to_owned()].into_iter().chain((2..u32::MAX).map(|n| format!("{name}.{n}")));
     names.map(|name| directory.join(name)).take_while(|path| path.exists()).last()
@@ -56,8 +57,8 @@ pub(super) fn has_log(folder: &Path) -> Result<bool, Error> {
     Ok(!segments_in(&RealFileSystem, folder).map_err(unreadable)?.is_empty())
 }
 
-/// Refuses if an earlier run had another `--wal-dir`. An etcd that misses its log forms a new
-/// cluster on the database, without the writes that only the log has.
+/// Refuses if an earlier rollback used another `--wal-dir`. If etcd does not find its log, it forms
+/// a new cluster from the database, and loses the writes that are only in the log.
 pub(super) fn check_done(config: &NodeConfig, directory: &Path) -> Result<(), Error> {
     let (wal_dir, default) = (wal_dir(config, directory), default_wal_dir(directory));
     let why = if resolved(&wal_dir) != resolved(&default) && has_log(&default)? {
@@ -79,8 +80,8 @@ pub(super) fn check_done(config: &NodeConfig, directory: &Path) -> Result<(), Er
     Err(Error::refused(format!("{why}. Do not start etcd before that")))
 }
 
-/// For a member without a record: refuses if `--wal-dir` is missing, although the member or etcd
-/// ran with it.
+/// Refuses if `--wal-dir` is missing although the files show that the member or etcd ran with it.
+/// Used if the member has recorded no settings.
 pub(super) fn check_wal_flag(config: &NodeConfig, directory: &Path) -> Result<(), Error> {
     if config.etcd_wal_dir.is_some() {
         return Ok(());
@@ -95,7 +96,8 @@ pub(super) fn check_wal_flag(config: &NodeConfig, directory: &Path) -> Result<()
     Err(wal_dir_needed(&evidence, directory))
 }
 
-/// Refuses what would fail halfway.
+/// Refuses an unwritable directory, or a mount point that must be renamed. Either would make the
+/// rollback fail halfway.
 pub(super) fn check(config: &NodeConfig, directory: &Path) -> Result<(), Error> {
     for folder in [Some(directory), config.etcd_wal_dir.as_deref()].into_iter().flatten() {
         if folder.exists() && access(folder, Access::WRITE_OK).is_err() {
@@ -106,7 +108,7 @@ pub(super) fn check(config: &NodeConfig, directory: &Path) -> Result<(), Error> 
     let device = |path: &Path| path.symlink_metadata().ok().map(|found| found.dev());
     if device(&config.data_dir)
         .filter(|_| config.data_dir != directory)
-        .is_some_and(|own| Some(own) != device(&directory.join(".")))
+        .is_some_and(|data_device| Some(data_device) != device(&directory.join(".")))
     {
         let why = "is a mount point, and cannot be renamed. Unmount it, and use --revert=BACKUP";
         return Err(Error::refused(format!("{} {why}", config.data_dir.display())));
@@ -114,7 +116,8 @@ pub(super) fn check(config: &NodeConfig, directory: &Path) -> Result<(), Error> 
     Ok(())
 }
 
-/// Returns the footprint of the new database, and the new place of the member's own directory.
+/// Stages, verifies and installs etcd's files. Returns the footprint of the new database, and where
+/// raft-node's data directory was moved.
 pub(super) fn install(
     config: &NodeConfig,
     directory: &Path,
@@ -123,18 +126,19 @@ pub(super) fn install(
 ) -> Result<(Footprint, Option<PathBuf>), Error> {
     let failed = |step| move |source| Error::Failed { step, source };
     let wal_dir = wal_dir(config, directory);
-    // A log that is part of `member` moves away with it.
+    // Stage the log in `wal_dir` only if that is outside `member`, because `member` is moved away
+    // below.
     let member = directory.join(MEMBER);
-    let is_apart =
+    let is_wal_separate =
         !wal_dir.starts_with(&member) && !resolved(&wal_dir).starts_with(resolved(&member));
     let staging = directory.join(STAGING);
-    let staged_log = if is_apart { wal_dir.join(STAGING) } else { staging.join("wal") };
+    let staged_log = if is_wal_separate { wal_dir.join(STAGING) } else { staging.join("wal") };
     let clean = || [&staged_log, &staging].into_iter().try_for_each(|path| remove_staging(path));
 
     let staged = clean().and_then(|()| stage(config, source, &staging, &staged_log));
     let footprint = staged.inspect_err(|_| drop(clean()));
     let footprint = footprint.map_err(failed("etcd's files cannot be written"))?;
-    let retired = earlier.map_or(Ok(()), |earlier| take_back(config, directory, earlier));
+    let retired = earlier.map_or(Ok(()), |earlier| undo_earlier_run(config, directory, earlier));
     let retired =
         retired.and_then(|()| EtcdFiles::of(&RealFileSystem, config, directory).replace_by_note());
     retired.map_err(failed("etcd's old files cannot be moved away"))?;
@@ -148,13 +152,13 @@ pub(super) fn install(
     Ok((footprint, kept))
 }
 
-/// Returns to the state before the import, and returns the new place of the member's directory. The
-/// marker moves first, because a marker without that directory means that data were lost.
+/// Discards an unused import by moving raft-node's data directory aside, and returns the new path.
+/// The import marker moves first, because a marker without that directory signals lost data.
 pub(super) fn discard(config: &NodeConfig, directory: &Path) -> Result<PathBuf, Error> {
     let _lock = lock(&config.data_dir)?;
     check(config, directory)?;
-    let (aside, marker) =
-        (unused_name(&RealFileSystem, directory, DISCARDED), marker_path(directory));
+    let aside = unused_name(&RealFileSystem, directory, DISCARDED);
+    let marker = marker_path(directory);
     let move_aside = || {
         if let Some(name) = marker.file_name().filter(|_| marker.exists()) {
             fs::rename(&marker, config.data_dir.join(name))?;
@@ -167,10 +171,11 @@ pub(super) fn discard(config: &NodeConfig, directory: &Path) -> Result<PathBuf, 
     Ok(aside)
 }
 
-/// Returns to the state before the `earlier` run. The member's directory comes first, so that an
-/// interruption leaves the same state as in a first run.
-fn take_back(config: &NodeConfig, directory: &Path, earlier: Earlier<'_>) -> io::Result<()> {
-    // A start of raft-node since then has left a directory without data.
+/// Restores the state before the `earlier` rollback. raft-node's directory moves back first, so
+/// that an interruption leaves the same state as in a first run.
+fn undo_earlier_run(config: &NodeConfig, directory: &Path, earlier: Earlier<'_>) -> io::Result<()> {
+    // If raft-node was started since the rollback, it left a directory without data. Move that
+    // away.
     if config.data_dir.exists() {
         fs::rename(&config.data_dir, unused_name(&RealFileSystem, earlier.kept, "empty"))?;
     }
@@ -192,14 +197,16 @@ fn remove_staging(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Writes the files, and reads them as an import would.
+/// Writes etcd's files to the staging directories, and verifies them by reading them as an import
+/// would.
 fn stage(
     config: &NodeConfig,
     source: &mut SourceDirectory,
     staging: &Path,
     staged_log: &Path,
 ) -> io::Result<Footprint> {
-    let (paths, new) = (Paths::new(staging, Some(staged_log)), &mut source.directory);
+    let paths = Paths::new(staging, Some(staged_log));
+    let new = &mut source.directory;
     new.write(source.machine.store(), &paths)?;
     let unreadable = |error: crate::etcd::data_dir::Error| io::Error::other(error.cause());
     let read = DataDir::open(&paths).map_err(unreadable)?;
@@ -219,7 +226,7 @@ fn place(directory: &Path, staging: &Path, staged_log: &Path, wal_dir: &Path) ->
     }
     let segments = segments_in(&RealFileSystem, staged_log)?;
     created.extend(segments.iter().map(|name| staged_log.join(name)));
-    // If root runs this for etcd's user, that user must own the files.
+    // When running as root, give the new files to the directory's owner, so that etcd can use them.
     let owner = directory.metadata()?;
     if rustix::process::geteuid().is_root() && owner.uid() != 0 {
         for path in created {
@@ -231,15 +238,18 @@ fn place(directory: &Path, staging: &Path, staged_log: &Path, wal_dir: &Path) ->
     }
     sync_directory(wal_dir)?;
     sync_directory(wal_dir.join(".."))?;
-    // With this log, and without its snapshot, etcd does not start.
+    // Replace the note that blocks etcd with the snapshot directory. A crash in between is safe:
+    // etcd does not start with this log but without its snapshot.
     fs::remove_file(member.join(NOTE))?;
     fs::rename(snap, member.join(NOTE))?;
     sync_directory(&member)
 }
 
-/// Afterwards, a second swap imports etcd's files like the first.
+/// Moves raft-node's data and the import marker aside, so that a later migration imports etcd's
+/// files afresh. Returns the new path if the member had data.
 fn set_aside(config: &NodeConfig, directory: &Path, used: &Record) -> io::Result<Option<PathBuf>> {
-    let (kept, marker) = (unused_name(&RealFileSystem, directory, KEPT), marker_path(directory));
+    let kept = unused_name(&RealFileSystem, directory, KEPT);
+    let marker = marker_path(directory);
     let has_own = is_of_member(&config.data_dir);
     if config.data_dir.exists() && config.data_dir != directory {
         fs::rename(&config.data_dir, &kept)?;
@@ -247,7 +257,8 @@ fn set_aside(config: &NodeConfig, directory: &Path, used: &Record) -> io::Result
         fs::create_dir(&kept)?;
     }
     if config.data_dir == directory {
-        // The directory is often a mount point. Its folders and backups are not the member's files.
+        // Move the files one by one, because the directory is often a mount point. Leave
+        // subdirectories and backups, which are not the member's files.
         let mut files = fs::read_dir(directory)?
             .map(|entry| Ok(entry?.path()))
             .collect::<io::Result<Vec<_>>>()?;

@@ -1,9 +1,10 @@
-//! The way back: turns a stopped member into a member of etcd (`etcd --revert`, ADR 49).
+//! The rollback: converts a stopped member's data into an etcd data directory (`etcd --revert`, ADR
+//! 49).
 //!
-//! 1. `settings` completes the flags from the member's record.
+//! 1. `settings` fills in missing flags from the settings that the member recorded.
 //! 2. `source` reads the member's directory through a `read_only` disk, or reads a backup.
 //! 3. `decision` says whether that may become etcd's data. Nothing is written up to here.
-//! 4. `install` writes etcd's files aside, reads them back, and moves them into place.
+//! 4. `install` stages etcd's files, reads them back, and moves them into place.
 //!
 //! No member contacts another. Each keeps its term, its vote and its log, so etcd's own election
 //! finds the member with every acknowledged write.
@@ -39,14 +40,14 @@ use install::Earlier;
 use settings::{OF_REVERT, Recorded, is_plain_by_default, resolved, scheme};
 use source::SourceDirectory;
 
-/// Where the member's own directory goes.
+/// The name under which a rollback keeps raft-node's data directory.
 const KEPT: &str = "raft-node.reverted";
-/// Where the directory of an unused import goes.
+/// The name under which a rollback keeps the directory of an unused import.
 const DISCARDED: &str = "raft-node.discarded";
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    /// Nothing was changed.
+    /// The rollback was refused, and nothing was changed.
     #[error("{0}")]
     Refused(String),
     #[error("{step}: {source}. No data were lost. Remove the cause, and repeat the command")]
@@ -69,57 +70,61 @@ impl From<StartError> for Error {
     }
 }
 
-/// The directory that etcd gets.
+/// A summary of the etcd data directory that a rollback wrote.
 pub(crate) struct Reverted {
     pub(crate) cluster: Cluster,
     pub(crate) member_id: u64,
-    /// Of the database, as it was read back.
+    /// The size and counts of the new database, as read back from disk.
     pub(crate) footprint: Footprint,
-    /// The number of entries that only the log has.
+    /// The number of log entries that are not known to be committed, and so are not in the
+    /// database.
     pub(crate) undecided: usize,
-    /// The revision after those entries.
+    /// The revision once all entries in the log are applied.
     pub(crate) last_revision: i64,
-    /// The new place of the member's own directory, if it had one.
+    /// Where raft-node's data directory was moved, if there was one.
     pub(crate) kept: Option<PathBuf>,
-    /// What etcd needs beyond its usual flags.
+    /// Notes for the operator, such as flags that etcd needs.
     pub(crate) notes: Vec<String>,
 }
 
 pub(crate) enum Outcome {
     Now(Box<Reverted>),
-    /// By an earlier run. What etcd needs beyond its usual flags.
+    /// An earlier run did the rollback. Contains notes on the flags that etcd needs.
     Already(Vec<String>),
-    /// etcd's own files hold all that this member had.
+    /// No rollback is needed, because etcd's original files hold all of this member's data.
     Needless {
-        /// The new place of an import that was never used.
+        /// Where an unused import was moved, if there was one.
         discarded: Option<PathBuf>,
     },
 }
 
-/// Goes back with the member's own data, or with those of a backup.
+/// Rolls this member back to etcd, from its own data or from a backup.
 pub(crate) fn revert(config: &NodeConfig, flags: &RevertFlags) -> Result<Outcome, Error> {
     let directory = config.etcd_data_dir.as_deref().expect("the launcher names it");
     let mut config = config.clone();
-    // A member that ran with `RAFT_DATA_DIR` has no subdirectory.
+    // A member that ran with `RAFT_DATA_DIR` has its files directly in `directory`, not in a
+    // subdirectory.
     if source::is_of_member(directory) && !source::is_of_member(&config.data_dir) {
         check_is_not_inner(directory)?;
         directory.clone_into(&mut config.data_dir);
     }
-    let own = Directory::at(&RealFileSystem, &config.data_dir)
+    let member_dir = Directory::at(&RealFileSystem, &config.data_dir)
         .map_err(|error| source::unreadable(&error))?;
-    let has_own_data = own.has_history || own.owner.is_some() || own.damage.is_some();
-    let (recorded, kept) =
-        (Recorded::of_start(&config.data_dir), install::last_named(directory, KEPT));
+    let has_own_data =
+        member_dir.has_history || member_dir.owner.is_some() || member_dir.damage.is_some();
+    let recorded = Recorded::of_start(&config.data_dir);
+    let kept = install::last_named(directory, KEPT);
     let earlier = kept
         .as_ref()
         .filter(|_| !has_own_data)
         .and_then(|kept| Recorded::read(kept.join(OF_REVERT)));
-    let recalled = recorded.as_ref().or(earlier.as_ref()).and_then(|one| one.wal_dir(directory));
+    let recalled =
+        recorded.as_ref().or(earlier.as_ref()).and_then(|settings| settings.wal_dir(directory));
     config.etcd_wal_dir = config.etcd_wal_dir.take().or(recalled);
 
-    let (config, wal_dir) = (&config, config.etcd_wal_dir.as_deref());
-    let (etcd, files) =
-        (Paths::new(directory, wal_dir), ImportFiles::read(&RealFileSystem, config, &own)?);
+    let config = &config;
+    let etcd = Paths::new(directory, config.etcd_wal_dir.as_deref());
+    let files = ImportFiles::read(&RealFileSystem, config, &member_dir)?;
     let has_etcds_data = etcd.has_data().map_err(|error| Error::refused(error.to_string()))?;
     let facts = RollbackFacts {
         is_etcd_running: etcd.is_in_use(),
@@ -128,13 +133,16 @@ pub(crate) fn revert(config: &NodeConfig, flags: &RevertFlags) -> Result<Outcome
         has_own_data,
         is_import_unused: has_etcds_data
             && config.data_dir != directory
-            && source::is_import_unused(&config.data_dir, &own, &files),
+            && source::is_import_unused(&config.data_dir, &member_dir, &files),
         was_reverted: kept.is_some(),
         names_backup: flags.backup.is_some(),
     };
     match decide(facts) {
         Decision::Revert => {}
-        Decision::Done => return repeat::repeat(config, flags, directory, &kept.expect("it was")),
+        Decision::Done => {
+            let kept = kept.expect("`Done` implies an earlier rollback");
+            return repeat::repeat(config, flags, directory, &kept);
+        }
         Decision::Conflict(why) => {
             return Err(Error::Refused(Cause::of_conflict(why, &files).explain(config)));
         }
@@ -156,7 +164,8 @@ pub(crate) fn revert(config: &NodeConfig, flags: &RevertFlags) -> Result<Outcome
     write(config, directory, source, None)
 }
 
-/// Reads the data, and refuses unless the peers' scheme and the place of etcd's log are certain.
+/// Reads the data to roll back. Refuses if the peer URL scheme or etcd's WAL directory is
+/// uncertain.
 fn read_source(
     config: &NodeConfig,
     flags: &RevertFlags,
@@ -164,7 +173,7 @@ fn read_source(
     recorded: Option<&Recorded>,
 ) -> Result<SourceDirectory, Error> {
     let wal_dir = config.etcd_wal_dir.as_deref();
-    let is_https = flags.is_https.or(recorded.map(|one| one.record.is_https));
+    let is_https = flags.is_https.or(recorded.map(|settings| settings.record.is_https));
     let source = source::read(config, flags, is_https.unwrap_or(false))?;
     match recorded {
         Some(recorded) => recorded.check(directory, wal_dir, flags.is_https)?,
@@ -191,14 +200,17 @@ fn check_no_other_directory(config: &NodeConfig, flags: &RevertFlags) -> Result<
     })
 }
 
-/// Refuses the member's own directory within etcd's, where etcd's usual flags would find no data.
-fn check_is_not_inner(own: &Path) -> Result<(), Error> {
-    let own = resolved(own);
-    let Some(parent) = own.parent().filter(|_| own.ends_with("raft-node")) else { return Ok(()) };
-    let recorded = Recorded::of_start(&own).and_then(|one| one.record.data_dir);
+/// Refuses a `--data-dir` that names the `raft-node` subdirectory of etcd's data directory. With
+/// its usual flags, etcd would not find files written there.
+fn check_is_not_inner(member_dir: &Path) -> Result<(), Error> {
+    let member_dir = resolved(member_dir);
+    let Some(parent) = member_dir.parent().filter(|_| member_dir.ends_with("raft-node")) else {
+        return Ok(());
+    };
+    let recorded = Recorded::of_start(&member_dir).and_then(|settings| settings.record.data_dir);
     if parent.join(MEMBER).exists() || recorded.is_some_and(|path| resolved(&path) == parent) {
         let why = "is the member's own folder within etcd's data directory. Give --data-dir";
-        return Err(Error::refused(format!("{} {why}={}", own.display(), parent.display())));
+        return Err(Error::refused(format!("{} {why}={}", member_dir.display(), parent.display())));
     }
     Ok(())
 }
@@ -211,7 +223,8 @@ fn write(
 ) -> Result<Outcome, Error> {
     install::check(config, directory)?;
     let (footprint, kept) = install::install(config, directory, &mut source, earlier)?;
-    let mut notes = vec![needs(config, source.directory.cluster.is_https, source.address())];
+    let mut notes =
+        vec![required_flags_note(config, source.directory.cluster.is_https, source.address())];
     let SourceDirectory { directory: new, machine, .. } = &source;
     match new.cluster.learners()[..] {
         [] => {}
@@ -241,8 +254,8 @@ fn write(
     })))
 }
 
-/// The flags of etcd that must agree with the files.
-fn needs(config: &NodeConfig, is_https: bool, address: &str) -> String {
+/// Returns a note with the peer URL and the `--wal-dir` that etcd must use for the new files.
+fn required_flags_note(config: &NodeConfig, is_https: bool, address: &str) -> String {
     let log = config.etcd_wal_dir.as_ref().map(|path| format!("with --wal-dir={}", path.display()));
     let log = log.as_deref().unwrap_or("without --wal-dir");
     format!("etcd must listen for peers at {}://{address}, and run {log}", scheme(is_https))

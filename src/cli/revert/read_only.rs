@@ -1,5 +1,5 @@
-//! A disk that discards all writes. Opening a directory counts the start and cuts a torn tail, but
-//! a refusal must leave every byte as it was.
+//! A disk that discards all writes. Opening a data directory normally increments the start counter
+//! and truncates a torn log tail, but a refused rollback must change nothing.
 
 use std::io;
 use std::path::PathBuf;
@@ -10,12 +10,12 @@ use crate::storage::{Disk, DiskFile, RealDisk};
 #[derive(Clone, Debug)]
 pub(super) struct ReadOnly(pub(super) RealDisk);
 
-/// None for a file that was to be created.
+/// A file that ignores writes. Holds `None`, and reads as empty, if it was opened for creation.
 pub(super) struct ReadOnlyFile(Option<RealFile>);
 
 impl Disk for ReadOnly {
     type File = ReadOnlyFile;
-    /// The caller holds the directory's lock.
+    /// Locking does nothing, because the caller holds the directory's lock.
     type Lock = ();
 
     fn open(&self, name: &str, access: Access) -> io::Result<ReadOnlyFile> {

@@ -1,5 +1,5 @@
-//! A second run on a reverted member. With other flags it writes etcd's files again, as long as
-//! etcd has added no entry to them.
+//! Handles `--revert` on a member that is already rolled back. If the flags differ, it rewrites
+//! etcd's files, provided that etcd has appended no entry to them.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,7 @@ use crate::etcd::launcher::RevertFlags;
 use super::decision::Refusal;
 use super::install::{self, Earlier, has_log};
 use super::settings::{OF_REVERT, Recorded, default_wal_dir, resolved, scheme};
-use super::{Error, Outcome, needs, source, write};
+use super::{Error, Outcome, required_flags_note, source, write};
 
 pub(super) fn repeat(
     config: &NodeConfig,
@@ -25,17 +25,17 @@ pub(super) fn repeat(
     };
     let wanted = install::wal_dir(config, directory);
     let Some(log) = only_log(directory, kept, &wanted)? else { return done(Vec::new()) };
-    // A later release of etcd may have changed the files.
+    // Treat unreadable files as a finished rollback: a later etcd release may have changed them.
     let Ok(files) = DataDir::open(&Paths::new(directory, Some(&log))) else {
         return done(Vec::new());
     };
     let (offer, term, vote) = (files.offer(), files.term(), files.vote());
-    let own = files.members().iter().find(|one| one.id == offer.member_id).cloned();
+    let this_member = files.members().iter().find(|member| member.id == offer.member_id).cloned();
     drop(files);
-    let Some(own) = own else { return done(Vec::new()) };
-    let is_https = flags.is_https.unwrap_or(own.is_https());
-    let differs = is_https != own.is_https() || log != wanted;
-    let notes = vec![needs(config, own.is_https(), own.address())];
+    let Some(this_member) = this_member else { return done(Vec::new()) };
+    let is_https = flags.is_https.unwrap_or(this_member.is_https());
+    let differs = is_https != this_member.is_https() || log != wanted;
+    let notes = vec![required_flags_note(config, this_member.is_https(), this_member.address())];
     if !differs && flags.backup.is_none() {
         return done(notes);
     }
@@ -50,14 +50,14 @@ pub(super) fn repeat(
     };
     let Some(mut source) = source.filter(is_unwritten) else {
         let outcome = done(notes)?;
-        if is_https == own.is_https() {
+        if is_https == this_member.is_https() {
             return Ok(outcome);
         }
         return Err(Error::refused(format!(
             "etcd's files have {}:// peer URLs, but the flags say otherwise. If the first run had \
              a backup, name that backup again. Otherwise etcd has written to the files: start etcd \
              with the URLs of the files, and change them with `etcdctl member update`",
-            scheme(own.is_https())
+            scheme(this_member.is_https())
         )));
     };
     if !differs {
@@ -66,16 +66,18 @@ pub(super) fn repeat(
     if let Some(recorded) = Recorded::of_start(kept) {
         recorded.check(directory, config.etcd_wal_dir.as_deref(), flags.is_https)?;
     }
-    // etcd may have voted in an election that failed.
+    // Keep etcd's term and vote, because etcd may have voted in an election that failed.
     if term >= source.directory.term {
-        (source.directory.term, source.directory.vote) = (term, vote);
+        source.directory.term = term;
+        source.directory.vote = vote;
     }
     write(config, directory, source, Some(Earlier { kept, log: &log }))
 }
 
 /// The folder with etcd's log. None if there is none, or if there are several.
 fn only_log(directory: &Path, kept: &Path, wanted: &Path) -> Result<Option<PathBuf>, Error> {
-    let earlier = Recorded::read(kept.join(OF_REVERT)).and_then(|one| one.wal_dir(directory));
+    let earlier =
+        Recorded::read(kept.join(OF_REVERT)).and_then(|settings| settings.wal_dir(directory));
     let mut found: Vec<PathBuf> = Vec::new();
     for place in [wanted.to_owned(), default_wal_dir(directory)].into_iter().chain(earlier) {
         if has_log(&place)? && found.iter().all(|other| resolved(other) != resolved(&place)) {

@@ -1,5 +1,5 @@
-//! The peers' scheme and etcd's `--wal-dir`: from the flags, and from the member's record. The way
-//! back depends on no flag that the operator must remember, and takes none that contradicts.
+//! Determines the peer URL scheme and etcd's `--wal-dir` from the flags and from the settings that
+//! the member recorded. The operator may omit these flags, but must not contradict the record.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -12,38 +12,45 @@ use crate::start::json_file;
 
 use super::Error;
 
-/// Beside the member's own record: the settings with which etcd's files were written.
+/// The file, in raft-node's kept directory, that records the settings with which a rollback wrote
+/// etcd's files.
 pub(super) const OF_REVERT: &str = "reverted";
 
-/// A record, and the file that has it.
+/// Recorded settings, and the path of their file.
 pub(super) struct Recorded {
     pub(super) record: Record,
     path: PathBuf,
 }
 
 impl Recorded {
-    /// The record of the member's last start. None if release 0.3.0 or older ran it.
-    pub(super) fn of_start(own: &Path) -> Option<Self> {
-        Self::read(own.join(FILE)).filter(|_| !own.join(WAL_FLAG).exists())
+    /// The settings recorded at the member's last start. `None` if that start was by release 0.3.0
+    /// or older.
+    pub(super) fn of_start(data_dir: &Path) -> Option<Self> {
+        Self::read(data_dir.join(FILE)).filter(|_| !data_dir.join(WAL_FLAG).exists())
     }
 
-    /// An unreadable record counts as none, so the flags are demanded.
+    /// Reads recorded settings. Returns `None` if they are unreadable, so that the operator must
+    /// give the flags.
     pub(super) fn read(path: PathBuf) -> Option<Self> {
         let record = json_file::read::<Record>(&RealFileSystem, &path)
             .ok()?
-            .filter(|one| one.version == 1)?;
+            .filter(|record| record.version == 1)?;
         Some(Self { record, path })
     }
 
-    /// The recorded `--wal-dir`, if it can be trusted. A copy of the data directory must not write
-    /// to the log of the original, and a container may lack the volume.
+    /// The recorded `--wal-dir`, if it exists and was recorded for this `directory`. A copy of the
+    /// data directory must not write to the original's log, and a container may lack the volume.
     pub(super) fn wal_dir(&self, directory: &Path) -> Option<PathBuf> {
         self.record.wal_dir.clone().filter(|wal_dir| self.is_at(directory) && wal_dir.is_dir())
     }
 
-    /// Whether the recorded paths mean the same for this process.
+    /// Whether `directory` is the recorded data directory, so that the recorded paths are valid for
+    /// this process.
     fn is_at(&self, directory: &Path) -> bool {
-        self.record.data_dir.as_deref().is_some_and(|own| resolved(own) == resolved(directory))
+        self.record
+            .data_dir
+            .as_deref()
+            .is_some_and(|data_dir| resolved(data_dir) == resolved(directory))
     }
 
     /// Refuses settings that the member did not run with.
@@ -58,7 +65,8 @@ impl Recorded {
             _ if is_https.is_some_and(|given| given != self.record.is_https) => {
                 format!("with {}:// peer URLs", scheme(self.record.is_https))
             }
-            // The way to give up a log directory of its own.
+            // Always accept the default WAL path, so that an operator can give up a separate WAL
+            // directory.
             (_, Some(given)) if resolved(given) == resolved(&default_wal_dir(directory)) => {
                 return Ok(());
             }
@@ -82,8 +90,9 @@ impl Recorded {
     }
 }
 
-/// Whether these members had no peer flags of etcd that the operator could forget, and need no TLS:
-/// etcd's default member, or members on one machine whose ids were set by variables.
+/// Whether the peers can be assumed to use no TLS if neither a flag nor a record gives the scheme.
+/// That holds for a single member at etcd's default address, and for loopback members whose ids
+/// were set by variables. Neither case has etcd peer flags that the operator could forget.
 pub(super) fn is_plain_by_default(peers: &[Peer]) -> bool {
     let is_local = |peer: &Peer| {
         let is_loopback = peer.address.parse::<SocketAddr>().is_ok_and(|at| at.ip().is_loopback());
@@ -93,7 +102,7 @@ pub(super) fn is_plain_by_default(peers: &[Peer]) -> bool {
         [only] if only.address == "localhost:2380" => true,
         _ => {
             peers.iter().all(is_local)
-                && peers.iter().all(|one| one.id != member_id(&one.name).get())
+                && peers.iter().all(|peer| peer.id != member_id(&peer.name).get())
         }
     }
 }
@@ -102,7 +111,8 @@ pub(super) fn scheme(is_https: bool) -> &'static str {
     if is_https { "https" } else { "http" }
 }
 
-/// An etcd that misses its log starts without an error, and loses writes.
+/// The error for a missing `--wal-dir`. If etcd does not find its log, it starts anyway and loses
+/// writes.
 pub(super) fn wal_dir_needed(evidence: &str, directory: &Path) -> Error {
     Error::refused(format!(
         "{evidence}. Mount that volume and pass the flag, or etcd will not find its new log. If \
@@ -115,9 +125,11 @@ pub(super) fn default_wal_dir(directory: &Path) -> PathBuf {
     directory.join("member/wal")
 }
 
-/// Without links, as far as the path exists.
+/// Makes `path` absolute, and resolves symlinks in the part of it that exists.
 pub(super) fn resolved(path: &Path) -> PathBuf {
-    let existing = |one: &Path| Some(one.canonicalize().ok()?.join(path.strip_prefix(one).ok()?));
+    let existing = |ancestor: &Path| {
+        Some(ancestor.canonicalize().ok()?.join(path.strip_prefix(ancestor).ok()?))
+    };
     let found = path.ancestors().find_map(existing);
     found.or_else(|| std::path::absolute(path).ok()).unwrap_or_else(|| path.to_owned())
 }
@@ -127,9 +139,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_may_be_absent_but_not_contradict() {
+    fn flags_that_contradict_the_recorded_settings_are_refused() {
         let (same, copy, wal) = (Some("/no/data"), Some("/no/original"), Some("/no/wal"));
-        // The record's data and log directories; the flags; the refusal.
+        // Columns: recorded data directory, recorded WAL directory, given `--wal-dir`, given
+        // scheme, expected error.
         for (data_dir, wal_dir, given, is_https, expected) in [
             (same, None, None, None, ""),
             (same, None, None, Some(true), ""),
@@ -141,7 +154,7 @@ mod tests {
             (same, wal, None, None, "Mount that volume"),
             (same, None, wal, None, "without --wal-dir"),
             (copy, wal, Some("/no/other"), None, ""),
-            // The member ran with variables, and had no directory of etcd.
+            // The member ran with `RAFT_*` variables, so it recorded no etcd data directory.
             (None, None, wal, None, ""),
         ] {
             let [data_dir, wal_dir] = [data_dir, wal_dir].map(|path| path.map(PathBuf::from));
@@ -154,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn scheme_is_demanded_wherever_etcds_flags_may_have_tls() {
+    fn plain_http_is_assumed_only_for_loopback_peers_without_etcd_flags() {
         let peer = |id, address: &str| Peer {
             id,
             name: "a".into(),
@@ -174,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn recorded_log_directory_is_used_only_by_the_original() {
+    fn recorded_wal_dir_is_ignored_if_missing_or_if_the_data_dir_is_a_copy() {
         let root = tempfile::tempdir().unwrap();
         let [data, wal, copy] = ["data", "wal", "copy"].map(|name| root.path().join(name));
         let (data_dir, wal_dir) = (Some(data.clone()), Some(wal.clone()));

@@ -25,14 +25,15 @@ use super::read_only::ReadOnly;
 use super::settings::Recorded;
 use super::{DISCARDED, Error, KEPT, decision};
 
-/// For a member whose data are unfit, while those of the others may be.
+/// Advice for the case that this member's data cannot be rolled back, but the other members' data
+/// may be usable.
 const REMEDY: &str = "Start raft-node on the members that are not reverted, write a key, stop \
     them, and repeat the command. If they have no quorum, start etcd on the others, and replace \
     this member with `etcdctl member remove` and `member add`";
 
-/// How far beyond a backup's term etcd begins. Raft takes entries with equal term and index for
-/// equal. So if etcd reused a term, a member that has a later backup or its own log would pass as
-/// up to date, and serve other data.
+/// The amount added to a backup's term to get etcd's initial term. Raft treats entries with the
+/// same term and index as identical. If etcd reused a term, a member reverted from a later backup
+/// or its own log could look up to date while serving different data.
 const TERM_GAP: u64 = 1_000_000;
 
 pub(super) struct SourceDirectory {
@@ -40,9 +41,9 @@ pub(super) struct SourceDirectory {
     /// The revision and the number of keys of the directory's database.
     pub(super) expected: (i64, u64),
     pub(super) machine: Machine,
-    /// What the operator should know.
+    /// Notes to print for the operator.
     pub(super) notes: Vec<String>,
-    /// Keeps the member from starting.
+    /// The data directory's lock, which keeps the member from starting during the rollback.
     _lock: Option<File>,
 }
 
@@ -50,7 +51,7 @@ impl SourceDirectory {
     /// The member's peer address.
     pub(super) fn address(&self) -> &str {
         let NewDirectory { cluster, member_id, .. } = &self.directory;
-        cluster.peer(*member_id).map_or("", |own| &own.address)
+        cluster.peer(*member_id).map_or("", |peer| &peer.address)
     }
 }
 
@@ -69,11 +70,12 @@ pub(super) fn is_of_member(directory: &Path) -> bool {
     directory.join("identity").is_file()
 }
 
-/// Further places in which a member with `RAFT_*` variables has left its data.
+/// Finds raft-node data directories other than `config.data_dir`. A member that ran with `RAFT_*`
+/// variables may have its data there.
 pub(super) fn other_directories(config: &NodeConfig, flags: &RevertFlags) -> Vec<PathBuf> {
     let children = config.etcd_data_dir.iter().flat_map(std::fs::read_dir).flatten().flatten();
     let is_set_aside = |name: &str| name.starts_with(KEPT) || name.starts_with(DISCARDED);
-    let children = children.filter(|one| !is_set_aside(&one.file_name().to_string_lossy()));
+    let children = children.filter(|child| !is_set_aside(&child.file_name().to_string_lossy()));
     let all = flags.native_dir.clone().into_iter().chain(children.map(|child| child.path()));
     all.filter(|path| *path != config.data_dir && is_of_member(path)).collect()
 }
@@ -97,14 +99,15 @@ fn unfit(why: &str) -> Error {
     Error::refused(format!("{why}. {REMEDY}"))
 }
 
-fn check_fit(disk: &ReadOnly, members: &Configuration, own: NodeId) -> Result<(), Error> {
+fn check_fit(disk: &ReadOnly, members: &Configuration, own_id: NodeId) -> Result<(), Error> {
     let directories = PeerDirectories::open(disk, DirectoryId::new(0, 1));
     let directories = directories.map_err(|why| unreadable(&why))?;
     if Fence::read(disk).map_err(|why| unreadable(&why))?.is_some() {
         return Err(unfit("this member's data are fenced (docs/recovery.md)"));
     }
-    // It has forgotten votes and entries that others rely on.
-    let named = members.directories.get(&own);
+    // Refuse a member that lost its data and is not rebuilt yet: it lacks votes and entries that
+    // others rely on.
+    let named = members.directories.get(&own_id);
     if named.map_or(directories.rejoined().is_some(), |named| *named != directories.own()) {
         return Err(unfit("this member has lost its data, and is not rebuilt yet"));
     }
@@ -113,17 +116,21 @@ fn check_fit(disk: &ReadOnly, members: &Configuration, own: NodeId) -> Result<()
 
 fn of_member(config: &NodeConfig, is_https: bool) -> Result<SourceDirectory, Error> {
     let disk = RealDisk::open(&config.data_dir).map_err(|error| unreadable(&error))?;
-    let (disk, lock) = (ReadOnly(disk), lock(&config.data_dir)?);
-    let (replayed, own, cluster_id) = open(&disk).map_err(|why| unreadable(&why))?;
+    let disk = ReadOnly(disk);
+    let lock = lock(&config.data_dir)?;
+    let (replayed, own_id, cluster_id) = open(&disk).map_err(|why| unreadable(&why))?;
     let Replayed { mut machine, mut applied, config: mut members, restored, .. } = replayed;
-    check_fit(&disk, restored.membership(), own)?;
+    check_fit(&disk, restored.membership(), own_id)?;
 
     let first = restored.entries.partition_point(|entry| entry.id.index <= applied.index);
     let mut entries = restored.entries[first..].iter().peekable();
-    // The only voter commits whatever it has written.
+    // Apply further entries while this member is the only voter, because its own write commits
+    // them.
     while let Some(entry) = entries.next_if(|entry| {
         let after = if let Payload::Config(after) = &entry.payload { after } else { &members };
-        [&members, after].iter().all(|one| one.voters == [own].into() && !one.is_joint())
+        [&members, after]
+            .iter()
+            .all(|membership| membership.voters == [own_id].into() && !membership.is_joint())
     }) {
         if let Payload::Config(after) = &entry.payload {
             members.clone_from(after);
@@ -131,16 +138,16 @@ fn of_member(config: &NodeConfig, is_https: bool) -> Result<SourceDirectory, Err
         apply(&mut machine, entry)?;
         applied = entry.id;
     }
-    if applied == EntryId::default() || !members.is_member(own) {
+    if applied == EntryId::default() || !members.is_member(own_id) {
         return Err(unfit("this member has not received the cluster's data, or was removed"));
     }
-    if members.is_replica(own) {
+    if members.is_replica(own_id) {
         return Err(Error::refused(
             "this member is a replica, and etcd has none. Leave it stopped: the other members \
              leave it out of etcd's cluster",
         ));
     }
-    if machine.store().is_corrupt(own.get()) {
+    if machine.store().is_corrupt(own_id.get()) {
         return Err(unfit("this member has the alarm CORRUPT, so it must be rebuilt first"));
     }
 
@@ -148,10 +155,10 @@ fn of_member(config: &NodeConfig, is_https: bool) -> Result<SourceDirectory, Err
         cluster(config, cluster_id, members).map(|cluster| Cluster { is_https, ..cluster })
     };
     let mut before = cluster_of(&members)?;
-    check_owner(config, &before, own.get())?;
+    check_owner(config, &before, own_id.get())?;
     let store = machine.store();
     let expected = (store.revision(), store.live_keys() as u64);
-    let mut directory = NewDirectory::new(before.clone(), own.get(), position(applied), store);
+    let mut directory = NewDirectory::new(before.clone(), own_id.get(), position(applied), store);
     directory.term = restored.hard_state.term.0;
     directory.vote = restored.hard_state.vote.map_or(0, NodeId::get);
     for entry in entries {
@@ -179,7 +186,8 @@ fn of_member(config: &NodeConfig, is_https: bool) -> Result<SourceDirectory, Err
     Ok(SourceDirectory { directory, expected, machine, notes, _lock: lock })
 }
 
-/// `others`: see [`other_directories`].
+/// Reads the data to roll back from the backup at `path`. Refuses if the member's directory, or one
+/// of `others` (see [`other_directories`]), has writes that the backup lacks.
 fn of_backup(
     config: &NodeConfig,
     path: &Path,
@@ -189,7 +197,7 @@ fn of_backup(
     let own_lock = lock(&config.data_dir)?;
     let unusable = |why: &dyn Display| Error::refused(format!("{}: {why}", path.display()));
     let file = OnDisk::open(path).map_err(|why| unusable(&why))?;
-    // A damaged directory is a reason to use a backup.
+    // Ignore unreadable directories, because damage may be the reason for using a backup.
     let places = [&config.data_dir].into_iter().chain(others);
     let ends: Vec<_> = places.filter_map(|place| Some((place, end_of_log(place)?))).collect();
     let backup = Backup::read(&file).map_err(|why| unusable(&why))?;
@@ -259,7 +267,7 @@ fn of_backup(
     })
 }
 
-/// The member's data, if all of its log were committed.
+/// The state that the member would reach by applying its whole log, committed or not.
 #[derive(Clone, Copy)]
 struct EndOfLog {
     cluster_id: u64,
@@ -268,8 +276,8 @@ struct EndOfLog {
 }
 
 fn end_of_log(directory: &Path) -> Option<EndOfLog> {
-    // Opening would create the directory.
-    let disk = &ReadOnly(RealDisk::open(Some(directory).filter(|one| one.is_dir())?).ok()?);
+    // Check that the directory exists, because opening would create it.
+    let disk = &ReadOnly(RealDisk::open(Some(directory).filter(|path| path.is_dir())?).ok()?);
     let (Replayed { mut machine, mut applied, restored, .. }, _, cluster_id) = open(disk).ok()?;
     for entry in restored.entries.iter().filter(|entry| entry.id.index > restored.applied) {
         apply(&mut machine, entry).ok()?;
@@ -289,7 +297,8 @@ fn open(disk: &ReadOnly) -> Result<(Replayed<ReadOnly>, NodeId, u64), String> {
     Ok((replayed.map_err(|error| error.to_string())?, owner.node_id, cluster_id))
 }
 
-/// None if no member has ever run in the directory.
+/// Locks a data directory. Returns `None` if it has no lock file, because no member has ever run
+/// there.
 pub(super) fn lock(directory: &Path) -> Result<Option<File>, Error> {
     let path = directory.join("lock");
     let failed = |why| Error::refused(format!("{}: {why}. Run as its owner", path.display()));
@@ -325,7 +334,7 @@ fn decode(command: &bytes::Bytes) -> Result<Envelope, Error> {
 fn apply(machine: &mut Machine, entry: &Entry) -> Result<(), Error> {
     if let Payload::Command(proposal) = &entry.payload {
         let Position { term, index } = position(entry.id);
-        // A rejection is an outcome like any other.
+        // Ignore the result: a rejected command still counts as applied.
         let _ = machine.apply(LogPosition { term, index }, decode(&proposal.data)?);
     }
     Ok(())
@@ -335,15 +344,16 @@ fn position(id: EntryId) -> Position {
     Position { term: id.term.0, index: id.index.0 }
 }
 
-/// The members for etcd. Of a joint configuration only the new half counts: once that is committed,
-/// Raft lets the new half decide alone. A replica would be a learner that never runs, and that
-/// keeps etcd from adding another.
+/// Converts the membership for etcd. Of a joint configuration, only the new voters count: once it
+/// is committed, Raft lets them decide alone. Replicas are left out: each would become a learner
+/// that never runs, and keep etcd from adding another.
 fn cluster(config: &NodeConfig, id: u64, members: &Configuration) -> Result<Cluster, Error> {
-    // The log lacks the addresses of the initial members until the membership changes.
+    // Collect addresses from all sources, because the log lacks those of the initial members until
+    // the membership changes.
     let mut addresses: BTreeMap<NodeId, String> =
         config.peers.iter().map(|peer| (peer.id.into(), peer.addr.to_string())).collect();
     let recorded =
-        Recorded::of_start(&config.data_dir).into_iter().flat_map(|one| one.record.peers);
+        Recorded::of_start(&config.data_dir).into_iter().flat_map(|settings| settings.record.peers);
     addresses.extend(recorded.filter_map(|(id, at)| Some((NodeId::new(id)?, at))));
     let known =
         KnownMembers::read(&RealFileSystem, config).into_iter().flat_map(|known| known.members);
@@ -354,7 +364,7 @@ fn cluster(config: &NodeConfig, id: u64, members: &Configuration) -> Result<Clus
             let why = "has no recorded peer URL. List all members in --initial-cluster";
             Error::refused(format!("member {:x} {why}", id.get()))
         })?;
-        let name = members.published(*id).map(|one| one.name).unwrap_or_default();
+        let name = members.published(*id).map(|attributes| attributes.name).unwrap_or_default();
         Ok(Peer { id: id.get(), name, address, is_learner: !members.voters.contains(id) })
     };
     let peers = members
@@ -367,11 +377,11 @@ fn cluster(config: &NodeConfig, id: u64, members: &Configuration) -> Result<Clus
     Ok(Cluster { id, peers, removed: removed.map(|id| id.get()).collect(), is_https: false })
 }
 
-fn check_owner(config: &NodeConfig, cluster: &Cluster, own: u64) -> Result<(), Error> {
-    let Some(owner) = cluster.peer(own) else {
+fn check_owner(config: &NodeConfig, cluster: &Cluster, own_id: u64) -> Result<(), Error> {
+    let Some(owner) = cluster.peer(own_id) else {
         return Err(Error::refused("this member was removed. Revert the other members"));
     };
-    let others = cluster.peers.iter().filter(|peer| peer.id != own);
+    let others = cluster.peers.iter().filter(|peer| peer.id != own_id);
     let others: Vec<_> = others.map(|peer| (peer.name.as_str(), peer.address.as_str())).collect();
     let fault = crossed(config, (&owner.name, &owner.address), &others);
     fault.map_or(Ok(()), |why| Err(Error::Refused(Cause::Crossed(why).explain(config))))
