@@ -1,5 +1,6 @@
-//! The command `raft-node etcd --check`: reports what a start in etcd's place would do. It writes
-//! nothing and contacts nobody, so etcd may be running. `--revert` reports in the same form.
+//! The command `raft-node etcd --check`: reports what raft-node would do if started with etcd's
+//! flags and data. It writes nothing and opens no connection, so etcd may be running. `--revert`
+//! uses the same report format.
 
 use std::fmt::{Display, Write as _};
 use std::io;
@@ -30,7 +31,8 @@ struct Report {
     text: String,
     /// Why the member would not start.
     refusals: Vec<String>,
-    /// What it would lose, or wait for.
+    /// Warnings that do not prevent a start: data that would be lost, or reasons why the member
+    /// would wait.
     concerns: Vec<String>,
 }
 
@@ -64,11 +66,11 @@ pub(crate) fn check(
 
 impl Report {
     fn section(&mut self, title: &str, lines: &[String]) {
-        writeln!(self.text, "{title}").expect("a string takes all");
+        writeln!(self.text, "{title}").expect("writing to a string cannot fail");
         for line in lines {
-            // Names and values come from files.
+            // Replace control characters, because names and values come from files.
             let line = line.replace(char::is_control, " ");
-            writeln!(self.text, "  {line}").expect("a string takes all");
+            writeln!(self.text, "  {line}").expect("writing to a string cannot fail");
         }
         self.text.push('\n');
     }
@@ -77,14 +79,14 @@ impl Report {
         self.refusals.extend(why.to_string().lines().map(str::to_owned));
     }
 
-    /// The dry run for a pod of the chart, which takes the place of a pod of etcd.
+    /// Runs the checks for a pod of the Helm chart that replaces an etcd pod.
     fn pod(
         &mut self,
         config: &NodeConfig,
         pod: &Pod,
         load: impl FnOnce(&NodeConfig) -> Result<Security, StartError>,
     ) {
-        // Only a start writes a derived secret.
+        // Do not load a derived peer secret: its file is only written by a real start.
         let peer_secret_file =
             config.peer_secret_file.clone().filter(|_| !pod::derives_secret(config));
         let security = load(&NodeConfig { peer_secret_file, ..config.clone() });
@@ -145,7 +147,9 @@ impl Report {
                 self.members(&content);
                 let mut lines = self.data(config, &content);
                 if config.pod.is_none() && access(directory, Access::WRITE_OK).is_err() {
-                    lines.push(format!("this process may not write to {shown}; the member must"));
+                    lines.push(format!(
+                        "this process may not write to {shown}; the member needs write access"
+                    ));
                 }
                 self.section("Data", &lines);
             }
@@ -220,7 +224,7 @@ impl Report {
         lines
     }
 
-    /// Takes the way back, and returns the exit code.
+    /// Rolls the data back to etcd's format, reports the outcome, and returns the exit code.
     fn revert(&mut self, config: &NodeConfig, flags: &RevertFlags) -> u8 {
         match revert::revert(config, flags) {
             Ok(Outcome::Now(reverted)) => self.reverted(&reverted),
@@ -228,7 +232,7 @@ impl Report {
                 self.section("Verdict: reverted already; nothing was changed", &notes);
                 exit::CLEAN
             }
-            Ok(Outcome::Needless { discarded }) => self.needless(discarded.as_deref()),
+            Ok(Outcome::Needless { discarded }) => self.nothing_to_revert(discarded.as_deref()),
             Err(error @ revert::Error::Refused(_)) => self.not_reverted(&error),
             Err(error @ revert::Error::Failed { .. }) => {
                 self.section("Verdict: failed; do not start etcd", &[error.to_string()]);
@@ -237,7 +241,7 @@ impl Report {
         }
     }
 
-    fn needless(&mut self, discarded: Option<&Path>) -> u8 {
+    fn nothing_to_revert(&mut self, discarded: Option<&Path>) -> u8 {
         let state = discarded.map_or_else(
             || "raft-node has never imported this directory, and nothing was changed".to_owned(),
             |path| format!("the import was never used, and is now in {}", path.display()),
@@ -278,7 +282,7 @@ impl Report {
         ];
         lines.extend(kept.iter().map(|path| format!("raft-node's data are in {}", path.display())));
         self.section("Data", &lines);
-        self.section("Verdict: reverted; start etcd once all members are", notes);
+        self.section("Verdict: reverted; start etcd once all members are reverted", notes);
         exit::CLEAN
     }
 

@@ -1,5 +1,5 @@
-//! The command line, read by clap. Under the name `etcd`, [`launcher`](crate::etcd::launcher) reads
-//! it.
+//! Parses the command line with clap. If the program runs as `etcd`,
+//! [`launcher`](crate::etcd::launcher) parses it instead.
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -100,9 +100,12 @@ enum Command {
     Version,
 }
 
-/// The command line with the chart's commands and all variables, for `--help-all` and the man page.
-fn whole() -> clap::Command {
-    CommandLine::command().after_help(config::reference()).mut_subcommands(|one| one.hide(false))
+/// The clap command including the hidden subcommands and all variables, for `--help-all` and the
+/// man page.
+fn full_command() -> clap::Command {
+    CommandLine::command()
+        .after_help(config::reference())
+        .mut_subcommands(|command| command.hide(false))
 }
 
 /// Runs the command in `arguments`, which are not empty and do not begin with `etcd`.
@@ -136,13 +139,13 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
 
 /// The version of this program and of the API that it serves, in one line.
 pub fn version() -> String {
-    let (own, api) = (crate::version::described(), crate::api::VERSION);
-    format!("{PROGRAM} {own} (serves the API of etcd {api})")
+    let (release, api) = (crate::version::described(), crate::api::VERSION);
+    format!("{PROGRAM} {release} (serves the API of etcd {api})")
 }
 
 fn parse(arguments: &[OsString]) -> Result<Command, clap::Error> {
     let wrong = |why| CommandLine::command().error(ErrorKind::InvalidSubcommand, why);
-    // clap would print the help, and pass over the other words.
+    // Refuse arguments after `--help` or `--version`. clap would print the help and ignore them.
     if arguments.len() > 1 && ["--version", "-V", "--help", "-h"].iter().any(|w| arguments[0] == *w)
     {
         return Err(wrong("--version and --help stand alone; a command's --help follows its name"));
@@ -152,21 +155,24 @@ fn parse(arguments: &[OsString]) -> Result<Command, clap::Error> {
         CommandLine { command: Some(command), .. } => Ok(command),
         CommandLine { version: true, .. } => Ok(Command::Version),
         CommandLine { help_all: true, .. } => {
-            Err(clap::Error::raw(ErrorKind::DisplayHelp, whole().render_help()))
+            Err(clap::Error::raw(ErrorKind::DisplayHelp, full_command().render_help()))
         }
         CommandLine { .. } => Err(wrong("a member takes no arguments")),
     }
 }
 
-/// clap's message. For a flag of etcd or a command of etcdctl, the program that takes it.
+/// Returns the message for a parse error. For an etcd flag or an etcdctl command, it names the
+/// right command to run. Otherwise it is clap's message.
 fn explain(error: &clap::Error, arguments: &[OsString]) -> String {
-    // Not clap's own word: clap reads `-data-dir`, which etcd accepts, as the flag `-d`.
+    // Take the flag from the arguments, not from clap's error: clap reads `-data-dir`, which etcd
+    // accepts, as `-d`.
     let first = arguments.first().map(|word| word.to_string_lossy()).unwrap_or_default();
     let flag = first.split('=').next().unwrap_or_default();
     if ETCDCTL_COMMANDS.contains(&flag) {
         return format!("error: '{flag}' is a command of the client: run `etcdctl {flag} …`");
     }
-    // etcd accepts `-v` and ignores it, so the advice below would start a member.
+    // Do not suggest `raft-node etcd -v`: it would ignore the flag, as etcd does, and start a
+    // member.
     if flag == "-v" {
         return "error: for the version, run `raft-node --version`; for details in the log, set \
                 RAFT_LOG=debug"
@@ -210,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn mistake_is_named_with_its_remedy() {
+    fn usage_error_names_the_mistake_and_the_fix() {
         for (line, expected) in [
             ("docter", "'docter'"),
             ("docter", "'doctor'"),
@@ -264,6 +270,6 @@ mod tests {
 
     #[test]
     fn man_page_is_current() {
-        harness::generated::assert_man_page(whole());
+        harness::generated::assert_man_page(full_command());
     }
 }

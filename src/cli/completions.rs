@@ -1,4 +1,4 @@
-//! The completions of both programs, which `clap_complete` generates.
+//! Generates shell completions for `raft-node` and `raft-drill`.
 
 use clap::Command;
 use clap_complete::Shell;
@@ -7,8 +7,8 @@ use clap_complete::Shell;
 pub fn completions(shell: Shell, mut program: Command) -> String {
     let (name, mut script) = (program.get_name().to_owned(), Vec::new());
     clap_complete::generate(shell, &mut program, &name, &mut script);
-    // For bash, clap_complete 4.6 spells a hyphen in the program's name in two ways, and so never
-    // finds the case of a command.
+    // Work around a bug in clap_complete 4.6: its bash script spells a hyphen in the program's name
+    // in two ways, so no subcommand matches.
     String::from_utf8_lossy(&script)
         .replace(&name.replace('-', "__subcmd__"), &name.replace('-', "__"))
 }

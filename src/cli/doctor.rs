@@ -21,7 +21,7 @@ use super::outcome::{block_on, complain};
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The advice that makes a command fail.
+/// Which severities of advice make a command exit with an error.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Failing {
     Any,
@@ -44,16 +44,16 @@ pub(super) fn examine(access: &Access, failing: Failing) -> ExitCode {
     ask_first(access).map_or_else(|code| code, |diagnosis| report(&diagnosis, failing))
 }
 
-/// Passes one member's diagnosis to `show`. Unless the user names a cluster, the member [`beside`]
-/// the command is asked.
+/// Fetches one member's diagnosis, and passes it to `show`. Asks the local member, unless flags or
+/// variables name a cluster.
 pub(super) fn with_diagnosis(
     connection: &Connection,
     show: impl FnOnce(&Diagnosis) -> ExitCode,
 ) -> ExitCode {
-    let is_named = !has_own_settings()
+    let names_cluster = !has_own_settings()
         && (variable("ENDPOINTS").is_some() || (connection.has_tls_or_discovery() && !runs_here()));
-    if connection.endpoints.is_empty() && !is_named {
-        return beside(Uses::ClientPort, |config| match ask_own(config) {
+    if connection.endpoints.is_empty() && !names_cluster {
+        return beside(Uses::ClientPort, |config| match ask_local(config) {
             Ok(diagnosis) => show(&diagnosis),
             Err(why) => complain(exit::UNHEALTHY, &why),
         });
@@ -64,7 +64,8 @@ pub(super) fn with_diagnosis(
     }
 }
 
-/// The error is the exit code, and its reason has been printed.
+/// Returns the diagnosis of the first member that responds. On failure, prints the reason and
+/// returns the exit code.
 fn ask_first(access: &Access) -> Result<Diagnosis, ExitCode> {
     let asked = access.first(async |address| match ask(&access.dialer, address).await {
         Ok(diagnosis) => diagnosis.map_err(|why| StepFailure { why, is_lasting: false }),
@@ -87,9 +88,10 @@ const REBUILD_HINT: &str = "CRITICAL  This member lacks its data, and does not r
                             has refused it, the last line of its log names the steps. Otherwise \
                             start it: only a quorum of the other members can rebuild it.";
 
-fn ask_own(config: &NodeConfig) -> Result<Diagnosis, String> {
+fn ask_local(config: &NodeConfig) -> Result<Diagnosis, String> {
     let address = config.client_loopback();
-    let asked = block_on(ask(&own_dialer(config), &address)).map_err(|_| "nothing was asked")?;
+    let asked = block_on(ask(&own_dialer(config), &address));
+    let asked = asked.map_err(|_| "could not start the async runtime")?;
     let asked = asked.unwrap_or_else(|cause| {
         Err(format!(
             "{address} does not answer: {cause}. If a member should be there, the end of its log \
@@ -99,7 +101,8 @@ fn ask_own(config: &NodeConfig) -> Result<Diagnosis, String> {
     asked.map_err(|why| explain_fence(config).unwrap_or_else(|| with_refusal(config, &why)))
 }
 
-/// A fenced member has exited, so only its directory has the reason.
+/// Explains the local member's fence, if it has one. Reads the data directory, because a fenced
+/// member has exited.
 fn explain_fence(config: &NodeConfig) -> Option<String> {
     let Directory { fence, owner, .. } = Directory::at(&RealFileSystem, &config.data_dir).ok()?;
     let is_rebuilt = fence.as_ref()?.reason.is_rebuilt();
@@ -110,7 +113,8 @@ fn explain_fence(config: &NodeConfig) -> Option<String> {
     Some(format!("CRITICAL  This member is fenced: {why}"))
 }
 
-/// Adds to the reason `why` the member does not answer.
+/// Extends the error `why` with the reason for which the local member would refuse to start, or
+/// else with a pointer to its log.
 fn with_refusal(config: &NodeConfig, why: &str) -> String {
     match Description::read(&RealFileSystem, config).ok().and_then(|held| refusal(config, held)) {
         Some(cause) => format!(
@@ -123,7 +127,8 @@ fn with_refusal(config: &NodeConfig, why: &str) -> String {
     }
 }
 
-/// The outer error is the cause for which `address` does not answer.
+/// Fetches the diagnosis from `address`. The outer error is a failed request, the inner error an
+/// invalid response.
 async fn ask(dialer: &Dialer, address: &HostPort) -> Result<Result<Diagnosis, String>, String> {
     let response = dialer.get(address, "/advice", TIMEOUT).await;
     let body = response.map_err(|error| dial::describe(&error))?.into_body();
@@ -150,6 +155,7 @@ fn render(Diagnosis { by, advice, .. }: &Diagnosis) -> String {
         lines.extend((!command.is_empty()).then(|| format!("    $ {command}")));
         lines.push(format!("  See {manual}"));
     }
-    // Names and errors come from other machines, and must not control the terminal.
+    // Replace control characters: names and errors come from other machines, and could contain
+    // terminal escapes.
     lines.iter().map(|line| line.replace(char::is_control, " ")).collect::<Vec<_>>().join("\n")
 }

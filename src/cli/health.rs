@@ -1,4 +1,4 @@
-//! The command `raft-node health`: asks a member whether it is healthy, or how all members are.
+//! The command `raft-node health`: checks the health of one member, or of all members.
 
 use std::process::ExitCode;
 
@@ -18,15 +18,16 @@ use super::outcome::{block_on, complain, say};
 
 /// Asks the node with this configuration whether `service` is healthy.
 pub fn health(config: &Config, service: &str) -> ExitCode {
-    check_own(&NodeConfig::with_defaults(config), service)
+    check_local(&NodeConfig::with_defaults(config), service)
 }
 
-/// A probe must tell the truth about its own member, so that member wins over etcdctl's variable.
+/// Runs the health check. A local member takes precedence over `ETCDCTL_ENDPOINTS`, because a
+/// container's probe must check its own member.
 pub(super) fn run(service: &str, connection: &Connection) -> ExitCode {
     let is_remote = variable("ENDPOINTS").is_some() || connection.has_tls_or_discovery();
-    let is_named = is_remote && !has_own_settings() && !runs_here();
-    if connection.endpoints.is_empty() && !is_named {
-        return beside(Uses::ClientPort, |config| check_own(config, service));
+    let names_cluster = is_remote && !has_own_settings() && !runs_here();
+    if connection.endpoints.is_empty() && !names_cluster {
+        return beside(Uses::ClientPort, |config| check_local(config, service));
     }
     match connection.access(None) {
         Ok(access) => check_all(&access, service),
@@ -37,7 +38,8 @@ pub(super) fn run(service: &str, connection: &Connection) -> ExitCode {
 /// Asks one member about all members, and succeeds only if all of them are ready.
 pub(super) fn run_for_cluster(connection: &Connection) -> ExitCode {
     with_diagnosis(connection, |Diagnosis { by, members, .. }| {
-        // Names come from other machines, and must not control the terminal.
+        // Replace control characters: names come from other machines, and could contain terminal
+        // escapes.
         let printable = |text: String| text.replace(char::is_control, " ");
         if members.is_empty() {
             let why = format!("{by} reports no members: --cluster needs release 0.5.0 there");
@@ -57,9 +59,9 @@ pub(super) fn run_for_cluster(connection: &Connection) -> ExitCode {
     })
 }
 
-fn check_own(config: &NodeConfig, service: &str) -> ExitCode {
+fn check_local(config: &NodeConfig, service: &str) -> ExitCode {
     if config.client_listen.port() == 0 {
-        let why = "RAFT_CLIENT_LISTEN must begin with a fixed TCP port for this";
+        let why = "RAFT_CLIENT_LISTEN must begin with a fixed TCP port for this command";
         return complain(exit::UNHEALTHY, why);
     }
     let (dialer, itself) = (own_dialer(config), config.client_loopback());

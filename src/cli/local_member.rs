@@ -1,4 +1,5 @@
-//! Finds the member beside which a command runs, as by `kubectl exec`, and that member's settings.
+//! Finds the local member and its settings, for a command that runs on the member's machine or in
+//! its container (`kubectl exec`).
 //!
 //! The command's own environment is not enough: under the launcher the settings are flags, and
 //! under systemd only the member has the variables. Linux shows both in `/proc`, to the member's
@@ -34,7 +35,7 @@ pub(super) enum Uses {
 }
 
 impl Uses {
-    /// The beginnings of the variables' names.
+    /// The name prefixes of the variables that hold these settings.
     fn variables(self) -> Vec<&'static str> {
         let directory = &["RAFT_DATA_DIR", "RAFT_NODE_"][..];
         let port = &["RAFT_CLIENT_LISTEN", "RAFT_METRICS_LISTEN", "RAFT_TLS_"][..];
@@ -47,23 +48,23 @@ impl Uses {
     }
 }
 
-/// Runs `command` with the settings of the member beside it, or else with those of its own
-/// environment.
+/// Runs `command` with the local member's settings. If no member is found, uses the settings in
+/// this process's environment.
 pub(super) fn beside(uses: Uses, command: impl FnOnce(&NodeConfig) -> ExitCode) -> ExitCode {
-    let own: Variables = std::env::vars_os().collect();
-    let found = LocalMember::find(&own).ok().and_then(|member| member.config(&own));
-    match found.map_or_else(|| NodeConfig::for_command(&own, &uses.variables()), Ok) {
+    let command_env: Variables = std::env::vars_os().collect();
+    let found = LocalMember::find(&command_env).ok().and_then(|member| member.config(&command_env));
+    match found.map_or_else(|| NodeConfig::for_command(&command_env, &uses.variables()), Ok) {
         Ok(config) => command(&config),
         Err(faults) => complain(exit::CONFIGURATION, &faults.to_string()),
     }
 }
 
-/// Whether the command's own variables describe a member. `RAFT_ARCHIVE_URL` or `RAFT_LOG` alone do
-/// not, because people set them in a shell that is far from any member.
+/// Whether this process's variables describe a member. `RAFT_ARCHIVE_URL` or `RAFT_LOG` alone do
+/// not count, because users also set them on machines without a member.
 pub(super) fn has_own_settings() -> bool {
-    let beginnings = Uses::ClientPort.variables();
+    let prefixes = Uses::ClientPort.variables();
     let describes_member =
-        |name: &OsStr| beginnings.iter().any(|one| name.as_bytes().starts_with(one.as_bytes()));
+        |name: &OsStr| prefixes.iter().any(|prefix| name.as_bytes().starts_with(prefix.as_bytes()));
     std::env::vars_os().any(|(name, _)| describes_member(&name))
 }
 
@@ -71,13 +72,15 @@ pub(super) fn runs_here() -> bool {
     LocalMember::find(&std::env::vars_os().collect()).is_ok()
 }
 
-/// The command `raft-node stop`. An image without a shell has no `kill`.
+/// The command `raft-node stop`: sends SIGTERM to the local member. It exists because the image has
+/// no shell and no `kill`.
 pub(super) fn stop() -> ExitCode {
     let stopped = LocalMember::find(&std::env::vars_os().collect()).and_then(
         |LocalMember { pid, .. }| {
-            // First, because this process ends with the member's container.
+            // Print before signalling, because this process dies with the member's container.
             say(&format!("stopping the member with process id {}", pid.as_raw_nonzero()));
-            kill_process(pid, Signal::TERM).map_err(|error| format!("it is not stopped: {error}"))
+            kill_process(pid, Signal::TERM)
+                .map_err(|error| format!("could not stop the member: {error}"))
         },
     );
     stopped.map_or_else(|why| complain(exit::UNHEALTHY, &why), |()| ExitCode::from(exit::CLEAN))
@@ -88,38 +91,38 @@ pub(super) fn own_dialer(config: &NodeConfig) -> Dialer {
     config.client_tls.as_ref().map(Dialling::itself).map_or_else(Dialer::plain, Dialer::secured)
 }
 
-/// The standard error of the member beside this command.
+/// The path of the local member's standard error in `/proc`.
 pub(super) fn log_of_member() -> Option<PathBuf> {
     Some(LocalMember::find(&std::env::vars_os().collect()).ok()?.directory.join("fd/2"))
 }
 
-fn is_ours(name: &OsStr) -> bool {
+fn is_raft_variable(name: &OsStr) -> bool {
     name.as_bytes().starts_with(PREFIX.as_bytes())
 }
 
 /// A running member.
 struct LocalMember {
     pid: Pid,
-    /// Its directory in `/proc`.
+    /// The process's directory in `/proc`.
     directory: PathBuf,
-    /// etcd's flags, under the launcher.
+    /// The member's etcd flags, if the launcher started it.
     flags: Option<Vec<OsString>>,
     variables: Variables,
 }
 
 impl LocalMember {
-    /// The only member that runs this executable in this network namespace, and that has all
-    /// `RAFT_*` variables of the command, with the same values. Among several, the only one in the
-    /// command's working directory.
-    fn find(own: &Variables) -> Result<Self, String> {
-        let place = place_of(Path::new("/proc/self"));
+    /// Finds the local member. It must run this executable in this network namespace, and have all
+    /// of the command's `RAFT_*` variables with the same values. If several members match, exactly
+    /// one must share the command's working directory.
+    fn find(command_env: &Variables) -> Result<Self, String> {
+        let place = exe_and_netns(Path::new("/proc/self"));
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
         let same = entries
             .map(|entry| entry.path())
-            .filter(|one| place.is_some() && place_of(one) == place);
+            .filter(|process| place.is_some() && exe_and_netns(process) == place);
         let mut members: Vec<Self> = same.filter_map(Self::read).collect();
-        let ours = || own.iter().filter(|(name, _)| is_ours(name));
-        members.retain(|member| ours().all(|pair| member.variables.contains(pair)));
+        let raft_variables = || command_env.iter().filter(|(name, _)| is_raft_variable(name));
+        members.retain(|member| raft_variables().all(|pair| member.variables.contains(pair)));
         if members.iter().filter(|member| member.shares_working_directory()).count() == 1 {
             members.retain(Self::shares_working_directory);
         }
@@ -134,11 +137,13 @@ impl LocalMember {
     }
 
     fn shares_working_directory(&self) -> bool {
-        let theirs = fs::read_link(self.directory.join("cwd"));
-        theirs.is_ok_and(|theirs| std::env::current_dir().is_ok_and(|here| here == theirs))
+        let member_cwd = fs::read_link(self.directory.join("cwd"));
+        member_cwd
+            .is_ok_and(|member_cwd| std::env::current_dir().is_ok_and(|here| here == member_cwd))
     }
 
-    /// `None` if the process is no member.
+    /// Reads a process's arguments and environment from `/proc`. Returns `None` if the process is
+    /// not a member.
     fn read(directory: PathBuf) -> Option<Self> {
         let pid = Pid::from_raw(directory.file_name()?.to_str()?.parse().ok()?)?;
         let words = |name| {
@@ -161,9 +166,9 @@ impl LocalMember {
         Some(Self { pid, directory, flags, variables })
     }
 
-    /// A relative path begins at the member's working directory, unless the command has that
-    /// variable among its `own`.
-    fn config(self, own: &Variables) -> Option<NodeConfig> {
+    /// Reconstructs the member's configuration. Relative paths are resolved against the member's
+    /// working directory, unless the command sets the same variable itself.
+    fn config(self, command_env: &Variables) -> Option<NodeConfig> {
         let variables = self.variables.iter().cloned();
         let mut full = match &self.flags {
             None => NodeConfig::for_this_process(variables).ok()?,
@@ -173,7 +178,7 @@ impl LocalMember {
             },
         };
         full.archive_access.environment =
-            Some(ForeignVariables(bucket_variables(&self.variables, own)));
+            Some(ForeignVariables(bucket_variables(&self.variables, command_env)));
         if self.shares_working_directory() {
             return Some(full);
         }
@@ -187,7 +192,9 @@ impl LocalMember {
             ("RAFT_ARCHIVE_URL", archive),
             ("RAFT_ARCHIVE_KEY_FILE", full.archive_access.key_file.as_mut()),
         ] {
-            if let Some(path) = path.filter(|_| own.iter().all(|(name, _)| name != variable)) {
+            if let Some(path) =
+                path.filter(|_| command_env.iter().all(|(name, _)| name != variable))
+            {
                 *path = base.join(&path);
             }
         }
@@ -195,20 +202,23 @@ impl LocalMember {
     }
 }
 
-/// The member's bucket needs the member's endpoint and credentials. The command's `own` variables
-/// may be meant for another bucket, so they count only beside an own `RAFT_ARCHIVE_URL`.
-fn bucket_variables(of_member: &Variables, own: &Variables) -> Variables {
-    let has = |wanted: &str| own.iter().any(|(name, _)| name == wanted);
+/// Returns the variables with the endpoint and credentials of the archive bucket. The command's
+/// variables override the member's only if it also sets `RAFT_ARCHIVE_URL`, because otherwise they
+/// may be meant for another bucket.
+fn bucket_variables(of_member: &Variables, command_env: &Variables) -> Variables {
+    let has = |wanted: &str| command_env.iter().any(|(name, _)| name == wanted);
     if !has("RAFT_ARCHIVE_URL") {
         return of_member.clone();
     }
-    // A session token belongs to its keys.
+    // Drop the member's session token if the command has its own access key, which the token would
+    // not match.
     let is_replaced = |name: &OsString| name == "AWS_SESSION_TOKEN" && has("AWS_ACCESS_KEY_ID");
-    of_member.iter().filter(|(name, _)| !is_replaced(name)).chain(own).cloned().collect()
+    of_member.iter().filter(|(name, _)| !is_replaced(name)).chain(command_env).cloned().collect()
 }
 
-/// The executable and the network namespace of a process. An upgrade may have replaced the file.
-fn place_of(directory: &Path) -> Option<(Vec<u8>, PathBuf)> {
+/// The executable's path and the network namespace of a process. Strips the " (deleted)" that Linux
+/// appends after an upgrade has replaced the file.
+fn exe_and_netns(directory: &Path) -> Option<(Vec<u8>, PathBuf)> {
     let executable = fs::read_link(directory.join("exe")).ok()?;
     let executable = executable.as_os_str().as_bytes();
     let executable = executable.strip_suffix(b" (deleted)").unwrap_or(executable);
@@ -222,14 +232,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bucket_of_the_member_is_reached_as_the_member_reaches_it() {
+    fn command_overrides_bucket_credentials_only_if_it_sets_the_archive_url() {
         let variables = |list: &str| -> Variables {
             let pairs = list.split(' ').filter_map(|pair| pair.split_once('='));
             pairs.map(|(name, value)| (name.into(), value.into())).collect()
         };
         let member =
             "RAFT_ARCHIVE_URL=u AWS_ENDPOINT=minio AWS_ACCESS_KEY_ID=m AWS_SESSION_TOKEN=t";
-        for (own, expected) in [
+        for (command_env, expected) in [
             ("AWS_ACCESS_KEY_ID=own AWS_ENDPOINT=other", member),
             ("RAFT_ARCHIVE_URL=u", member),
             (
@@ -237,11 +247,11 @@ mod tests {
                 "RAFT_ARCHIVE_URL=u AWS_ENDPOINT=minio AWS_ACCESS_KEY_ID=own",
             ),
         ] {
-            let found = bucket_variables(&variables(member), &variables(own));
+            let found = bucket_variables(&variables(member), &variables(command_env));
             assert_eq!(
                 BTreeMap::from_iter(found),
                 BTreeMap::from_iter(variables(expected)),
-                "{own}"
+                "{command_env}"
             );
         }
     }

@@ -1,4 +1,4 @@
-//! What a command prints, and the runtime on which it waits.
+//! Helpers for commands: printing results and errors, and running async code.
 
 use std::io::{self, Write as _};
 use std::process::ExitCode;
@@ -9,8 +9,8 @@ pub(super) fn say(line: &str) {
     log::print(&mut io::stdout(), line);
 }
 
-/// Prints a line of a result. A reader that has left, as after `| head`, wants no more; any other
-/// error has lost the result.
+/// Prints one line of a result. Ignores a closed pipe, as with `| head`, and returns any other
+/// write error.
 pub(super) fn deliver(line: &str) -> Result<(), String> {
     match writeln!(io::stdout(), "{line}") {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
@@ -20,7 +20,7 @@ pub(super) fn deliver(line: &str) -> Result<(), String> {
     }
 }
 
-/// Prints the result of a command whose whole work is that text.
+/// Prints `text` as a command's result. The exit code is a failure if the text cannot be written.
 pub fn answer(text: &str) -> ExitCode {
     deliver(text).map_or_else(|why| complain(exit::DISK, &why), |()| ExitCode::from(exit::CLEAN))
 }
@@ -30,12 +30,13 @@ pub(super) fn complain(code: u8, why: &str) -> ExitCode {
     ExitCode::from(code)
 }
 
-/// Runs `work` to its end. The error is the exit code, and its reason has been printed.
+/// Runs `work` on a new runtime. If the runtime cannot start, prints the reason and returns the
+/// exit code.
 pub(super) fn block_on<T>(work: impl Future<Output = T>) -> Result<T, ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| complain(exit::BUG, &error.to_string()))?;
     let done = runtime.block_on(work);
-    // Dropping the runtime would wait until every name is resolved.
+    // Shut down in the background, because a drop would wait for pending DNS lookups.
     runtime.shutdown_background();
     Ok(done)
 }

@@ -1,4 +1,5 @@
-//! What the next start would import, for the dry run. Writes nothing, and keeps no lock.
+//! Determines what the next start would import from etcd, for `--check`. Writes nothing, and keeps
+//! no lock.
 
 use std::path::Path;
 
@@ -13,7 +14,8 @@ use crate::start::file_system::RealFileSystem;
 use crate::start::import::decision::{Decision, Found, decide};
 use crate::start::import::{EtcdCopy, load, refusal};
 
-/// A running etcd may compact or take a snapshot during an attempt.
+/// Maximum attempts to read the files of a running etcd, which may compact or take a snapshot
+/// meanwhile.
 const ATTEMPTS: usize = 3;
 
 pub(super) enum Preview {
@@ -21,14 +23,16 @@ pub(super) enum Preview {
     NoData,
     /// The import has happened.
     Imported,
-    /// The import has happened, and its result is gone.
+    /// The import has happened, but the imported data are missing.
     Lost,
+    /// The next start would import this content.
     Due(Box<Content>),
 }
 
 /// The content of etcd's directory.
 pub(super) struct Content {
-    /// Whether etcd runs on it. Then the entries that its database lacks were not replayed.
+    /// Whether etcd is running on the directory. If so, the preview does not replay unapplied log
+    /// entries.
     pub(super) is_in_use: bool,
     pub(super) offer: Offer,
     pub(super) members: Vec<Member>,
@@ -39,7 +43,8 @@ pub(super) struct Content {
     pub(super) history: Result<History, StartError>,
 }
 
-/// The error is one that would end the start before it has read etcd's files.
+/// Previews the import. Fails if a start would fail before or while reading etcd's files. Later
+/// refusals are in [`Content::history`].
 pub(super) fn preview(config: &NodeConfig) -> Result<Preview, StartError> {
     let Some(directory) = &config.etcd_data_dir else { return Ok(Preview::NoData) };
     let held = Description::read(&RealFileSystem, config)?;
@@ -88,12 +93,14 @@ fn content(
         let outcome = copy.outcome(config, is_alone).map_err(refusal)?;
         copy.record(outcome).ok_or(StartError::RemovedFromEtcd)?;
         if is_in_use {
-            // Loading could exhaust a memory limit that this process shares with etcd.
+            // Do not load the data while etcd runs: that could exhaust a memory limit shared with
+            // etcd.
             etcd.check_alarms().map_err(refusal)?;
         } else {
             let machine = load(&etcd, history)?;
             let store = machine.store();
-            (footprint.keys, footprint.revision) = (store.live_keys() as u64, store.revision());
+            footprint.keys = store.live_keys() as u64;
+            footprint.revision = store.revision();
             footprint.leases = store.lease_count() as u64;
             footprint.users = store.auth().users().count() as u64;
         }

@@ -1,7 +1,7 @@
-//! What the dry run demands of a pod that is to take the place of a pod of etcd (ADR 58).
+//! The dry run's checks for a pod that is to replace an etcd pod (ADR 58).
 //!
-//! The chart runs the dry run on the volume of each of etcd's pods, and lists those pods in
-//! `RAFT_JOIN`. If every volume names exactly those pods as members, each voter makes its offer.
+//! The chart runs the dry run on the volume of each etcd pod, and lists those pods in `RAFT_JOIN`.
+//! Every volume must name exactly those pods as members, because the import waits for all voters.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -23,9 +23,10 @@ use super::preview::Content;
 /// The disk space for a member's first log segments.
 const LOG_BYTES: u64 = 64 << 20;
 
-/// Why the takeover would not end in a cluster that serves.
+/// Lists the problems that would keep the cluster from serving after the takeover.
 pub(super) fn faults(config: &NodeConfig, pod: &Pod, content: &Content) -> Vec<String> {
-    let ordinals = config.join.iter().filter_map(|one| pod.address.ordinal_of(one.as_str()));
+    let ordinals =
+        config.join.iter().filter_map(|address| pod.address.ordinal_of(address.as_str()));
     let mut faults = member_faults(&pod.address, &ordinals.collect(), &content.members);
     faults.extend(scheme_fault(&content.members, config.peer_tls.is_some()));
     let volume = pod.volume.display();
@@ -45,15 +46,21 @@ pub(super) fn faults(config: &NodeConfig, pod: &Pod, content: &Content) -> Vec<S
     faults
 }
 
-/// `ordinals` are those of etcd's pods.
-fn member_faults(own: &PodAddress, ordinals: &BTreeSet<u64>, members: &[Member]) -> Vec<String> {
-    // Nobody dials a single member, so its address may be a default.
+/// Reports voters without a pod, and pods without a member. `ordinals` identifies etcd's pods.
+fn member_faults(
+    pod_address: &PodAddress,
+    ordinals: &BTreeSet<u64>,
+    members: &[Member],
+) -> Vec<String> {
+    // Accept any address for a single member. No peer dials it, so it may still be the default.
     if members.len() == 1 && ordinals.len() == 1 {
         return Vec::new();
     }
     let (mut unlisted, mut faults) = (ordinals.clone(), Vec::new());
     for member in members {
-        let has_pod = own.ordinal_of(member.address()).is_some_and(|one| unlisted.remove(&one));
+        let has_pod = pod_address
+            .ordinal_of(member.address())
+            .is_some_and(|ordinal| unlisted.remove(&ordinal));
         if !has_pod && !member.is_learner {
             faults.push(format!(
                 "the voter at {} has no pod, and the import would wait for it. Remove the voter \
@@ -67,21 +74,26 @@ fn member_faults(own: &PodAddress, ordinals: &BTreeSet<u64>, members: &[Member])
         format!(
             "the pod {} is no member of this volume's cluster. Compare `etcdctl member list` in \
              all pods, and repair etcd until all of them are members of one cluster",
-            own.name_of(ordinal)
+            pod_address.name_of(ordinal)
         )
     }));
     faults
 }
 
-/// A rollback writes the member's scheme into etcd's files, where it has to match etcd's flags.
+/// Reports a peer TLS setting that differs from etcd's. A rollback writes this member's URL scheme
+/// into etcd's files, where it must match etcd's flags.
 fn scheme_fault(members: &[Member], has_peer_tls: bool) -> Option<String> {
-    (members.len() > 1 && members.iter().any(|one| one.is_https() != has_peer_tls)).then(|| {
-        let state = if has_peer_tls { "off" } else { "on" };
-        format!("TLS is {state} between etcd's members. Keep it {state} until after the takeover")
-    })
+    (members.len() > 1 && members.iter().any(|member| member.is_https() != has_peer_tls)).then(
+        || {
+            let state = if has_peer_tls { "off" } else { "on" };
+            format!(
+                "TLS is {state} between etcd's members. Keep it {state} until after the takeover"
+            )
+        },
+    )
 }
 
-/// An explicit quota can admit more data than the memory limit holds.
+/// Reports data that do not fit into the memory limit, which an explicit quota can allow.
 fn memory_fault(live: Size, limit_bytes: Option<u64>) -> Option<String> {
     let (needed, limit) = (ByteSize(planned_bytes(live)), ByteSize(limit_bytes?));
     (needed > limit).then(|| {
@@ -102,8 +114,8 @@ fn disk_fault(imported: Size, free_bytes: u64) -> Option<String> {
     })
 }
 
-/// Why the members would refuse each other. All pods have the same certificate and CA, so a
-/// handshake of the `port` with itself stands for all of theirs.
+/// Reports why TLS handshakes between members would fail. All pods share one certificate and CA, so
+/// it is enough to test a handshake of `port` with itself.
 pub(super) fn handshake_fault(port: &Port, host: &str) -> Option<String> {
     let handshake = async {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
@@ -137,7 +149,7 @@ mod tests {
 
     #[test]
     fn voters_and_pods_must_match() {
-        let own = PodAddress::parse("kv-0.all.apps.svc.cluster.local:2380").unwrap();
+        let pod_address = PodAddress::parse("kv-0.all.apps.svc.cluster.local:2380").unwrap();
         let voter = |ordinal| member(ordinal, false);
         let at = |address| Member::new(0xb, "", address, false);
         for (pods, members, expected) in [
@@ -148,14 +160,14 @@ mod tests {
             (1, vec![voter(0), at("kv-1.all.other.svc:2380")], Some("member remove b")),
             (2, vec![voter(0)], Some("kv-1 is no member")),
         ] {
-            let faults = member_faults(&own, &(0..pods).collect(), &members);
+            let faults = member_faults(&pod_address, &(0..pods).collect(), &members);
             assert_eq!(faults.len(), usize::from(expected.is_some()), "{faults:?}");
             assert!(expected.is_none_or(|text| faults[0].contains(text)), "{faults:?}");
         }
     }
 
     #[test]
-    fn peers_keep_their_scheme() {
+    fn changing_peer_tls_is_refused_unless_there_is_only_one_member() {
         let plain = [member(0, false), member(1, false)];
         assert!(scheme_fault(&plain, true).is_some_and(|why| why.contains("Keep it off")));
         assert_eq!(scheme_fault(&plain, false), None);
