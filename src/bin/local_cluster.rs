@@ -38,7 +38,7 @@ pub(crate) fn main() -> ExitCode {
         "--version" | "-V" | "version" => {
             writeln!(stdout(), "local_cluster {}", env!("CARGO_PKG_VERSION")).map_err(Into::into)
         }
-        other => Err(format!("{other:?} is not known\n{HELP}").into()),
+        other => Err(format!("unknown arguments {other:?}\n{HELP}").into()),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -51,7 +51,7 @@ pub(crate) fn main() -> ExitCode {
 
 fn run() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().with_max_level(tracing::Level::ERROR).init();
-    // Signal handlers are installed before there is any data to delete.
+    // Install the signal handlers first, so that an early signal leaves no temporary data behind.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let listen = |kind| runtime.block_on(async { signal(kind) });
     let mut interrupt = listen(SignalKind::interrupt())?;

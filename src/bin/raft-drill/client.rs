@@ -1,5 +1,5 @@
-//! `put`, `get` and `leader`: enough of a client to try a cluster without `etcdctl`. The image has
-//! no other.
+//! `put`, `get` and `leader`: a minimal client to try a cluster without `etcdctl`, which the image
+//! does not contain.
 
 use crate::shared::{output, runtime};
 use clap::Args;
@@ -12,7 +12,7 @@ use std::error::Error;
 /// `put`'s arguments.
 #[derive(Args)]
 pub struct PutArgs {
-    // The clap id `key` is taken by the certificate's key.
+    // This argument needs its own clap id, because the TLS flag `--key` has the id `key`.
     #[arg(id = "KEY")]
     key: String,
     value: String,
@@ -67,7 +67,7 @@ pub fn leader(connection: &Connection) -> Result<(), String> {
     })
 }
 
-/// Prints what `ask` gets from the first member that serves.
+/// Connects to the first member that serves, runs `ask`, and prints its result.
 fn print(
     connection: &Connection,
     ask: impl AsyncFnOnce(&mut Client<'_>) -> Result<String, Box<dyn Error>>,

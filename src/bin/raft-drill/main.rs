@@ -8,12 +8,12 @@
 //! |---|---|
 //! | `benchmarks` | how fast a cluster is, and what it costs |
 //! | `drills` | what a cluster's failover costs its clients |
-//! | `lab` | whether the user's application survives a failover, and its own |
+//! | `lab` | whether the user's application survives a failover of the cluster, or of itself |
 //!
 //! No part uses another. `shared` has what several parts need.
 //!
-//! Exit codes: 0 passed, 1 failed, 2 wrong command line, 75 void (this host was too busy for a
-//! valid result).
+//! Exit codes: 0 passed, 1 failed, 2 wrong command line, 75 inconclusive (this host was too busy
+//! for a valid result).
 
 mod benchmarks;
 mod client;
@@ -30,7 +30,8 @@ use shared::verdict::RunError;
 use shared::{grpc, output};
 use std::process::ExitCode;
 
-/// The generator shares its processors with the servers, and allocates for each request.
+/// A fast allocator, because the load generator allocates for each request and shares its
+/// processors with the servers.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -39,7 +40,7 @@ const USAGE: u8 = 2;
 
 const NOTES: &str = "\
 For benchmarks, each with --help: echo, fill, idle, lease, member, summary, watch, watchers
-Exit codes: 0 passed, 1 failed, 2 wrong command line, 75 void (this host was too busy)";
+Exit codes: 0 passed, 1 failed, 2 wrong command line, 75 inconclusive (this host was too busy)";
 
 /// Loads, drills and checks a cluster that speaks the etcd v3 API.
 #[derive(Parser)]
@@ -84,7 +85,7 @@ enum Command {
     /// Watches as a load for other clients: many, unread, or far in the past
     #[command(hide = true)]
     Watchers(watchers::WatchersArgs),
-    /// Keep-alives of leases, or the end of many at once
+    /// Keep-alives of leases, or the expiry of many at once
     #[command(hide = true)]
     Lease(leases::LeaseArgs),
     /// CPU time and memory of idle members
@@ -103,9 +104,9 @@ enum Command {
     },
 }
 
-/// Chooses TLS for the links of the load generator. A command that controls its own cluster ignores
-/// etcdctl's variables, which may be meant for another one.
-fn secure(command: &Command, tls: TlsFlags, matches: &ArgMatches) -> Result<(), String> {
+/// Configures TLS for the load generator's connections. A command that controls its own cluster
+/// ignores etcdctl's variables, which may be meant for another cluster.
+fn configure_tls(command: &Command, tls: TlsFlags, matches: &ArgMatches) -> Result<(), String> {
     let endpoints = matches.subcommand().and_then(|(_, of)| of.try_get_raw("endpoints").ok()?);
     let dialling = match (command, endpoints) {
         (Command::Put(_) | Command::Get(_) | Command::Leader(_), _) => None,
@@ -120,8 +121,8 @@ fn secure(command: &Command, tls: TlsFlags, matches: &ArgMatches) -> Result<(), 
                      logins are on, give a user's certificate with --cert and --key",
                 );
             }
-            let list: Vec<_> = endpoints.map(|one| one.to_string_lossy()).collect();
-            // With the flag, `http://` is only a spelling of the address.
+            let list: Vec<_> = endpoints.map(|endpoint| endpoint.to_string_lossy()).collect();
+            // With `--cacert`, use TLS even if an endpoint begins with `http://`.
             let is_https = parse_endpoints(&list.join(","))?.1.filter(|_| tls.cacert.is_none());
             tls.or_variables()?.dialling(is_https)?
         }
@@ -134,7 +135,7 @@ fn main() -> ExitCode {
     let matches = Cli::command().get_matches();
     let Cli { command, tls } = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let checked = if let Command::Lab(args) = &command { args.check() } else { Ok(()) };
-    if let Err(why) = checked.and_then(|()| secure(&command, tls, &matches)) {
+    if let Err(why) = checked.and_then(|()| configure_tls(&command, tls, &matches)) {
         output::progress(&format!("raft-drill: {why}"));
         return ExitCode::from(USAGE);
     }
