@@ -24,15 +24,16 @@ use super::advice::{self, Advice};
 use super::health::alarm_name;
 use super::status::LagView;
 
-/// One event.
+/// The payload of one server-sent event.
 #[derive(Debug, Serialize)]
 struct Cluster {
-    /// The member that sent the event. Ids are strings, because JavaScript has no numbers of 64
-    /// bits.
+    /// The member that sent the event. Ids are strings, because JavaScript numbers cannot hold
+    /// every 64-bit integer.
     by: String,
-    /// The sender's clock. Event times are closer to it than the browser's clock may be.
+    /// The sender's current time. Compare event times with this, since the browser's clock may be
+    /// skewed.
     now_ms: u64,
-    /// The leader that the sender follows. It may be one whose reports the sender cannot fetch.
+    /// The leader that the sender follows, even if the sender cannot fetch that leader's reports.
     leader: Option<String>,
     compact_revision: i64,
     alarms: Vec<&'static str>,
@@ -41,7 +42,7 @@ struct Cluster {
 }
 
 #[derive(Debug, Serialize)]
-#[expect(clippy::struct_excessive_bools, reason = "the page wants each by its name")]
+#[expect(clippy::struct_excessive_bools, reason = "the console reads each flag by name")]
 struct MemberOfCluster {
     id: String,
     name: String,
@@ -49,17 +50,18 @@ struct MemberOfCluster {
     learner: bool,
     replica: bool,
     lag: Option<LagView>,
-    /// The time since its last report, and the reason.
+    /// For a member that has stopped reporting: the time since its last report.
     silent_ms: Option<u64>,
+    /// Why the member's report could not be fetched.
     silent_why: Option<String>,
-    /// It announced its stop before it fell silent.
+    /// Whether the member announced a shutdown before it stopped reporting.
     stopped: bool,
-    /// It is silent because it has lost its data, and asks to be rebuilt.
+    /// Whether the member sends no reports because it has lost its data and awaits a rebuild.
     awaits_rebuild: bool,
-    /// Earlier periods in which it was unreachable.
+    /// Earlier periods in which the member was unreachable.
     outages: Vec<OutageView>,
     report: Option<Report>,
-    /// The load from clients since the last event.
+    /// The samples of client load since the previous event.
     samples: Vec<LoadView>,
 }
 
@@ -72,7 +74,7 @@ struct OutageView {
 
 /// The last report of a member.
 #[derive(Debug, Serialize)]
-#[expect(clippy::struct_excessive_bools, reason = "the page wants each by its name")]
+#[expect(clippy::struct_excessive_bools, reason = "the console reads each flag by name")]
 struct Report {
     version: String,
     role: String,
@@ -102,7 +104,7 @@ struct TimelineView {
     text: String,
 }
 
-/// A [`CountedSample`].
+/// The JSON form of a [`CountedSample`].
 #[derive(Debug, Serialize)]
 struct LoadView {
     at_ms: u64,
@@ -122,7 +124,7 @@ struct CallsView {
     p99_us: u64,
 }
 
-/// The time of the latest sample that the browser has, by member.
+/// For each member, the time of the latest load sample that was sent to the browser.
 type Seen = BTreeMap<NodeId, u64>;
 
 pub(super) async fn show(State(admin): State<Admin>) -> Response {
@@ -134,7 +136,8 @@ pub(super) async fn show(State(admin): State<Admin>) -> Response {
             let (mut views, mut seen) = state?;
             views.changed().await.ok()?;
             let view = Arc::clone(&views.borrow_and_update());
-            // The last event says that this member stops. The page then continues at another one.
+            // End the stream after the event that reports this member's shutdown. The console then
+            // reconnects to another member.
             let stops = admin.server.handle().status().shutting_down;
             let cluster = cluster(&view, &admin, &mut seen);
             let event = Event::default().json_data(cluster).ok()?;
@@ -155,7 +158,11 @@ fn cluster(view: &ClusterView, admin: &Admin, seen: &mut Seen) -> Cluster {
         compact_revision: server.handle().figures().summary().compacted_revision,
         alarms: server.known_alarms().into_iter().map(|alarm| alarm_name(alarm.kind)).collect(),
         advice: advice::of(admin, view),
-        members: view.members.iter().map(|one| member(view, one, overview, seen)).collect(),
+        members: view
+            .members
+            .iter()
+            .map(|member_view| member(view, member_view, overview, seen))
+            .collect(),
     }
 }
 
@@ -184,12 +191,12 @@ fn member(
         stopped: *has_stopped,
         awaits_rebuild: cluster.awaits_rebuild(view),
         outages: outages.map(outage).collect(),
-        report: report.as_deref().map(shown),
+        report: report.as_deref().map(report_view),
         samples: samples.into_iter().map(load_view).collect(),
     }
 }
 
-fn shown(report: &MemberReport) -> Report {
+fn report_view(report: &MemberReport) -> Report {
     let event = |event: &TimelineEvent| TimelineView {
         at_ms: event.at_ms,
         term: event.term.0,

@@ -32,11 +32,13 @@ async fn check(admin: &Admin, excluded: &[&str], serializable: bool) -> Result<(
     if !serializable && admin.server.require_leader().is_err() {
         return Err("RAFT NO LEADER".to_owned());
     }
-    // This form is a liveness probe, and a restart would not help a member that waits for data.
+    // Report a member without data as healthy to a serializable check. That check is a liveness
+    // probe, and a restart would not help.
     if serializable && admin.server.refuse_without_data().is_err() {
         return Ok(());
     }
-    // Nor would it help a replica that is behind.
+    // A stale replica passes the serializable (liveness) check, because a restart would not help it
+    // catch up. It fails the linearizable check.
     if admin.server.handle().is_stale() {
         return if serializable { Ok(()) } else { Err(format!("RANGE ERROR:{REPLICA_STALE}")) };
     }

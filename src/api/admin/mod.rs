@@ -2,7 +2,7 @@
 //!
 //! They share the client port with gRPC: [`router`] is merged into the routes of `api`. `/health`,
 //! `/livez`, `/readyz` and `/version` have the paths and texts of etcd, so probes and dashboards
-//! for etcd work unchanged. `/`, `/console/`, `/status`, `/advice` and `/cluster` exist only here.
+//! for etcd work unchanged. etcd lacks `/`, `/console/`, `/status`, `/advice` and `/cluster`.
 //!
 //! No route changes anything, and none authenticates its caller.
 
@@ -31,7 +31,7 @@ use crate::telemetry::metrics::{Format, HealthChecks};
 /// The response of `/version`.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Versions {
-    /// The version of etcd whose behaviour this server has.
+    /// The etcd version that this server emulates.
     #[serde(rename = "etcdserver")]
     pub server: &'static str,
     /// The lowest version that every member supports.
@@ -55,7 +55,7 @@ struct Admin {
     checks: HealthChecks,
 }
 
-/// The routes. `metrics` writes the metrics in the format that the scraper asks for.
+/// Builds the admin routes. `metrics` renders the metrics in the format that the scraper asks for.
 pub fn router(
     server: Server,
     overview: Overview,
@@ -65,7 +65,7 @@ pub fn router(
     counting_router(server, overview, versions, metrics, HealthChecks::default())
 }
 
-/// The same routes, which count the results of `/health` in `checks`.
+/// Like [`router`], but counts the results of `/health` in `checks`.
 pub(crate) fn counting_router(
     server: Server,
     overview: Overview,
@@ -101,7 +101,7 @@ where
     on(methods, handler).fallback(async || method_not_allowed("GET, HEAD, OPTIONS"))
 }
 
-/// An endless response is for GET only.
+/// Refuses methods other than GET on a route whose response is an endless stream.
 async fn refuse_stream() -> Response {
     method_not_allowed("GET")
 }
@@ -128,7 +128,7 @@ async fn metrics_text(State(admin): State<Admin>, headers: HeaderMap) -> Respons
     ([(header::CONTENT_TYPE, content_type)], (admin.metrics)(format)).into_response()
 }
 
-/// A response in plain text. `nosniff` keeps browsers from taking it for something else.
+/// Builds a plain-text response. `nosniff` stops browsers from guessing another content type.
 fn text(status: StatusCode, body: String) -> Response {
     const PLAIN: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
     const NOSNIFF: HeaderValue = HeaderValue::from_static("nosniff");
@@ -136,8 +136,8 @@ fn text(status: StatusCode, body: String) -> Response {
     (status, headers, body).into_response()
 }
 
-/// The values of the query parameter `name`, in order. `?verbose` without a value has the one value
-/// `""`; without the parameter there is none.
+/// The values of the query parameter `name`, in order. A bare parameter such as `?verbose` yields
+/// `[""]`, and an absent parameter yields an empty list.
 fn query_values<'q>(query: Option<&'q str>, name: &str) -> Vec<&'q str> {
     let pairs = query.unwrap_or_default().split('&');
     pairs

@@ -1,7 +1,7 @@
 //! `/livez` and `/readyz`: named checks, each also available under its own path.
 //!
 //! A member is alive if a restart would not help it, and ready if it should receive requests. The
-//! names and texts are those of etcd; the checks `event_loop` and `started` exist only here.
+//! names and texts are those of etcd, which lacks the checks `event_loop` and `started`.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -17,15 +17,15 @@ use super::{Admin, query_values, text};
 /// A check, which succeeds or fails with a reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Check {
-    /// The event loop has run recently, and the disk has answered.
+    /// The event loop has run recently, and the disk is not stalled.
     EventLoop,
     /// There is no CORRUPT alarm for this member. (Damage on disk stops the process.)
     DataCorruption,
-    /// This member's store can be read, whatever it holds. A restart would bring it no data.
+    /// The local store is readable. A member without data passes, since a restart would not help.
     StoreRead,
     /// A client's serializable read succeeds.
     SerializableRead,
-    /// The latest data of the cluster can be read here.
+    /// A client's linearizable read succeeds.
     LinearizableRead,
     /// This release understands all committed entries.
     Apply,
@@ -46,26 +46,27 @@ const READYZ: &[Check] = &[
     Check::Started,
 ];
 
-/// A write that holds the store for longer hangs. The longest that ends, the load of a snapshot,
-/// takes seconds for each gigabyte.
+/// A write that locks the store for longer than this counts as hung. The slowest legitimate write,
+/// loading a snapshot, takes seconds per gigabyte.
 const WRITE_TIME_MAX: Duration = Duration::from_mins(5);
 
-/// Does not wait for a long write, because a restart would only apply that write again.
+/// Fails only if a hung write is locking the store. A write that is merely slow passes without a
+/// wait, because a restart would only apply it again.
 fn store_is_readable(server: &Server) -> Result<(), String> {
     check_write_time(server.handle().store_gate().closed_for())
 }
 
 fn check_write_time(held: Duration) -> Result<(), String> {
     if held > WRITE_TIME_MAX {
-        return Err(format!("one write has held the store for {} s", held.as_secs()));
+        return Err(format!("the store has been locked by one write for {} s", held.as_secs()));
     }
     Ok(())
 }
 
-/// Runs the steps that every read with this consistency takes.
+/// Checks that a read with this consistency would succeed, without reading a key.
 pub(super) async fn read(server: &Server, consistency: Consistency) -> Result<(), String> {
     if server.handle().status().lacks_data {
-        // A linearizable read would wait for its whole time-out, and so would the probe.
+        // Fail at once, because a linearizable read would block the probe until its timeout.
         return Err("this member has not received the cluster's data yet".to_owned());
     }
     server.wait_for(consistency).await.map_err(|error| match error {
@@ -136,8 +137,8 @@ async fn run(server: &Server, checks: &[Check], query: Option<&str>) -> Response
         written.expect("writing to a string succeeds");
     }
     if !passed {
-        // After a failure, the report always has all checks. Go's `http.Error` adds the second line
-        // end.
+        // A failure lists all checks, even without `?verbose`. The extra newline matches etcd,
+        // where Go's `http.Error` appends one.
         return text(StatusCode::SERVICE_UNAVAILABLE, report + "\n");
     }
     if query_values(query, "verbose").is_empty() {
@@ -194,7 +195,7 @@ fn started(server: &Server) -> Result<(), String> {
     if status.shutting_down {
         Err("shutting down".to_owned())
     } else if !status.applied_at_start {
-        Err("still applying what was committed at the start".to_owned())
+        Err("still applying the entries that were committed before startup".to_owned())
     } else {
         Ok(())
     }
@@ -208,6 +209,6 @@ mod tests {
     fn hung_write_fails_the_probe_and_a_long_one_does_not() {
         assert_eq!(check_write_time(Duration::from_mins(4)), Ok(()));
         let hung = check_write_time(Duration::from_mins(6));
-        assert_eq!(hung, Err("one write has held the store for 360 s".to_owned()));
+        assert_eq!(hung, Err("the store has been locked by one write for 360 s".to_owned()));
     }
 }

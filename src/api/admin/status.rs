@@ -17,9 +17,9 @@ use crate::telemetry::metrics::ArchiveReport;
 use super::Admin;
 use super::health::alarm_name;
 
-/// A member as this one sees it.
+/// One entry of the member list, as the local member sees it.
 #[derive(Debug, Serialize)]
-#[expect(clippy::struct_excessive_bools, reason = "scripts want each by its name")]
+#[expect(clippy::struct_excessive_bools, reason = "scripts read each flag by name")]
 struct MemberView {
     id: u64,
     name: String,
@@ -27,7 +27,7 @@ struct MemberView {
     client_addrs: Vec<String>,
     learner: bool,
     replica: bool,
-    /// Null unless it is a replica that has reported.
+    /// How far the member is behind. Null unless it is a replica that has reported its lag.
     lag: Option<LagView>,
     leader: bool,
     this: bool,
@@ -36,9 +36,9 @@ struct MemberView {
 /// How far a replica is behind.
 #[derive(Debug, Serialize)]
 pub(super) struct LagView {
-    /// At least so many.
+    /// A lower bound on the number of revisions that the replica lacks.
     revisions: u64,
-    /// At most so many. Null if that is unknown.
+    /// An upper bound on the age of the replica's data. Null if the age is unknown.
     seconds: Option<f64>,
 }
 
@@ -48,25 +48,25 @@ impl From<ReplicaLag> for LagView {
     }
 }
 
-/// Another member, and how this one reaches it.
+/// The state of the local member's connection to one peer.
 #[derive(Debug, Serialize)]
 struct PeerView {
     id: u64,
-    /// Whether a connection with it is open, and it has sent something recently.
+    /// Whether a connection to the peer is open, and the peer has sent a message recently.
     reached: bool,
-    /// The time since it was last heard. Null if it was not heard since this member started.
+    /// The time since the peer's last message. Null if none has arrived since this member started.
     last_contact_seconds: Option<f64>,
-    /// Its match index. Null unless this member leads.
+    /// The peer's match index. Null unless this member is the leader.
     match_index: Option<u64>,
 }
 
-/// The whole response.
-#[expect(clippy::struct_excessive_bools, reason = "the page wants each by its name")]
+/// The response of `/status`.
+#[expect(clippy::struct_excessive_bools, reason = "the console reads each flag by name")]
 #[derive(Debug, Serialize)]
 struct StatusView {
     name: String,
     node_id: u64,
-    /// Hexadecimal, as etcd prints it. Many JSON readers would round such a large number.
+    /// The cluster id in hexadecimal, as etcd prints it. Many JSON parsers would round a number.
     cluster_id: String,
     /// The version of etcd whose API is served.
     version: &'static str,
@@ -75,7 +75,7 @@ struct StatusView {
     node_commit: Option<&'static str>,
     role: &'static str,
     replica: bool,
-    /// Null unless this member is a replica.
+    /// How far this member is behind. Null unless it is a replica.
     lag: Option<LagView>,
     term: u64,
     leader: Option<u64>,
@@ -92,8 +92,8 @@ struct StatusView {
     ready: bool,
     applied_at_start: bool,
     disk_stalled: bool,
-    /// The entry that this release does not understand. It has applied all before it, and nothing
-    /// since.
+    /// The index of the first entry that this release does not understand. The member has stopped
+    /// applying just before that entry.
     halted_before: Option<u64>,
     leader_confirmed: bool,
     leader_priority: u16,
@@ -101,11 +101,11 @@ struct StatusView {
     members: Vec<MemberView>,
     peers: Vec<PeerView>,
     alarms: Vec<AlarmView>,
-    /// Null if the archive is off.
+    /// The state of the archive. Null if archiving is off.
     archive: Option<ArchiveReport>,
 }
 
-/// An alarm that this member knows.
+/// An active alarm, according to the local store.
 #[derive(Debug, Serialize)]
 struct AlarmView {
     member: u64,
@@ -122,7 +122,7 @@ pub(super) async fn show(State(admin): State<Admin>) -> Response {
     ([(header::CACHE_CONTROL, NO_STORE)], Json(view)).into_response()
 }
 
-/// All members except this one.
+/// Describes the connection to every member except the local one.
 fn peers(members: &[Member], contacts: &[PeerContact], status: &Status) -> Vec<PeerView> {
     let others = members.iter().filter(|member| member.id != status.node_id);
     let peer = |member: &Member| {
@@ -203,7 +203,7 @@ mod tests {
 
     #[test]
     fn peers_include_a_member_without_contact() {
-        let [own, heard, silent] = [1, 2, 3].map(|id| NodeId::new(id).expect("positive"));
+        let [local, reached, silent] = [1, 2, 3].map(|id| NodeId::new(id).expect("positive"));
         let member = |id| Member {
             id,
             name: String::new(),
@@ -213,10 +213,10 @@ mod tests {
             replica: false,
         };
         let last_contact = Some(Duration::from_millis(250));
-        let contacts = [PeerContact { id: heard, reached: true, last_contact }];
-        let match_indexes = Arc::new(BTreeMap::from([(heard, Index(9))]));
-        let status = Status { match_indexes, ..Status::leading(own) };
-        let peers = peers(&[own, heard, silent].map(member), &contacts, &status);
+        let contacts = [PeerContact { id: reached, reached: true, last_contact }];
+        let match_indexes = Arc::new(BTreeMap::from([(reached, Index(9))]));
+        let status = Status { match_indexes, ..Status::leading(local) };
+        let peers = peers(&[local, reached, silent].map(member), &contacts, &status);
         let expected = json!([
             {"id": 2, "reached": true, "last_contact_seconds": 0.25, "match_index": 9},
             {"id": 3, "reached": false, "last_contact_seconds": null, "match_index": null},

@@ -1,4 +1,4 @@
-//! The routes, as probes, scrapers and browsers use them.
+//! Tests of the admin routes, called as probes, scrapers and browsers call them.
 
 use std::sync::{Arc, RwLock};
 
@@ -21,12 +21,13 @@ use super::{Versions, query_values, router};
 
 const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// The routes of a member with this status. It answers read barriers if it has a leader.
+/// Builds the routes of a fake leader, after `change` has edited its status. Read barriers succeed
+/// if the status still names a leader.
 fn routes(change: impl FnOnce(&mut node::Status)) -> Router {
     routes_over(Arc::new(RwLock::new(kv::Machine::new())), change)
 }
 
-/// Like `routes`, with this store.
+/// Like `routes`, but backed by the store `machine`.
 fn routes_over(
     machine: Arc<RwLock<kv::Machine>>,
     change: impl FnOnce(&mut node::Status),
@@ -60,7 +61,7 @@ fn routes_over(
                     let _ =
                         reply.send(if has_leader { Ok(()) } else { Err(RequestError::NoLeader) });
                 }
-                other => panic!("not asked for in these tests: {other:?}"),
+                other => panic!("unexpected event: {other:?}"),
             }
         }
     });
@@ -74,7 +75,7 @@ fn routes_over(
     router(server, overview, versions, |format| format!("{format:?} 1\n"))
 }
 
-/// A cluster of one member calls no other.
+/// The peers of a single-member cluster: there are none, so a request for a report panics.
 struct Alone;
 
 impl PeerReports for Alone {
@@ -148,22 +149,22 @@ async fn without_a_leader_a_member_is_alive_and_not_ready() {
     assert_eq!(get(&routes, "/readyz?exclude=linearizable_read").await, ok("ok\n"));
     let (status, body) = get(&routes, "/readyz").await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
-    assert!(body.contains("[+]non_learner ok\n"), "a failure tells all: {body}");
+    assert!(body.contains("[+]non_learner ok\n"), "a failure must list all checks: {body}");
 }
 
 #[tokio::test]
 async fn a_member_too_old_for_the_log_is_alive_and_not_ready() {
     let routes = routes(|status| status.halted_before = Some(Index(7)));
-    assert_eq!(get(&routes, "/livez").await, ok("ok\n"), "a restart of it helps nothing");
+    assert_eq!(get(&routes, "/livez").await, ok("ok\n"), "a restart would not help");
     let failed = "[-]apply failed: entry 7 is not understood: start a later release\n\n";
     assert_eq!(get(&routes, "/readyz/apply").await, unavailable(failed));
     let (status, body) = get(&routes, "/health?serializable=true").await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
-    assert!(body.contains("apply halted"), "its data gets older without end: {body}");
+    assert!(body.contains("apply halted"), "a halted member must refuse stale reads: {body}");
 }
 
 #[tokio::test]
-async fn an_alarm_shows_until_it_is_excluded() {
+async fn alarm_fails_the_health_check_unless_it_is_excluded() {
     let machine = Arc::new(RwLock::new(kv::Machine::new()));
     let routes = routes_over(Arc::clone(&machine), |_| {});
     let raise = |index, kind| {
@@ -192,7 +193,7 @@ async fn an_alarm_shows_until_it_is_excluded() {
 }
 
 #[tokio::test]
-async fn member_without_data_is_live_and_fails_the_serializable_read_of_readiness() {
+async fn member_without_data_passes_livez_and_fails_readyz() {
     let routes = routes(|status| status.lacks_data = true);
     assert_eq!(get(&routes, "/livez/serializable_read").await, ok("ok\n"));
     let failed =
@@ -250,7 +251,7 @@ async fn every_path_accepts_only_methods_that_read() {
 }
 
 #[tokio::test]
-async fn failed_probe_fails_for_every_method() {
+async fn failing_probe_also_fails_for_head_and_options() {
     let routes = routes(|status| status.halted_before = Some(Index(7)));
     for method in [Method::HEAD, Method::OPTIONS] {
         for path in ["/health?serializable=true", "/readyz/apply"] {
@@ -262,7 +263,7 @@ async fn failed_probe_fails_for_every_method() {
 }
 
 #[tokio::test]
-async fn status_is_json_for_the_page() {
+async fn status_route_returns_the_member_state_as_json() {
     let routes = routes(|_| {});
     let (status, body) = get(&routes, "/status").await;
     assert_eq!(status, StatusCode::OK);
@@ -273,7 +274,7 @@ async fn status_is_json_for_the_page() {
     assert_eq!((&view["commit_index"], &view["applied_index"]), (&9.into(), &8.into()));
     assert_eq!((&view["revision"], &view["compact_revision"]), (&1.into(), &(-1).into()));
     assert_eq!(view["members"][0]["this"], true);
-    assert_eq!(view["peers"], serde_json::json!([]), "it is alone");
+    assert_eq!(view["peers"], serde_json::json!([]), "a single member has no peers");
 }
 
 #[tokio::test]
@@ -306,13 +307,13 @@ fn query_values_finds_bare_repeated_and_absent_parameters() {
 }
 
 #[tokio::test]
-async fn the_cluster_is_shown_as_events() {
+async fn cluster_route_streams_reports_and_sends_each_sample_once() {
     let request = Request::builder().uri("/cluster").body(Body::empty()).expect("a valid request");
     let response = routes(|_| {}).oneshot(request).await.expect("infallible");
     assert_eq!(response.headers()[header::CONTENT_TYPE], "text/event-stream");
     let mut events = response.into_body().into_data_stream();
     let mut next = async || {
-        let event = events.next().await.expect("there is no end").expect("nothing breaks");
+        let event = events.next().await.expect("the stream stays open").expect("no stream error");
         let json = event.strip_prefix(b"data: ").expect("an event");
         serde_json::from_slice::<serde_json::Value>(json).expect("JSON")
     };
@@ -327,5 +328,5 @@ async fn the_cluster_is_shown_as_events() {
     assert_eq!(member["samples"][0]["watches"], 3);
     assert_eq!(member["samples"][0]["syncs"]["p99_us"], 300);
     let later = next().await;
-    assert_eq!(later["members"][0]["samples"], serde_json::json!([]), "they were sent before");
+    assert_eq!(later["members"][0]["samples"], serde_json::json!([]), "samples are sent only once");
 }

@@ -1,9 +1,9 @@
-//! The words of each piece of advice.
+//! The cards: the fixed texts (title, effect, remedy, command) of each kind of advice.
 //!
-//! A card's command must give a true answer at any member, both on a user's machine and under
+//! A card's command must work correctly against any member, both on a user's machine and under
 //! `docker exec`. So a command calls only the endpoints that the user has set, and needs no shell,
-//! no file and no program outside the image. etcdctl's `--cluster` breaks this rule, because it
-//! dials the advertised addresses. A step for one member's machine belongs in the remedy.
+//! no file and no program outside the image. Do not use etcdctl's `--cluster`, because it dials the
+//! advertised addresses. Put steps that must run on one member's machine in the remedy.
 
 use super::Severity;
 
@@ -13,7 +13,8 @@ pub(super) struct Card {
     pub(super) title: &'static str,
     pub(super) effect: &'static str,
     pub(super) remedy: &'static str,
-    /// `$REVISION` stands for the store's revision, and `$MEMBER` for the first member's id.
+    /// The suggested command. `$REVISION` is replaced by the store's revision, and `$MEMBER` by the
+    /// id of the first affected member.
     pub(super) command: Option<&'static str>,
     pub(super) manual: &'static str,
 }
@@ -51,7 +52,7 @@ pub(super) const WAITING: Card = Card {
     effect: "This member refuses all requests for data.",
     remedy: "Start the other members: with RAFT_BOOTSTRAP=all, a new or restored cluster waits \
              for every one. All need the same RAFT_PEERS and RAFT_CLUSTER_TOKEN, and in a restore \
-             the same file and bump.",
+             the same backup file and revision bump.",
     command: Some("raft-node health --cluster"),
     manual: "docs/recovery.md",
 };
@@ -61,8 +62,8 @@ pub(super) const STARTING: Card = Card {
     severity: Severity::Critical,
     title: "This member has not started yet",
     effect: "This member refuses all requests for data.",
-    remedy: "A member that reads its directory needs only time. For a member that waits, the \
-             finding names the steps.",
+    remedy: "If the member is loading its data directory, wait. If it is waiting for something \
+             else, follow the steps in the finding.",
     command: None,
     manual: "docs/recovery.md#a-lost-or-damaged-disk",
 };
@@ -80,7 +81,7 @@ pub(super) const NOSPACE: Card = Card {
     manual: "docs/runbooks.md#raftdatanearquota",
 };
 
-/// A second compaction at one revision fails.
+/// `NOSPACE` for a store that is already fully compacted, where `etcdctl compact` would fail.
 pub(super) const NOSPACE_COMPACTED: Card = Card {
     remedy: ALREADY_COMPACTED,
     command: Some("etcdctl get '' --prefix --keys-only --limit 100"),
@@ -219,7 +220,7 @@ pub(super) const DISK_DAMAGED: Card = Card {
 pub(super) const MEMBER_DOWN: Card = Card {
     kind: "member-down",
     severity: Severity::Warning,
-    title: "A member is away",
+    title: "A member is down or unreachable",
     effect: "Clients of a member that is down have to use another one. The others are still a \
              quorum.",
     remedy: "Start that member, or repair the network to it. If its machine is lost, replace the \
@@ -231,7 +232,7 @@ pub(super) const MEMBER_DOWN: Card = Card {
 pub(super) const REBUILDING: Card = Card {
     kind: "rebuilding",
     severity: Severity::Warning,
-    title: "A member is being rebuilt, or joins",
+    title: "A member is being rebuilt or is joining",
     effect: "Until that member has the cluster's data, it forwards its clients' calls to a ready \
              voter, or refuses them if it reaches none.",
     remedy: "Start any member that is down, because the rebuild needs a leader. Then wait, and \
@@ -254,9 +255,9 @@ pub(super) const LAGGING: Card = Card {
 pub(super) const REPLICA: Card = Card {
     kind: "replica",
     severity: Severity::Warning,
-    title: "A replica is away, behind or nearly full",
-    effect: "Only the clients of that replica: they may get old data or errors. The voters do not \
-             depend on it.",
+    title: "A replica is unreachable, behind or nearly full",
+    effect: "The clients of that replica may get old data or errors. Other clients and the voters \
+             are not affected.",
     remedy: "Start that replica, repair the network to it, or give it as much memory as the voters \
              have. It catches up by itself. If its machine is lost, remove it.",
     command: Some("raft-node health --cluster"),

@@ -1,7 +1,7 @@
 //! The health of every member, as this member learns it over the peer port.
 //!
-//! A client cannot always ask each member itself, because an advertised address may be valid
-//! elsewhere only. For example, the compose cluster advertises ports of its host.
+//! A client cannot always query each member directly, because an advertised address may not be
+//! reachable from the client. For example, the compose cluster advertises ports of its host.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,15 +24,15 @@ pub(crate) enum Health {
     NotServing,
     /// The member has announced its stop, and has not returned.
     Stopped,
-    /// The member that was asked does not reach this member.
+    /// The member that handles the request cannot reach this member.
     Unreachable,
-    /// The member is reached, but its report is late.
+    /// The member is reachable, but its report is late.
     #[serde(other)]
     Unknown,
 }
 
-/// `readiness` gives a member's answer only if it is newer than the request, because an older
-/// report proves nothing about a member that has been frozen since.
+/// Determines the health of every member. `readiness` must return `None` unless the member has
+/// reported since the request arrived, because a member may have frozen after an older report.
 pub(super) fn health_of_all(
     facts: &Observations<'_>,
     readiness: impl Fn(&MemberView) -> Option<bool>,

@@ -1,4 +1,4 @@
-//! Advice: the conditions that need a person, each with its effect on clients and its remedy.
+//! Advice: the problems that need an operator, each with its effect on clients and its remedy.
 //!
 //! The console receives it with `/cluster`, and `raft-node doctor` from `/advice`. Neither route
 //! needs a login, so advice never names a key.
@@ -28,15 +28,15 @@ pub(crate) use members::{Health, MemberHealth};
 /// The response of `/advice`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Diagnosis {
-    /// The name of the member whose view this is.
+    /// The name of the member that produced this diagnosis.
     pub(crate) by: String,
     pub(crate) advice: Vec<Advice>,
-    /// Empty in the response of a release before 0.5.0.
+    /// The health of each member. Empty if the responder runs a release before 0.5.0.
     #[serde(default)]
     pub(crate) members: Vec<MemberHealth>,
 }
 
-/// One condition, with all members that have it.
+/// One problem and its remedy, with findings for the affected members.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Advice {
     /// A stable name, for scripts and for the console's buttons.
@@ -44,11 +44,11 @@ pub(crate) struct Advice {
     pub(crate) severity: Severity,
     pub(crate) title: String,
     pub(crate) findings: Vec<Finding>,
-    /// What clients notice.
+    /// The effect of the problem on clients.
     pub(crate) effect: String,
     pub(crate) remedy: String,
-    /// Empty if the card has no command. A command contains no name or other text of a user, so it
-    /// is safe to paste.
+    /// A suggested command, or an empty string. It never contains names or other user-supplied
+    /// text, so it is safe to paste.
     pub(crate) command: String,
     pub(crate) manual: String,
 }
@@ -56,7 +56,7 @@ pub(crate) struct Advice {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Severity {
-    /// Clients fail, or data is at stake.
+    /// Client requests are failing, or data is at risk.
     Critical,
     Warning,
 }
@@ -65,11 +65,11 @@ pub(crate) enum Severity {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Finding {
     pub(crate) text: String,
-    /// How far a member has caught up.
+    /// The progress of a member that is catching up.
     pub(crate) percent: Option<u64>,
 }
 
-/// The advice for `view`, the gravest first.
+/// The advice for `view`, most severe first.
 pub(super) fn of(admin: &Admin, view: &ClusterView) -> Vec<Advice> {
     rules::advise(&facts(admin, view))
 }
@@ -95,20 +95,21 @@ fn facts<'a>(admin: &Admin, view: &'a ClusterView) -> rules::Observations<'a> {
 pub(super) async fn show(State(admin): State<Admin>) -> Response {
     let asked_at = Instant::now();
     let mut views = admin.overview.subscribe();
-    // Only the second view shows a member that does not answer.
+    // Wait for two updates of the view, because the first does not yet show unresponsive members.
     for _ in 0..2 {
         if views.changed().await.is_err() {
             return StatusCode::SERVICE_UNAVAILABLE.into_response();
         }
     }
     let view = Arc::clone(&views.borrow());
-    let (own, facts) = (admin.server.handle().status(), facts(&admin, &view));
+    let local_status = admin.server.handle().status();
+    let facts = facts(&admin, &view);
     let readiness = |other: &MemberView| match other.member.id {
-        id if id == view.by => Some(own.ready),
+        id if id == view.by => Some(local_status.ready),
         id => admin.overview.report_since(id, asked_at).map(|report| report.ready),
     };
     let diagnosis = Diagnosis {
-        by: own.name.to_string(),
+        by: local_status.name.to_string(),
         advice: rules::advise(&facts),
         members: members::health_of_all(&facts, readiness),
     };

@@ -1,5 +1,5 @@
-//! Decides which advice applies, without I/O. Where an alert watches the same condition, the
-//! threshold is the alert's.
+//! Decides which advice applies, without I/O. If a Prometheus alert covers the same condition, the
+//! rule here uses the same threshold.
 
 use std::time::Duration;
 
@@ -15,32 +15,33 @@ use super::cards::{self, Card};
 use super::{Advice, Finding};
 
 const QUOTA_PERCENT: u64 = 80;
-/// Quotas that follow one memory limit differ a little, because reports are of different moments.
+/// A quota counts as equal to the largest if it reaches this percentage of it. Quotas derived from
+/// the same memory limit differ slightly, because members report at different times.
 const EQUAL_QUOTA_PERCENT: u64 = 95;
 const CERTIFICATE_DAYS: i64 = 14;
 const ARCHIVE_INTERVALS: u64 = 24;
 const DAY_S: i64 = 86_400;
-/// What a disk needs for the log, beside the room for a snapshot.
+/// The free disk space that the log needs, in addition to the space for a snapshot.
 const SPARE_BYTES: u64 = 256 << 20;
 const SLOW_SYNC_US: u64 = 100_000;
-/// A disk is judged by the samples of this time.
+/// The window of recent samples that decides whether a disk is slow.
 const SYNC_WINDOW_MS: u64 = 60_000;
 const REPLICA_LAG_MS: u64 = 5000;
-/// Clients can raise a thousand alarms.
+/// Maximum findings per piece of advice. Clients could otherwise cause a thousand, one per alarm.
 const FINDINGS_MAX: usize = 16;
 
-/// What one member knows.
+/// The input of the rules: the local member's knowledge of the cluster.
 pub(super) struct Observations<'a> {
     pub(super) view: &'a ClusterView,
-    /// The members that it hears. Their reports may still be late.
+    /// The peers that the local member is in contact with. Their reports may still be late.
     pub(super) reached: Vec<NodeId>,
-    /// The members that a force has left behind, and that have not rejoined.
+    /// The members that `RAFT_FORCE_NEW_CLUSTER` left behind, and that have not rejoined.
     pub(super) left_behind: Vec<NodeId>,
     pub(super) has_leader: bool,
-    /// Each with whether a member raised it.
+    /// The active alarms. The flag is true if a member raised the alarm, and false if a client did.
     pub(super) alarms: Vec<(Alarm, bool)>,
     pub(super) revision: i64,
-    /// Whether a compaction at that revision would be refused.
+    /// Whether the store is already compacted at `revision`, so that another compaction would fail.
     pub(super) is_compacted: bool,
     pub(super) now_ms: u64,
 }
@@ -50,7 +51,7 @@ impl Observations<'_> {
         view.silent.is_some() && !self.reached.contains(&view.member.id)
     }
 
-    /// The last report of a member that is away says nothing about the present.
+    /// The reports of the reachable members. An unreachable member's last report is stale.
     fn reports(&self) -> impl Iterator<Item = (&MemberView, &MemberReport)> {
         let present = self.view.members.iter().filter(|view| !self.is_away(view));
         present.filter_map(|view| Some((view, view.report.as_deref()?)))
@@ -65,19 +66,20 @@ impl Observations<'_> {
 
 pub(super) fn advise(facts: &Observations<'_>) -> Vec<Advice> {
     let mut advisor = Advisor { facts, advice: Vec::new() };
-    if let Some(awaited) = facts.reports().find_map(|(_, own)| own.conditions.start_awaits.as_ref())
+    if let Some(awaited) =
+        facts.reports().find_map(|(_, report)| report.conditions.start_awaits.as_ref())
     {
         advisor.find(&cards::STARTING, facts.view.by.get(), awaited);
         return advisor.advice;
     }
     advisor.quorum();
     if let Some(awaited) =
-        facts.reports().find_map(|(_, own)| own.conditions.survey_awaits.as_ref())
+        facts.reports().find_map(|(_, report)| report.conditions.survey_awaits.as_ref())
     {
         advisor.find(&cards::WAITING, facts.view.by.get(), awaited);
     }
     advisor.alarms();
-    // A member without a leader may be the one that is cut off, so it judges no other replica.
+    // Without a leader, give no advice about other replicas: this member may be partitioned itself.
     let is_judged = |view: &&MemberView| facts.has_leader || view.member.id == facts.view.by;
     for view in facts.view.members.iter().filter(|view| view.member.replica).filter(is_judged) {
         advisor.replica(view);
@@ -99,7 +101,7 @@ struct Advisor<'a> {
 }
 
 impl Advisor<'_> {
-    /// Adds the sentence that has `member` as its subject.
+    /// Adds a finding to `card`. Its text is the name of `member`, followed by `predicate`.
     fn find(&mut self, card: &Card, member: u64, predicate: &str) {
         let text = format!("{} {predicate}.", self.facts.name(member));
         self.add(card, member, Finding { text, percent: None });
@@ -126,17 +128,18 @@ impl Advisor<'_> {
 
     fn quorum(&mut self) {
         let facts = self.facts;
-        let (own, members) = (facts.view.by.get(), &facts.view.members);
+        let (local_id, members) = (facts.view.by.get(), &facts.view.members);
         let voters = || members.iter().filter(|view| !view.member.learner);
         let is_empty = |view: &MemberView| {
             view.report.as_ref().is_some_and(|report| report.conditions.is_empty())
         };
-        // A member that is being rebuilt elects no leader.
+        // While there is no leader, do not count members without data: they cannot elect one.
         let counts =
             |view: &&MemberView| !facts.is_away(view) && (facts.has_leader || !is_empty(view));
         let (all, present) = (voters().count(), voters().filter(counts).count());
         let needed = all / 2 + 1;
-        // A follower needs to reach only its leader.
+        // If another member is a confirmed leader, a quorum exists even if this member reaches
+        // fewer voters.
         let is_led = facts
             .reports()
             .any(|(view, report)| report.leader_confirmed && view.member.id != facts.view.by);
@@ -158,7 +161,7 @@ impl Advisor<'_> {
                 self.find(
                     &cards::SECOND_CLUSTER,
                     id,
-                    "has a member of that cluster at its address",
+                    "has a peer address at which a member of the second cluster responds",
                 );
             } else if facts.left_behind.contains(&view.member.id)
                 && !facts.view.awaits_rebuild(view)
@@ -183,11 +186,11 @@ impl Advisor<'_> {
             }
         }
         if lacks_data && !facts.has_leader {
-            self.find(card, own, "has no data yet");
+            self.find(card, local_id, "has no data yet");
         } else if needs_count {
             self.find(
                 card,
-                own,
+                local_id,
                 &format!("reaches {present} of {all} voters, and a quorum is {needed}"),
             );
         }
@@ -200,7 +203,7 @@ impl Advisor<'_> {
             let silence = seconds(silence.as_millis() as u64);
             self.find(&cards::REPLICA, id, &format!("has not answered for {silence}"));
         }
-        // A replica that has no data yet gets the advice for a rebuild.
+        // Skip a replica that has no data yet, because `progress` reports it as being rebuilt.
         let report = view.report.as_ref().filter(|report| !report.conditions.is_empty());
         let Some((report, lag)) = report.zip(view.replica_lag) else { return };
         let age = match lag.ms {
@@ -238,14 +241,15 @@ impl Advisor<'_> {
                     self.add(&cards::CORRUPT, member, Finding { text, percent: None });
                 }
                 (AlarmKind::Corrupt, true) => {
-                    self.find(&cards::DIVERGED, member, "has another hash than the majority");
+                    self.find(&cards::DIVERGED, member, "has a different hash from the majority");
                 }
             }
         }
         self.quota(&raisers);
     }
 
-    /// Names the fullest member. Quotas may differ, and the raiser of an alarm may be away.
+    /// Adds quota advice about the member that uses the largest share of its quota, since quotas
+    /// may differ. `raisers`, the members that raised `NOSPACE`, count even if unreachable.
     fn quota(&mut self, raisers: &[u64]) {
         let facts = self.facts;
         let members = facts.view.members.iter().filter(|view| !view.member.replica);
@@ -283,7 +287,7 @@ impl Advisor<'_> {
 
     fn history(&mut self, id: u64, MemberReport { conditions, .. }: &MemberReport) {
         for address in &conditions.rivals {
-            self.find(&cards::SECOND_CLUSTER, id, &format!("meets a second cluster at {address}"));
+            self.find(&cards::SECOND_CLUSTER, id, &format!("found a second cluster at {address}"));
         }
         if conditions.is_rolled_back {
             self.find(&cards::ROLLED_BACK, id, "came up without writes that it had acknowledged");
@@ -309,7 +313,8 @@ impl Advisor<'_> {
         if let received @ 1.. = report.conditions.snapshot_bytes {
             let sizes = self.facts.reports().map(|(_, report)| report.data_bytes);
             let whole = sizes.fold(received, u64::max);
-            let (name, part, all) = (self.facts.name(id), ByteSize(received), ByteSize(whole));
+            let name = self.facts.name(id);
+            let (part, all) = (ByteSize(received), ByteSize(whole));
             let text = format!("{name} has received {part} of a snapshot of at most {all}.");
             self.add(card, id, Finding { text, percent: Some(percent(received, whole)) });
         } else if applied < committed {
@@ -324,7 +329,7 @@ impl Advisor<'_> {
     fn disk(&mut self, view: &MemberView, report: &MemberReport) {
         let (id, conditions) = (view.member.id.get(), &report.conditions);
         if conditions.disk_damaged {
-            self.find(&cards::DISK_DAMAGED, id, "has found damage in files that a start needs");
+            self.find(&cards::DISK_DAMAGED, id, "has found damage in files it needs to restart");
         }
         if conditions.disk_full {
             return self.find(&cards::DISK_FULL, id, "has no room for its log");
@@ -337,7 +342,7 @@ impl Advisor<'_> {
         let syncs = samples.iter().map(|sample| sample.syncs).filter(|syncs| syncs.calls > 0);
         let mut p99s: Vec<u64> = syncs.map(|syncs| syncs.p99_us).collect();
         p99s.sort_unstable();
-        // The lower median of at least two samples: one slow sync is no slow disk.
+        // Use the lower median of at least two samples, so that one slow sync causes no advice.
         let usual_us = if p99s.len() < 2 { 0 } else { p99s[(p99s.len() - 1) / 2] };
         if usual_us > SLOW_SYNC_US {
             let predicate = format!("takes {} ms to sync its log (p99)", usual_us / 1000);
@@ -373,9 +378,11 @@ impl Advisor<'_> {
     fn archive(&mut self, view: &MemberView, report: &MemberReport) {
         let Some(archive) = &report.conditions.archive else { return };
         let (id, lag_s) = (view.member.id.get(), archive.lag_ms / 1000);
-        // Only the leader uploads, so a follower's lag is news only if the leader sees no trouble.
+        // Only the leader uploads, so report a follower's archive lag only if the leader reports no
+        // archive problem itself.
         let is_leader_unaware = self.facts.reports().any(|(_, leader)| {
-            let is_sound = |own: &ArchiveReport| own.error.is_none() && !is_overdue(own);
+            let is_sound =
+                |archive: &ArchiveReport| archive.error.is_none() && !is_overdue(archive);
             leader.leader_confirmed && leader.conditions.archive.as_ref().is_none_or(is_sound)
         });
         let predicate = match &archive.error {
@@ -396,7 +403,7 @@ fn is_overdue(archive: &ArchiveReport) -> bool {
     archive.lag_ms > archive.interval_ms.saturating_mul(ARCHIVE_INTERVALS)
 }
 
-/// 0 if `whole` is.
+/// `part` as a percentage of `whole`, or 0 if `whole` is 0.
 fn percent(part: u64, whole: u64) -> u64 {
     part.saturating_mul(100).checked_div(whole).unwrap_or(0)
 }

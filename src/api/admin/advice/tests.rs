@@ -1,4 +1,4 @@
-//! Each rule at its threshold. The browser tests cause the conditions for real.
+//! Tests each advice rule at its threshold. The browser tests cover the rules on real clusters.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,7 +70,7 @@ fn with_facts<T>(
         view: &view,
         reached,
         left_behind: Vec::new(),
-        has_leader: view.members[0].report.as_ref().is_some_and(|own| own.leader_confirmed),
+        has_leader: view.members[0].report.as_ref().is_some_and(|report| report.leader_confirmed),
         alarms: Vec::new(),
         revision: 1,
         is_compacted: false,
@@ -84,7 +84,7 @@ fn with_report(change: impl FnOnce(&mut MemberReport)) -> String {
 }
 
 #[test]
-fn conditions_begin_at_their_thresholds() {
+fn advice_appears_exactly_at_each_threshold() {
     let data = |bytes| with_report(|report| report.data_bytes = bytes);
     assert_eq!([79, 80].map(data), ["", "near-quota"]);
     let free = |mib: u64| with_report(|report| report.conditions.disk_free_bytes = Some(mib << 20));
@@ -113,7 +113,7 @@ fn follower_reports_a_leader_that_does_not_archive() {
 }
 
 #[test]
-fn findings_of_the_survey_have_cards() {
+fn rollback_ignored_restore_and_second_cluster_each_produce_advice() {
     assert_eq!(with_report(|report| report.conditions.is_rolled_back = true), "rolled-back");
     assert_eq!(
         with_report(|report| report.conditions.is_restore_ignored = true),
@@ -126,7 +126,7 @@ fn findings_of_the_survey_have_cards() {
 }
 
 #[test]
-fn one_slow_sync_is_no_slow_disk() {
+fn single_slow_sync_is_not_reported_as_a_slow_disk() {
     let synced = |p99s_ms: &[u64]| {
         let samples = p99s_ms.iter().zip(1..).map(|(ms, at_ms)| {
             let syncs = CallSample { calls: 1, p50_us: 0, p99_us: ms * 1000 };
@@ -138,7 +138,7 @@ fn one_slow_sync_is_no_slow_disk() {
 }
 
 #[test]
-fn member_with_a_late_report_is_not_away() {
+fn reachable_member_with_a_late_report_is_not_reported_as_down() {
     let with_silent_peers = |reached| {
         kinds(reached, |members| {
             for member in &mut members[1..] {
@@ -150,12 +150,13 @@ fn member_with_a_late_report_is_not_away() {
 }
 
 #[test]
-fn member_without_data_makes_no_quorum() {
+fn member_without_data_does_not_count_towards_the_quorum() {
     let advice = [false, true].map(|lacks_data| {
         kinds(&[2], |members| {
             Arc::make_mut(members[0].report.as_mut().unwrap()).leader_confirmed = false;
             let conditions = &mut Arc::make_mut(members[1].report.as_mut().unwrap()).conditions;
-            (conditions.lacks_data, conditions.is_intact) = (lacks_data, !lacks_data);
+            conditions.lacks_data = lacks_data;
+            conditions.is_intact = !lacks_data;
             members[2].silent = Some((Duration::ZERO, String::new()));
         })
     });
@@ -163,24 +164,26 @@ fn member_without_data_makes_no_quorum() {
 }
 
 #[test]
-fn only_a_member_without_its_data_is_being_rebuilt() {
+fn member_with_intact_data_is_not_reported_as_rebuilding() {
     let advice = [true, false].map(|is_intact| {
         with_report(|report| {
-            (report.conditions.lacks_data, report.conditions.is_intact) = (true, is_intact);
+            report.conditions.lacks_data = true;
+            report.conditions.is_intact = is_intact;
         })
     });
     assert_eq!(advice, ["", "rebuilding"]);
 }
 
 #[test]
-fn snapshot_on_its_way_is_shown_for_every_role() {
+fn snapshot_transfer_progress_is_shown_for_every_role() {
     for (lacks_data, is_replica, expected) in
         [(true, true, "rebuilding"), (false, true, "replica"), (false, false, "lagging")]
     {
         let receives = |members: &mut [MemberView]| {
             members[1].member.replica = is_replica;
             let conditions = &mut Arc::make_mut(members[1].report.as_mut().unwrap()).conditions;
-            (conditions.lacks_data, conditions.snapshot_bytes) = (lacks_data, 5);
+            conditions.lacks_data = lacks_data;
+            conditions.snapshot_bytes = 5;
             conditions.is_intact = !lacks_data;
         };
         let advice = advice(&[2, 3], receives, |_| ());
@@ -203,13 +206,14 @@ fn silent_member_that_asks_to_rejoin_is_not_down() {
 }
 
 #[test]
-fn full_store_names_the_small_member_and_a_command_that_works() {
+fn nospace_advice_names_the_fullest_member_and_a_usable_command() {
     for (quota_bytes, is_compacted, findings, command) in
         [(95, false, 1, "etcdctl compact 1"), (50, true, 2, "etcdctl get")]
     {
         let small = |members: &mut [MemberView]| {
             let report = Arc::make_mut(members[2].report.as_mut().unwrap());
-            (report.data_bytes, report.quota_bytes) = (quota_bytes, quota_bytes);
+            report.data_bytes = quota_bytes;
+            report.quota_bytes = quota_bytes;
         };
         let advice = advice(&[2, 3], small, |facts| {
             facts.alarms = vec![(Alarm { member: 3, kind: AlarmKind::NoSpace }, true)];
@@ -218,16 +222,20 @@ fn full_store_names_the_small_member_and_a_command_that_works() {
         let [card] = &advice[..] else { panic!("{advice:?}") };
         assert!(card.kind == "nospace" && card.command.starts_with(command), "{card:?}");
         assert_eq!(card.findings.len(), findings, "{card:?}");
-        assert!(card.findings.iter().all(|one| one.text.starts_with("member 3")), "{card:?}");
+        assert!(
+            card.findings.iter().all(|finding| finding.text.starts_with("member 3")),
+            "{card:?}"
+        );
     }
 }
 
 #[test]
-fn replica_has_advice_of_its_own_and_none_about_the_cluster() {
+fn replica_problems_produce_only_replica_advice() {
     let of_replica = |reached: &[u64], ms, change: fn(&mut MemberView)| {
         kinds(reached, |members| {
             let replica = &mut members[2];
-            (replica.member.learner, replica.member.replica) = (true, true);
+            replica.member.learner = true;
+            replica.member.replica = true;
             replica.replica_lag = Some(ReplicaLag { revisions: 0, ms });
             change(replica);
         })
@@ -241,11 +249,12 @@ fn replica_has_advice_of_its_own_and_none_about_the_cluster() {
 }
 
 #[test]
-fn member_without_a_leader_blames_no_other_replica() {
+fn leaderless_member_gives_no_advice_about_other_replicas() {
     let is_blamed = |has_leader, viewer| {
         let change = |members: &mut [MemberView]| {
             let replica = &mut members[if viewer == "replica" { 0 } else { 2 }];
-            (replica.member.learner, replica.member.replica) = (true, true);
+            replica.member.learner = true;
+            replica.member.replica = true;
             replica.replica_lag = Some(ReplicaLag { revisions: 0, ms: None });
         };
         let advice = advice(&[2, 3], change, |facts| facts.has_leader = has_leader);
@@ -255,7 +264,7 @@ fn member_without_a_leader_blames_no_other_replica() {
 }
 
 #[test]
-fn member_is_serving_only_by_a_new_report() {
+fn member_counts_as_serving_only_with_a_fresh_report() {
     #[derive(Clone, Copy, Debug, PartialEq)]
     enum Link {
         Answers,

@@ -1,5 +1,5 @@
-//! The pages of the manual to which advice refers, as HTML. The member serves them itself, because
-//! it may run where no other copy is reachable, and because this copy belongs to its release.
+//! Renders the manual pages that advice links to as HTML. The member serves them itself, so that
+//! they are available offline and match its release.
 
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd, html};
 
@@ -7,7 +7,7 @@ macro_rules! pages {
     ($($name:literal,)*) => { [$(($name, include_str!(concat!("../../../../docs/", $name))),)*] };
 }
 
-/// The pages that cards name, and the pages that those link to. `.dockerignore` lists them too.
+/// The pages that advice cards link to, plus their link targets. `.dockerignore` lists them too.
 const PAGES: &[(&str, &str)] = &pages![
     "archive.md",
     "backup.md",
@@ -35,12 +35,12 @@ const HEAD: &str = r#"<!doctype html>
 <main class="guide">
 "#;
 
-/// What a path below `console/docs/` leads to.
+/// The result of looking up a path below `console/docs/`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Found {
-    /// For `PAGE.md`. The pages keep their names, so their links to each other stay valid.
+    /// The HTML for the path `PAGE.md`. Pages keep their file names, so their links stay valid.
     Page(String),
-    /// For `PAGE.md/ANCHOR`: the relative URL of that section.
+    /// The relative URL of the section that the path `PAGE.md/ANCHOR` names.
     Redirect(String),
 }
 
@@ -56,8 +56,8 @@ fn markdown(name: &str) -> Option<&'static str> {
     PAGES.iter().find(|(known, _)| *known == name).map(|(_, text)| *text)
 }
 
-/// Gives each heading its anchor, and leaves out pictures. A link to a file that the member lacks
-/// becomes text that names the file.
+/// Renders Markdown as HTML, with an anchor on each heading and without images. A link to a file
+/// that the member does not serve becomes plain text that names the file.
 fn render(markdown: &str) -> String {
     let mut source = Parser::new_ext(markdown, Options::ENABLE_TABLES);
     let mut events = Vec::new();

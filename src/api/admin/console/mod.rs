@@ -66,7 +66,7 @@ const FILES: &[(&str, &str)] = &files![
 
 pub(super) async fn page(State(admin): State<Admin>) -> Response {
     let policy = policy(&admin.server.handle().members());
-    let policy = HeaderValue::from_str(&policy).expect("only addresses were added");
+    let policy = HeaderValue::from_str(&policy).expect("the policy contains only visible ASCII");
     ([(header::CONTENT_SECURITY_POLICY, policy)], served(HTML, PAGE)).into_response()
 }
 
@@ -90,7 +90,7 @@ pub(super) async fn file(Path(path): Path<String>) -> Response {
     served(content_type, *content)
 }
 
-/// Nothing is cached, so that a page never mixes the modules of two releases.
+/// Builds the response for a file. Caching is off, so a page never mixes modules of two releases.
 fn served(content_type: &'static str, content: impl IntoResponse) -> Response {
     let headers = [
         (header::CONTENT_TYPE, content_type),
@@ -100,8 +100,8 @@ fn served(content_type: &'static str, content: impl IntoResponse) -> Response {
     (headers, content).into_response()
 }
 
-/// The content security policy of the page. It may run its own files, and cannot turn a string into
-/// markup or code. It may connect to this member, and to the others for failover.
+/// The console's content security policy. The page may run only its own scripts, and cannot turn a
+/// string into markup or code. It may connect to this member, and to other members for failover.
 fn policy(members: &[Member]) -> String {
     let mut policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
                       require-trusted-types-for 'script'; trusted-types 'none'; \
@@ -109,16 +109,17 @@ fn policy(members: &[Member]) -> String {
                       connect-src 'self'"
         .to_owned();
     let addresses = members.iter().flat_map(|member| &member.client_addrs);
-    // Only a host and a port are allowed: a scheme alone would permit every host. A policy cannot
-    // contain IPv6 addresses.
-    let named = |address: &&String| {
+    // List only addresses of the form `host:port`. A bare scheme such as `https:` would permit
+    // every host, and the policy syntax does not support IPv6 addresses.
+    let is_host_and_port = |address: &&String| {
         address.split_once(':').is_some_and(|(host, port)| {
-            let of_name = |letter: char| letter.is_ascii_alphanumeric() || ".-_".contains(letter);
-            !host.is_empty() && host.chars().all(of_name) && port.parse::<u16>().is_ok()
+            let is_host_char =
+                |letter: char| letter.is_ascii_alphanumeric() || ".-_".contains(letter);
+            !host.is_empty() && host.chars().all(is_host_char) && port.parse::<u16>().is_ok()
         })
     };
-    for address in addresses.filter(named) {
-        write!(policy, " {address}").expect("a string takes it");
+    for address in addresses.filter(is_host_and_port) {
+        write!(policy, " {address}").expect("writing to a string succeeds");
     }
     policy
 }
@@ -135,7 +136,7 @@ mod tests {
             let folder = &name[..name.find('/').map_or(0, |slash| slash + 1)];
             for rest in content.split(" from \"").skip(1) {
                 let relative = rest.split('"').next().expect("a first part");
-                // Folders are not nested.
+                // Folders are only one level deep, so `../` always leads to the root.
                 let path = match relative.strip_prefix("./") {
                     Some(beside) => format!("{folder}{beside}"),
                     None => relative.replacen("../", "", 1),
