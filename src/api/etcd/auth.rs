@@ -15,7 +15,8 @@ use crate::proto::{authpb, etcdserverpb as pb};
 use super::context::Call;
 use super::error::to_status;
 
-/// Sends the `message` for an outcome. A long list keeps its reservation until it is sent.
+/// Builds the response body for `outcome` with `message`. A large response keeps its memory
+/// reservation until it has been sent.
 fn respond<A, M: Message>(
     call: &Call,
     outcome: Result<Outcome<AuthResponse<A>>, Error>,

@@ -32,7 +32,7 @@ pub enum Scheme {
 }
 
 impl Scheme {
-    /// The scheme of a port, which has TLS or not.
+    /// Returns `Https` if `tls` is true, and `Http` otherwise.
     pub fn of(tls: bool) -> Self {
         if tls { Self::Https } else { Self::Http }
     }
@@ -49,7 +49,7 @@ impl Scheme {
     }
 }
 
-/// The implementation of the service.
+/// Implements `etcdserverpb.Cluster`.
 pub(crate) struct ClusterService {
     context: Context,
     membership: Membership,
@@ -64,7 +64,7 @@ impl ClusterService {
             .max_decoding_message_size(decode_max)
     }
 
-    /// A header without a revision: as in etcd, membership has none.
+    /// The response header. Its revision is 0, as in etcd's membership responses.
     fn header(&self) -> pb::ResponseHeader {
         self.context.header_now(0)
     }
@@ -74,7 +74,7 @@ impl ClusterService {
     }
 
     fn members(&self) -> Vec<pb::Member> {
-        self.membership.list().into_iter().map(|one| member(one, self.schemes)).collect()
+        self.membership.list().into_iter().map(|listed| member(listed, self.schemes)).collect()
     }
 }
 
@@ -154,7 +154,7 @@ fn known_id(raw: u64) -> Result<NodeId, Error> {
     NodeId::new(raw).ok_or(Error::from(ChangeError::Unknown))
 }
 
-/// The address in the URLs of a request. There must be exactly one, since a member has one address.
+/// Parses the peer URLs of a request. There must be exactly one, since a member has one address.
 fn address_in(urls: &[String], scheme: Scheme) -> Result<HostPort, Error> {
     let [url] = urls else { return Err(Error::BadUrls) };
     let address = url.strip_prefix(scheme.prefix()).ok_or(Error::BadUrls)?;
@@ -163,7 +163,8 @@ fn address_in(urls: &[String], scheme: Scheme) -> Result<HostPort, Error> {
 }
 
 fn member(member: Member, schemes: Schemes) -> pb::Member {
-    // A plain address beside TLS is published with its scheme.
+    // Keep a scheme that the address already has. A TLS member publishes its extra plain-text
+    // addresses that way.
     let client_url =
         |addr: &String| if addr.contains("://") { addr.clone() } else { schemes.clients.url(addr) };
     pb::Member {
@@ -180,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_has_one_plain_address() {
+    fn peer_urls_must_be_one_host_and_port_with_the_right_scheme() {
         let urls = |urls: &[&str]| urls.iter().map(|url| (*url).to_owned()).collect::<Vec<_>>();
         let address_in = |given: &[&str], scheme| {
             address_in(&urls(given), scheme).map(|address| address.to_string())

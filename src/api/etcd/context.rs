@@ -27,14 +27,14 @@ use super::error::to_status;
 /// The initial size of a stream's buffer. There may be many thousand streams, and most are idle.
 const BUFFER_BYTES: usize = 256;
 
-/// The allowance for a request's envelope, on top of the largest command.
+/// The extra bytes that an encoded request may have beyond `request_bytes_max`.
 const ENVELOPE_BYTES_MAX: usize = 512 << 10;
 
 /// Takes a request body and returns the response body.
 pub(crate) type Handler = fn(Call, Body) -> BoxFuture<'static, Result<Body, Status>>;
 
-/// The name with which a client logs in, for the audit log. Only the handler knows it, since it is
-/// in the message.
+/// Passes the user name of a login from the handler to the audit log. The name is in the request
+/// message, which only the handler decodes.
 #[derive(Clone, Default)]
 pub(crate) struct Login(Arc<OnceLock<String>>);
 
@@ -56,7 +56,7 @@ pub(crate) struct Call {
     pub(super) requires_leader: bool,
     pub(super) traffic: Traffic,
     pub(super) client: Option<IpAddr>,
-    /// Only if the call is written to the audit log.
+    /// Receives the user name of a login. `None` unless the call is audited.
     pub(super) login: Option<Login>,
 }
 
@@ -81,7 +81,8 @@ impl Call {
         Recipient { memory: self.context.server.response_memory(), traffic: &self.traffic }
     }
 
-    /// The single message of a request, which `request_body` and the gateway deliver in one piece.
+    /// Returns the encoded message of a unary request. Reading one frame is enough, because
+    /// `request_body` and the gateway deliver the whole message at once.
     pub(super) async fn receive_bytes(&self, mut body: Body) -> Result<Bytes, Status> {
         let data = body.frame().await.transpose()?.and_then(|frame| frame.into_data().ok());
         frame::payload(data.unwrap_or_default(), self.context.decode_bytes_max)
@@ -123,8 +124,8 @@ impl Context {
         Self { server, cluster_id, member_id, decode_bytes_max }
     }
 
-    /// The largest request that is decoded. A slightly oversized command gets etcd's error; only a
-    /// larger one gets gRPC's.
+    /// Maximum size of a request that is decoded. It exceeds the request limit, so that a slightly
+    /// oversized request gets etcd's "request is too large" instead of gRPC's size error.
     pub(crate) fn decode_bytes_max(&self) -> usize {
         self.decode_bytes_max
     }
@@ -135,7 +136,7 @@ impl Context {
         request: &Request<T>,
         access: Access<'_>,
     ) -> Result<(), Status> {
-        // Taken from the request before the `await`, since the request may not be `Sync`.
+        // Extract the caller before the `await`, since the request may not be `Sync`.
         let caller = caller(request);
         self.server.authorize(&caller, access).await.map(drop).map_err(to_status)
     }
@@ -160,13 +161,13 @@ pub(crate) fn traffic_of(connection: Option<&ClientConnection>) -> Traffic {
     connection.map(|known| known.traffic.clone()).unwrap_or_default()
 }
 
-/// The sender of a request to one of tonic's generated servers.
+/// Identifies the caller of a request that one of tonic's generated servers has decoded.
 pub(super) fn caller<T>(request: &Request<T>) -> Caller {
     caller_of(request.metadata().as_ref(), request.extensions().get())
 }
 
-/// The sender of a request, by its token or else by its verified certificate. As in etcd, only the
-/// token counts if there is one, even if it is invalid.
+/// Identifies the caller by its token or, without a token, by its verified certificate. As in etcd,
+/// even an invalid token takes precedence over the certificate.
 pub(crate) fn caller_of(metadata: &HeaderMap, connection: Option<&ClientConnection>) -> Caller {
     let certificate = connection.and_then(ClientConnection::certificate_name);
     let token = metadata.get("token").or_else(|| metadata.get("authorization"));

@@ -17,7 +17,7 @@ use crate::proto::mvccpb;
 
 use super::error::to_status;
 
-/// Converts a read. The handler checks the `serializable` flag.
+/// Converts a `Range` request, except for its `serializable` flag, which the handler reads.
 pub(crate) fn range(request: pb::RangeRequest) -> Result<kv::RangeRequest, Status> {
     let invalid = |_| to_status(handlers::Error::InvalidSortOption);
     let sort_order = match SortOrder::try_from(request.sort_order).map_err(invalid)? {
@@ -48,7 +48,7 @@ pub(crate) fn range(request: pb::RangeRequest) -> Result<kv::RangeRequest, Statu
     })
 }
 
-/// Converts a write.
+/// Converts a `Put` request.
 pub(crate) fn put(request: pb::PutRequest) -> kv::PutRequest {
     kv::PutRequest {
         key: request.key,
@@ -60,7 +60,7 @@ pub(crate) fn put(request: pb::PutRequest) -> kv::PutRequest {
     }
 }
 
-/// Converts a deletion.
+/// Converts a `DeleteRange` request.
 pub(crate) fn delete_range(request: pb::DeleteRangeRequest) -> kv::DeleteRangeRequest {
     kv::DeleteRangeRequest {
         key: request.key,
@@ -69,7 +69,7 @@ pub(crate) fn delete_range(request: pb::DeleteRangeRequest) -> kv::DeleteRangeRe
     }
 }
 
-/// Converts a transaction, with those nested in it. The decoder limits their depth.
+/// Converts a transaction and its nested transactions. The decoder limits the nesting depth.
 pub(crate) fn txn(request: pb::TxnRequest) -> Result<kv::TxnRequest, Status> {
     let ops = |ops: Vec<pb::RequestOp>| ops.into_iter().map(op).collect::<Result<_, _>>();
     Ok(kv::TxnRequest {
@@ -100,8 +100,8 @@ fn op(op: pb::RequestOp) -> Result<kv::RequestOp, Status> {
     }
 }
 
-/// Converts a condition. If the value for its target is missing, it compares with zero or with an
-/// empty value.
+/// Converts a transaction's comparison. If the operand for its target is missing, the operand
+/// defaults to zero or to an empty value.
 fn compare(compare: pb::Compare) -> Result<kv::Compare, Status> {
     let unknown = |what, value| Status::invalid_argument(format!("unknown compare {what} {value}"));
     let result = match CompareResult::try_from(compare.result) {
@@ -137,7 +137,7 @@ fn compare(compare: pb::Compare) -> Result<kv::Compare, Status> {
     Ok(kv::Compare { key: compare.key, range_end: compare.range_end, result, target })
 }
 
-/// The response to a read.
+/// Converts a `Range` response.
 pub(crate) fn range_response(
     header: pb::ResponseHeader,
     response: kv::RangeResponse,
@@ -150,7 +150,7 @@ pub(crate) fn range_response(
     }
 }
 
-/// The response to a write.
+/// Converts a `Put` response.
 pub(super) fn put_response(
     header: pb::ResponseHeader,
     response: kv::PutResponse,
@@ -158,7 +158,7 @@ pub(super) fn put_response(
     pb::PutResponse { header: Some(header), prev_kv: response.prev_kv.map(key_value) }
 }
 
-/// The response to a deletion.
+/// Converts a `DeleteRange` response.
 pub(super) fn delete_range_response(
     header: pb::ResponseHeader,
     response: kv::DeleteRangeResponse,
@@ -170,7 +170,7 @@ pub(super) fn delete_range_response(
     }
 }
 
-/// The response to a transaction. The headers of the responses within have only a revision.
+/// Converts a `Txn` response. The headers of the nested responses contain only a revision.
 pub(crate) fn txn_response(
     header: pb::ResponseHeader,
     response: kv::TxnResponse,
@@ -202,7 +202,7 @@ fn op_response(response: kv::ResponseOp) -> pb::ResponseOp {
     pb::ResponseOp { response: Some(response) }
 }
 
-/// Converts an event of a watch; with the previous value of the key if `prev_kv` is true.
+/// Converts a watch event. Includes the key's previous value if `prev_kv` is true.
 pub(crate) fn event(event: &kv::Event, prev_kv: bool) -> mvccpb::Event {
     let kind = match event.kind {
         kv::EventKind::Put => mvccpb::event::EventType::Put,
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_sort_options_are_refused_by_name() {
+    fn unknown_sort_options_are_refused_with_etcds_error() {
         for (sort_order, sort_target) in [(3, 0), (-1, 0), (0, 5)] {
             let request = pb::RangeRequest { sort_order, sort_target, ..Default::default() };
             let status = range(request).expect_err("refused");
@@ -336,7 +336,7 @@ mod tests {
                 OpResponse::ResponsePut(put) => put.header.expect("present"),
                 OpResponse::ResponseTxn(txn) => txn.header.expect("present, though empty"),
                 OpResponse::ResponseRange(_) | OpResponse::ResponseDeleteRange(_) => {
-                    unreachable!("not asked for")
+                    unreachable!("the transaction has no range or deletion")
                 }
             })
             .collect();

@@ -1,4 +1,4 @@
-//! `v3electionpb.Election`. Its errors are like those of locks.
+//! `v3electionpb.Election`. As in the lock service, most errors have the code `UNKNOWN`.
 
 use futures_util::stream;
 use tonic::Status;

@@ -1,8 +1,8 @@
-//! Encodes large responses as protobuf without a copy of the whole. The length is computed first,
-//! and each part is encoded when it is sent.
+//! Encodes large responses as protobuf incrementally, so that the whole encoding is never in
+//! memory. The length is computed first, and each part is encoded when it is sent.
 //!
-//! The fields of a message may come in any order. So `prost` encodes the small fields first, and
-//! the keys follow, which are encoded here. In each key, the value comes last.
+//! Protobuf allows fields in any order. So `prost` encodes the small fields first, and this module
+//! appends the key-value pairs. Within each pair, the value comes last.
 
 use std::collections::VecDeque;
 
@@ -15,30 +15,31 @@ use crate::proto::etcdserverpb as pb;
 
 use super::convert;
 
-/// `kvs` of a `RangeResponse`, `prev_kvs` of a `DeleteRangeResponse`.
+/// The field number of `RangeResponse.kvs`.
 const KVS: u32 = 2;
+/// The field number of `DeleteRangeResponse.prev_kvs`.
 const PREV_KVS: u32 = 3;
-/// `range_response` of a `RangeStreamResponse`.
+/// The field number of `RangeStreamResponse.range_response`.
 const RANGE_RESPONSE: u32 = 1;
-/// `prev_kv` of a `PutResponse`.
+/// The field number of `PutResponse.prev_kv`.
 const PREV_KV: u32 = 2;
-/// `responses` of a `TxnResponse`.
+/// The field number of `TxnResponse.responses`.
 const RESPONSES: u32 = 3;
 
 /// The size of the parts into which an encoded message is divided.
 const PART_BYTES: usize = 64 << 10;
 
-/// The number of keys measured between two yields to other tasks.
-const KEYS_MEASURED: usize = 2048;
+/// While it computes a response's length, the task yields after this many keys.
+const KEYS_PER_YIELD: usize = 2048;
 
 /// A part of a message.
 #[derive(Debug)]
 pub(crate) enum Part {
     /// Bytes that are already encoded.
     Encoded(Bytes),
-    /// Keys. Each becomes a field with this number.
+    /// A field number, and key-value pairs to encode as that repeated field.
     Keys(u32, Piece),
-    /// A single key, as a field with this number.
+    /// A field number, and one key-value pair to encode as that field.
     Key(u32, kv::KeyValue),
 }
 
@@ -51,7 +52,7 @@ pub(crate) struct Parts {
 }
 
 impl Parts {
-    /// Any message. It is encoded now, and each part is freed as it is sent.
+    /// Encodes `message` at once, and splits it into parts that are freed as they are sent.
     pub(crate) fn message(message: &impl Message) -> Self {
         let mut parts = Self::default();
         for part in message.encode_to_vec().chunks(PART_BYTES) {
@@ -61,7 +62,7 @@ impl Parts {
         parts
     }
 
-    /// The response to a read.
+    /// Prepares the parts of a `RangeResponse`.
     pub(crate) async fn range(
         header: pb::ResponseHeader,
         response: kv::RangeResponse<Found>,
@@ -83,7 +84,7 @@ impl Parts {
         Self { len, ..inner }
     }
 
-    /// The response to a deletion.
+    /// Prepares the parts of a `DeleteRangeResponse`.
     pub(crate) async fn delete_range(
         header: pb::ResponseHeader,
         response: kv::DeleteRangeResponse<Found>,
@@ -93,14 +94,14 @@ impl Parts {
         parts
     }
 
-    /// The response to a write.
+    /// Prepares the parts of a `PutResponse`.
     pub(crate) fn put(header: pb::ResponseHeader, response: kv::PutResponse) -> Self {
         let mut parts = Self::default();
         parts.add_put(header, response);
         parts
     }
 
-    /// The response to a transaction.
+    /// Prepares the parts of a `TxnResponse`.
     pub(crate) async fn txn(header: pb::ResponseHeader, response: kv::TxnResponse<Found>) -> Self {
         let mut parts = Self::default();
         parts.add_txn(header, response, &mut Pace::default()).await;
@@ -209,7 +210,7 @@ impl Parts {
     }
 }
 
-/// Counts measured keys, to yield to other tasks at intervals.
+/// Counts the keys whose encoded length was computed, and yields to other tasks at intervals.
 #[derive(Default)]
 struct Pace {
     keys: usize,
@@ -218,14 +219,14 @@ struct Pace {
 impl Pace {
     async fn measured(&mut self, keys: usize) {
         self.keys += keys;
-        if self.keys >= KEYS_MEASURED {
+        if self.keys >= KEYS_PER_YIELD {
             self.keys = 0;
             tokio::task::yield_now().await;
         }
     }
 }
 
-/// Writes a key as field `number`, except the bytes of its value, which have to follow.
+/// Encodes `kv` as field `number`, up to the bytes of the value. The caller must append those.
 pub(crate) fn encode_key_value(number: u32, kv: &KeyValueRef<'_>, out: &mut Vec<u8>) {
     encode_head(number, key_value_len(kv), out);
     if !kv.key.is_empty() {

@@ -1,4 +1,4 @@
-//! The table from errors to gRPC statuses.
+//! Maps errors to gRPC statuses.
 //!
 //! Codes and texts are those of etcd, because its clients recognise errors by the exact text. Two
 //! codes differ: etcd sends "too many requests" and "not enough started members" with `UNKNOWN`,
@@ -30,7 +30,7 @@ const fn row(error: Error) -> (Code, &'static str) {
         Error::NotTaken => {
             (Code::ResourceExhausted, "etcdserver: response was not taken for too long")
         }
-        // Clients open the stream again, and are told of the compaction.
+        // `UNAVAILABLE` makes clients reopen the stream, which then reports the compaction.
         Error::HistoryLost => {
             (Code::Unavailable, "etcdserver: history was compacted while it was sent")
         }
@@ -123,8 +123,8 @@ const fn request_row(error: RequestError) -> (Code, &'static str) {
     }
 }
 
-/// The code and text for a refused change of the membership. In some of these cases etcd waits, so
-/// it has no text for them.
+/// The code and text for a refused membership change. Some cases have no text of their own in etcd,
+/// because etcd waits instead of refusing.
 const fn change_row(why: ChangeError) -> (Code, &'static str) {
     match why {
         // Only members, not clients, can get `InTouch`.
@@ -146,7 +146,7 @@ const fn change_row(why: ChangeError) -> (Code, &'static str) {
         ChangeError::TooMany => {
             (Code::FailedPrecondition, "etcdserver: too many learner members in cluster")
         }
-        // Not sent: the operations treat a repeated request as successful.
+        // Clients never see this error, because the handlers treat a repeated change as a success.
         ChangeError::NoChange => (Code::FailedPrecondition, "etcdserver: nothing would change"),
     }
 }

@@ -31,7 +31,8 @@ pub(crate) async fn range(call: Call, body: Body) -> Result<Body, Status> {
 }
 
 pub(crate) async fn put(call: Call, body: Body) -> Result<Body, Status> {
-    let (server, request) = (&call.context.server, convert::put(call.receive(body).await?));
+    let server = &call.context.server;
+    let request = convert::put(call.receive(body).await?);
     let outcome = server.put(&call.caller, request).await;
     let Outcome { response, term, reservation } = outcome.map_err(to_status)?;
     let header = call.context.header(response.revision, term);
@@ -56,7 +57,8 @@ pub(crate) async fn delete_range(call: Call, body: Body) -> Result<Body, Status>
 pub(crate) async fn txn(call: Call, body: Body) -> Result<Body, Status> {
     let bytes = call.receive_bytes(body).await?;
     txn_ops::check(&bytes)?;
-    let (server, request) = (&call.context.server, decode(bytes)?);
+    let server = &call.context.server;
+    let request = decode(bytes)?;
     let consistency = consistency(convert::is_serializable(&request));
     let outcome = server.txn(&call.caller, convert::txn(request)?, consistency).await;
     let Outcome { response, term, reservation } = outcome.map_err(to_status)?;
@@ -76,7 +78,7 @@ pub(crate) async fn compact(call: Call, body: Body) -> Result<Body, Status> {
     Ok(small(&pb::CompactionResponse { header }))
 }
 
-/// A range in chunks (etcd 3.7). Only the last chunk has a header and the totals.
+/// Streams a range in chunks, as etcd 3.7 does. Only the last chunk has a header and the totals.
 pub(crate) async fn range_stream(call: Call, body: Body) -> Result<Body, Status> {
     let request: pb::RangeRequest = call.receive(body).await?;
     let (server, consistency) = (&call.context.server, consistency(request.serializable));
@@ -88,7 +90,8 @@ pub(crate) async fn range_stream(call: Call, body: Body) -> Result<Body, Status>
         let mut head = pb::RangeResponse::default();
         if last {
             head.header = Some(context.header(response.revision, term));
-            (head.more, head.count) = (response.more, response.count);
+            head.more = response.more;
+            head.count = response.count;
         }
         let parts = Parts::range_chunk(&head, response.kvs).await;
         Ok(Some(((parts, reservation), (chunks, context))))

@@ -24,7 +24,7 @@ use super::error::to_status;
 
 /// Maximum keep-alives in progress on one stream. Beyond it, HTTP/2's flow control applies
 /// backpressure.
-const UNDER_WAY_MAX: usize = 1024;
+const IN_FLIGHT_MAX: usize = 1024;
 
 pub(crate) async fn grant(call: Call, body: Body) -> Result<Body, Status> {
     let pb::LeaseGrantRequest { ttl, id } = call.receive(body).await?;
@@ -66,12 +66,12 @@ pub(crate) async fn leases(call: Call, body: Body) -> Result<Body, Status> {
     any(call.recipient(), reservation, &message)
 }
 
-#[allow(clippy::unused_async, reason = "the form of all handlers")]
+#[allow(clippy::unused_async, reason = "all handlers share one async signature")]
 pub(crate) async fn keep_alive(call: Call, body: Body) -> Result<Body, Status> {
     let health = call.context.server.health();
     let keep_alives = KeepAlives {
         requests: Some(call.receive_stream(body)),
-        under_way: VecDeque::new(),
+        in_flight: VecDeque::new(),
         failure: None,
         stopping: health.stopping(),
         leaderless: call.requires_leader.then(|| health.leaderless()),
@@ -87,10 +87,10 @@ pub(crate) async fn keep_alive(call: Call, body: Body) -> Result<Body, Status> {
 }
 
 /// A keep-alive without a response yet.
-struct UnderWay {
+struct InFlight {
     id: i64,
-    /// Made before the lease is renewed: the response must not show a revision at which the lease
-    /// has ended.
+    /// The response header. It is built before the renewal, so that it cannot show a revision at
+    /// which the lease had already expired.
     header: pb::ResponseHeader,
     answer: LeaseAnswer,
 }
@@ -99,10 +99,10 @@ struct UnderWay {
 struct KeepAlives {
     caller: Caller,
     context: Arc<Context>,
-    /// `None` after the client's last request, or after one that failed.
+    /// The incoming requests. `None` once the client has sent its last, or a request has failed.
     requests: Option<Streaming<pb::LeaseKeepAliveRequest>>,
-    under_way: VecDeque<UnderWay>,
-    /// The error of the request that failed. As in etcd, those before it are answered first.
+    in_flight: VecDeque<InFlight>,
+    /// The error of a failed request. As in etcd, it is sent after all earlier responses.
     failure: Option<Status>,
     /// Becomes true when the member stops.
     stopping: watch::Receiver<bool>,
@@ -115,18 +115,18 @@ impl KeepAlives {
     /// The next response; `None` after the last.
     async fn next(&mut self) -> Result<Option<pb::LeaseKeepAliveResponse>, Status> {
         loop {
-            let hears = self.requests.is_some() && self.under_way.len() < UNDER_WAY_MAX;
-            if !hears && self.under_way.is_empty() {
+            let accepts_requests = self.requests.is_some() && self.in_flight.len() < IN_FLIGHT_MAX;
+            if !accepts_requests && self.in_flight.is_empty() {
                 return self.failure.take().map_or(Ok(None), Err);
             }
             tokio::select! {
-                (id, header, time) = first(&mut self.under_way) => {
-                    self.under_way.pop_front();
-                    // As in etcd, a lease that does not exist has a TTL of 0, and ends no stream.
+                (id, header, time) = oldest_response(&mut self.in_flight) => {
+                    self.in_flight.pop_front();
+                    // As in etcd, an unknown lease gets a TTL of 0, and the stream stays open.
                     let ttl = time.map_err(to_status)?.map_or(0, |time| time.granted_ttl_s);
                     return Ok(Some(pb::LeaseKeepAliveResponse { header: Some(header), id, ttl }));
                 }
-                request = next_request(&mut self.requests), if hears => {
+                request = next_request(&mut self.requests), if accepts_requests => {
                     if let Err(status) = self.take(request).await {
                         self.requests = None;
                         self.failure = Some(status);
@@ -151,22 +151,23 @@ impl KeepAlives {
             return Ok(());
         };
         let header = self.context.header_now(self.context.server.revision());
-        // Each keep-alive uses the token, so its user is checked each time.
+        // Check the caller for every keep-alive, since each counts as a use of the token.
         let caller = self.caller.clone();
         let asked = self.context.server.lease_keep_alive(&caller, LeaseId(id)).await;
         let answer = asked.map_err(to_status)?;
-        self.under_way.push_back(UnderWay { id, header, answer });
+        self.in_flight.push_back(InFlight { id, header, answer });
         Ok(())
     }
 }
 
-/// Waits until this is true.
+/// Waits until `flag` is true, or its sender is dropped.
 async fn becomes_true(flag: &mut watch::Receiver<bool>) {
-    // An error: the member has ended.
+    // `wait_for` fails only if the member has stopped, which should end the wait too.
     let _ = flag.wait_for(|flag| *flag).await;
 }
 
-/// Waits until the client requires a leader that the member does not have.
+/// Waits until the member has been leaderless for too long. Never returns if the client does not
+/// require a leader.
 async fn lacks_leader(leaderless: &mut Option<watch::Receiver<bool>>) {
     match leaderless {
         Some(leaderless) => becomes_true(leaderless).await,
@@ -175,11 +176,11 @@ async fn lacks_leader(leaderless: &mut Option<watch::Receiver<bool>>) {
 }
 
 /// Waits for the answer to the oldest keep-alive.
-async fn first(
-    under_way: &mut VecDeque<UnderWay>,
+async fn oldest_response(
+    in_flight: &mut VecDeque<InFlight>,
 ) -> (i64, pb::ResponseHeader, Result<Option<LeaseTime>, Error>) {
-    match under_way.front_mut() {
-        Some(UnderWay { id, header, answer }) => (*id, *header, answer.receive().await),
+    match in_flight.front_mut() {
+        Some(InFlight { id, header, answer }) => (*id, *header, answer.receive().await),
         None => std::future::pending().await,
     }
 }

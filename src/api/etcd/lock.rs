@@ -10,7 +10,7 @@ use super::context::Context;
 use super::context::caller;
 use super::error::to_status;
 
-/// The implementation of the service.
+/// Implements `v3lockpb.Lock`.
 pub(crate) struct LockService {
     context: Context,
 }

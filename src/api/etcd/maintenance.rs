@@ -1,9 +1,9 @@
 //! `etcdserverpb.Maintenance`: administration of one member.
 //!
-//! Three calls do less than in etcd. `Defragment` succeeds at once, because the store returns
-//! memory by itself. `Hash` covers the history, because there is no other backend. `Downgrade`
-//! validates a request but never starts a downgrade, because there is only one version of the
-//! stored data.
+//! Three calls do less than in etcd. `Defragment` succeeds at once, because the store frees memory
+//! by itself. `Hash` hashes the key history like `HashKV`, because there is no backend database to
+//! hash. `Downgrade` validates a request but never starts a downgrade, because there is only one
+//! version of the stored data.
 
 use std::pin::Pin;
 
@@ -26,7 +26,7 @@ use super::context::caller;
 use super::error::to_status;
 use super::snapshot::Snapshots;
 
-/// The implementation of the service.
+/// Implements `etcdserverpb.Maintenance`.
 pub(crate) struct MaintenanceService {
     context: Context,
     snapshots: Snapshots,
@@ -196,11 +196,10 @@ impl Maintenance for MaintenanceService {
     }
 }
 
-/// Refuses a target version, as etcd does, unless it is one minor version below that of the
-/// cluster.
+/// Accepts only a target that is exactly one minor version below the cluster's, as etcd does.
 fn check_downgrade(target: &str) -> Result<(), Error> {
     let target = minor_version(target).ok_or(Error::DowngradeTargetFormat)?;
-    let (major, minor) = minor_version(CLUSTER_VERSION).expect("a constant of this form");
+    let (major, minor) = minor_version(CLUSTER_VERSION).expect("CLUSTER_VERSION is well formed");
     if target == (major, minor - 1) { Ok(()) } else { Err(Error::DowngradeTarget) }
 }
 
@@ -223,7 +222,7 @@ fn alarm_member(alarm: Alarm) -> pb::AlarmMember {
     pb::AlarmMember { member_id: alarm.member, alarm: kind.into() }
 }
 
-/// The text for an alarm in the errors of `Status`, as in etcd.
+/// Formats an alarm for `StatusResponse.errors`, as etcd does.
 fn alarm_text(alarm: &pb::AlarmMember) -> String {
     format!("memberID:{} alarm:{} ", alarm.member_id, alarm.alarm().as_str_name())
 }
@@ -232,7 +231,7 @@ fn unsupported(what: &str) -> Status {
     Status::unimplemented(format!("{what} is not supported"))
 }
 
-/// Converts a size. In etcd's messages sizes are signed; ours are far below the limit.
+/// Converts a size to the `i64` that etcd's messages use. Real sizes are far below `i64::MAX`.
 fn signed(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }

@@ -1,7 +1,7 @@
 //! `Maintenance.Snapshot`: streams the store as etcd's database file, followed by its hash.
 //!
-//! While a snapshot is being sent, the history of its revision cannot be compacted. So only a few
-//! are sent at the same time, and one whose client does not read is cancelled.
+//! While a snapshot is being sent, the history of its revision cannot be compacted. So concurrent
+//! snapshots are limited, and a snapshot is cancelled if its client stops reading.
 
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Instant;
@@ -53,7 +53,7 @@ impl Snapshots {
         self.stream_over(server, &Traffic::default())
     }
 
-    /// Like [`Self::stream`], for a client whose connection has this `traffic`.
+    /// Like [`Self::stream`], but uses the connection's `traffic` to detect a stalled client.
     pub(super) fn stream_over(
         &self,
         server: &Server,
@@ -67,7 +67,8 @@ impl Snapshots {
 
     fn begin(&self, server: &Server, traffic: &Traffic) -> Result<Sending, Status> {
         server.refuse_without_recent_data().map_err(|error| match error {
-            // etcdctl saves from one member only, and would repeat the call for ever.
+            // Return a code that is not retried. etcdctl saves from a single member, and would
+            // retry `UNAVAILABLE` there forever.
             Error::ReplicaStale => Status::failed_precondition(REPLICA_STALE),
             other => to_status(other),
         })?;
@@ -77,8 +78,9 @@ impl Snapshots {
         let (index, term) = (status.applied.0, status.term.0);
         let export = server.handle().with_store(|store| Export::new(store, index, term));
         let export = export.naming(&cluster_of(server));
-        let made = Making { export, _permit: permit };
-        let state = State { making: Some(made), taken: Instant::now(), stall: Stall::new(traffic) };
+        let made = ActiveExport { export, _permit: permit };
+        let state =
+            State { active: Some(made), progressed_at: Instant::now(), stall: Stall::new(traffic) };
         let shared = Arc::new(Shared(Mutex::new(state)));
         let weak: Weak<Shared> = Arc::downgrade(&shared);
         server.response_memory().track(weak);
@@ -86,7 +88,7 @@ impl Snapshots {
             server: server.clone(),
             shared,
             ready: BytesMut::new(),
-            whole: false,
+            is_exported: false,
             total_bytes: 0,
             sent_bytes: 0,
             hash: Some(Context::new(&SHA256)),
@@ -94,8 +96,8 @@ impl Snapshots {
     }
 }
 
-/// The way back to etcd needs the members, and the flags of a grown cluster disagree on them. etcd
-/// has no replicas.
+/// The member list to store in the snapshot, without replicas, which etcd lacks. A rollback to etcd
+/// needs the list, because the members' flags disagree once the cluster has grown.
 fn cluster_of(server: &Server) -> Cluster {
     let peer = |member: Member| Peer {
         id: member.id.get(),
@@ -104,20 +106,20 @@ fn cluster_of(server: &Server) -> Cluster {
         is_learner: member.learner,
     };
     let peers =
-        server.handle().members().into_iter().filter(|one| !one.replica).map(peer).collect();
+        server.handle().members().into_iter().filter(|member| !member.replica).map(peer).collect();
     Cluster { id: server.handle().status().cluster_id, peers, ..Cluster::default() }
 }
 
-struct Making {
+struct ActiveExport {
     export: Export,
     _permit: OwnedSemaphorePermit,
 }
 
 struct State {
-    /// `None` after the snapshot was cancelled.
-    making: Option<Making>,
-    /// When the client last took a message, or one was made for it.
-    taken: Instant,
+    /// The running export. `None` after the snapshot was cancelled.
+    active: Option<ActiveExport>,
+    /// When the client last read a message, or the export last advanced.
+    progressed_at: Instant,
     stall: Stall,
 }
 
@@ -132,46 +134,46 @@ impl Shared {
 impl Outgoing for Shared {
     fn cancel_if_stalled(&self) -> bool {
         let mut state = self.lock();
-        let waited = state.taken.elapsed();
-        if state.making.is_some() && state.stall.is_over_limit(waited) {
-            state.making = None;
+        let waited = state.progressed_at.elapsed();
+        if state.active.is_some() && state.stall.is_over_limit(waited) {
+            state.active = None;
         }
-        state.making.is_none()
+        state.active.is_none()
     }
 }
 
 struct Sending {
     server: Server,
     shared: Arc<Shared>,
-    /// Bytes that are made but not sent yet.
+    /// Bytes that have been exported but not sent yet.
     ready: BytesMut,
-    whole: bool,
+    is_exported: bool,
     /// The size of the file, which is known after its first part.
     total_bytes: u64,
     sent_bytes: u64,
-    /// The hash of the file so far; `None` after it was sent.
+    /// The running hash of the file. `None` once the hash has been sent.
     hash: Option<Context>,
 }
 
 impl Sending {
     async fn next(&mut self) -> Result<Option<SnapshotResponse>, Status> {
         let Some(hash) = &mut self.hash else { return Ok(None) };
-        // A client that takes the next message has read the one before.
-        self.shared.lock().taken = Instant::now();
-        while !self.whole && self.ready.len() < BLOB_BYTES {
+        // Count this poll as progress: it means that the client has read the previous message.
+        self.shared.lock().progressed_at = Instant::now();
+        while !self.is_exported && self.ready.len() < BLOB_BYTES {
             let gate = self.server.handle().store_gate();
             let (made, total_bytes) = gate.when_open(|| step(&self.server, &self.shared)).await?;
             self.total_bytes = total_bytes.unwrap_or_default();
             match made {
                 Some(made) => self.ready.extend_from_slice(&made),
-                None => self.whole = true,
+                None => self.is_exported = true,
             }
             // Yields to other tasks between steps.
             tokio::task::yield_now().await;
         }
         let (blob, remaining_bytes) = if self.ready.is_empty() {
             let sum = self.hash.take().map(Context::finish);
-            (Bytes::copy_from_slice(sum.expect("it was there").as_ref()), 0)
+            (Bytes::copy_from_slice(sum.expect("the hash is not sent yet").as_ref()), 0)
         } else {
             let blob = self.ready.split_to(BLOB_BYTES.min(self.ready.len())).freeze();
             hash.update(&blob);
@@ -190,15 +192,15 @@ impl Sending {
 /// Produces the next part of the file. Returns it with the file size, if known.
 fn step(server: &Server, shared: &Shared) -> Result<(Option<Bytes>, Option<u64>), Status> {
     let mut state = shared.lock();
-    state.taken = Instant::now();
-    let Some(making) = &mut state.making else {
+    state.progressed_at = Instant::now();
+    let Some(active) = &mut state.active else {
         return Err(Status::resource_exhausted(
             "timed out waiting for the client to read the snapshot",
         ));
     };
-    let made = server.handle().with_store(|store| making.export.step(store, STEP_KEYS));
+    let made = server.handle().with_store(|store| active.export.step(store, STEP_KEYS));
     let made = made.map_err(|error| Status::unavailable(error.to_string()))?;
-    Ok((made, making.export.total_bytes()))
+    Ok((made, active.export.total_bytes()))
 }
 
 #[cfg(test)]
@@ -212,7 +214,7 @@ mod tests {
     use crate::kv::{Command, LogPosition, Machine, PutRequest};
     use crate::node::Handle;
 
-    /// A member whose store has one value, of several blobs.
+    /// A server whose store has one value, large enough to span several blobs.
     fn server() -> Server {
         let mut machine = Machine::new();
         let (key, value) = ("k".into(), vec![b'v'; 20 * BLOB_BYTES].into());
@@ -223,17 +225,17 @@ mod tests {
     }
 
     fn long_ago() -> Instant {
-        Instant::now().checked_sub(STALL_TIMEOUT).expect("the machine is older")
+        Instant::now().checked_sub(STALL_TIMEOUT).expect("the uptime exceeds the timeout")
     }
 
     #[tokio::test]
     async fn reading_client_keeps_its_snapshot() {
         let mut sending =
-            Snapshots::default().begin(&server(), &Traffic::default()).expect("the first");
+            Snapshots::default().begin(&server(), &Traffic::default()).expect("a permit is free");
         let mut blobs = 0;
-        while sending.next().await.expect("it goes on").is_some() {
+        while sending.next().await.expect("the snapshot is not cancelled").is_some() {
             assert!(!sending.shared.cancel_if_stalled(), "after {blobs} blobs");
-            sending.shared.lock().taken = long_ago();
+            sending.shared.lock().progressed_at = long_ago();
             blobs += 1;
         }
         assert!(blobs > 20, "{blobs} blobs");
@@ -242,13 +244,13 @@ mod tests {
     #[tokio::test]
     async fn stalled_client_loses_its_snapshot() {
         let mut sending =
-            Snapshots::default().begin(&server(), &Traffic::default()).expect("the first");
-        assert!(sending.next().await.expect("it begins").is_some());
-        sending.shared.lock().taken = long_ago();
+            Snapshots::default().begin(&server(), &Traffic::default()).expect("a permit is free");
+        assert!(sending.next().await.expect("the first blob is sent").is_some());
+        sending.shared.lock().progressed_at = long_ago();
         assert!(sending.shared.cancel_if_stalled());
         let status = loop {
             match sending.next().await {
-                Ok(message) => assert!(message.is_some(), "it is not whole"),
+                Ok(message) => assert!(message.is_some(), "a cancelled snapshot must not complete"),
                 Err(status) => break status,
             }
         };

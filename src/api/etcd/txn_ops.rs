@@ -1,7 +1,7 @@
 //! Counts the operations of a transaction before it is decoded.
 //!
-//! An operation may arrive in two bytes, and takes more than a hundred once it is decoded. So a
-//! request of the largest size could take more than 100 MiB.
+//! An operation can be two bytes on the wire, but over a hundred bytes once decoded. Without this
+//! check, decoding a request of the maximum size could allocate more than 100 MiB.
 
 use prost::encoding::{WireType, decode_key, decode_varint};
 use tonic::Status;
@@ -52,8 +52,9 @@ fn check_txn(mut txn: &[u8], depth_max: usize, ops_left: &mut usize) -> Result<(
     Ok(())
 }
 
-/// Takes the next field that may contain a message, with its number. A field that is longer than
-/// its message is an error: the decoder notices that only after it has read the field.
+/// Consumes `message` up to its next length-delimited field, and returns that field's number and
+/// content. Fails if the field overruns `message`, which the decoder would detect only after
+/// decoding the field.
 fn next_field<'m>(message: &mut &'m [u8]) -> Result<Option<(u32, &'m [u8])>, Status> {
     let malformed = || Status::internal("the transaction is malformed");
     while !message.is_empty() {
@@ -102,14 +103,14 @@ mod tests {
 
     #[test]
     fn operations_are_counted_at_every_depth() {
-        check(&EMPTY.repeat(OPS_MAX)).expect("as many as there may be");
+        check(&EMPTY.repeat(OPS_MAX)).expect("exactly the limit is accepted");
         assert_too_many(&EMPTY.repeat(OPS_MAX + 1));
         let many = pb::TxnRequest::decode(&EMPTY.repeat(OPS_MAX)[..]).expect("decoded");
         assert_too_many(&nested(many).encode_to_vec());
         let compares = vec![pb::Compare::default(); OPS_MAX + 1];
         let request = pb::TxnRequest { compare: compares, ..Default::default() };
         assert_too_many(&request.encode_to_vec());
-        // Within a group that the decoder skips.
+        // Operations also count inside a protobuf group, which the decoder skips.
         assert_too_many(&[&[0x7b], &EMPTY.repeat(OPS_MAX + 1)[..], &[0x7c]].concat());
     }
 
@@ -128,7 +129,7 @@ mod tests {
 
     #[test]
     fn field_longer_than_its_message_is_refused() {
-        // An operation of three bytes, whose transaction has 1024.
+        // The operation declares 3 bytes, but the transaction nested in it declares 1024.
         let request = [&[0x12, 3, 0x22, 0x80, 8][..], &EMPTY.repeat(512)].concat();
         assert_eq!(check(&request).expect_err("malformed").code(), Code::Internal);
         for cut in [&[0x12][..], &[0x12, 1], &[0x0d, 1, 2, 3], &[0x80]] {

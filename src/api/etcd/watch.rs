@@ -1,8 +1,8 @@
 //! `etcdserverpb.Watch`: one stream with any number of watches.
 //!
-//! The stream of responses also reads the requests, so it needs no task of its own. If a client
-//! does not read the responses, its requests wait. As in etcd, the end of the requests does not end
-//! the stream.
+//! Polling the response stream also reads the requests, so no separate task is needed. If a client
+//! does not read the responses, its requests wait. As in etcd, the response stream stays open after
+//! the client has closed the request stream.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,9 +27,9 @@ use super::context::{Call, Context};
 use super::error::to_status;
 use super::watch_response::{Events, FRAME_BYTES, Writer, event_len};
 
-#[allow(clippy::unused_async, reason = "the form of all handlers")]
+#[allow(clippy::unused_async, reason = "all handlers share one async signature")]
 pub(crate) async fn watch(call: Call, body: Body) -> Result<Body, Status> {
-    // Boxed, because it is moved at each response.
+    // Box the state, because `unfold` moves it for every frame.
     let conversation = Box::new(Conversation {
         watches: call.context.server.watch(call.requires_leader).map_err(to_status)?,
         requests: Some(call.receive_stream(body)),
@@ -53,43 +53,43 @@ pub(crate) async fn watch(call: Call, body: Body) -> Result<Body, Status> {
     Ok(Body::new(StreamBody::new(frames.fuse())))
 }
 
-/// After this many responses or requests, the stream polls both sources again.
+/// Maximum responses or requests handled in a row. The stream then polls for both again, so that
+/// neither starves the other.
 const HANDLED_MAX: usize = 64;
 
 struct Conversation {
     caller: Caller,
     context: Arc<Context>,
     traffic: Traffic,
-    /// `None` after the client's last request.
+    /// The incoming requests. `None` after the client's last request.
     requests: Option<Streaming<pb::WatchRequest>>,
     watches: WatchStream,
     writer: Writer,
-    /// The fragments of a response that are not begun yet.
+    /// The fragments of the current response that still have to be written.
     fragments: VecDeque<(pb::WatchResponse, Events)>,
     /// Whether the next response continues the current message.
     within_message: bool,
-    /// The number of responses and requests since the stream last polled both sources.
+    /// The number of responses and requests handled since the last call of `wait`.
     handled: usize,
-    /// Whether the next frame may be ready at once, since the last one was full or came from
-    /// history.
+    /// Whether the previous frame was full or replayed history, so the next may be ready at once.
     is_busy: bool,
-    /// An error in the requests, which ends the stream after the frame that was begun before it.
+    /// An error from the request stream. It ends the call after the current frame has been sent.
     failure: Option<Status>,
 }
 
 impl Conversation {
-    /// The next frame: all ready messages, or a part of a large one. Any error ends the stream,
-    /// including one in the requests.
+    /// Builds the next frame from all ready messages, or from a part of a large message. Any error
+    /// ends the call, including an error from the request stream.
     async fn frame(&mut self) -> Result<Bytes, Status> {
         if let Some(status) = self.failure.take() {
             return Err(status);
         }
         if self.is_busy {
-            // hyper keeps polling for frames while the client's window is open.
+            // Let other tasks run: hyper keeps polling while the flow-control window is open.
             tokio::task::yield_now().await;
         }
         let bytes_max = self.watches.bytes_max(FRAME_BYTES);
-        let (mut frame, mut was_asked) = (Vec::new(), false);
+        let (mut frame, mut got_request) = (Vec::new(), false);
         while self.writer.fill(&mut frame, bytes_max) {
             if let Some((head, events)) = self.fragments.pop_front() {
                 self.writer.begin(&head, events.encoded_len(), &mut frame)?;
@@ -101,8 +101,8 @@ impl Conversation {
                 self.write(response, &mut frame).await?;
             } else if frame.is_empty() {
                 self.handled = 0;
-                was_asked = self.wait(&mut frame).await?;
-            } else if !(was_asked && self.hear_more().await) {
+                got_request = self.wait(&mut frame).await?;
+            } else if !(got_request && self.handle_buffered_request().await) {
                 break;
             }
         }
@@ -112,9 +112,9 @@ impl Conversation {
 
     /// Waits for a request or a response, and handles it. True if it was a request.
     async fn wait(&mut self, frame: &mut Vec<u8>) -> Result<bool, Status> {
-        let hears = self.requests.is_some() && self.watches.takes_requests();
+        let accepts_requests = self.requests.is_some() && self.watches.takes_requests();
         tokio::select! {
-            request = heard(&mut self.requests), if hears => {
+            request = next_request(&mut self.requests), if accepts_requests => {
                 self.take(request?).await;
                 Ok(true)
             }
@@ -125,15 +125,15 @@ impl Conversation {
         }
     }
 
-    /// Handles a request if one has arrived already, so that one frame answers requests that came
-    /// together. False if there is none.
-    async fn hear_more(&mut self) -> bool {
-        let hears = self.requests.is_some() && self.watches.takes_requests();
-        if !hears || self.handled >= HANDLED_MAX {
+    /// Handles a request that has already arrived, so that a burst of requests is answered in one
+    /// frame. Returns whether it handled a request.
+    async fn handle_buffered_request(&mut self) -> bool {
+        let accepts_requests = self.requests.is_some() && self.watches.takes_requests();
+        if !accepts_requests || self.handled >= HANDLED_MAX {
             return false;
         }
         self.handled += 1;
-        match poll_immediate(heard(&mut self.requests)).await {
+        match poll_immediate(next_request(&mut self.requests)).await {
             Some(Ok(request)) => {
                 self.take(request).await;
                 true
@@ -154,7 +154,7 @@ impl Conversation {
         };
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => {
-                // Each watch counts as a call, so its user is checked now.
+                // Check the caller anew for each watch, as for a separate call.
                 let (caller, request) = (self.caller.clone(), create(request));
                 let watches = &mut self.watches;
                 self.context.server.create_watch(&caller, watches, request).await;
@@ -164,10 +164,10 @@ impl Conversation {
                 let gate = self.context.server.handle().store_gate();
                 gate.when_open(|| self.watches.request_progress()).await;
             }
-            // A request without content, or of a later version of the protocol.
+            // Ignore a request that is empty, or of a kind from a later protocol version.
             None => {}
         }
-        // Thousands of requests fit into one buffer of the connection.
+        // Yield to other tasks at intervals, since thousands of requests may be buffered.
         tokio::task::coop::consume_budget().await;
     }
 
@@ -210,7 +210,7 @@ impl Conversation {
         Ok(())
     }
 
-    /// The status with which the watches end the stream.
+    /// Converts the error that ends the stream to a status. Reports lost history as a stalled call.
     fn end(&self, why: Error) -> Status {
         if why == Error::HistoryLost {
             self.traffic.report_stalled_call("history was compacted while a watch read it");
@@ -218,7 +218,7 @@ impl Conversation {
         to_status(why)
     }
 
-    /// A response, without its events if it has any.
+    /// Converts `response` to its protobuf message, leaving out the events.
     fn head(&self, response: &WatchResponse) -> pb::WatchResponse {
         let header = |revision| Some(self.context.header_now(revision));
         let blank = pb::WatchResponse::default();
@@ -262,7 +262,7 @@ fn reason(status: &Status) -> String {
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
 
-async fn heard(
+async fn next_request(
     requests: &mut Option<Streaming<pb::WatchRequest>>,
 ) -> Result<Option<pb::WatchRequest>, Status> {
     match requests {

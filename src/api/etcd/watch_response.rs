@@ -1,8 +1,8 @@
 //! Encodes watch responses, and sends them frame by frame as the client's socket takes them.
 //!
 //! A small event is encoded once for all watches that receive it in the same form, and each
-//! response has a copy of those bytes. A large one is copied from the store piece by piece. So a
-//! response of any size takes the memory of a frame.
+//! response copies those bytes. A large event is copied from the store piece by piece. So a
+//! response of any size needs only one frame of memory.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -33,16 +33,16 @@ const PREV_KV: u32 = 3;
 /// The size of a frame, unless memory is short.
 pub(super) const FRAME_BYTES: usize = 32 << 10;
 
-/// The size from which an event is large.
+/// An event of at least this size is written piece by piece, and its encoding is not shared.
 const LARGE_BYTES: usize = 8 << 10;
 
 /// Consecutive events of a response.
 #[derive(Clone, Debug)]
 pub(crate) struct Events {
     all: Arc<[Arc<SharedEvent>]>,
-    /// The indexes of these events.
+    /// The range of `all` that this value covers.
     places: Range<usize>,
-    /// Whether they contain the previous values.
+    /// Whether the events are encoded with their previous values.
     prev_kv: bool,
 }
 
@@ -57,7 +57,7 @@ impl Events {
         self.all[self.places.clone()].iter().map(|event| field_len(event, self.prev_kv)).sum()
     }
 
-    /// Splits them into parts of about `bytes_max` bytes. There is at least one.
+    /// Splits the events into parts of about `bytes_max` bytes. Returns at least one part.
     pub(crate) fn split(self, bytes_max: usize) -> VecDeque<Self> {
         let Self { all, places, prev_kv } = self;
         let mut parts = VecDeque::new();
@@ -66,7 +66,8 @@ impl Events {
             let event_bytes = field_len(&all[place], prev_kv);
             if place > begin && bytes + event_bytes > bytes_max as u64 {
                 parts.push_back(Self { all: Arc::clone(&all), places: begin..place, prev_kv });
-                (begin, bytes) = (place, 0);
+                begin = place;
+                bytes = 0;
             }
             bytes += event_bytes;
         }
@@ -80,20 +81,20 @@ impl Events {
 pub(crate) struct Writer {
     /// The events of the current message that are not written yet.
     events: Option<Events>,
-    /// The rest of a large event, which comes before them.
+    /// The unwritten rest of a large event. It is written before `events`.
     pieces: VecDeque<Bytes>,
 }
 
 impl Writer {
-    /// Begins a message after those that are written completely. Its events have `events_len`
-    /// bytes, and are [added](Self::add) one after the other.
+    /// Begins a message whose events total `events_len` bytes. The caller then [adds](Self::add)
+    /// those events. The previous message must have been written completely.
     pub(crate) fn begin(
         &mut self,
         head: &pb::WatchResponse,
         events_len: u64,
         frame: &mut Vec<u8>,
     ) -> Result<(), Status> {
-        assert!(self.events.is_none() && self.pieces.is_empty(), "{self:?} is not written");
+        assert!(self.events.is_none() && self.pieces.is_empty(), "unfinished message: {self:?}");
         let len = head.encoded_len() as u64 + events_len;
         let Some(len) = u32::try_from(len).ok().filter(|len| *len as usize <= ANSWER_BYTES_MAX)
         else {
@@ -113,7 +114,7 @@ impl Writer {
     /// Writes events until `frame` has about `bytes_max` bytes. False if there is no room for more.
     pub(crate) fn fill(&mut self, frame: &mut Vec<u8>, bytes_max: usize) -> bool {
         if frame.is_empty() && self.events.is_some() {
-            // The last event may exceed the limit.
+            // Reserve extra space, because the last event may overshoot `bytes_max`.
             frame.reserve(bytes_max + LARGE_BYTES);
         }
         while frame.len() < bytes_max {
@@ -162,7 +163,7 @@ fn encode_event(event: &kv::Event, prev_kv: bool) -> Bytes {
     field.freeze()
 }
 
-/// Encodes an event as a field of a response, with the store's own values as pieces.
+/// Encodes an event as a response field, in pieces that share the store's values without a copy.
 fn pieces(event: &kv::Event, prev_kv: bool) -> VecDeque<Bytes> {
     let whole = convert::event(event, prev_kv);
     let mut head = Vec::new();
@@ -201,7 +202,7 @@ mod tests {
         pb::WatchResponse { watch_id: 7, ..pb::WatchResponse::default() }
     }
 
-    /// A message with `parts`, read from frames of `frame_bytes`.
+    /// Writes `parts` as one message in frames of `frame_bytes`, and decodes the result.
     fn sent(parts: &[Events], frame_bytes: usize) -> pb::WatchResponse {
         let (mut writer, mut frame, mut all) = (Writer::default(), Vec::new(), Vec::new());
         let len = parts.iter().map(Events::encoded_len).sum();
@@ -243,7 +244,7 @@ mod tests {
         let all = [&small, &large].map(Arc::clone);
         for prev_kv in [false, true] {
             sent(&[Events::new(all.clone().into(), prev_kv)], FRAME_BYTES);
-            small.encoded(prev_kv, |_, _| unreachable!("it is there"));
+            small.encoded(prev_kv, |_, _| unreachable!("the encoding is cached"));
             assert!(large.encoded(prev_kv, |_, _| Bytes::new()).is_empty());
         }
     }
