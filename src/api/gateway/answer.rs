@@ -1,9 +1,8 @@
 //! Converts the response of a call to an HTTP response with JSON.
 //!
-//! The head of the response contains the HTTP status, so it is sent only after the first message,
-//! or at the end of the call. In a stream, a later error is written as the last line. In a response
-//! with a single message, it breaks the connection, since the client could not notice otherwise
-//! that the message is incomplete.
+//! The response headers contain the HTTP status, so they are sent only after the first message, or
+//! at the end of the call. In a stream, a later error is written as the last line. In a unary
+//! response, a later error aborts the connection, so that the client notices the truncation.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -29,14 +28,14 @@ const HELD_BYTES_MAX: usize = 64 << 10;
 
 /// Waits for the response to `call`, and converts it. `fault` may end the call early.
 pub(super) async fn answer(
-    under_way: impl Future<Output = Result<http::Response<tonic::body::Body>, Infallible>>,
+    in_flight: impl Future<Output = Result<http::Response<tonic::body::Body>, Infallible>>,
     call: &Call,
     mut fault: Fault,
 ) -> Result<Response, Status> {
     let answer = tokio::select! {
         biased;
         status = &mut fault => return Err(status),
-        answer = under_way => answer.unwrap_or_else(|never| match never {}),
+        answer = in_flight => answer.unwrap_or_else(|never| match never {}),
     };
     let (head, body) = answer.into_parts();
     if let Some(status) = Status::from_header_map(&head.headers)
@@ -72,7 +71,7 @@ fn headers(metadata: &HeaderMap) -> HeaderMap {
     let mut headers = HeaderMap::new();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     for (name, value) in metadata {
-        // These are part of the protocol: the status and encodings.
+        // Skip gRPC's own protocol headers, such as the status and the encodings.
         if name.as_str().starts_with("grpc-") {
             continue;
         }
@@ -127,14 +126,14 @@ impl Messages {
                 return Err(status);
             }
             if !self.writer.is_between_messages() {
-                return Err(Status::internal("the call ended within a message"));
+                return Err(Status::internal("the call ended in the middle of a response message"));
             }
         }
         Ok(json)
     }
 }
 
-/// The JSON that is written after the head, while the call goes on.
+/// Streams the remaining JSON after the response headers have been sent.
 fn rest(mut messages: Messages, is_stream: bool) -> impl Stream<Item = Result<Bytes, Status>> {
     stream::poll_fn(move |cx| messages.poll(cx)).map(move |piece| match piece {
         Err(status) if is_stream => Ok(last_line(&status)),

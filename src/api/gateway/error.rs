@@ -6,8 +6,7 @@ use axum::response::Response;
 use serde::Serialize;
 use tonic::{Code, Status};
 
-/// The status for a call that the client cancelled. HTTP has none for that, and proxies use this
-/// one.
+/// The HTTP status for a call that the client cancelled. 499 is non-standard, but proxies use it.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
 
 /// The JSON object for an error.
@@ -20,7 +19,7 @@ struct ErrorBody<'s> {
 /// The body of the response for `status`.
 pub(super) fn body(status: &Status) -> Vec<u8> {
     let failure = ErrorBody { code: status.code() as i32, message: status.message() };
-    serde_json::to_vec(&failure).expect("a number and a text")
+    serde_json::to_vec(&failure).expect("a number and a string always serialize")
 }
 
 /// The response for `status`.

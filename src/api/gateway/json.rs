@@ -1,11 +1,11 @@
 //! Converts messages to JSON while their bytes arrive.
 //!
-//! A response may have hundreds of MiB, and is encoded while the client reads it. So it is never
-//! completely in memory, and neither is a large value. Otherwise a call with a slow client would
-//! seem to stall until the whole value has arrived. Fields are written in the order in which they
-//! arrive, so the elements of a list must be adjacent. Every encoder writes them like that.
+//! A response may be hundreds of MiB, so it is converted while the client reads it. Even a single
+//! large value is converted in pieces; otherwise a call with a slow client would appear stalled
+//! until the whole value was sent. Fields are written in the order in which they arrive, so the
+//! elements of a repeated field must be adjacent. Every protobuf encoder writes them that way.
 //!
-//! Absent: maps and groups, which etcd's protos do not contain.
+//! Maps and groups are not supported, because etcd's protos contain none.
 
 use std::fmt::Display;
 use std::io::Write as _;
@@ -21,7 +21,7 @@ const VARINT_BYTES_MAX: usize = 10;
 
 /// The bytes are not messages of the expected type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the response is not encoded as its descriptor says")]
+#[error("the response does not match its protobuf descriptor")]
 pub(super) struct Malformed;
 
 /// Writes a sequence of framed messages as JSON.
@@ -32,7 +32,7 @@ pub(super) struct Writer {
     lines: bool,
     /// Bytes that have arrived and could not be written yet.
     bytes: Vec<u8>,
-    /// The message that is being written and the nested ones in it, the innermost last.
+    /// The stack of unfinished nested messages, with the innermost last.
     open: Vec<Open>,
     /// The remaining length of the `bytes` field being written, if any.
     value_left: Option<usize>,
@@ -48,14 +48,15 @@ struct Open {
     is_empty: bool,
 }
 
-/// One field as it is encoded.
+/// A field's value in its wire format.
 enum Encoded<'b> {
     Number(u64),
     Bytes(&'b [u8]),
 }
 
 impl Writer {
-    /// For messages of one type. `lines` is for a stream of them.
+    /// Creates a writer for messages of the type `descriptor`. Set `lines` for a streaming
+    /// response.
     pub(super) fn new(descriptor: MessageDescriptor, lines: bool) -> Self {
         Self { descriptor, lines, bytes: Vec::new(), open: Vec::new(), value_left: None }
     }
@@ -140,10 +141,11 @@ impl Writer {
         Ok(Some(tag_bytes + encoded_bytes))
     }
 
-    /// Writes the next part of a value with `left` bytes remaining, as [`Self::step`] does.
+    /// Writes the next part of a `bytes` field that has `left` bytes remaining. Returns the number
+    /// of bytes consumed, or `None` if more are needed.
     fn continue_value(&mut self, left: usize, bytes: &[u8], out: &mut Vec<u8>) -> Option<usize> {
         let is_last = left <= bytes.len();
-        // Three bytes become four characters. Only the last ones may be fewer.
+        // Encode a multiple of three bytes, so that base64 pads only the end of the value.
         let taken = if is_last { left } else { bytes.len() / 3 * 3 };
         if !is_last && taken == 0 {
             return None;
@@ -158,7 +160,7 @@ impl Writer {
 
     fn begin(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<Option<usize>, Malformed> {
         let Some(Head { is_compressed, length }) = Head::read(bytes) else { return Ok(None) };
-        // The request does not allow compression.
+        // A compressed response is an error, since the gateway's request accepts no compression.
         if is_compressed {
             return Err(Malformed);
         }
@@ -230,7 +232,7 @@ impl Open {
     }
 }
 
-/// Reads the first number of a packed list, and how many bytes it takes.
+/// Reads the first number of a packed list. Returns its value and its encoded length.
 fn number(kind: &Kind, packed: &[u8]) -> Result<(u64, usize), Malformed> {
     match kind {
         Kind::Fixed64 | Kind::Sfixed64 | Kind::Double => {
@@ -286,7 +288,7 @@ fn print(out: &mut Vec<u8>, value: impl Display) {
     write!(out, "{value}").expect("writing to a vector succeeds");
 }
 
-/// Reads a varint, and how many bytes it takes; `None` if it is not complete.
+/// Reads a varint. Returns its value and its encoded length, or `None` if it is incomplete.
 fn varint(bytes: &[u8]) -> Result<Option<(u64, usize)>, Malformed> {
     let mut value = 0;
     for (at, byte) in bytes.iter().take(VARINT_BYTES_MAX).enumerate() {

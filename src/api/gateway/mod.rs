@@ -65,7 +65,8 @@ const JSON_BYTES_PER_MESSAGE_BYTE: usize = 2;
 /// The path prefix of etcd 3.4.
 const BETA: &str = "/v3beta/";
 
-/// Made at the first request. Most members never get one, and save the memory of the descriptors.
+/// The route table, built lazily. Most members never get a JSON request, and so never spend memory
+/// on the descriptors.
 static ROUTES: LazyLock<Routes> = LazyLock::new(Routes::from_descriptors);
 
 #[derive(Clone)]

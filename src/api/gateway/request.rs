@@ -24,24 +24,23 @@ use crate::proto::timeout::{TIMEOUT_HEADER, parse_timeout};
 /// passed unchanged.
 const METADATA_PREFIX: &str = "grpc-metadata-";
 
-/// The headers that name the caller, and the trace that the call belongs to.
+/// Headers that become metadata without needing the prefix: the credentials and the trace context.
 const UNPREFIXED: [&str; 2] = ["authorization", "traceparent"];
 
-/// The gRPC services apply the same timeout header, but would respond in gRPC. So the gateway's
-/// timeout expires earlier by this margin.
+/// The gateway's timeout expires this much before the client's `grpc-timeout`. The router enforces
+/// that header too, but would respond in gRPC instead of JSON.
 const TIMEOUT_MARGIN: Duration = Duration::from_millis(5);
 
-/// A body that is too large is still read up to this size, and dropped. Most clients read no
-/// response before they have sent the whole body.
+/// An oversized body is drained up to this size before it is refused, because most clients read the
+/// response only after they have sent the whole body.
 const DROPPED_BYTES_MAX: u64 = 32 << 20;
 
-/// Maximum number of members of objects and lists in a request. An empty object takes two bytes
-/// there, and almost two hundred once it is parsed.
+/// Maximum number of object fields and array elements in a request. This bounds memory: an empty
+/// object is two bytes of JSON, but almost two hundred once parsed.
 const ELEMENTS_MAX: usize = 64 << 10;
 
-/// The maximum length of a parser's message in an error. It may quote the request, so it may be
-/// long.
-const COMPLAINT_CHARS_MAX: usize = 256;
+/// Parser errors are truncated to this length, because they may quote a large request.
+const ERROR_CHARS_MAX: usize = 256;
 
 /// A future that ends a call early, with the status that it yields.
 pub(super) type Fault = Pin<Box<dyn Future<Output = Status> + Send>>;
@@ -51,7 +50,7 @@ pub(super) fn no_fault() -> Fault {
     Box::pin(pending())
 }
 
-/// `fault`, or a time-out if that comes first.
+/// Wraps `fault` so that it also fires, with `DEADLINE_EXCEEDED`, when `timeout` expires.
 pub(super) fn or_timeout(fault: Fault, timeout: Option<Duration>) -> Fault {
     let Some(timeout) = timeout else { return fault };
     let limit = tokio::time::sleep(timeout.saturating_sub(TIMEOUT_MARGIN));
@@ -114,7 +113,7 @@ async fn next(body: &mut Body) -> Result<Option<Bytes>, Status> {
         let frame = std::future::poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await;
         let Some(frame) = frame else { return Ok(None) };
         let frame = frame.map_err(|error| Status::from_error(error.into_inner()))?;
-        // Any other frame has trailers.
+        // Return data frames, and skip trailers.
         if let Ok(data) = frame.into_data() {
             return Ok(Some(data));
         }
@@ -138,10 +137,10 @@ fn too_large(bytes: u64, bytes_max: usize) -> Status {
 /// Converts `json` to a message with its gRPC head. Empty JSON gives a message with default values.
 /// Anything after the object is ignored.
 pub(super) fn message(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
-    // Delimiters inside strings are counted too, but strings in requests contain few.
+    // Estimate the element count from delimiters. Those inside strings count too, but are rare.
     let elements = json.iter().filter(|byte| matches!(byte, b',' | b'{' | b'[')).count();
     if elements > ELEMENTS_MAX {
-        let why = format!("the JSON has {elements} elements, and at most {ELEMENTS_MAX} fit");
+        let why = format!("the JSON has {elements} elements, but the limit is {ELEMENTS_MAX}");
         return Err(Status::resource_exhausted(why));
     }
     let mut message = DynamicMessage::new(descriptor.clone());
@@ -156,8 +155,8 @@ pub(super) fn message(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Byt
     Ok(frame::encode(&message))
 }
 
-/// `json` without line breaks in its base64, if it may have some. Tools such as `base64` wrap long
-/// lines, and Go's decoder skips the breaks.
+/// Removes line breaks from the base64 values in `json`. Returns `None` if `json` has no escapes,
+/// or is invalid. Tools such as `base64` wrap long lines, and etcd's Go decoder accepts that.
 fn without_line_breaks(descriptor: &MessageDescriptor, json: &[u8]) -> Option<Vec<u8>> {
     fn remove(kind: &Kind, value: &mut Value) {
         match (kind, value) {
@@ -182,9 +181,9 @@ fn without_line_breaks(descriptor: &MessageDescriptor, json: &[u8]) -> Option<Ve
     serde_json::to_vec(&value).ok()
 }
 
-fn invalid(complaint: &str) -> Status {
-    let complaint: String = complaint.chars().take(COMPLAINT_CHARS_MAX).collect();
-    Status::invalid_argument(complaint)
+fn invalid(reason: &str) -> Status {
+    let reason: String = reason.chars().take(ERROR_CHARS_MAX).collect();
+    Status::invalid_argument(reason)
 }
 
 /// The body of a call with one request.
@@ -192,8 +191,8 @@ pub(super) fn unary(message: Bytes) -> tonic::body::Body {
     tonic::body::Body::new(Body::from(message))
 }
 
-/// The body of a call with a stream of requests. Each may have `bytes_max` bytes of JSON. An
-/// invalid one ends the call through its `Fault`.
+/// Builds the body of a client-streaming call. Each request may have up to `bytes_max` bytes of
+/// JSON. An invalid request ends the call through the returned `Fault`.
 pub(super) fn stream(
     json: Body,
     descriptor: MessageDescriptor,
@@ -206,7 +205,7 @@ pub(super) fn stream(
     let fault = Box::pin(async {
         match found.await {
             Ok(status) => status,
-            // All requests were valid.
+            // The sender was dropped without reporting an error, so the fault never fires.
             Err(_) => pending().await,
         }
     });
@@ -214,13 +213,13 @@ pub(super) fn stream(
     (tonic::body::Body::new(StreamBody::new(frames)), fault)
 }
 
-/// The requests of a stream. They are read when the call takes them.
+/// The requests of a streaming call. They are parsed lazily, as the handler polls for them.
 struct Requests {
     json: Body,
     objects: Objects,
     descriptor: MessageDescriptor,
     bytes_max: usize,
-    /// `None` after the last request.
+    /// Reports an invalid request. `None` once the requests have ended.
     fault: Option<oneshot::Sender<Status>>,
 }
 
@@ -248,8 +247,8 @@ impl Requests {
             Ok(Some(request)) => return Poll::Ready(Some(Ok(Frame::data(request)))),
             Ok(None) => self.fault = None,
             Err(status) => {
-                // An error: the call has ended.
-                let _ = self.fault.take().expect("there were more").send(status);
+                // Ignore a failed send: it means that the call has already ended.
+                let _ = self.fault.take().expect("checked above to be present").send(status);
             }
         }
         Poll::Ready(None)
@@ -260,7 +259,7 @@ impl Requests {
 #[derive(Debug, Default)]
 pub(super) struct Objects {
     bytes: BytesMut,
-    /// How many bytes of the first object were checked.
+    /// How many bytes of the first buffered object have been scanned for its end.
     seen: usize,
     nesting: Nesting,
 }
@@ -278,7 +277,7 @@ impl Objects {
             let spaces = self.bytes.len() - self.bytes.trim_ascii_start().len();
             let _ = self.bytes.split_to(spaces);
             if self.bytes.first().is_some_and(|first| *first != b'{') {
-                return Err(invalid("a stream of requests is a stream of JSON objects"));
+                return Err(invalid("each request in a stream must be a JSON object"));
             }
         }
         while let Some(byte) = self.bytes.get(self.seen) {

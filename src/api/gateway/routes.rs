@@ -12,7 +12,7 @@ use prost_reflect::{DescriptorPool, MessageDescriptor, MethodDescriptor};
 
 use crate::proto;
 
-/// The paths of methods that do not follow the rule: none, another one, or several.
+/// The methods whose paths do not follow the naming rule. A method may have no path, or several.
 const EXCEPTIONS: [(&str, &[&str]); 12] = [
     ("etcdserverpb.KV.Compact", &["kv/compaction"]),
     ("etcdserverpb.KV.RangeStream", &[]),
@@ -77,7 +77,7 @@ impl Call {
     fn new(method: &MethodDescriptor) -> Self {
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
         Self {
-            grpc: path.parse().expect("names are made of letters"),
+            grpc: path.parse().expect("protobuf names are valid in a URI"),
             request: method.input(),
             response: method.output(),
             client_streaming: method.is_client_streaming(),
@@ -100,7 +100,7 @@ fn paths(method: &MethodDescriptor) -> Vec<String> {
     vec![parts.join("/")]
 }
 
-/// `name` without `word`, if it begins with that.
+/// Strips the leading camel-case `word` from `name`. `None` unless another word follows it.
 fn without<'n>(name: &'n str, word: &str) -> Option<&'n str> {
     let rest = name.strip_prefix(word)?;
     rest.starts_with(|next: char| next.is_ascii_uppercase()).then_some(rest)

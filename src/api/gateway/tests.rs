@@ -1,4 +1,4 @@
-//! JSON forms, and a gateway with services that the tests define.
+//! Tests of the JSON conversion, and of the gateway in front of scripted gRPC services.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -59,7 +59,7 @@ fn written(name: &str, message: &impl Message, lines: bool) -> String {
         for piece in bytes.chunks(piece) {
             writer.write(piece, &mut json).expect("well-formed");
         }
-        // The end of the last message may be seen with the next bytes only.
+        // The writer must finish the last message without waiting for further bytes.
         assert!(writer.is_between_messages(), "in pieces of {piece}");
         texts.insert(String::from_utf8(json).expect("text"));
     }
@@ -109,7 +109,7 @@ fn responses_follow_the_protobuf_json_mapping() {
     let alarm = |alarm| pb::AlarmMember { member_id: 1, alarm };
     let alarms = vec![alarm(1), alarm(0), alarm(77)];
     assert_same("etcdserverpb.AlarmResponse", &pb::AlarmResponse { header, alarms });
-    // The only lists of numbers are in requests: packed, here.
+    // Test packed numbers with a request type, because no response has a list of numbers.
     let create = pb::WatchCreateRequest { filters: vec![0, 1, 0], ..Default::default() };
     assert_same("etcdserverpb.WatchCreateRequest", &create);
 }
@@ -119,7 +119,7 @@ fn header_of(raft_term: u64) -> pb::ResponseHeader {
 }
 
 #[test]
-fn messages_of_a_stream_are_lines() {
+fn each_streamed_message_becomes_one_json_line() {
     let response = pb::LeaseKeepAliveResponse { id: 7, ttl: 60, header: None };
     let text = written("etcdserverpb.LeaseKeepAliveResponse", &response, true);
     assert_eq!(text, "{\"result\":{\"ID\":\"7\",\"TTL\":\"60\"}}\n");
@@ -146,10 +146,13 @@ fn malformed_messages_are_refused() {
     let pool = DescriptorPool::decode(CLIENT_DESCRIPTORS).expect("compiled in");
     let descriptor = pool.get_message_by_name("etcdserverpb.RangeResponse").expect("a message");
     for bytes in [
-        // Compressed; a header longer than the message; a group; an endless integer.
+        // A compressed message.
         &[1, 0, 0, 0, 0][..],
+        // A `header` field that is longer than its message.
         &[0, 0, 0, 0, 2, 0x0a, 9],
+        // A protobuf group.
         &[0, 0, 0, 0, 1, 0x0b],
+        // A varint of more than ten bytes.
         &[0, 0, 0, 0, 20, 0x20, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255],
     ] {
         let mut writer = Writer::new(descriptor.clone(), false);
@@ -165,7 +168,7 @@ fn parsed<M: Message + Default>(name: &str, json: &str) -> Result<M, Status> {
 }
 
 #[test]
-fn requests_are_read_in_all_their_forms() {
+fn request_parser_accepts_json_variants_and_rejects_invalid_input() {
     let name = "etcdserverpb.RangeRequest";
     let range = |json: &str| parsed::<pb::RangeRequest>(name, json).expect("well-formed");
     let expected =
@@ -188,7 +191,7 @@ fn requests_are_read_in_all_their_forms() {
     }
     let long = format!(r#"{{"limit":"{}"}}"#, "x".repeat(10_000));
     let refused = parsed::<pb::RangeRequest>(name, &long).expect_err("no number");
-    assert!(refused.message().len() < 1000, "a complaint repeats no long request");
+    assert!(refused.message().len() < 1000, "the error must not quote the whole request");
     let many = format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(100_000));
     let refused = parsed::<pb::TxnRequest>("etcdserverpb.TxnRequest", &many).expect_err("too many");
     assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
@@ -202,11 +205,11 @@ fn base64_may_have_line_breaks() {
     assert_eq!(txn.success[0].request, Some(pb::request_op::Request::RequestPut(put)));
     let login: pb::AuthenticateRequest =
         parsed("etcdserverpb.AuthenticateRequest", r#"{"password": "a\nb"}"#).expect("valid");
-    assert_eq!(login.password, "a\nb", "text keeps them");
+    assert_eq!(login.password, "a\nb", "string fields keep their line breaks");
 }
 
 #[test]
-fn a_stream_is_split_into_objects_wherever_it_is_cut() {
+fn json_stream_is_split_into_objects_for_any_chunk_size() {
     let text = r#" {"a":"}\"{"} {"b":[{},{"c":"\\"}]}{}  "#;
     for piece in 1..=text.len() {
         let mut objects = Objects::default();
@@ -228,16 +231,16 @@ fn a_stream_is_split_into_objects_wherever_it_is_cut() {
     }
     let mut objects = Objects::default();
     objects.put(b"{\"a\":");
-    assert!(objects.next().expect("so far").is_none());
+    assert!(objects.next().expect("an incomplete object is not an error yet").is_none());
     objects.end().expect_err("cut off");
 }
 
-/// A service of gRPC that answers with these frames.
+/// A fake gRPC service that responds to every call with fixed frames.
 #[derive(Clone)]
 struct Scripted {
     head: Status,
     frames: Vec<Result<Vec<u8>, Status>>,
-    /// Whether it goes on after the frames.
+    /// Whether the response stays open after the last frame.
     open: bool,
 }
 
@@ -381,7 +384,7 @@ async fn a_long_response_that_fails_is_cut_off() {
 }
 
 #[tokio::test]
-async fn a_response_is_written_whole() {
+async fn unary_response_succeeds_only_if_its_message_is_complete() {
     let frames = || vec![Ok(put_response()), Err(Status::ok(""))];
     let (status, text) = posted(Scripted::of(frames()), "/v3/kv/put", "{}", &[]).await;
     let json = r#"{"header":{"raft_term":"4"}}"#;
