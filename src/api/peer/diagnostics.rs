@@ -1,5 +1,5 @@
-//! `raft.v1.Diagnostics` on the peer port: returns the state of this member for the consoles of
-//! others, and the times of log entries for their traces.
+//! `raft.v1.Diagnostics` on the peer port. Other members fetch this member's state for their
+//! consoles, and the write and apply times of log entries for their traces.
 
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
@@ -16,7 +16,7 @@ use super::leader;
 /// Maximum number of entries per call. No member asks for more.
 const ENTRIES_MAX: usize = 4096;
 
-/// The implementation of the service.
+/// Implements `raft.v1.Diagnostics`.
 pub(crate) struct DiagnosticsService {
     handle: Handle<NoStore>,
 }
@@ -37,7 +37,7 @@ impl Diagnostics for DiagnosticsService {
         leader::check(&self.handle, &extensions, request.route)?;
         let samples = self.handle.load().counted_after(request.samples_after_ms);
         let report = self.handle.report();
-        let conditions = serde_json::to_vec(&report.conditions).expect("texts and numbers");
+        let conditions = serde_json::to_vec(&report.conditions).expect("plain data serializes");
         let mut response = Response::new(reply(report, samples));
         response.metadata_mut().insert_bin(CONDITIONS_KEY, MetadataValue::from_bytes(&conditions));
         Ok(response)

@@ -21,7 +21,7 @@ use super::survey::SurveyService;
 /// The maximum response size: more than twice what the largest cluster needs.
 const BYTES_MAX: usize = 64 << 10;
 
-/// The metadata with [`Outcome::store_checksum`].
+/// The metadata key for [`Outcome::store_checksum`].
 const STORE_CHECKSUM: &str = "store-checksum";
 
 /// The progress of a member's import.
@@ -31,7 +31,7 @@ pub(crate) enum ImportState {
     Done(Outcome),
 }
 
-/// The implementation of the service. Without a state, the member has imported nothing.
+/// Implements `raft.v1.Import`. The state is `None` if the member has imported nothing.
 pub(crate) struct ImportService(Option<ImportState>);
 
 impl ImportService {
@@ -39,7 +39,7 @@ impl ImportService {
         ImportServer::new(Self(state))
     }
 
-    /// The only routes of the peer port while the members agree on the import.
+    /// The routes that the peer port serves until the members have agreed on the import.
     pub(crate) fn waiting(offer: Offer, surveys: SurveyServer<SurveyService>) -> Routes {
         let offered = Self::server(Some(ImportState::Offered(offer)));
         let routes = Routes::new(offered).add_service(surveys);

@@ -13,7 +13,7 @@ use super::membership;
 /// Maximum number of lease requests in one call. No member sends more.
 const QUESTIONS_MAX: usize = 4096;
 
-/// The implementation of the service.
+/// Implements `raft.v1.Leader`.
 pub(crate) struct LeaderService {
     handle: Handle<NoStore>,
 }
@@ -71,7 +71,7 @@ pub fn lease_requests(questions: Vec<wire::LeaseQuestion>) -> Vec<LeaseRequest> 
     questions.into_iter().map(request).collect()
 }
 
-/// Converts the replies to them.
+/// Converts lease times to their wire format. An unknown lease gets `found: false`.
 pub fn lease_times(times: Vec<Option<LeaseTime>>) -> Vec<wire::LeaseTime> {
     let time = |LeaseTime { granted_ttl_s, remaining_s }| wire::LeaseTime {
         found: true,

@@ -1,8 +1,8 @@
-//! `raft.v1.Leadership` on the peer port: a member asks the leader for a transfer, as a preferred
-//! leader or on behalf of an operator.
+//! `raft.v1.Leadership` on the peer port: a member requests a leadership transfer, either because
+//! it is the preferred leader or on behalf of an operator.
 //!
-//! Without TLS any host can name a member as the caller. So the leader first asks that member, at
-//! its address, whether it wants this transfer.
+//! The leader first calls the member back at its registered address to confirm the request, because
+//! without TLS any host can claim to be that member.
 
 use tonic::{Request, Response, Status};
 
@@ -18,7 +18,7 @@ use crate::raft::NodeId;
 
 use super::{leader, membership};
 
-/// The implementation of the service.
+/// Implements `raft.v1.Leadership`.
 pub(crate) struct LeadershipService {
     handle: Handle<NoStore>,
     dialer: Dialer,

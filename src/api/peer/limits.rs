@@ -1,7 +1,7 @@
-//! The limits that requests to the peer port pass before they are served.
+//! Size and time limits for requests to the peer port.
 //!
-//! A unary request is passed on only once it is complete, within tight limits of time and memory.
-//! Any host that reaches the port can call the health check, even without the peer secret.
+//! A unary request must arrive completely, within tight limits, before its service sees it. The
+//! limits are needed because any host can call the health check, even without the peer secret.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ const STREAMS: [&str; 5] = [
 /// The maximum size of a unary request: twice the largest that members send (about 4096 leases).
 const BYTES_MAX: usize = 128 << 10;
 
-/// How long such a request may take to arrive.
+/// The timeout for receiving the body of a unary request.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Waits for the message of a unary request.

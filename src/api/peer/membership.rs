@@ -23,7 +23,7 @@ use crate::raft::{
 
 /// Limits the callers that wait for DNS lookups.
 const LOOKUPS_MAX: usize = 64;
-/// The timeout of a lookup: half the caller's timeout for the response (`start`).
+/// The timeout of a DNS lookup: half the time that a joining node waits for a response (`start`).
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 // Every address that is accepted here must fit into the log.
@@ -102,8 +102,9 @@ fn status_of(error: NotRegistered) -> Status {
     }
 }
 
-/// The status for a member that has lost its data directory and could not rejoin. More reasons are
-/// temporary here: a quorum of the others may return, or an operator may correct an address.
+/// The status for a member that has lost its data directory and could not rejoin. Unlike in
+/// `refusal`, a missing quorum and a wrong address are retryable: the quorum may return, and an
+/// operator may correct the address.
 fn refusal_to_rejoin(error: NotRegistered) -> Status {
     match error {
         NotRegistered::IdInUse { id, address } => {
@@ -121,7 +122,7 @@ fn refusal_to_rejoin(error: NotRegistered) -> Status {
     }
 }
 
-/// The implementation of the service.
+/// Implements `raft.v1.Membership`.
 pub(crate) struct MembershipService {
     membership: handlers::Membership<NoStore>,
     dialer: Dialer,
@@ -130,7 +131,7 @@ pub(crate) struct MembershipService {
 }
 
 impl MembershipService {
-    /// The `dialer` is the one that the transport uses.
+    /// Creates the gRPC server. `dialer` must be the Raft transport's dialer.
     pub(crate) fn server(
         membership: handlers::Membership<NoStore>,
         dialer: Dialer,
@@ -142,12 +143,12 @@ impl MembershipService {
         Self { membership, dialer, lookups: Semaphore::new(LOOKUPS_MAX) }
     }
 
-    /// Checks that the member `id`, which has lost its disk, calls from its `address`, unless a
-    /// certificate or the secret authenticates it. Any host can learn the id and address of a
-    /// member that is down, and could otherwise replace it permanently.
+    /// Checks that a request to rejoin as member `id` comes from that member's `address`. Callers
+    /// with a certificate or the peer secret are exempt. Without this check, any host could
+    /// permanently replace a member that is down, since ids and addresses are public.
     ///
-    /// A DNS lookup occupies a thread even after its caller has left. So only the names of members
-    /// are resolved, which this member dials anyway, with one lookup per name at a time.
+    /// Only the names of existing members are resolved, with one lookup per name at a time, because
+    /// a DNS lookup occupies a thread even after its request is cancelled.
     async fn check_caller(
         &self,
         extensions: &Extensions,
@@ -193,23 +194,27 @@ impl Membership for MembershipService {
         }
         let address = parse_address(&address)?;
         let (directory, term) = if directory_id == 0 {
-            check_capacity(&self.membership, &metadata, id, true).await?;
+            let asks_to_vote = true;
+            check_capacity(&self.membership, &metadata, id, asks_to_vote).await?;
             self.membership.register(id, &address, replaces).await.map_err(refusal)?;
             (DirectoryId(0), Term(0))
         } else {
             let cluster = Some(cluster).filter(|cluster| *cluster != 0);
-            // First, so that no final refusal reaches a member of another cluster.
-            if cluster.is_some_and(|theirs| theirs != self.membership.handle().status().cluster_id)
+            // Check the cluster id first. A member of another cluster must get this retryable
+            // error, and not a permanent one from the later checks.
+            if cluster
+                .is_some_and(|claimed| claimed != self.membership.handle().status().cluster_id)
             {
                 return Err(refusal_to_rejoin(NotRegistered::OtherCluster));
             }
             self.membership.note_rejoin_request(id, &address);
             self.check_caller(&extensions, id, &address).await?;
             self.membership.check_address(id, &address).await.map_err(refusal_to_rejoin)?;
-            check_capacity(&self.membership, &metadata, id, true).await?;
+            let asks_to_vote = true;
+            check_capacity(&self.membership, &metadata, id, asks_to_vote).await?;
             let met = met.into_iter();
-            let met =
-                met.filter_map(|one| Some((NodeId::new(one.id)?, DirectoryId(one.directory_id))));
+            let met = met
+                .filter_map(|peer| Some((NodeId::new(peer.id)?, DirectoryId(peer.directory_id))));
             let lost = LostDirectory { cluster, met: met.collect() };
             let directory = DirectoryId(directory_id);
             let rejoined = self.membership.rejoin(id, &address, directory, &lost).await;
@@ -238,14 +243,16 @@ impl Replicas for ReplicasService {
         let (metadata, extensions, wire::JoinRequest { id, address, .. }) = request.into_parts();
         check_caller(&extensions, id, || Some(address.clone()))?;
         let id = NodeId::new(id).ok_or_else(|| Status::invalid_argument("id is 0"))?;
-        check_capacity(&self.0, &metadata, id, false).await?;
+        let asks_to_vote = false;
+        check_capacity(&self.0, &metadata, id, asks_to_vote).await?;
         self.0.register_replica(id, &parse_address(&address)?).await.map_err(refusal)?;
         Ok(Response::new(acceptance(&self.0)))
     }
 }
 
-/// Refuses a node that the data do not fit. A member keeps its role, whether it `asks_to_vote` or
-/// not. Nodes before release 0.4.0 name no capacity.
+/// Refuses a node whose capacity is too small for the cluster's data. An existing member is checked
+/// for its current role, and `asks_to_vote` applies only to a new one. Nodes before release 0.4.0
+/// send no capacity, and always pass.
 async fn check_capacity(
     membership: &handlers::Membership<NoStore>,
     metadata: &MetadataMap,
@@ -285,7 +292,7 @@ pub(super) fn check_caller(
     checked.map_err(|why| Status::permission_denied(why.to_string()))
 }
 
-/// The peer address of the member `id`, if this one knows it.
+/// The peer address of the member `id`, according to the local member list.
 pub(super) fn address_of(handle: &Handle<NoStore>, id: u64) -> Option<String> {
     handle.members().into_iter().find(|member| member.id.get() == id).map(|found| found.peer_addr)
 }
@@ -316,7 +323,7 @@ mod tests {
         NodeId::new(raw).expect("positive")
     }
 
-    /// The service in a cluster of member 1, which is at [`ADDRESS`].
+    /// Builds the service for a cluster whose only member has id 1 and is at [`ADDRESS`].
     fn service(dialer: Dialer) -> MembershipService {
         let member = Member {
             id: id(1),
@@ -367,7 +374,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn cancelled_callers_leave_one_dns_lookup() {
+    async fn cancelled_rejoin_requests_share_one_dns_lookup() {
         let begun = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&begun);
         let service = service(Dialer::with_lookup(move |_| {
@@ -377,10 +384,10 @@ mod tests {
         let ip = IpAddr::from([10, 0, 0, 1]);
         for _ in 0..100 {
             let check = check(&service, ip, 1, ADDRESS);
-            timeout(LOOKUP_TIMEOUT / 2, check).await.expect_err("the name server is silent");
+            timeout(LOOKUP_TIMEOUT / 2, check).await.expect_err("the DNS lookup never completes");
         }
-        assert_eq!(check(&service, ip, 1, ADDRESS).await, Err(Code::Unavailable), "it ends");
-        // No other names are looked up.
+        assert_eq!(check(&service, ip, 1, ADDRESS).await, Err(Code::Unavailable), "DNS times out");
+        // An address that belongs to no member is refused without a lookup.
         assert_eq!(check(&service, ip, 1, "node2:5001").await, Err(Code::Unavailable));
         assert_eq!(check(&service, ip, 2, "node2:5001").await, Err(Code::NotFound));
         assert_eq!(begun.load(Ordering::Relaxed), 1);

@@ -1,8 +1,8 @@
 //! `proto.NodeRegistration` on the peer port: the original service of this project.
 //!
-//! Its messages contain less than those of Raft: a heartbeat has no term, and a vote request says
-//! nothing about the log. So each call does only what its message allows without breaking a rule of
-//! Raft. A registered node becomes a voter, whether it runs already or is started later.
+//! Its messages lack fields that Raft needs: a heartbeat has no term, and a vote request has no log
+//! position. So each call does only what is safe without those fields. A registered node becomes a
+//! voter, whether it is already running or is started later.
 
 use futures_util::future::BoxFuture;
 use tonic::{Code, Request, Response, Status};
@@ -22,7 +22,7 @@ use super::membership;
 pub type RequestVote =
     Box<dyn Fn(NodeId, Term) -> BoxFuture<'static, Result<bool, Status>> + Send + Sync>;
 
-/// The implementation of the service.
+/// Implements `proto.NodeRegistration`.
 pub(crate) struct Registration {
     membership: Membership<NoStore>,
     request_vote: RequestVote,
@@ -88,7 +88,7 @@ impl NodeRegistration for Registration {
         Ok(Response::new(Signal { flag }))
     }
 
-    /// Votes for a candidate with an empty log. Refuses one that is not a voter.
+    /// Handles a vote request as if the candidate's log were empty. Only voters can get the vote.
     async fn request_vote(
         &self,
         request: Request<RequestVoteArgs>,
@@ -103,8 +103,8 @@ impl NodeRegistration for Registration {
         let vote_granted = match (candidate, term) {
             (Some(candidate), Some(term)) if self.is_voter(candidate) => {
                 match (self.request_vote)(candidate, term).await {
-                    // A member that stays out of an election, as during its start, sends the
-                    // candidate no reply. This service has only yes and no.
+                    // Treat a timeout as a denied vote. A member that abstains, for example while
+                    // it starts, sends no reply, but this service must answer yes or no.
                     Err(status) if status.code() == Code::DeadlineExceeded => false,
                     granted => granted?,
                 }

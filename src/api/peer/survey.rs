@@ -19,15 +19,16 @@ use super::membership::{check_caller, parse_address};
 
 /// The maximum report size: more than twice what the largest cluster needs.
 const BYTES_MAX: usize = 64 << 10;
-/// Maximum addresses in a report. They may be written to the disk, and dialled.
+/// Maximum addresses accepted from a report, since each may be stored on disk and dialled.
 const ADDRESSES_MAX: usize = 128;
 
-/// The metadata with a [`wire::ReportDetails`].
+/// The metadata key for a [`wire::ReportDetails`].
 const DETAILS: &str = "details-bin";
-/// In base64 it has to fit into the headers. A larger one goes without its members.
+/// Maximum encoded size of the details, which must fit into a header as base64. Larger details are
+/// sent without their member list.
 const DETAILS_BYTES_MAX: usize = 8 << 10;
 
-/// The metadata with a [`wire::ReportAncestry`].
+/// The metadata key for a [`wire::ReportAncestry`].
 const ANCESTRY: &str = "ancestry-bin";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,7 +40,7 @@ enum Direction {
 /// The outcome of a survey of one address.
 pub(crate) enum Answer {
     Report(Box<Report>),
-    /// The process there is of release 0.1.0.
+    /// The peer runs release 0.1.0, which has no survey service.
     Unsupported,
     Silence,
 }
@@ -47,15 +48,15 @@ pub(crate) enum Answer {
 /// A caller's report, and the channel for this member's reply.
 pub(crate) type Call = (Report, oneshot::Sender<Report>);
 
-/// The implementation of the service.
+/// Implements `raft.v1.Survey`.
 pub(crate) struct SurveyService {
     calls: mpsc::Sender<Call>,
-    /// What a caller is told in place of a report.
+    /// The error message for a caller whose call is dropped without a report.
     refusal: &'static str,
 }
 
 impl SurveyService {
-    /// The service, which passes its calls to `calls`.
+    /// Creates the gRPC server, which sends each incoming report to the channel `calls`.
     pub(crate) fn server(calls: mpsc::Sender<Call>, refusal: &'static str) -> SurveyServer<Self> {
         SurveyServer::new(Self { calls, refusal }).max_decoding_message_size(BYTES_MAX)
     }
@@ -70,14 +71,14 @@ impl Survey for SurveyService {
         let (metadata, extensions, report) = request.into_parts();
         let report = decode(report, &metadata)?;
         check_caller(&extensions, report.id.get(), || Some(report.address.clone()))?;
-        let (reply, own) = oneshot::channel();
+        let (reply, local_report) = oneshot::channel();
         self.calls
             .try_send((report, reply))
             .map_err(|_| Status::unavailable("too many surveys"))?;
-        let own = own.await.map_err(|_| Status::unavailable(self.refusal))?;
+        let local_report = local_report.await.map_err(|_| Status::unavailable(self.refusal))?;
         let mut metadata = MetadataMap::new();
-        let own = encode(own, Direction::Response, &mut metadata);
-        Ok(Response::from_parts(metadata, own, Extensions::new()))
+        let local_report = encode(local_report, Direction::Response, &mut metadata);
+        Ok(Response::from_parts(metadata, local_report, Extensions::new()))
     }
 }
 
@@ -91,15 +92,15 @@ impl From<Result<Report, Status>> for Answer {
     }
 }
 
-/// Sends `own` with `metadata`, and returns the report of the other side.
+/// Sends `local_report` with `metadata`, and returns the peer's report.
 pub(crate) async fn exchange(
     channel: Channel,
     mut metadata: MetadataMap,
-    own: Report,
+    local_report: Report,
 ) -> Result<Report, Status> {
     let mut client = SurveyClient::new(channel).max_decoding_message_size(BYTES_MAX);
-    let own = encode(own, Direction::Request, &mut metadata);
-    let request = Request::from_parts(metadata, Extensions::new(), own);
+    let local_report = encode(local_report, Direction::Request, &mut metadata);
+    let request = Request::from_parts(metadata, Extensions::new(), local_report);
     let (metadata, report, _) = client.exchange(request).await?.into_parts();
     decode(report, &metadata)
 }
@@ -154,8 +155,9 @@ fn encode(
 ) -> wire::DirectoryReport {
     let ancestry = encode_ancestry(&report).encode_to_vec();
     metadata.insert_bin(ANCESTRY, BinaryMetadataValue::from_bytes(&ancestry));
-    // Release 0.4.0 takes a caller with `left` for the forced member, and stops unless the original
-    // of that caller answers. So a request names only the caller's own forces there.
+    // In a request, fill `left` only from the new clusters that this member forced itself. Release
+    // 0.4.0 assumes that a caller with `left` did the forcing, and stops itself unless the original
+    // member with the caller's id still responds.
     let mut forces = report.ancestry.forces;
     forces.retain(|force| direction == Direction::Response || force.by == report.id);
     let member = |(id, address): (NodeId, String)| wire::Address { id: id.get(), address };
@@ -211,10 +213,11 @@ fn decode(report: wire::DirectoryReport, metadata: &MetadataMap) -> Result<Repor
     parse_address(&report.address)?;
     let details: Option<wire::ReportDetails> = attachment(metadata, DETAILS);
     let has_leader = details.as_ref().map(|details| details.has_leader);
-    // In earlier releases only founders have a family.
-    let founder = report.family.is_some();
-    let details = details.unwrap_or(wire::ReportDetails { founder, ..Default::default() });
-    // In earlier releases only the forced member knows of a force.
+    // Earlier releases send no details. There, only initial members report a cluster family.
+    let details = details
+        .unwrap_or(wire::ReportDetails { founder: report.family.is_some(), ..Default::default() });
+    // Earlier releases send no ancestry, so derive it from `left`. There, a member reports only the
+    // new clusters that it forced itself.
     let ancestry = attachment(metadata, ANCESTRY).unwrap_or_else(|| {
         let force =
             |&left| wire::ClusterForce { left, by: report.id, first: details.forced_at, at_ms: 0 };
@@ -222,8 +225,9 @@ fn decode(report: wire::DirectoryReport, metadata: &MetadataMap) -> Result<Repor
     });
     let members = details.members.into_iter().filter(|member| is_address(&member.address));
     let members = members.filter_map(|member| Some((NodeId::new(member.id)?, member.address)));
-    let (mut directories, mut acknowledged, mut answers) =
-        (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    let mut directories = BTreeMap::new();
+    let mut acknowledged = BTreeMap::new();
+    let mut answers = BTreeMap::new();
     for peer in report.peers {
         let Some(id) = NodeId::new(peer.id) else { continue };
         directories.insert(id, DirectoryId(peer.directory));
@@ -334,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn earlier_release_learns_of_an_inherited_force_only_in_a_response() {
+    fn old_format_lists_clusters_forced_by_other_members_only_in_responses() {
         for (direction, expected) in
             [(Direction::Request, &[9][..]), (Direction::Response, &[6, 9])]
         {
@@ -345,14 +349,14 @@ mod tests {
     }
 
     #[test]
-    fn malformed_addresses_do_not_pass() {
-        let (mut own, mut metadata) = (report(), MetadataMap::new());
+    fn decoding_drops_malformed_addresses_and_rejects_a_malformed_sender() {
+        let (mut local_report, mut metadata) = (report(), MetadataMap::new());
         let malformed = "node3:5001\nemptied".to_owned();
-        own.addresses.insert(malformed.clone());
-        own.members.insert(own.id, malformed);
-        let mut sent = encode(own, Direction::Request, &mut metadata);
+        local_report.addresses.insert(malformed.clone());
+        local_report.members.insert(local_report.id, malformed);
+        let mut sent = encode(local_report, Direction::Request, &mut metadata);
         assert_eq!(decode(sent.clone(), &metadata).expect("valid"), report());
         sent.address = "no address".to_owned();
-        decode(sent, &metadata).expect_err("it names no sender");
+        decode(sent, &metadata).expect_err("the sender's address is malformed");
     }
 }
