@@ -22,7 +22,7 @@ use super::observer::Observer;
 
 pub(super) enum Answer {
     Handler(BoxFuture<'static, Result<Body, Status>>),
-    /// Boxed, to keep the future of frequent calls small.
+    /// A response from tonic's or axum's routes. Boxed, to keep the enum small for frequent calls.
     Routed(Box<Oneshot<Routes, Request<Body>>>),
     Deferred(BoxFuture<'static, Response<Body>>),
 }
@@ -60,7 +60,7 @@ impl Answer {
     }
 }
 
-/// A response of the router in progress.
+/// The future that resolves to the router's response.
 pub struct MultiplexFuture {
     observer: Option<Observer>,
     failover: Option<Failover>,

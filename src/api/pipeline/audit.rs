@@ -1,7 +1,7 @@
 //! The audit log: one line of JSON for each administrative call, with its user, address and
 //! outcome. It never contains passwords, tokens or values.
 //!
-//! A call that its client cancels gets a line too, since it may have an effect all the same.
+//! A cancelled call is logged too, since it may still have taken effect.
 //!
 //! A call never waits for the log: if the log cannot keep up, lines are lost.
 
@@ -22,17 +22,17 @@ use super::methods::Method;
 /// Writes a line, including its newline. It must not block.
 type Sink = dyn Fn(&[u8]) + Send + Sync;
 
-/// The audit log. Clones share everything.
+/// The audit log. Clones write to the same sink.
 #[derive(Clone)]
 pub struct AuditLog(Arc<Sink>);
 
 impl AuditLog {
-    /// A log that passes each line to `sink`, which must not wait.
+    /// Creates a log that passes each line to `sink`, which must not block.
     pub fn new(sink: impl Fn(&[u8]) + Send + Sync + 'static) -> Self {
         Self(Arc::new(sink))
     }
 
-    /// Collects what the log needs of an administrative `request`. Locks the store.
+    /// Records the caller and address of `request`, to log them when it ends. Locks the store.
     pub(crate) fn begin(
         &self,
         server: &Server,
@@ -41,7 +41,7 @@ impl AuditLog {
         connection: Option<&ClientConnection>,
     ) -> Box<Audited> {
         let caller = caller_of(request.headers(), connection);
-        // Verified now, since the call may invalidate the token.
+        // Verify the user before the call runs, since the call may invalidate the token.
         let user = server.verified_user(&caller);
         let address = connection.and_then(ClientConnection::address);
         let login = Login::default();
@@ -66,7 +66,7 @@ pub(crate) struct Audited {
 #[derive(Serialize)]
 struct Line<'a> {
     time: String,
-    /// The user, if that is verified. For a login, the name that the client gave.
+    /// The verified user, if any. For a login, the name that the client gave.
     caller: Option<&'a str>,
     address: Option<&'a str>,
     call: String,
@@ -76,7 +76,7 @@ struct Line<'a> {
 }
 
 impl Audited {
-    /// Writes the line, when the response begins.
+    /// Logs the call with the status in the headers of `response`.
     pub(crate) fn end(self, response: &Response<Body>) {
         let status = Status::from_header_map(response.headers());
         let (code, message) =
@@ -84,14 +84,13 @@ impl Audited {
         self.write(code, message);
     }
 
-    /// Writes the line of a call that has no response, since its client or its time limit has ended
-    /// it.
+    /// Logs a call that was cancelled, by its client or its deadline, before it had a response.
     pub(crate) fn cancelled(self) {
         self.write(Code::Cancelled, "");
     }
 
     fn write(&self, code: Code, message: &str) {
-        // At the beginning, this member may not have known the user yet.
+        // Retry a failed verification: this member may not have known the user when the call began.
         let gate = self.server.handle().store_gate();
         let verify = || gate.if_open(|| self.server.verified_user(&self.caller)).flatten();
         let user = self.user.clone().or_else(verify);
@@ -103,7 +102,7 @@ impl Audited {
             result: format!("{code:?}"),
             message,
         };
-        let mut line = serde_json::to_vec(&line).expect("texts");
+        let mut line = serde_json::to_vec(&line).expect("strings always serialize");
         line.push(b'\n');
         (self.log.0)(&line);
     }

@@ -1,7 +1,8 @@
-//! Lets the responses of one connection share a write, on a runtime with several threads.
+//! Batches the responses of one connection into one socket write, on a multi-threaded runtime.
 //!
-//! Such a runtime runs a woken task next. Each response wakes its connection, and so would get a
-//! system call of its own. A runtime with one thread runs its tasks in order, and needs no help.
+//! That runtime runs a newly woken task first. Each response wakes its connection's task, so each
+//! would cost its own system call. A single-threaded runtime runs tasks in FIFO order, which
+//! batches the responses anyway.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -9,7 +10,7 @@ use std::task::Poll;
 use futures_util::FutureExt;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// Runs `connection`. While it `is_busy`, each of its turns comes after the other ready tasks.
+/// Runs `connection`. While `is_busy` returns true, yields to other tasks before each poll.
 pub(super) fn batching<F: Future>(
     connection: F,
     is_busy: impl Fn() -> bool,

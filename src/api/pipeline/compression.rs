@@ -27,8 +27,8 @@ pub(crate) enum Encoding {
 }
 
 impl Encoding {
-    /// Takes the encoding out of the headers of a gRPC request. The services get messages that are
-    /// not compressed.
+    /// Parses and removes the `grpc-encoding` header. It is removed because the services receive
+    /// the messages already decompressed.
     pub(crate) fn take(headers: &mut HeaderMap) -> Result<Self, Status> {
         let Some(name) = headers.remove(&GRPC_ENCODING) else { return Ok(Self::Identity) };
         match name.as_bytes() {
@@ -46,18 +46,18 @@ impl Encoding {
     }
 }
 
-/// Decompresses a whole message, which comes with its head and leaves with a new one. The result
-/// may have `message_bytes_max` bytes behind the head.
+/// Decompresses one complete message. Input and output both include the gRPC frame header. Fails if
+/// the decompressed payload exceeds `message_bytes_max`.
 pub(super) fn decompress(message: Bytes, message_bytes_max: usize) -> Result<Bytes, Status> {
     let (body, encoding) = (axum::body::Body::from(message), Some(CompressionEncoding::Gzip));
     let mut messages = Streaming::new_request(Framed, body, encoding, Some(message_bytes_max));
     match Pin::new(&mut messages).poll_next(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(Some(message)) => message,
-        Poll::Ready(None) | Poll::Pending => Err(Status::internal("the message is not whole")),
+        Poll::Ready(None) | Poll::Pending => Err(Status::internal("truncated compressed message")),
     }
 }
 
-/// Yields messages as bytes, each with an uncompressed gRPC head.
+/// A decoder that yields each message as raw bytes, behind a frame header marked uncompressed.
 struct Framed;
 
 impl Decoder for Framed {
@@ -67,7 +67,7 @@ impl Decoder for Framed {
     fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
         let length = message.remaining();
         let mut framed = BytesMut::with_capacity(HEAD_BYTES + length);
-        framed.put_slice(&frame::head(u32::try_from(length).expect("the limit is far less")));
+        framed.put_slice(&frame::head(u32::try_from(length).expect("the size limit fits in u32")));
         framed.put(message);
         Ok(Some(framed.freeze()))
     }
@@ -93,7 +93,7 @@ pub(crate) mod testing {
         }
     }
 
-    /// The same message, not compressed.
+    /// An uncompressed, framed message that contains `value`.
     pub(in crate::api) fn plain(value: &[u8]) -> Bytes {
         let message = prost::Message::encode_to_vec(&value.to_vec());
         let length = u32::try_from(message.len()).expect("short").to_be_bytes();
@@ -127,7 +127,7 @@ mod tests {
             let mut headers = HeaderMap::new();
             headers.insert(&GRPC_ENCODING, http::HeaderValue::from_static(name));
             let taken = Encoding::take(&mut headers);
-            assert!(headers.is_empty(), "no service looks for it");
+            assert!(headers.is_empty(), "the encoding header must be removed");
             taken
         };
         assert_eq!(take("gzip").expect("known"), Encoding::Gzip);

@@ -1,4 +1,4 @@
-//! Decides where a call is served that reaches a member which is not ready (ADR 51).
+//! Decides where a call is served when the member that received it is not ready (ADR 51).
 //!
 //! The decision comes before the call has any effect.
 
@@ -15,16 +15,17 @@ use super::needs::Needs;
 pub(super) enum Destination {
     Here,
     Peer(Upstream),
-    /// The client has to find another member.
+    /// Refuse the call so that the client retries at another member.
     Elsewhere(Error),
-    /// Another member would probably refuse the call too.
+    /// Refuse the call without prompting a failover: another member would probably refuse it too.
     Nowhere(Error),
 }
 
 /// One call at a member that is not ready.
 pub(super) struct Diversion<'a> {
     pub(super) server: &'a Server,
-    /// `None` before the member has a node, and for a call that was forwarded to this member.
+    /// `None` if the call cannot be forwarded: the Raft node has not started yet, or the call was
+    /// already forwarded once.
     pub(super) forwarder: Option<&'a Forwarder>,
     pub(super) method: &'static Method,
     pub(super) needs: Needs,
@@ -42,14 +43,14 @@ impl Diversion<'_> {
         }
         tokio::select! {
             biased;
-            destination = self.destination_in_passing_state() => destination,
+            destination = self.destination_in_transient_state() => destination,
             () = self.server.stop_without_data() => Destination::Elsewhere(Error::NotReady),
         }
     }
 
-    async fn destination_in_passing_state(&self) -> Destination {
+    async fn destination_in_transient_state(&self) -> Destination {
         let forwarder = self.forwarder.filter(|_| self.needs != Needs::OwnQuorum);
-        // The other half of the time is for the client's next member.
+        // Wait for at most half the timeout, so that the client has time to try another member.
         let limit = self.timeout.and_then(|timeout| Instant::now().checked_add(timeout / 2));
         let search = || async move { until(limit, forwarder?.search()).await? };
         let upstream = if self.server.handle().is_draining() {
@@ -57,7 +58,7 @@ impl Diversion<'_> {
         } else {
             forwarder.and_then(Forwarder::upstream)
         };
-        // A read of the own store goes there too, so that a client sees its forwarded writes.
+        // Forward even serializable reads, so that a client sees its own forwarded writes.
         if let Some(upstream) = upstream {
             return Destination::Peer(upstream);
         }
@@ -82,7 +83,7 @@ impl Diversion<'_> {
         Ok(())
     }
 
-    /// Waits for a member that will probably have what the call needs in a moment.
+    /// Waits briefly for this member to become able to serve the call, and fails if it cannot.
     async fn catch_up(&self) -> Result<(), Error> {
         match self.needs {
             Needs::ThisMember | Needs::Membership => self.admit().await,
@@ -99,7 +100,7 @@ impl Diversion<'_> {
     }
 }
 
-/// `None` if `work` has not ended by the `limit`.
+/// Runs `work`. Returns `None` if it has not finished by the deadline `limit`.
 async fn until<T>(limit: Option<Instant>, work: impl Future<Output = T>) -> Option<T> {
     match limit {
         Some(limit) => timeout_at(limit, work).await.ok(),

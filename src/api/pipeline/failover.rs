@@ -1,9 +1,9 @@
-//! Refuses a call so that its client tries another member by itself, and learns why if there is no
-//! other member (ADR 51).
+//! Refuses a call in a way that makes the client library retry at another member. If no other
+//! member is available, the client still gets the reason for the refusal (ADR 51).
 //!
-//! gRPC's own libraries repeat a call once if a `GOAWAY` says that the call had no effect (gRFC
-//! A6). etcd's Go client repeats a call up to 100 times, by code and text. These are its rules in
-//! 3.4 to 3.7 (`retry.go`, `retry_interceptor.go`, `watch.go` and `lease.go`):
+//! gRPC's own libraries retry a call once if a `GOAWAY` shows that it had no effect (gRFC A6).
+//! etcd's Go client retries up to 100 times, depending on the error's code and text. These are its
+//! rules in 3.4 to 3.7 (`retry.go`, `retry_interceptor.go`, `watch.go` and `lease.go`):
 //!
 //! | error | write, login, lock | read, backup | watch | keep-alive |
 //! |---|---|---|---|---|
@@ -28,10 +28,11 @@ use super::methods::{LONG, Method, RETRIED, WRITE};
 
 const NO_CONNECTION: &str = "there is no connection available";
 
-/// The user agents with transparent retries. A `GOAWAY` would only hide the reason from any other.
+/// The user agents that retry transparently after a `GOAWAY`. Other clients get no `GOAWAY`, since
+/// it would only hide the error message.
 const RETRYING_AGENTS: [&str; 4] = ["grpc-go/", "grpc-c/", "grpc-java-", "grpc-node-js/"];
 
-/// The caller of a method.
+/// The kind of client library that made a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Client {
     /// etcd's Go client before 3.6.
@@ -41,17 +42,18 @@ pub(super) enum Client {
     Json,
 }
 
-/// How a client is brought to repeat a call at another member.
+/// How to make a client retry a call at another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Retry {
     ByStatus,
-    /// Also takes the connection out of the rotation. The Go client's streams need that: a login
-    /// precedes each attempt, so all attempts would meet the same connection.
+    /// Send a `GOAWAY`, which also removes the connection from the client's round robin. The Go
+    /// client's streams need this: it logs in before each attempt, so the round robin could pick
+    /// this connection for every attempt.
     ByGoAway,
     Never,
 }
 
-/// The errors of one call.
+/// Chooses the error statuses of one call to suit its client's retry rules.
 #[derive(Clone, Copy)]
 pub(super) struct Failover {
     pub(super) method: &'static Method,
@@ -60,8 +62,8 @@ pub(super) struct Failover {
 }
 
 impl Failover {
-    /// The client repeats a call that fails with `DEADLINE_EXCEEDED` before its own deadline, and a
-    /// write may still apply.
+    /// The status for a call that timed out. A write gets etcd's timeout error, because it may
+    /// still be applied, and the Go client would retry it after an early `DEADLINE_EXCEEDED`.
     pub(super) fn timed_out(call: Option<Self>) -> Status {
         if call.is_some_and(|call| call.method.is(WRITE)) {
             return to_status(RequestError::Timeout);
@@ -82,19 +84,21 @@ impl Failover {
         }
     }
 
-    /// The status for a call that had no effect, or may be repeated.
+    /// Converts `reason` to a status that the client retries. The call must be safe to retry.
     pub(super) fn repeatable(self, reason: Status) -> Status {
         if !self.is_unary_of_go() || self.method.is(RETRIED) {
             reason
         } else if self.has_deadline {
             Status::deadline_exceeded(reason.message())
         } else {
-            // The login of a watch has no deadline, and its last error must not end the watch.
+            // Without a deadline, use the one `UNAVAILABLE` text that is always retried. The call
+            // may be a watch's login, where a final `DEADLINE_EXCEEDED` would end the watch.
             Status::unavailable(NO_CONNECTION)
         }
     }
 
-    /// Replaces a handler's error that the client would not repeat the call after.
+    /// If the call failed and is safe to retry, replaces its error with one that the client
+    /// retries.
     pub(super) fn adapt(self, response: &mut Response<Body>) {
         if response.headers().contains_key(Status::GRPC_STATUS)
             && let Some(status) = Status::from_header_map(response.headers())
@@ -109,7 +113,8 @@ impl Failover {
         if is(Error::Learner) {
             return (self.client == Client::OldGo).then(|| Status::unavailable(status.message()));
         }
-        // A second `Lock` or `Campaign` takes over the key of the first.
+        // Long calls are also safe to retry after a shutdown: a repeated `Lock` or `Campaign`
+        // reuses the key of the first attempt.
         let is_repeatable = is(Error::NotReady)
             || is(Error::ReplicaStale)
             || (self.method.is(LONG) && is(RequestError::Stopped.into()));
@@ -134,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn go_client_repeats_only_a_call_that_may_be_repeated() {
+    fn go_client_gets_a_retryable_status_only_when_a_retry_is_safe() {
         let stopped = Error::Request(RequestError::Stopped);
         for (name, client, error, code) in [
             ("Put", Client::Go, Error::NotReady, DeadlineExceeded),

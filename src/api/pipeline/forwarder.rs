@@ -1,8 +1,9 @@
-//! Passes calls to a ready voter while this member is in a passing state (ADR 51).
+//! Forwards calls to a ready voter while this member is in a transient state, such as starting,
+//! joining or being rebuilt (ADR 51).
 //!
 //! The calls share one tunnel to the voter's client port, so the voter authenticates, limits,
-//! counts and logs them like its own. The voter's health service says when to look for another
-//! voter. A tunnel exists only once a call has needed it, and closes after its last call.
+//! counts and logs them like direct calls. The forwarder watches the voter's health, and looks for
+//! another voter when it changes. A tunnel opens on demand, and closes after its last call.
 
 use std::io;
 use std::pin::pin;
@@ -40,11 +41,11 @@ use crate::raft::NodeId;
 
 use super::response_body::trailers;
 
-/// A [`ForwardedClient`] in JSON and base64. The header counts only inside a tunnel.
+/// The header that carries a [`ForwardedClient`] as base64 JSON. It is ignored outside tunnels.
 const CLIENT_HEADER: &str = "raft-forwarded-client";
 
-/// Calls wait for a search only this long after its start: enough for a dial and an election. So a
-/// member that is cut off delays only its first calls.
+/// How long after the start of a search for a voter calls still wait for it: enough for a dial and
+/// an election. Later calls do not wait, so a partitioned member delays only its first calls.
 const SEARCH_WAIT: Duration = Duration::from_secs(2);
 
 /// How often the forwarder looks at this member's state, and at the list of peers.
@@ -53,8 +54,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const REDIAL_MIN: Duration = Duration::from_millis(10);
 const REDIAL_MAX: Duration = Duration::from_millis(500);
 
-/// The responses that clients have not read yet: of one call, and of all calls in a tunnel.
+/// The flow-control window of one forwarded call. It bounds the unread response bytes.
 const STREAM_WINDOW_BYTES: u32 = 64 << 10;
+/// The flow-control window of all calls in a tunnel together.
 const TUNNEL_WINDOW_BYTES: u32 = 64 << 20;
 
 /// Opens connections to the client ports of other members.
@@ -65,7 +67,7 @@ pub(crate) trait Tunnels: Send + Sync {
     fn open(&self, peer: NodeId) -> BoxFuture<'static, io::Result<Tunnel>>;
 }
 
-/// Clones share the state.
+/// Finds a ready voter and keeps a tunnel to it. Clones share the state.
 #[derive(Clone, Default)]
 pub(crate) struct Forwarder(watch::Sender<State>);
 
@@ -74,13 +76,13 @@ enum State {
     #[default]
     Idle,
     Searching,
-    /// The search goes on, but no call waits for it.
+    /// No voter was found within `SEARCH_WAIT`. The search continues, but calls do not wait for it.
     CutOff,
     Connected(Upstream),
 }
 
 impl Forwarder {
-    /// The voter that takes calls now.
+    /// The tunnel to the current voter, if one is connected.
     pub(super) fn upstream(&self) -> Option<Upstream> {
         match &*self.0.borrow() {
             State::Connected(upstream) => Some(upstream.clone()),
@@ -88,7 +90,7 @@ impl Forwarder {
         }
     }
 
-    /// Waits for a ready voter. `None` if none is reached, or if this member needs none any more.
+    /// Waits for a ready voter. `None` if none is found in time, or if this member has recovered.
     pub(super) async fn search(&self) -> Option<Upstream> {
         self.0.send_if_modified(|state| {
             let is_idle = matches!(state, State::Idle);
@@ -101,7 +103,7 @@ impl Forwarder {
         self.upstream()
     }
 
-    /// Keeps a tunnel from the first search to the end of the passing state. Never returns.
+    /// Maintains a tunnel from the first `search` until this member has recovered. Never returns.
     pub(crate) async fn run(self, server: Server, tunnels: Arc<dyn Tunnels>) {
         let started = Instant::now();
         loop {
@@ -121,7 +123,8 @@ impl Forwarder {
 
     async fn follow_ready_voters(&self, tunnels: &Arc<dyn Tunnels>, started: Instant) {
         loop {
-            // A member that reaches no peer expects one only right after its start.
+            // If no peer is reachable, make calls wait only just after startup, while the peer
+            // connections are still being established.
             let since = if tunnels.peers().is_empty() { started } else { Instant::now() };
             let mut search = pin!(first_ready_voter(tunnels));
             let found = timeout_at(since + SEARCH_WAIT, &mut search).await;
@@ -133,7 +136,8 @@ impl Forwarder {
             };
             info!(to = id.get(), "forwarding the calls of clients to a ready voter");
             self.0.send_replace(State::Connected(Upstream(channel)));
-            // The health service sends only changes.
+            // Wait until the voter is no longer ready. Any message means that, since a health watch
+            // reports only changes.
             drop(health.message().await);
             self.0.send_replace(State::Searching);
         }
@@ -146,7 +150,8 @@ struct ReadyVoter {
     health: Streaming<HealthCheckResponse>,
 }
 
-/// Tries all peers at once, so that the nearest wins. A learner accepts no tunnel.
+/// Dials all peers at once, and returns the first that is ready, usually the nearest. That peer is
+/// a voter, because learners refuse tunnels.
 async fn first_ready_voter(tunnels: &Arc<dyn Tunnels>) -> ReadyVoter {
     loop {
         let peers = tunnels.peers();
@@ -165,7 +170,7 @@ async fn redial(tunnels: &Arc<dyn Tunnels>, id: NodeId) -> ReadyVoter {
     loop {
         match dial_until_ready(Arc::clone(tunnels), id).await {
             Ok(voter) => return voter,
-            Err(error) => debug!(peer = id.get(), %error, "no tunnel"),
+            Err(error) => debug!(peer = id.get(), %error, "could not open a tunnel; retrying"),
         }
         sleep(backoff.wait()).await;
     }
@@ -183,10 +188,10 @@ async fn dial_until_ready(tunnels: Arc<dyn Tunnels>, id: NodeId) -> Result<Ready
             return Ok(ReadyVoter { id, channel, health });
         }
     }
-    Err("the peer stops".into())
+    Err("the peer is shutting down".into())
 }
 
-/// The client of a call that came through a tunnel. The forwarder's own calls name none.
+/// The original client of a tunnelled call. Empty for the forwarder's own health watch.
 pub(super) fn client_of(headers: &HeaderMap) -> ForwardedClient {
     let json = headers.get(CLIENT_HEADER).and_then(|value| BASE64_STANDARD.decode(value).ok());
     json.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()
@@ -197,7 +202,8 @@ pub(super) fn client_of(headers: &HeaderMap) -> ForwardedClient {
 pub(super) struct Upstream(Channel);
 
 impl Upstream {
-    /// Serves `request` at the voter. A long call gets `stopping`, and ends when that becomes true.
+    /// Forwards `request` to the voter. For a long-lived call, pass `stopping`: the call ends when
+    /// that flag becomes true.
     pub(super) async fn forward(
         self,
         mut request: Request<Body>,
@@ -206,7 +212,8 @@ impl Upstream {
     ) -> Response<Body> {
         request.extensions_mut().clear();
         let headers = request.headers_mut();
-        // This member has checked the origin, has decompressed the body, and keeps the deadline.
+        // Remove the headers that this member handles itself: it has checked the origin and
+        // decompressed the body, and it enforces the deadline.
         for name in [HOST.as_str(), ORIGIN.as_str(), CONTENT_LENGTH.as_str()] {
             headers.remove(name);
         }
@@ -233,7 +240,7 @@ async fn stop(stopping: &mut Option<watch::Receiver<bool>>) {
     }
 }
 
-/// The voter's `body`, which ends with a status even if the tunnel breaks or this member stops.
+/// Relays the voter's `body`. Ends it with an error if the tunnel breaks or this member stops.
 fn relay(body: Body, stopping: Option<watch::Receiver<bool>>) -> Body {
     let frames = stream::unfold(Some((body, stopping, MessageCounter::default())), |state| async {
         let (mut body, mut stopping, mut messages) = state?;

@@ -25,26 +25,26 @@ use super::batching::batching;
 use super::forwarder::client_of;
 use super::service::ClientService;
 
-/// Turns off hyper's timeout for the reply to a ping. The [`Connection`] has one that spares a
-/// client which is still reading what was sent before the ping.
+/// Effectively disables hyper's ping timeout. [`Connection`] has its own, which does not expire
+/// while the client is still reading data that was sent before the ping.
 const PING_TIMEOUT_NEVER: Duration = Duration::from_hours(365 * 24);
 
-/// The largest headers that are read. This is more than `api` permits, so that a request with
-/// somewhat larger headers gets an error of gRPC. Much larger ones close the connection.
+/// Maximum header size that hyper reads. It exceeds the metadata limit in `service`, so that
+/// moderately oversized headers get a gRPC error. Much larger headers close the connection.
 const HEADER_BYTES_MAX: u32 = 512 << 10;
 
 /// Maximum streams that h2 resets for errors of the client, before it closes the connection.
 const ERROR_RESETS_MAX: usize = 4096;
 
 /// Maximum streams that the client has reset before hyper accepted them. Each takes 1 or 2 kB. The
-/// port's token bucket pauses a client that cancels calls before it reaches this.
+/// port's token bucket throttles a cancelling client before this limit is reached.
 const PENDING_RESETS_MAX: usize = 32 * 1024;
 
 /// The versions of HTTP that a port speaks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Protocols {
     All,
-    /// No gRPC client can connect.
+    /// HTTP/1 only, so gRPC clients cannot connect.
     Http1,
 }
 
@@ -65,7 +65,7 @@ pub(crate) async fn serve_http(
     let connections = GracefulShutdown::new();
     let accepting = async {
         let (mut incoming, mut tunnels) = (incoming, tunnels);
-        // `Incoming` handles all errors of the listener, and has no last item.
+        // This loop never ends by itself: `Incoming` is endless and handles all accept errors.
         loop {
             tokio::select! {
                 Some(Ok(connection)) = incoming.next() => {
@@ -79,7 +79,7 @@ pub(crate) async fn serve_http(
             }
         }
     };
-    // The listener is dropped at the end of this.
+    // Leaving this `select!` drops `accepting`, which closes the listener.
     tokio::select! {
         () = stopped => {}
         () = accepting => {}
@@ -88,8 +88,8 @@ pub(crate) async fn serve_http(
     connections.shutdown().await;
 }
 
-/// The limits of the client port, for hyper. A connection may have `requests_max`
-/// requests in progress; further ones wait at the client.
+/// Configures hyper for the client port. A connection may have `requests_max` requests in flight;
+/// the client queues any further requests.
 fn builder(requests_max: u32) -> Builder<TokioExecutor> {
     let mut builder = Builder::new(TokioExecutor::new());
     // Without a timer, the headers of HTTP/1 would have no time limit.
@@ -97,7 +97,7 @@ fn builder(requests_max: u32) -> Builder<TokioExecutor> {
     builder
         .http2()
         .timer(TokioTimer::new())
-        // As in etcd, the responses of gRPC have no date.
+        // Send no `Date` header, to match etcd's gRPC responses.
         .auto_date_header(false)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -132,11 +132,11 @@ fn start(
     });
 }
 
-/// Starts the task of a tunnel. Only a voter with a leader serves one, so that a stale replica
-/// passes on no data that are as old as its own.
+/// Starts the task that serves a tunnel. Only a voter with a leader serves tunnels; otherwise a
+/// stale replica could forward its reads to a member that is equally stale.
 ///
-/// A stop sends no `GOAWAY`, which would fail the calls on their way. The other member learns of
-/// the stop from the health service, and closes the tunnel after its last call.
+/// A shutdown sends no `GOAWAY` here, since that would fail the calls in flight. The forwarding
+/// member sees the shutdown in its health watch, and closes the tunnel after its last call.
 fn start_tunnel(
     builder: &Builder<TokioExecutor>,
     connections: &GracefulShutdown,
@@ -147,7 +147,8 @@ fn start_tunnel(
     if server.handle().status().learner {
         return;
     }
-    let (info, mut leaderless) = (connection.connect_info(), server.health().leaderless());
+    let info = connection.connect_info();
+    let mut leaderless = server.health().leaderless();
     let requests = service_fn(move |request: http::Request<_>| {
         let client = info.clone().on_behalf_of(client_of(request.headers()));
         service.serve(request, Some(&client))
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stop_closes_the_listener_at_once_and_lets_requests_end() {
+    fn shutdown_closes_the_listener_and_drains_requests_in_flight() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.expect("a runtime");
         let listener = listen(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a port");
@@ -210,7 +211,7 @@ mod tests {
             Incoming::new(&runtime, listener, port, IntakeLimits::PEERS, |_, slot, _| {
                 slot.client_connection().clone()
             });
-        let incoming = incoming.expect("the system has room");
+        let incoming = incoming.expect("the listener is set up");
         runtime.block_on(async {
             let barrier = Arc::new(Barrier::new(2));
             let (stop, stopped) = oneshot::channel::<()>();
@@ -230,7 +231,7 @@ mod tests {
                 assert!(response.ends_with("done"), "{response}");
             };
             let both = async { tokio::join!(serving, asking) };
-            tokio::time::timeout(TIMEOUT, both).await.expect("both end");
+            tokio::time::timeout(TIMEOUT, both).await.expect("server and client finish in time");
         });
     }
 }

@@ -1,8 +1,8 @@
-//! Sends each message of a stream in JSON as one chunk of HTTP/1.1. Clients of etcd's gateway parse
-//! each chunk as one object.
+//! Sends each message of a JSON stream as exactly one HTTP/1.1 chunk, because clients of etcd's
+//! gateway parse each chunk as one object.
 //!
-//! The gateway writes a line in pieces, so a long one is collected here. It counts as memory of the
-//! client's streams until it is sent.
+//! The gateway writes a long line in pieces, so this module buffers them. The buffer is charged to
+//! the client's stream memory budget until the line is sent.
 
 use std::mem;
 use std::pin::Pin;
@@ -17,7 +17,7 @@ use tonic::body::Body;
 
 use crate::net::budget::Held;
 
-/// The prefix of the piece that ends a failed stream. No message has such a field.
+/// The prefix of the error line that ends a failed stream. No regular message contains it.
 const ERROR_START: &[u8] = br#"{"error":{"#;
 
 /// The last line of a stream that runs out of memory: `RESOURCE_EXHAUSTED`.
@@ -27,7 +27,7 @@ const NO_MEMORY: &str = concat!(
 );
 
 struct Lines {
-    /// None after its end.
+    /// The gateway's response body. `None` once it has ended.
     pieces: Option<Body>,
     /// The unconsumed rest of the latest piece.
     piece: Bytes,
@@ -36,7 +36,7 @@ struct Lines {
     memory: Held,
 }
 
-/// A line, and its memory.
+/// A complete line, which holds its memory reservation until it is dropped.
 struct Line {
     bytes: Vec<u8>,
     _memory: Held,
@@ -48,7 +48,7 @@ impl AsRef<[u8]> for Line {
     }
 }
 
-/// The body `pieces`, with one line in each frame. `memory` must be empty.
+/// Re-frames the body `pieces` so that each frame is one line. `memory` must be empty.
 pub(crate) fn whole_lines(pieces: Body, memory: Held) -> Body {
     let mut lines = Lines { pieces: Some(pieces), piece: Bytes::new(), begun: Vec::new(), memory };
     Body::new(StreamBody::new(stream::poll_fn(move |cx| lines.poll_line(cx))))
@@ -58,7 +58,7 @@ impl Lines {
     /// The next line, if it ends in the latest piece.
     fn next_line(&mut self) -> Option<Bytes> {
         if self.piece.starts_with(ERROR_START) {
-            // The call has failed, perhaps within a message.
+            // The call has failed: discard any partial line, so that the error line is valid JSON.
             self.begun.clear();
         }
         let end = self.piece.iter().position(|byte| *byte == b'\n');
@@ -68,7 +68,9 @@ impl Lines {
         }
         if self.memory.resize(self.begun.len() + part.len()).is_err() {
             drop(self.memory.split_off());
-            (self.pieces, self.piece, self.begun) = (None, Bytes::new(), Vec::new());
+            self.pieces = None;
+            self.piece = Bytes::new();
+            self.begun = Vec::new();
             return Some(Bytes::from_static(NO_MEMORY.as_bytes()));
         }
         self.begun.extend_from_slice(&part);
@@ -101,7 +103,7 @@ mod tests {
     use super::*;
     use crate::net::budget::FairBudget;
 
-    /// The frames for these pieces with 10 bytes of memory, and how much of it they take.
+    /// Re-frames `pieces` with a 10-byte budget. Returns the frames, and the bytes still reserved.
     async fn frames(pieces: &'static [&'static str]) -> (Vec<Bytes>, usize) {
         let budget = Arc::new(FairBudget::new(10, 0));
         let memory = Held::empty(&budget, &Arc::default());
@@ -119,7 +121,7 @@ mod tests {
     async fn each_frame_is_one_line() {
         let (frames, held_bytes) = frames(&["a\nb\nc", "", "d", "e\nf\n"]).await;
         assert_eq!(frames, ["a\n", "b\n", "cde\n", "f\n"]);
-        assert_eq!(held_bytes, 4, "a collected line counts until it is dropped");
+        assert_eq!(held_bytes, 4, "a buffered line keeps its reservation until it is dropped");
     }
 
     #[tokio::test]
@@ -129,7 +131,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_line_without_memory_ends_the_stream_with_an_error() {
+    async fn line_over_the_memory_budget_ends_the_stream_with_an_error() {
         let (frames, held_bytes) = frames(&["a\n123456", "123456\nb\n", "c\n"]).await;
         assert_eq!(frames, ["a\n", NO_MEMORY]);
         assert_eq!(held_bytes, 0);

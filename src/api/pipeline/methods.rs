@@ -1,5 +1,5 @@
-//! The table of all calls of the client port. The router looks a call up once, before any handler
-//! runs, so no handler can forget a rule.
+//! The table of all gRPC methods of the client port. The router enforces each method's flags before
+//! the handler runs, so that handlers need not repeat those checks.
 
 use crate::api::etcd::context::Handler;
 use crate::api::etcd::{auth, election, kv, lease, watch};
@@ -8,18 +8,18 @@ use crate::telemetry::metrics::RpcKind::{self, BidiStream, ServerStream, Unary};
 
 /// A call's properties, as a set of the following bits.
 pub(crate) type Flags = u8;
-/// It may change something, so a client must not repeat it blindly. `Lock` and `Campaign` may be
-/// repeated: the second call takes over the key of the first.
+/// The call may change state, so a client must not retry it blindly. `Lock` and `Campaign` lack
+/// this flag, because a retry reuses the key of the first attempt.
 pub(crate) const WRITE: Flags = 1;
 /// The call is written to the audit log: a login, or an administrative call.
 pub(crate) const AUDITED: Flags = 2;
 /// The call may last for days, so it uses the memory budget of streams and is never logged as slow.
 pub(crate) const LONG: Flags = 4;
-/// A learner serves it. As in etcd, these calls need neither recent data nor a quorum.
+/// Learners serve the call, as in etcd, because it needs neither recent data nor a quorum.
 pub(crate) const LEARNER: Flags = 8;
-/// Its request contains little more than a name.
+/// The request contains little more than a name, so it gets a much lower size limit.
 pub(crate) const SMALL: Flags = 16;
-/// Every release of etcd's Go client repeats it after `UNAVAILABLE`, whatever the text.
+/// Every release of etcd's Go client retries the call after `UNAVAILABLE`, whatever the text.
 pub(crate) const RETRIED: Flags = 32;
 /// The call is about the member that receives it, so no other member can answer.
 pub(crate) const OWN: Flags = 64;
@@ -30,8 +30,8 @@ pub(crate) struct Method {
     pub(crate) name: &'static str,
     pub(crate) kind: RpcKind,
     flags: Flags,
-    /// `None` if tonic's generated server has the handler. That costs more CPU, and encodes each
-    /// response as a whole, so frequent calls and large responses have their own.
+    /// The hand-written handler, or `None` to use tonic's generated server. Frequent calls and
+    /// large responses have one, because tonic costs more CPU and encodes a response all at once.
     pub(crate) handler: Option<Handler>,
 }
 
@@ -64,7 +64,7 @@ pub(crate) const AUTH: &str = "etcdserverpb.Auth";
 pub(crate) const LOCK: &str = "v3lockpb.Lock";
 pub(crate) const ELECTION: &str = "v3electionpb.Election";
 
-/// The most frequent calls come first, since the lookup is linear.
+/// All methods. The most frequent come first, since the lookup is linear.
 pub(crate) const METHODS: &[Method] = methods! {
     // The handler refuses a linearizable range at a learner.
     KV Range Unary [LEARNER RETRIED] kv::range;

@@ -13,25 +13,26 @@ use crate::proto::frame;
 
 use super::methods::{Method, OWN};
 
-/// `etcdctl endpoint health` reads this key. Operators stop the next member on that command's word,
-/// so no other member may answer the read.
+/// The key that `etcdctl endpoint health` reads. This read is never forwarded, because operators
+/// rely on its result to decide whether it is safe to stop the next member.
 const HEALTH_KEY: &[u8] = b"health";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Needs {
-    /// The call asks about this very member.
+    /// The call is about the local member, so it cannot be forwarded.
     ThisMember,
-    /// A linearizable read that judges this member's health.
+    /// The call is a health check's linearizable read, so this member itself must reach a quorum.
     OwnQuorum,
     Membership,
-    /// The member's own store, which may be somewhat behind.
+    /// The call needs only the local store, which may be somewhat stale.
     Data,
     Quorum,
 }
 
 impl Needs {
-    /// Reads the request's single message, and puts the message back. So an oversized message gets
-    /// its own error here, and does not break a stream of the tunnel.
+    /// Determines what `request` needs. Peeks at its single message even if the content is
+    /// irrelevant, so that an oversized message fails here with the proper error, instead of
+    /// breaking a stream in the tunnel.
     pub(super) async fn of(method: &Method, request: &mut Request<Body>) -> Result<Self, Status> {
         let of_read = |is_serializable| if is_serializable { Self::Data } else { Self::Quorum };
         Ok(match method.name {
@@ -60,7 +61,8 @@ impl Needs {
     }
 }
 
-/// The single message of a request, which `request_body` and the gateway deliver in one piece.
+/// Returns the request's single message, and leaves it in the body. Reading one frame is enough,
+/// because `request_body` and the gateway deliver the whole message at once.
 async fn peek(request: &mut Request<Body>) -> Result<Bytes, Status> {
     let first = request.body_mut().frame().await.transpose()?;
     let data = first.and_then(|frame| frame.into_data().ok()).unwrap_or_default();

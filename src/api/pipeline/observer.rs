@@ -32,7 +32,7 @@ pub struct CallLogs {
     pub audit: Option<AuditLog>,
     /// The log of slow calls.
     pub slow: Option<SlowLog>,
-    /// Traces of some calls, for a collector.
+    /// The tracer, which sends sampled calls to a collector.
     pub traces: Option<Tracer>,
 }
 
@@ -44,14 +44,15 @@ pub(super) struct Observer {
 }
 
 impl Observer {
-    /// Starts observing a call of the method at this index of [`METHODS`].
+    /// Starts observing a call of the method at index `at` in [`METHODS`].
     pub(super) fn begin(
         (rpcs, logs, server): (&Arc<Rpcs>, &CallLogs, &Server),
         at: usize,
         request: &mut Request<Body>,
         connection: Option<&ClientConnection>,
     ) -> Self {
-        let (method, counted) = (&METHODS[at], rpcs.begin(at));
+        let method = &METHODS[at];
+        let counted = rpcs.begin(at);
         if method.kind == RpcKind::BidiStream {
             let (rpcs, mut messages) = (Arc::clone(rpcs), MessageCounter::default());
             let body = std::mem::take(request.body_mut()).map_frame(move |frame| {
@@ -68,7 +69,7 @@ impl Observer {
         Self { counted, timed, audited }
     }
 
-    /// Does a part of the call's work, and measures its stages.
+    /// Runs `work`, and attributes the stages that it enters to this call.
     pub(super) fn during<R>(&mut self, work: impl FnOnce() -> R) -> R {
         match &mut self.timed {
             None => work(),
@@ -77,7 +78,7 @@ impl Observer {
         }
     }
 
-    /// Ends the call: now, or for a stream with its trailers.
+    /// Records the end of the call. For a stream, this is deferred until its trailers are sent.
     pub(super) fn end(mut self, response: Response<Body>) -> Response<Body> {
         if let Some(audited) = self.audited.take() {
             audited.end(&response);
@@ -112,7 +113,8 @@ impl Observer {
     }
 }
 
-/// A call that is dropped before its trailers counts as cancelled.
+/// Wraps a streaming `body` to count its messages and record its final status. A body that is
+/// dropped before its trailers counts as cancelled.
 fn observe_stream(mut call: RpcCall, body: Body) -> Body {
     let mut messages = MessageCounter::default();
     Body::new(body.map_frame(move |frame| {
@@ -136,7 +138,8 @@ struct Timed {
 }
 
 impl Timed {
-    /// `None` if the call may take long by design, or nothing needs its stages.
+    /// Starts timing a call. `None` for streams and long-lived calls, or if neither the slow log
+    /// nor a trace needs the timings.
     fn begin(
         logs: &CallLogs,
         method: &'static Method,

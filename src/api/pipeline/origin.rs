@@ -9,8 +9,8 @@
 //! - Cross-site requests are refused. Browsers name the site in `Origin` and `Sec-Fetch-Site`.
 //! - Browsers are served only under host names that no outsider can point at this member.
 //!
-//! Other clients are served under every name, unless the operator has listed those for plain HTTP:
-//! no page can make them send a request.
+//! Clients other than browsers may use any host name, since a web page cannot control them. The
+//! exception is plain HTTP when the operator has set `RAFT_PLAIN_HTTP_HOSTS`.
 
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -20,7 +20,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, V
 use tonic::body::Body;
 
 /// Domain suffixes that cannot be registered, since they are local to each network.
-const PRIVATE_ENDS: [&str; 4] = [".localhost", ".local", ".internal", ".svc"];
+const PRIVATE_SUFFIXES: [&str; 4] = [".localhost", ".local", ".internal", ".svc"];
 
 /// The host names under which browsers may call this member. Names that no outsider can own are
 /// always allowed: IP addresses, names without a dot, and private names.
@@ -29,7 +29,7 @@ pub struct Names {
     any: bool,
     own: String,
     listed: Vec<String>,
-    /// Exact origins, in lower case. They replace those of the `listed` hosts.
+    /// The allowed origins, in lower case. If set, `listed` no longer allows any origin.
     origins: Option<Vec<String>>,
     plain_hosts: Option<Vec<String>>,
 }
@@ -42,8 +42,8 @@ impl Names {
         Self { any, own: own.to_owned(), listed: listed.to_vec(), ..Self::default() }
     }
 
-    /// Allows only the pages of `origins`, and HTTP without TLS only under `plain_hosts`, as far as
-    /// these are given.
+    /// Adds two optional allowlists: `origins` for cross-origin requests, and `plain_hosts` for the
+    /// host names of HTTP requests without TLS.
     pub(crate) fn narrowed(
         self,
         origins: Option<Vec<String>>,
@@ -52,7 +52,7 @@ impl Names {
         Self { origins, plain_hosts, ..self }
     }
 
-    /// None without a list of origins.
+    /// Whether `origin` is on the origin allowlist. `None` if no such list is configured.
     fn lists_origin(&self, origin: &HeaderValue) -> Option<bool> {
         Some(contains(self.origins.as_ref()?, origin.as_bytes()))
     }
@@ -71,16 +71,16 @@ fn contains(list: &[String], item: &[u8]) -> bool {
     list.iter().any(|listed| listed == "*" || listed.as_bytes().eq_ignore_ascii_case(item))
 }
 
-/// Whether no outsider can make `host` point at this member.
+/// Whether `host` is safe from DNS rebinding, because no outsider can control its resolution.
 fn is_private(host: &str) -> bool {
     let host = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
     let ip = host.trim_start_matches('[').trim_end_matches(']');
     !host.contains('.') || IpAddr::from_str(ip).is_ok() || {
-        PRIVATE_ENDS.iter().any(|end| host.ends_with(end))
+        PRIVATE_SUFFIXES.iter().any(|end| host.ends_with(end))
     }
 }
 
-/// The response that refuses `request`, unless it may be served.
+/// Checks the protocol, origin and host name of `request`. The error is the response to send.
 pub(super) fn check<B>(
     request: &Request<B>,
     has_grpc_type: bool,
@@ -88,7 +88,7 @@ pub(super) fn check<B>(
 ) -> Result<(), Box<Response<Body>>> {
     let headers = request.headers();
     if let Some(origin) = headers.get(header::ORIGIN)
-        && !is_own(origin, host(request), names)
+        && !is_allowed_origin(origin, host(request), names)
     {
         let why = "requests on behalf of this origin are not allowed (RAFT_ALLOWED_ORIGINS, \
                    RAFT_ALLOWED_HOSTS)\n";
@@ -109,13 +109,14 @@ pub(super) fn check<B>(
         )));
     }
     if is_browser(headers) && !host(request).is_some_and(|host| names.allows(host.host())) {
-        let why = "browsers are not served under this name (RAFT_ALLOWED_HOSTS)\n";
+        let why = "browsers may not use this host name; add it to RAFT_ALLOWED_HOSTS\n";
         return Err(Box::new(refusal(StatusCode::MISDIRECTED_REQUEST, why)));
     }
     Ok(())
 }
 
-/// The response that refuses a request of HTTP without TLS for its host name, whoever sent it.
+/// Checks the host name of a request without TLS against `RAFT_PLAIN_HTTP_HOSTS`. This applies to
+/// all clients, not only browsers. The error is the response to send.
 pub(super) fn check_plain<B>(
     request: &Request<B>,
     names: &Names,
@@ -124,13 +125,15 @@ pub(super) fn check_plain<B>(
     if contains(hosts, host(request).as_ref().map_or("", Authority::host).as_bytes()) {
         return Ok(());
     }
-    let why = "HTTP without TLS is not served under this name (RAFT_PLAIN_HTTP_HOSTS)\n";
+    let why = "HTTP without TLS may not use this host name; add it to RAFT_PLAIN_HTTP_HOSTS\n";
     Err(Box::new(refusal(StatusCode::MISDIRECTED_REQUEST, why)))
 }
 
-/// Whether a browser may have sent these headers. Over plain HTTP it sends no `Sec-Fetch-*`, and a
-/// script can replace `User-Agent`; but it cannot remove `Accept-Language`. Node.js sends that too,
-/// with `Sec-Fetch-Mode`, which a browser sends only together with `Sec-Fetch-Site`.
+/// Whether a browser may have sent these headers.
+///
+/// `Accept-Language` is the only sign that is always present: browsers omit `Sec-Fetch-*` over
+/// plain HTTP, and scripts can replace `User-Agent`. Node.js sends `Accept-Language` too, but
+/// unlike a browser it sends `Sec-Fetch-Mode` without `Sec-Fetch-Site`.
 fn is_browser(headers: &HeaderMap) -> bool {
     let agent = headers.get(header::USER_AGENT);
     agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"))
@@ -156,8 +159,8 @@ fn host<B>(request: &Request<B>) -> Option<Authority> {
     Some(Authority::try_from(host.as_bytes()).unwrap_or_else(|_| unreadable()))
 }
 
-/// Whether pages of `origin` may call this member: its own pages, and those of the listed names.
-fn is_own(origin: &HeaderValue, host: Option<Authority>, names: &Names) -> bool {
+/// Whether pages of `origin` may call this member: the origin is the member itself, or is listed.
+fn is_allowed_origin(origin: &HeaderValue, host: Option<Authority>, names: &Names) -> bool {
     let is_listed = names.lists_origin(origin);
     let origin = Uri::try_from(origin.as_bytes()).ok().and_then(|uri| uri.into_parts().authority);
     let Some(origin) = origin else { return is_listed.unwrap_or(names.any) };
@@ -165,8 +168,8 @@ fn is_own(origin: &HeaderValue, host: Option<Authority>, names: &Names) -> bool 
     same || is_listed.unwrap_or_else(|| names.lists(origin.host()))
 }
 
-/// Whether a browser says that another site sent the request. Following a link to this member is
-/// allowed.
+/// Whether the browser marked the request as coming from another site. Navigation, such as
+/// following a link to this member, does not count.
 fn is_cross_site(headers: &HeaderMap) -> bool {
     let is = |name: &str, values: &[&str]| {
         headers.get(name).is_some_and(|value| values.iter().any(|known| value == known))
@@ -215,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn grpc_is_http2_with_its_content_type() {
+    fn grpc_requires_http2_and_the_grpc_content_type() {
         for kind in ["application/grpc", "application/grpc+proto", "application/grpc; a=b"] {
             assert_eq!(call(Version::HTTP_2, kind), Ok(Route::Method(0)), "{kind}");
             assert_eq!(call(Version::HTTP_11, kind), Err(415), "{kind}");
@@ -246,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn other_sites_may_only_navigate_here() {
+    fn cross_site_requests_are_refused_except_navigation() {
         let (host, from) = (("host", "localhost"), ("sec-fetch-site", "cross-site"));
         assert_eq!(page("/", &[host, from, ("sec-fetch-mode", "no-cors")]), Err(403));
         assert_eq!(page("/", &[host, from, ("sec-fetch-mode", "navigate")]), Ok(Route::Http));
@@ -281,7 +284,7 @@ mod tests {
             }
         }
         assert_eq!(page("/status", &[]), Ok(Route::Http), "HTTP/1.0 without a host");
-        assert_eq!(page("/status", &[firefox]), Err(421), "an invalid authority is removed");
+        assert_eq!(page("/status", &[firefox]), Err(421), "a browser must send a valid host");
     }
 
     #[test]

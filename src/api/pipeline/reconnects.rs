@@ -1,8 +1,8 @@
-//! Keeps this member out of a client's rotation for a moment after a `GOAWAY`.
+//! Delays a client's reconnection after a `GOAWAY`, so that its retry goes to another member.
 //!
-//! A client reconnects at once, and its retry must not find this member again. So the next HTTP/2
-//! handshake from that address waits. A gRPC probe from the same address waits too, which is why
-//! each pause is shorter than a probe's usual time-out of one second.
+//! Clients reconnect at once, so the next HTTP/2 handshake from the client's IP address is paused.
+//! The pause also delays gRPC probes from that address, so it is shorter than their usual timeout
+//! of one second.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,13 +16,14 @@ use crate::os::sync::MutexExt;
 
 use super::methods::Method;
 
-/// For a call that its library repeats at once.
+/// The default pause, for calls that the client library retries at once.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// etcd's Go client reopens a stream of keep-alives after 500 ms and a login.
+/// The pause for a keep-alive stream, which etcd's Go client reopens only after 500 ms and a login.
 const KEEP_ALIVE_PAUSE: Duration = Duration::from_millis(800);
 
-/// The end of the pause of each address. The port's rate of new connections bounds their number.
+/// Maps each paused IP address to the end of its pause. The port's rate limit for new connections
+/// bounds the size of the map.
 #[derive(Default)]
 pub(super) struct Reconnects(Mutex<BTreeMap<Option<IpAddr>, Instant>>);
 
@@ -51,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_refused_host_waits_and_only_for_its_longest_pause() {
+    fn pause_applies_only_to_the_refused_host_and_the_longest_pause_wins() {
         let from = |address: &str| ClientConnection::default().with_address(address.parse().ok());
         let (reconnects, now) = (Reconnects::default(), Instant::now());
         for name in ["LeaseKeepAlive", "Put"] {

@@ -49,8 +49,8 @@ impl Route {
     }
 }
 
-/// Everything that the client port serves. The JSON gateway gets one with only the gRPC services,
-/// and clones it for each request.
+/// Dispatches the requests of the client port. The JSON gateway has its own instance, which serves
+/// only gRPC, and clones it for each request.
 #[derive(Clone)]
 pub struct Multiplexer {
     shared: Arc<Shared>,
@@ -69,7 +69,7 @@ struct Shared {
     reconnects: Arc<Reconnects>,
 }
 
-/// What the router knows of a call from its headers and its connection.
+/// The properties of a call that the router derives from its headers and its connection.
 #[derive(Clone, Copy)]
 struct Head {
     /// The index in [`METHODS`].
@@ -88,7 +88,9 @@ impl Multiplexer {
         forwarder: Option<Forwarder>,
         http: impl FnOnce(Self) -> Router,
     ) -> Self {
-        let (context, services, pages) = (Arc::new(context), services.prepare(), Routes::default());
+        let context = Arc::new(context);
+        let services = services.prepare();
+        let pages = Routes::default();
         let calls = Shared {
             context,
             rpcs,
@@ -157,8 +159,11 @@ impl Multiplexer {
 }
 
 impl Head {
-    /// Whether the call may run, and no `GOAWAY` makes its client repeat it. A probe may run twice,
-    /// and so does not keep the calls that arrived with the probe from being repeated.
+    /// Marks the call as accepted, so that a later `GOAWAY` does not make the client retry it.
+    /// Returns false if an earlier `GOAWAY` may already cause a retry; the call must not run then.
+    ///
+    /// Probes are idempotent, so they always run and are not marked. Marking a probe would also
+    /// prevent the retry of calls that arrived with it.
     fn accept(self, connection: Option<&ClientConnection>) -> bool {
         let method = self.failover.method;
         let is_probe = method.is(OWN) && method.is(LEARNER) && method.kind == RpcKind::Unary;
@@ -167,8 +172,8 @@ impl Head {
 }
 
 impl Shared {
-    /// Serves a call that cannot begin at once: the member is not ready, or the audit log needs the
-    /// store.
+    /// Serves a call that may have to wait: either the member is not ready, or the call is audited,
+    /// which requires a lock on the store.
     async fn defer(
         self: Arc<Self>,
         head: Head,
@@ -202,7 +207,7 @@ impl Shared {
         response
     }
 
-    /// The voter that serves the call, or `None` for this member.
+    /// Returns the voter to forward the call to, or `None` if this member should serve it.
     async fn divert(
         &self,
         head: Head,
@@ -239,7 +244,7 @@ impl Shared {
         method.is(AUDITED) && self.logs.audit.is_some()
     }
 
-    /// Begins to answer a call at this member, with its handler or with the `refusal`.
+    /// Starts the call on this member: responds with `refusal` if given, or else runs the handler.
     fn begin(
         &self,
         Head { at, failover, timeout, .. }: Head,
@@ -253,7 +258,7 @@ impl Shared {
         {
             Some(refusal) => Answer::refused(refusal),
             None if failover.client == Client::Json => {
-                // As in etcd, certificates do not identify users there.
+                // As in etcd, a certificate does not identify a user at the JSON gateway.
                 let connection = connection.cloned().map(ClientConnection::anonymous);
                 self.answer(failover.method, request, connection.as_ref())
             }
@@ -274,7 +279,8 @@ impl Shared {
         {
             return Err(Error::CertificateAtGateway);
         }
-        if method.service == WATCH && connection.is_some_and(|one| !one.has_room_for_watches()) {
+        if method.service == WATCH && connection.is_some_and(|known| !known.has_room_for_watches())
+        {
             return Err(RequestError::TooManyRequests.into());
         }
         Ok(())

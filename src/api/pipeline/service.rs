@@ -2,8 +2,8 @@
 //! memory, and passes it to the router.
 //!
 //! A request takes memory before its content is known: for its stream, its headers, and the message
-//! that is arriving. A client can keep that memory for any time, so all of it is counted. Streams
-//! and single requests have separate budgets, so a client with many watches can still write.
+//! that is arriving. A client can hold that memory indefinitely, so all of it is counted. Streams
+//! and unary requests have separate budgets, so a client with many watches can still write.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -63,8 +63,8 @@ fn json_call(path: &str) -> Option<&str> {
     path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))
 }
 
-/// How a request arrives, and which memory budget it uses. Long calls use the budget of streams, so
-/// that they cannot starve short calls.
+/// Returns two kinds: the first says how the request's messages arrive, and the second selects its
+/// memory budget. Long unary calls use the stream budget, so that they cannot starve short calls.
 fn kinds(route: Route, path: &str) -> (RequestKind, RequestKind) {
     let call = if route == Route::Http { json_call(path) } else { None };
     let (is_stream, is_long) = match (route, call) {
@@ -80,14 +80,15 @@ fn kinds(route: Route, path: &str) -> (RequestKind, RequestKind) {
     (kind(is_stream), kind(is_long))
 }
 
-/// What `health`, `doctor` and `hold` may call from this machine without a certificate.
+/// The paths that the commands `health`, `doctor` and `hold` may call from the local machine
+/// without a client certificate.
 const PROBE_PATHS: [&str; 3] = ["/grpc.health.v1.Health/Check", "/advice", "/status"];
 
-/// The calls in JSON whose response has a line for each message.
+/// The JSON gateway's streaming calls, whose responses have one line per message.
 const JSON_STREAMS: [&str; 4] =
     ["watch", "lease/keepalive", "election/observe", "maintenance/snapshot"];
 
-/// Everything that the client port serves, behind the checks. Clones share everything.
+/// The client port's service: checks each request, and then routes it. Clones share all state.
 #[derive(Clone)]
 pub struct ClientService {
     pub(super) multiplexer: Multiplexer,
@@ -98,7 +99,7 @@ pub struct ClientService {
 }
 
 impl ClientService {
-    /// Serves what `multiplexer` does. Browsers may call this member by `names`.
+    /// Wraps `multiplexer` in the request checks. `names` are the host names allowed for browsers.
     pub(crate) fn new(multiplexer: Multiplexer, names: Names) -> Self {
         let [calls, streams] = [(); 2].map(|()| budget(BUDGET_BYTES, RequestMetrics::default()));
         Self { multiplexer, names: Arc::new(names), calls, streams, traffic: Arc::default() }
@@ -114,7 +115,7 @@ impl ClientService {
         Self { calls, streams, traffic: Arc::clone(&metrics.client_traffic), ..self }
     }
 
-    /// Answers a request that came in on `connection`. Without that, the request is not counted.
+    /// Serves a request. If `connection` is `None`, its memory and traffic are not counted.
     pub fn serve<B>(
         &self,
         request: Request<B>,
@@ -142,7 +143,8 @@ impl ClientService {
             Route::Method(at) if METHODS[at].is(SMALL) => NAME_BYTES_MAX,
             _ => self.multiplexer.message_bytes_max(),
         };
-        // A long call may keep its message for days, and a diverted call for seconds.
+        // Keep the message's memory reserved until the response if the call may wait: a long call
+        // for days, or a call to an unready member for seconds.
         let mut keeps_message = kind != arrival
             || (arrival == RequestKind::Single && !self.multiplexer.server().is_ready());
         let delivery = if route == Route::Http {
@@ -152,7 +154,7 @@ impl ClientService {
                 .map_err(|status| Box::new(status.into_http()))?;
             let budget = if kind == RequestKind::Single { &self.calls } else { &self.streams };
             check_metadata(header_bytes, budget).map_err(|status| Box::new(status.into_http()))?;
-            // A compressed message may cost the client next to nothing.
+            // Keep a compressed message reserved too: it is cheap to send but may be large here.
             keeps_message |= encoding == Encoding::Gzip;
             BodyDelivery::grpc(arrival, encoding, bytes_max)
         };
@@ -160,7 +162,7 @@ impl ClientService {
         if let Some(connection) = connection {
             let message = keeps_message.then(UntilAnswered::default);
             let mut held = self.reservation(connection, kind);
-            // A short header takes twice the memory that HTTP/2 counts for it.
+            // Reserve twice the headers' HTTP/2 size, which is what short headers take in memory.
             held.resize(REQUEST_BYTES + 2 * header_bytes).map_err(|Exhausted| no_memory(route))?;
             let call = (route == Route::Http).then(|| json_call(request.uri().path())).flatten();
             let lines = call.filter(|call| JSON_STREAMS.contains(call));
@@ -206,7 +208,7 @@ pub(super) fn route<B>(
     }
     let has_grpc_type = has_grpc_type(headers);
     let is_grpc = has_grpc_type && request.version() == Version::HTTP_2;
-    // A browser sends gRPC's content type only together with an origin.
+    // Skip the browser checks for gRPC without `Origin`: a browser would always send that header.
     if !is_grpc || headers.contains_key(header::ORIGIN) {
         origin::check(request, has_grpc_type, names)?;
     }
@@ -221,7 +223,7 @@ fn check_metadata(bytes: usize, budget: &FairBudget) -> Result<(), Status> {
         return Ok(());
     }
     budget.refused().inc();
-    let why = format!("the metadata has {bytes} bytes, and at most {METADATA_BYTES_MAX} fit");
+    let why = format!("the metadata has {bytes} bytes, but the limit is {METADATA_BYTES_MAX}");
     Err(Status::resource_exhausted(why))
 }
 
@@ -248,26 +250,27 @@ impl Service<Request<Body>> for ClientService {
     }
 }
 
-/// Keeps the count and the memory of a request in progress.
+/// A guard that counts a request as in flight, and holds its memory reservations.
 pub struct Admitted {
     is_grpc: bool,
-    /// Counts the bytes of a call. Pages and probes have none.
+    /// The counters for an API call's bytes. `None` for pages and probes.
     traffic: Option<Arc<ClientTraffic>>,
-    /// The memory for the lines of a stream in JSON.
+    /// The reservation for buffering response lines. `None` unless the call is a JSON stream.
     lines: Option<Held>,
     _count: RequestGuard,
     _memory: Held,
     _message: Option<UntilAnswered>,
 }
 
-/// A response of [`ClientService`] in progress.
+/// The future that resolves to a response of [`ClientService`].
 #[allow(clippy::large_enum_variant, reason = "a box would cost each request an allocation")]
 pub enum ClientServiceFuture {
     /// The request passed the checks.
     Served {
         /// The response.
         answer: MultiplexFuture,
-        /// Kept until the response is sent; none if the connection is not known.
+        /// The request's reservations, held until the response is sent. `None` if the connection is
+        /// unknown.
         admitted: Option<Admitted>,
     },
     /// The request failed a check.
@@ -309,7 +312,7 @@ fn until_sent(response: Response<Body>, admitted: Option<Admitted>) -> Response<
 fn sending(body: Body, admitted: Admitted) -> Body {
     let is_grpc = admitted.is_grpc;
     let count = move |frame: &Frame<Bytes>| {
-        // A closure that named only a field would leave the other fields behind.
+        // Capture all of `admitted`. Capturing only `traffic` would drop the reservations early.
         let admitted = &admitted;
         if let (Some(traffic), Some(data)) = (&admitted.traffic, frame.data_ref()) {
             traffic.sent_bytes.inc_by(data.len() as u64);
@@ -338,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn long_calls_count_as_streams() {
+    fn long_calls_use_the_stream_memory_budget() {
         for (path, expected) in [
             ("/etcdserverpb.KV/Put", (Single, Single)),
             ("/etcdserverpb.Lease/LeaseGrant", (Single, Single)),
@@ -350,7 +353,7 @@ mod tests {
         ] {
             assert_eq!(kinds(path), expected, "{path}");
         }
-        // These end by themselves.
+        // These two streams are finite, so they do not count as long calls.
         let short = ["RangeStream", "Snapshot"];
         let streams = METHODS.iter().filter(|method| method.kind != RpcKind::Unary);
         for method in streams.filter(|method| !short.contains(&method.name)) {

@@ -18,13 +18,13 @@ use crate::telemetry::trace::Call;
 const BURST: u32 = 5;
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// The log of slow requests. Clones share everything.
+/// The log of slow requests. Clones share the rate limit.
 #[derive(Clone)]
 pub struct SlowLog(Arc<Inner>);
 
 struct Inner {
     threshold: Duration,
-    /// By service and method.
+    /// Limits the rate of log lines for each pair of service and method.
     limit: Mutex<LogLimit<(&'static str, &'static str)>>,
 }
 

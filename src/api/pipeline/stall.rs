@@ -1,7 +1,8 @@
 //! Decides when the client of a large response or a snapshot has stopped reading.
 //!
-//! hyper takes the next chunk only when buffers and windows have room, and those are freed in steps
-//! of up to megabytes. So a response has stalled only if its connection delivers nothing either.
+//! A waiting chunk alone does not prove a stall: hyper takes the next chunk only when its buffers
+//! and windows have room, and those drain in steps of up to megabytes. So the progress of the whole
+//! connection is checked too.
 
 use std::time::Duration;
 
@@ -10,36 +11,38 @@ use tokio::time::Instant;
 use crate::handlers::{STALL_MAX, STALL_TIMEOUT};
 use crate::net::listener::{Direction, Progress, Traffic};
 
-/// The least time between two looks at the connection.
-const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+/// The minimum time between two checks of the connection's progress.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) struct Stall {
     traffic: Traffic,
     progress: Progress,
-    looked: Option<Instant>,
-    /// The last look that found progress.
-    moved: Option<Instant>,
+    checked_at: Option<Instant>,
+    /// When a check last found that the connection had made progress.
+    progressed_at: Option<Instant>,
 }
 
 impl Stall {
     pub(crate) fn new(traffic: &Traffic) -> Self {
         let progress = traffic.progress(Direction::ToClient);
-        Self { traffic: traffic.clone(), progress, looked: None, moved: None }
+        Self { traffic: traffic.clone(), progress, checked_at: None, progressed_at: None }
     }
 
-    /// Whether a response must be cancelled whose next chunk has `waited` for the client. If so,
-    /// that is counted and logged.
+    /// Whether to cancel a response, given how long its next chunk has `waited` for the client.
+    /// Also counts and logs the stall if it returns true.
     pub(crate) fn is_over_limit(&mut self, waited: Duration) -> bool {
-        let has_looked = self.looked.is_some_and(|looked| looked.elapsed() < LOOK_INTERVAL);
-        if waited < LOOK_INTERVAL || has_looked {
+        let checked_recently =
+            self.checked_at.is_some_and(|checked_at| checked_at.elapsed() < CHECK_INTERVAL);
+        if waited < CHECK_INTERVAL || checked_recently {
             return false;
         }
-        self.looked = Some(Instant::now());
+        self.checked_at = Some(Instant::now());
         if self.progress.has_advanced() {
-            self.moved = self.looked;
+            self.progressed_at = self.checked_at;
         }
-        let quiet = self.moved.map_or(waited, |moved| moved.elapsed().min(waited));
+        let quiet =
+            self.progressed_at.map_or(waited, |progressed_at| progressed_at.elapsed().min(waited));
         let is_over = quiet >= STALL_TIMEOUT || waited >= STALL_MAX;
         if is_over {
             self.traffic.report_stalled_call("the client does not read the response");
@@ -54,7 +57,7 @@ mod tests {
     use crate::telemetry::metrics::PortMetrics;
 
     /// How long a chunk may wait on a connection that delivers `bytes_per_s`.
-    async fn patience(bytes_per_s: usize) -> Duration {
+    async fn time_until_cancel(bytes_per_s: usize) -> Duration {
         let counts = PortMetrics::default();
         let traffic = Traffic::for_tests(&counts);
         let (mut stall, start) = (Stall::new(&traffic), Instant::now());
@@ -67,9 +70,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn response_waits_while_its_connection_delivers() {
-        assert_eq!(patience(0).await, STALL_TIMEOUT);
-        assert_eq!(patience(2).await, STALL_TIMEOUT, "replies to pings are no progress");
-        assert_eq!(patience(100).await, STALL_MAX);
+    async fn connection_progress_extends_the_stall_timeout_up_to_the_maximum() {
+        assert_eq!(time_until_cancel(0).await, STALL_TIMEOUT);
+        assert_eq!(time_until_cancel(2).await, STALL_TIMEOUT, "replies to pings are no progress");
+        assert_eq!(time_until_cancel(100).await, STALL_MAX);
     }
 }

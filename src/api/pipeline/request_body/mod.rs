@@ -1,9 +1,8 @@
-//! The body of a request while it arrives: its memory is counted, and a single request that stalls
-//! times out.
+//! Receives the body of a request: counts its memory, and times out a unary request that stalls.
 //!
-//! gRPC is passed on in whole messages. A single message is passed on only when its request has
-//! ended: the client decides how long that takes, and a decoded message may take many times the
-//! memory of its bytes.
+//! Services receive only complete gRPC messages. A unary message is held back until the client has
+//! ended the request. Otherwise a client could make the service keep the decoded message, which may
+//! be many times larger than its bytes, for as long as it likes.
 
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -28,8 +27,9 @@ use super::compression::{self, Encoding};
 /// The error message when the request memory is exhausted.
 pub(super) const NO_MEMORY: &str = "request memory exhausted (RAFT_REQUEST_MEMORY_BYTES)";
 
-/// How long a single request waits for its body while nothing arrives on its connection. hyper
-/// passes on only whole frames, and other requests may come first.
+/// A unary request times out if its whole connection is idle for this long. The request's own
+/// progress is not a reliable sign: hyper delivers only complete frames, and other requests may be
+/// ahead of it.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 /// The base reservation of every request covers a message of this size.
@@ -54,9 +54,9 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    /// `held` must be empty. A message larger than `message_bytes_max` is refused, so it takes no
-    /// more than that. If `until_answered` is given, that keeps the memory after the end of the
-    /// body.
+    /// Creates the counter from the empty reservation `held`. It reserves at most
+    /// `message_bytes_max`, since larger messages are refused. If `until_answered` is given, it
+    /// takes over the reservation when the body ends.
     pub(super) fn new(
         held: Held,
         message_bytes_max: usize,
@@ -94,8 +94,8 @@ impl BodyDelivery {
         Self::Assembled(Assembly::new(kind, encoding, message_bytes_max))
     }
 
-    /// The memory that the request takes, here or in its service. A gRPC message counts with its
-    /// full length as soon as its head is there.
+    /// The memory that the request uses, here or in its service. A gRPC message counts with its
+    /// full length as soon as its frame header has arrived.
     fn kept_bytes(&self) -> usize {
         match self {
             Self::Collected(bytes) => *bytes,
@@ -105,7 +105,7 @@ impl BodyDelivery {
     }
 }
 
-/// The messages of a request that are arriving.
+/// Assembles complete gRPC messages from the data frames of a request.
 #[derive(Debug)]
 pub(super) struct Assembly {
     kind: RequestKind,
@@ -113,21 +113,21 @@ pub(super) struct Assembly {
     message_bytes_max: usize,
     /// The pending bytes, if they are one piece. That is the common case, and needs no copy.
     piece: Bytes,
-    /// The pending bytes, if they are several pieces. They are copied, since even a small piece
-    /// keeps the buffer of the connection in which it arrived.
+    /// The pending bytes, if they arrived in several pieces. They are copied, because even a small
+    /// piece would keep the connection's whole read buffer allocated.
     pieces: BytesMut,
     /// The length of the largest message that was passed on.
     largest_bytes: usize,
 }
 
 impl Assembly {
-    /// No message may be longer than `message_bytes_max`.
+    /// Creates an empty assembly that refuses messages longer than `message_bytes_max`.
     fn new(kind: RequestKind, encoding: Encoding, message_bytes_max: usize) -> Self {
         let (piece, pieces) = (Bytes::new(), BytesMut::new());
         Self { kind, encoding, message_bytes_max, piece, pieces, largest_bytes: 0 }
     }
 
-    /// Takes the next data.
+    /// Appends the next data frame to the pending bytes.
     fn put(&mut self, data: Bytes) {
         let arrived_bytes = self.arrived().len();
         if arrived_bytes == 0 {
@@ -170,8 +170,8 @@ impl Assembly {
         Ok(Some(message))
     }
 
-    /// The memory of the message that is arriving, or of the largest so far if that is more: tonic
-    /// keeps a buffer of that size for as long as a stream lasts.
+    /// The size of the arriving message or of the largest earlier one, whichever is greater.
+    /// Earlier messages count because tonic does not shrink a stream's buffer.
     fn kept_bytes(&self) -> usize {
         let arriving_bytes = self.length().unwrap_or(self.arrived().len());
         self.largest_bytes.max(arriving_bytes)
@@ -186,7 +186,7 @@ impl Assembly {
         if self.pieces.is_empty() { &self.piece } else { &self.pieces }
     }
 
-    /// The length of the message that is arriving, if its head is there.
+    /// The length of the arriving message, or `None` until its frame header is complete.
     fn length(&self) -> Option<usize> {
         Head::read(self.arrived()).map(|head| head.length)
     }
@@ -210,15 +210,15 @@ impl Assembly {
 /// object is complete.
 #[derive(Debug, Default)]
 pub(super) struct JsonObjects {
-    /// The part of the present object that has arrived.
+    /// How many bytes of the current object have arrived.
     bytes: usize,
     nesting: Nesting,
-    /// The peak size of the buffer. It may keep that size.
+    /// The peak size of the gateway's buffer, which may never shrink.
     most_bytes: usize,
 }
 
 impl JsonObjects {
-    /// Takes the next data.
+    /// Scans the next `data` for object boundaries, and updates the peak size.
     fn take(&mut self, data: &[u8]) {
         self.most_bytes = self.most_bytes.max(self.bytes + data.len());
         for byte in data {
@@ -231,7 +231,7 @@ impl JsonObjects {
     }
 }
 
-/// The body of a request. `B` is hyper's.
+/// Wraps hyper's request body `B` with memory accounting, message assembly and an idle timeout.
 #[derive(Debug)]
 pub(super) struct Arriving<B = Body> {
     body: B,
@@ -265,18 +265,18 @@ impl<B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Unpin> Arriving<B> {
         Self { connection, ..self }
     }
 
-    /// Counts the bytes that arrive in `traffic`, if that is given.
+    /// Sets the metrics, if any, in which the received bytes are counted.
     pub(super) fn counted_in(self, traffic: Option<Arc<ClientTraffic>>) -> Self {
         Self { traffic, ..self }
     }
 
-    /// Waits for the next data; `None` at the end. While it waits, all memory counts.
+    /// Polls for the next data; `None` at the end. Reserves all buffered bytes before it waits.
     fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         while let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) {
             self.limit = None;
             let frame = frame.transpose().map_err(|error| Status::from_error(error.into()))?;
             let Some(frame) = frame else { return Poll::Ready(Ok(None)) };
-            // Any other frame has trailers. In requests they have no meaning.
+            // Return data frames, and skip trailers, which have no meaning in a request.
             if let Ok(data) = frame.into_data() {
                 stages::received(data.len());
                 self.connection.count_body_taken(data.len());
@@ -295,7 +295,7 @@ impl<B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Unpin> Arriving<B> {
         Poll::Ready(Err(Status::deadline_exceeded("the request did not arrive in time")))
     }
 
-    /// The next message, if messages are passed on whole and there is one.
+    /// The next assembled gRPC message. `None` if none is ready, or if the request is not gRPC.
     fn next_message(&mut self) -> Result<Option<Bytes>, Status> {
         let BodyDelivery::Assembled(assembly) = &mut self.delivery else { return Ok(None) };
         let Some(message) = assembly.next(self.has_ended)? else { return Ok(None) };
@@ -306,10 +306,10 @@ impl<B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Unpin> Arriving<B> {
     }
 
     /// Hands the reservation to the request, if it must be held until the response.
-    fn leave_memory(&mut self) {
+    fn transfer_reservation(&mut self) {
         let kept = self.memory.take_if(|memory| memory.until_answered.is_some());
         if let Some(Memory { held, until_answered: Some(until_answered), .. }) = kept {
-            // Nothing else sets it.
+            // `set` cannot fail, because this is the only place that fills the cell.
             let _ = until_answered.set(held);
         }
     }
@@ -333,7 +333,7 @@ impl<B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Unpin> HttpBody for Arri
         loop {
             let message = self.next_message()?;
             if self.has_ended {
-                self.leave_memory();
+                self.transfer_reservation();
             }
             if let Some(message) = message {
                 return Poll::Ready(Some(Ok(Frame::data(message))));
@@ -367,7 +367,7 @@ impl<B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Unpin> HttpBody for Arri
 
     fn size_hint(&self) -> SizeHint {
         match self.delivery {
-            // A message may grow when it is decompressed.
+            // The size is unknown, because decompression may enlarge a message.
             BodyDelivery::Assembled(_) => SizeHint::default(),
             BodyDelivery::Collected(_) | BodyDelivery::StreamedJson(_) => self.body.size_hint(),
         }

@@ -13,7 +13,7 @@ use crate::net::budget::FairBudget;
 
 const MESSAGE_BYTES_MAX: usize = 2 << 20;
 
-/// Sends its pieces, each after a pause.
+/// A body that pauses before each of its pieces.
 struct Slow {
     pieces: usize,
     pause: Pin<Box<Sleep>>,
@@ -62,7 +62,7 @@ impl HttpBody for Endless {
     }
 }
 
-/// The memory of the requests of one connection.
+/// A memory budget that builds requests and reports how much they have reserved.
 struct Counted(Arc<FairBudget>);
 
 impl Counted {
@@ -118,7 +118,7 @@ async fn next(body: &mut Arriving) -> Option<Result<Frame<Bytes>, Status>> {
 }
 
 #[tokio::test]
-async fn slow_requests_arrive() {
+async fn slow_request_is_received_completely() {
     let slow = Slow::body(3, Duration::from_millis(5));
     let mut body = Arriving::new(slow, RequestKind::Single, BodyDelivery::Collected(0), None);
     for _ in 0..3 {
@@ -143,8 +143,8 @@ async fn a_single_message_is_passed_on_when_the_request_has_ended() {
     for encoding in [Encoding::Identity, Encoding::Gzip] {
         let body = endless([message.clone()]);
         let mut open = counted.request(body, RequestKind::Single, encoding, None);
-        assert!(poll(&mut open).is_pending(), "the request goes on");
-        assert!(counted.bytes() >= 10_000, "the message counts meanwhile");
+        assert!(poll(&mut open).is_pending(), "the request has not ended yet");
+        assert!(counted.bytes() >= 10_000, "the buffered message must be reserved");
         drop(open);
         assert_eq!(counted.bytes(), 0);
         let body = Body::new(axum::body::Body::from(message.clone()));
@@ -155,7 +155,7 @@ async fn a_single_message_is_passed_on_when_the_request_has_ended() {
 }
 
 #[tokio::test]
-async fn a_decompressed_message_counts_until_its_request_is_answered() {
+async fn decompressed_message_stays_reserved_until_the_response() {
     let counted = Counted::new();
     let value = vec![0; MESSAGE_BYTES_MAX / 2];
     let body = Body::new(axum::body::Body::from(compressed(&value)));
@@ -164,13 +164,13 @@ async fn a_decompressed_message_counts_until_its_request_is_answered() {
     let mut request = counted.request(body, RequestKind::Single, Encoding::Gzip, kept);
     assert_eq!(data(poll(&mut request)), plain(&value));
     drop(request);
-    assert!(counted.bytes() > value.len(), "the handler has it");
+    assert!(counted.bytes() > value.len(), "the reservation must outlive the request body");
     drop(until_answered);
     assert_eq!(counted.bytes(), 0);
 }
 
 #[tokio::test]
-async fn a_stream_counts_with_its_largest_message() {
+async fn grpc_stream_reserves_the_size_of_its_largest_message() {
     let counted = Counted::new();
     let value = vec![0; MESSAGE_BYTES_MAX / 2];
     for (encoding, large) in
@@ -188,7 +188,7 @@ async fn a_stream_counts_with_its_largest_message() {
 }
 
 #[tokio::test]
-async fn a_stream_of_json_counts_with_its_largest_object() {
+async fn json_stream_reserves_the_size_of_its_largest_object() {
     let counted = Counted::new();
     let object = Bytes::from_static(br#"{"a": ["}\"{"]}"#);
     let begun = Bytes::from_static(br#"{"a": ""#);
@@ -226,7 +226,7 @@ mod assembly {
             while let Some(message) = assembly.next(false)? {
                 messages.push(message);
             }
-            assert!(messages.is_empty() || kind == RequestKind::Stream, "it has not ended");
+            assert!(messages.is_empty() || kind == RequestKind::Stream, "unary message came early");
         }
         while let Some(message) = assembly.next(true)? {
             messages.push(message);
@@ -278,7 +278,7 @@ mod assembly {
     }
 
     #[test]
-    fn oversized_message_is_refused_by_its_head() {
+    fn oversized_message_is_refused_as_soon_as_its_length_is_known() {
         let length = u32::try_from(MESSAGE_BYTES_MAX + 1).expect("short").to_be_bytes();
         let head = [&[0], &length[..]].concat();
         let refused = assembled(RequestKind::Single, Encoding::Identity, &head, 5);
@@ -289,7 +289,7 @@ mod assembly {
     fn stream_memory_equals_its_largest_message() {
         let mut assembly = Assembly::new(RequestKind::Stream, Encoding::Gzip, MESSAGE_BYTES_MAX);
         let large = compressed(&vec![0; MESSAGE_BYTES_MAX / 2]);
-        assert!(large.len() < 2000, "it arrives in few bytes");
+        assert!(large.len() < 2000, "the message must compress well");
         for message in [large, compressed(b"small")] {
             assembly.put(message);
             assembly.next(false).expect("it fits").expect("it is whole");
@@ -299,16 +299,17 @@ mod assembly {
 }
 
 #[tokio::test(start_paused = true)]
-async fn request_waits_while_bytes_arrive_on_its_connection() {
+async fn request_does_not_time_out_while_its_connection_receives_bytes() {
     let counts = crate::telemetry::metrics::PortMetrics::default();
     let traffic = Traffic::for_tests(&counts);
     let endless = tokio_stream::pending::<Result<Bytes, Status>>();
-    let (body, kind) = (Body::new(axum::body::Body::from_stream(endless)), RequestKind::Single);
+    let body = Body::new(axum::body::Body::from_stream(endless));
+    let kind = RequestKind::Single;
     let mut body = Arriving::new(body, kind, BodyDelivery::http(kind), None).over(traffic.clone());
     let mut next = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx));
     for _ in 0..10 {
         traffic.pretend(Direction::FromClient, 1000);
-        tokio::time::timeout(SILENCE_MAX / 2, &mut next).await.expect_err("it waits");
+        tokio::time::timeout(SILENCE_MAX / 2, &mut next).await.expect_err("the body stays pending");
     }
     let status = next.await.expect("an end").expect_err("nothing arrives");
     assert_eq!((status.code(), counts.calls_timed_out.get()), (tonic::Code::DeadlineExceeded, 1));

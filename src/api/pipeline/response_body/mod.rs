@@ -36,19 +36,19 @@ const SHARED_VALUE_BYTES: usize = 16 << 10;
 /// A message, and the memory that is reserved for it.
 pub(crate) type Reserved = (Parts, Option<Reservation>);
 
-/// What a large response needs of its call.
+/// The context of a large response: the memory budget, and the traffic of the client's connection.
 #[derive(Clone, Copy)]
 pub(crate) struct Recipient<'a> {
     pub(crate) memory: &'a ResponseMemory,
     pub(crate) traffic: &'a Traffic,
 }
 
-/// The body with one message that is too small for a reservation.
+/// Builds a body for one message that is small enough to need no memory reservation.
 pub(crate) fn small(message: &impl Message) -> Body {
     Body::new(SmallBody { message: Some(frame::encode(message)), has_ended: false })
 }
 
-/// The body with one message, which keeps its `reservation` until the client has read it.
+/// Builds a body for one large message. It holds `reservation` until the client has read it.
 pub(crate) fn large(
     to: Recipient<'_>,
     reservation: Reservation,
@@ -59,7 +59,7 @@ pub(crate) fn large(
     Ok(Body::new(LargeBody::new(to, state, None)))
 }
 
-/// [`small`] or [`large`], for a message that is complete.
+/// Builds a [`large`] body for `message` if there is a `reservation`, and a [`small`] one if not.
 pub(crate) fn any(
     to: Recipient<'_>,
     reservation: Option<Reservation>,
@@ -71,8 +71,8 @@ pub(crate) fn any(
     }
 }
 
-/// The body with `messages`, up to the first error. Each is polled only after the client has read
-/// the one before.
+/// Builds a body that streams `messages` up to the first error. The next message is polled only
+/// after the client has read the previous one.
 pub(crate) fn streamed(
     to: Recipient<'_>,
     messages: impl Stream<Item = Result<Reserved, Status>> + Send + 'static,
@@ -80,7 +80,7 @@ pub(crate) fn streamed(
     Body::new(LargeBody::new(to, State::default(), Some(messages.boxed())))
 }
 
-/// The last frame of a response.
+/// Builds the trailers frame that ends a response with `status`.
 pub(crate) fn trailers(status: &Status) -> Result<Frame<Bytes>, Status> {
     let mut trailers = HeaderMap::new();
     status.add_header(&mut trailers)?;
@@ -137,17 +137,17 @@ struct State {
     ready: VecDeque<Bytes>,
     /// How much of the message the client has not taken yet, encoded or not.
     left_bytes: u64,
-    /// The memory that `parts` keep from being freed.
+    /// The reservation for the memory that `parts` keep allocated.
     reservation: Option<Reservation>,
-    /// When the client last read a chunk. `None` while there is nothing to read: it has the whole
-    /// message, or waits for this member to collect the next one.
+    /// When the client last read a chunk. `None` between messages, when the client has nothing to
+    /// read and so cannot be stalled.
     taken: Option<Instant>,
     is_cancelled: bool,
 }
 
 impl Outgoing {
-    /// The next chunk for the client, and whether the response is cancelled. Nothing is kept after
-    /// the last chunk of a message.
+    /// Returns the next chunk for the client, and whether the response is cancelled. Frees the
+    /// message's parts after its last chunk.
     fn take_chunk(&self) -> (Option<Bytes>, bool) {
         let mut state = self.state.locked();
         let chunk = state.next();
@@ -230,7 +230,8 @@ impl State {
         if out.is_empty() && value.is_none() {
             return false;
         }
-        // The last part of what was encoded carries the reservation for all of it.
+        // Attach this step's share of the reservation to the piece that is sent last: the value if
+        // there is one, and otherwise `out`.
         let mut reservation =
             self.reservation.as_mut().map(|reservation| reservation.split(held_bytes));
         let value = value.filter(|value| !value.is_empty());
@@ -257,7 +258,7 @@ impl State {
     }
 }
 
-/// Bytes with the reservation for them, which is released when they are written and freed.
+/// Bytes that own their memory reservation, so that dropping them after the write releases it.
 struct Charged {
     bytes: Bytes,
     _reservation: Reservation,
@@ -280,7 +281,8 @@ struct LargeBody {
     outgoing: Arc<Outgoing>,
     /// The messages after the one in `outgoing`.
     messages: Option<BoxStream<'static, Result<Reserved, Status>>>,
-    /// Yields between two chunks. Otherwise hyper would read on while the client's window is open.
+    /// Yields to other tasks between chunks. Otherwise hyper would keep polling this body for as
+    /// long as the flow-control window is open.
     pause: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     has_ended: bool,
 }
@@ -337,7 +339,8 @@ impl http_body::Body for LargeBody {
                 Ok(Frame::data(chunk))
             }
             Err(status) => {
-                (self.has_ended, self.messages) = (true, None);
+                self.has_ended = true;
+                self.messages = None;
                 trailers(&status)
             }
         }))

@@ -50,7 +50,7 @@ fn range(keys_only: bool) -> RangeRequest {
     RangeRequest { key, range_end, keys_only, ..RangeRequest::default() }
 }
 
-/// Two equal responses to a transaction with every kind of operation: one to list, one to encode.
+/// Two equal responses to a transaction with every kind of operation, to compare two encoders.
 fn txns() -> [TxnResponse<Found>; 2] {
     let put = PutRequest { key: "k1999".into(), prev_kv: true, ..PutRequest::default() };
     let delete = DeleteRangeRequest { key: "k0".into(), range_end: "k1".into(), prev_kv: true };
@@ -72,7 +72,7 @@ fn txns() -> [TxnResponse<Found>; 2] {
         let Ok(Answer::Pending(mut scan)) = machine
             .apply_and_answer(LogPosition { term: 1, index: 9999 }, Command::Txn(request.clone()))
         else {
-            panic!("so much is not read at once");
+            panic!("expected a pending scan for so large a response");
         };
         scan.step(machine.store(), usize::MAX).expect("the same store");
         let kv::Response::Txn(txn) = scan.collect() else { panic!("a transaction") };
@@ -114,7 +114,7 @@ async fn message(memory: &ResponseMemory, parts: Parts) -> Vec<u8> {
     let (framed, code) = received(Body::new(large_body(memory, parts).await)).await;
     assert_eq!((code, framed[0]), (Code::Ok, 0));
     let len = u32::from_be_bytes(framed[1..5].try_into().expect("four bytes"));
-    assert_eq!(len as usize, framed.len() - 5, "the length is known beforehand");
+    assert_eq!(len as usize, framed.len() - 5, "the length prefix must match the payload");
     framed[5..].to_vec()
 }
 
@@ -122,7 +122,7 @@ async fn message(memory: &ResponseMemory, parts: Parts) -> Vec<u8> {
 async fn chunked_range_equals_whole_encoding() {
     let (memory, machine) = (memory(), machine());
     for keys_only in [false, true] {
-        let found = || machine.store().find(&range(keys_only)).expect("now is there");
+        let found = || machine.store().find(&range(keys_only)).expect("the range is readable");
         let sent = message(&memory, Parts::range(HEADER, found()).await).await;
         let whole = convert::range_response(HEADER, found().listed());
         assert_eq!(pb::RangeResponse::decode(&sent[..]), Ok(whole));
@@ -140,7 +140,7 @@ async fn chunked_txn_equals_whole_encoding() {
 #[tokio::test]
 async fn body_yields_between_chunks() {
     let (memory, machine) = (memory(), machine());
-    let found = machine.store().find(&range(false)).expect("now is there");
+    let found = machine.store().find(&range(false)).expect("the range is readable");
     let large = large_body(&memory, Parts::range(HEADER, found).await).await;
     let mut body = Body::new(large);
     let mut chunks = 0;
@@ -151,7 +151,7 @@ async fn body_yields_between_chunks() {
         let mut body = Pin::new(&mut body);
         let waits =
             std::future::poll_fn(|cx| Poll::Ready(body.as_mut().poll_frame(cx).is_pending()));
-        assert!(waits.await, "the next chunk follows at once");
+        assert!(waits.await, "the body must yield before the next chunk");
     }
     assert!(chunks > 4, "{chunks} chunks");
 }
@@ -161,7 +161,7 @@ async fn memory_is_released_with_each_sent_chunk() {
     let memory = memory();
     let room = || memory.available_bytes();
     let all = room();
-    let found = machine().store().find(&range(false)).expect("now is there");
+    let found = machine().store().find(&range(false)).expect("the range is readable");
     let held = found.kvs.held_bytes();
     let large = large_body(&memory, Parts::range(HEADER, found).await).await;
     if let Some(reservation) = &mut large.outgoing.state.locked().reservation {
@@ -173,7 +173,7 @@ async fn memory_is_released_with_each_sent_chunk() {
     while let Some(frame) = frame(&mut body).await {
         taken.extend(frame.into_data().ok());
     }
-    assert_eq!(room(), all - held, "the socket has not taken it yet");
+    assert_eq!(room(), all - held, "chunks keep their reservation until they are dropped");
     taken.truncate(taken.len() / 2);
     assert!(room() > all - held && room() < all);
     taken.clear();
@@ -184,16 +184,16 @@ async fn memory_is_released_with_each_sent_chunk() {
 async fn cancelled_response_ends_with_a_status_and_frees_its_memory() {
     let memory = memory();
     let all = memory.available_bytes();
-    let found = machine().store().find(&range(false)).expect("now is there");
+    let found = machine().store().find(&range(false)).expect("the range is readable");
     let large = large_body(&memory, Parts::range(HEADER, found).await).await;
-    assert!(!large.outgoing.cancel_if_stalled(), "it has just begun");
-    let long_ago = Instant::now().checked_sub(STALL_TIMEOUT).expect("the machine is older");
+    assert!(!large.outgoing.cancel_if_stalled(), "a new response is not stalled");
+    let long_ago = Instant::now().checked_sub(STALL_TIMEOUT).expect("uptime exceeds the timeout");
     large.outgoing.state.locked().taken = Some(long_ago);
     assert!(large.outgoing.cancel_if_stalled());
     // The memory is freed asynchronously, on another thread.
     let began = Instant::now();
     while memory.available_bytes() != all {
-        assert!(began.elapsed() < Duration::from_secs(20), "something is still held");
+        assert!(began.elapsed() < Duration::from_secs(20), "the memory was not released");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     let (sent, code) = received(Body::new(large)).await;
@@ -202,7 +202,7 @@ async fn cancelled_response_ends_with_a_status_and_frees_its_memory() {
 
 #[tokio::test(start_paused = true)]
 async fn a_client_on_a_slow_link_gets_large_values() {
-    let found = machine().store().find(&range(false)).expect("now is there");
+    let found = machine().store().find(&range(false)).expect("the range is readable");
     let parts = Parts::range(HEADER, found).await;
     let mut left_bytes = 5 + parts.len as usize;
     let large = large_body(&memory(), parts).await;
@@ -211,7 +211,7 @@ async fn a_client_on_a_slow_link_gets_large_values() {
     while left_bytes > 0 {
         let chunk = frame(&mut body).await.and_then(|frame| frame.into_data().ok());
         let chunk_bytes = chunk.expect("more data").len();
-        // hyper holds the chunk until its buffer has space.
+        // Simulate hyper, which takes no further chunk until its send buffer has space.
         while buffered_bytes > 400 << 10 {
             tokio::time::advance(Duration::from_secs(1)).await;
             buffered_bytes -= 50_000;
@@ -221,7 +221,7 @@ async fn a_client_on_a_slow_link_gets_large_values() {
         left_bytes -= chunk_bytes;
     }
     tokio::time::advance(STALL_TIMEOUT).await;
-    assert!(!outgoing.cancel_if_stalled(), "there is nothing more to take");
+    assert!(!outgoing.cancel_if_stalled(), "a fully read response cannot stall");
     assert_eq!(received(body).await, (vec![], Code::Ok));
 }
 
