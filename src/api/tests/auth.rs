@@ -91,9 +91,9 @@ async fn call(
     }
     let mut body = response.into_body();
     let frame = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await;
-    let frame = frame.expect("a call has an end").expect("the connection stands");
+    let frame = frame.expect("the response has a frame").expect("the body does not fail");
     match frame.into_data() {
-        // The refusal of a watch is a response.
+        // A refused watch reports its error in `cancel_reason`, not in the gRPC status.
         Ok(data) if path.ends_with("/Watch") && path.contains("etcd") => {
             let response = pb::WatchResponse::decode(&data[5..]).expect("a response");
             Status::unknown(response.cancel_reason)
@@ -146,7 +146,7 @@ pub async fn enable(node: &TestServer) {
 enum Needs {
     Nothing,
     /// No credentials, but an invalid token is refused.
-    NoLie,
+    NoInvalidToken,
     Identity,
     /// Permission for the keys between `k` and `m`.
     Permission,
@@ -157,8 +157,8 @@ enum Needs {
 /// makes the names unique.
 #[allow(clippy::too_many_lines, reason = "a table")]
 fn table(number: usize) -> Vec<(&'static str, Bytes, Needs)> {
-    use Needs::{Administration, Identity, NoLie, Nothing, Permission};
-    // In most messages the first field is a key, a name or an id.
+    use Needs::{Administration, Identity, NoInvalidToken, Nothing, Permission};
+    // Build most requests from field 1 alone, which is usually a key, a name or an id.
     let text = |text: &str| Bytes::from(text.to_owned()).encode_to_vec().into();
     let id = |id: i64| Bytes::from(id.encode_to_vec());
     let none = Bytes::new;
@@ -180,8 +180,8 @@ fn table(number: usize) -> Vec<(&'static str, Bytes, Needs)> {
         ..Default::default()
     };
     let update = pb::MemberUpdateRequest { id: 9, peer_ur_ls: member.peer_ur_ls.clone() };
-    let two = |one: &str, other: &str| {
-        let (name, role) = (one.to_owned(), other.to_owned());
+    let two = |first: &str, second: &str| {
+        let (name, role) = (first.to_owned(), second.to_owned());
         pb::AuthUserRevokeRoleRequest { name, role }.encode_to_vec().into()
     };
     vec![
@@ -196,7 +196,8 @@ fn table(number: usize) -> Vec<(&'static str, Bytes, Needs)> {
         ("/etcdserverpb.Lease/LeaseRevoke", id(1), Identity),
         ("/etcdserverpb.Lease/LeaseKeepAlive", id(1), Identity),
         ("/etcdserverpb.Lease/LeaseTimeToLive", id(1), Identity),
-        // Locks and elections from here have left keys with leases.
+        // Listing leases needs key permissions, because the lock and election rows of earlier runs
+        // have attached keys to leases.
         ("/etcdserverpb.Lease/LeaseLeases", none(), Permission),
         ("/etcdserverpb.Cluster/MemberAdd", member.encode_to_vec().into(), Administration),
         ("/etcdserverpb.Cluster/MemberRemove", id(9), Administration),
@@ -219,7 +220,7 @@ fn table(number: usize) -> Vec<(&'static str, Bytes, Needs)> {
         ("/v3electionpb.Election/Observe", text("k"), Permission),
         ("/v3electionpb.Election/Resign", resign.encode_to_vec().into(), Permission),
         ("/etcdserverpb.Auth/AuthEnable", none(), Administration),
-        ("/etcdserverpb.Auth/AuthStatus", none(), NoLie),
+        ("/etcdserverpb.Auth/AuthStatus", none(), NoInvalidToken),
         ("/etcdserverpb.Auth/Authenticate", text("nobody"), Nothing),
         ("/etcdserverpb.Auth/UserAdd", text(&format!("user{number}")), Administration),
         ("/etcdserverpb.Auth/UserGet", text("root"), Administration),
@@ -234,7 +235,7 @@ fn table(number: usize) -> Vec<(&'static str, Bytes, Needs)> {
         ("/etcdserverpb.Auth/RoleDelete", text("none"), Administration),
         ("/etcdserverpb.Auth/RoleGrantPermission", text("none"), Administration),
         ("/etcdserverpb.Auth/RoleRevokePermission", text("none"), Administration),
-        // Last, because it turns authentication off.
+        // `AuthDisable` must follow all calls that need credentials.
         ("/etcdserverpb.Auth/AuthDisable", none(), Administration),
         ("/grpc.health.v1.Health/Check", none(), Nothing),
         ("/grpc.health.v1.Health/Watch", none(), Nothing),
@@ -243,49 +244,49 @@ fn table(number: usize) -> Vec<(&'static str, Bytes, Needs)> {
     ]
 }
 
-/// The expected refusal for each requirement.
-type Due = fn(Needs) -> Option<&'static str>;
+/// For one identity, maps a call's requirement to the expected error, or `None` if it is allowed.
+type ExpectedError = fn(Needs) -> Option<&'static str>;
 
-fn due_to_nobody(needs: Needs) -> Option<&'static str> {
-    (!matches!(needs, Needs::Nothing | Needs::NoLie)).then_some(USER_EMPTY)
+fn error_if_anonymous(needs: Needs) -> Option<&'static str> {
+    (!matches!(needs, Needs::Nothing | Needs::NoInvalidToken)).then_some(USER_EMPTY)
 }
 
-fn due_to_a_bad_token(needs: Needs) -> Option<&'static str> {
+fn error_for_bad_token(needs: Needs) -> Option<&'static str> {
     (needs != Needs::Nothing).then_some(INVALID_TOKEN)
 }
 
-fn due_without_permission(needs: Needs) -> Option<&'static str> {
+fn error_without_permission(needs: Needs) -> Option<&'static str> {
     matches!(needs, Needs::Permission | Needs::Administration).then_some(DENIED)
 }
 
-fn due_with_permission(needs: Needs) -> Option<&'static str> {
+fn error_with_permission(needs: Needs) -> Option<&'static str> {
     (needs == Needs::Administration).then_some(DENIED)
 }
 
-fn due_to_root(_: Needs) -> Option<&'static str> {
+fn error_for_root(_: Needs) -> Option<&'static str> {
     None
 }
 
-/// Makes every call with every identity. Identities are numbered from `first`, since an earlier
-/// user of a number may still hold locks with its names.
+/// Makes every call with every identity. The identities are numbered from `first`, and the number
+/// goes into their lock names. Use new numbers for each run, since earlier locks are still held.
 async fn check_table(
     node: &TestServer,
     first: usize,
-    identities: &[(Credentials, Due)],
+    identities: &[(Credentials, ExpectedError)],
     enabled: bool,
 ) {
-    for (place, (credentials, due)) in identities.iter().enumerate() {
+    for (place, (credentials, expected_error)) in identities.iter().enumerate() {
         for (path, message, needs) in table(first + place) {
             let is_last = place + 1 == identities.len();
-            let changes_all = path.ends_with("/AuthDisable") && !is_last
+            let toggles_auth = path.ends_with("/AuthDisable") && !is_last
                 || path.ends_with("/AuthEnable") && !enabled;
-            if changes_all {
+            if toggles_auth {
                 continue;
             }
             let status = call(&node.service, path, message, credentials).await;
             let texts = [USER_EMPTY, DENIED, INVALID_TOKEN];
             let refusal = texts.into_iter().find(|text| status.message().ends_with(text));
-            let expected = due(needs).filter(|_| enabled);
+            let expected = expected_error(needs).filter(|_| enabled);
             assert_eq!(
                 refusal, expected,
                 "{path} by {credentials:?}, authentication {enabled}: {status:?}"
@@ -303,10 +304,10 @@ async fn every_call_checks_its_permission() {
     with_users(&node).await;
     KvClient::new(node.client.clone()).put(put("k/1", "a leader")).await.expect("done");
 
-    let off: Vec<(Credentials, Due)> = vec![
-        (Credentials::default(), due_to_nobody),
-        (Credentials::token("none"), due_to_a_bad_token),
-        (Credentials::certificate("ann"), due_without_permission),
+    let off: Vec<(Credentials, ExpectedError)> = vec![
+        (Credentials::default(), error_if_anonymous),
+        (Credentials::token("none"), error_for_bad_token),
+        (Credentials::certificate("ann"), error_without_permission),
     ];
     check_table(&node, 0, &off, false).await;
 
@@ -315,19 +316,19 @@ async fn every_call_checks_its_permission() {
     login(&node, "root", "toor").await.expect_err("a wrong password");
     let token = |name: &'static str| login(&node, name, name);
     let tokens = Tokens::signed(Duration::ZERO);
-    let hasty = node.server.clone().with_authentication(tokens, passwords());
+    let zero_ttl = node.server.clone().with_authentication(tokens, passwords());
     let expired =
-        hasty.authenticate("root", "root".to_owned(), None).await.expect("known").response.1;
-    let on: Vec<(Credentials, Due)> = vec![
-        (Credentials::default(), due_to_nobody),
-        (Credentials::token("none"), due_to_a_bad_token),
-        (Credentials::token(&expired), due_to_a_bad_token),
-        (Credentials::token(&token("ann").await.expect("known")), due_without_permission),
-        (Credentials::certificate("ann"), due_without_permission),
-        (Credentials::token(&token("bob").await.expect("known")), due_with_permission),
-        (Credentials::certificate("bob"), due_with_permission),
-        (Credentials::certificate("root"), due_to_root),
-        (Credentials::token(&token("root").await.expect("known")), due_to_root),
+        zero_ttl.authenticate("root", "root".to_owned(), None).await.expect("known").response.1;
+    let on: Vec<(Credentials, ExpectedError)> = vec![
+        (Credentials::default(), error_if_anonymous),
+        (Credentials::token("none"), error_for_bad_token),
+        (Credentials::token(&expired), error_for_bad_token),
+        (Credentials::token(&token("ann").await.expect("known")), error_without_permission),
+        (Credentials::certificate("ann"), error_without_permission),
+        (Credentials::token(&token("bob").await.expect("known")), error_with_permission),
+        (Credentials::certificate("bob"), error_with_permission),
+        (Credentials::certificate("root"), error_for_root),
+        (Credentials::token(&token("root").await.expect("known")), error_for_root),
     ];
     check_table(&node, off.len(), &on, true).await;
     let status = AuthClient::new(node.client.clone()).auth_status(pb::AuthStatusRequest {}).await;
@@ -336,7 +337,7 @@ async fn every_call_checks_its_permission() {
 }
 
 #[tokio::test]
-async fn enabling_auth_voids_earlier_read_permits() {
+async fn enabling_auth_invalidates_earlier_read_permits() {
     let node = member(true).await;
     with_users(&node).await;
     let range = RangeRequest { key: "k".into(), ..RangeRequest::default() };
@@ -344,7 +345,7 @@ async fn enabling_auth_voids_earlier_read_permits() {
     let permit = permit.expect("everybody may read");
     node.server.ensure_still_permitted(permit).expect("nothing has changed");
     enable(&node).await;
-    // The read may have seen data that was written after its permission ended.
+    // The permit must be invalid now, or the read could return data written after access ended.
     assert_eq!(node.server.ensure_still_permitted(permit), Err(Error::OldAuthRevision.into()));
 }
 
@@ -369,7 +370,7 @@ async fn a_login_needs_the_password() {
     }
     let text = "auth: authentication failed, password was given for no password user";
     assert_refused(login(&node, "certified", "").await, Code::Unknown, text);
-    login(&node, "root", "root").await.expect("that is it");
+    login(&node, "root", "root").await.expect("the correct password is accepted");
 }
 
 #[tokio::test]
@@ -406,7 +407,7 @@ async fn token_in_either_header_overrides_the_certificate() {
 }
 
 #[tokio::test]
-async fn token_is_void_after_user_deletion_password_change_or_auth_disable() {
+async fn token_is_invalid_after_user_deletion_password_change_or_auth_disable() {
     let node = member(true).await;
     with_users(&node).await;
     enable(&node).await;
@@ -439,12 +440,12 @@ async fn token_is_void_after_user_deletion_password_change_or_auth_disable() {
     auth.user_delete(delete).await.expect("deleted");
     assert_eq!(ask(&bobs).await, INVALID_TOKEN);
     auth.auth_disable(pb::AuthDisableRequest {}).await.expect("it is off");
-    assert_eq!(ask("anything").await, "", "nobody looks at tokens then");
+    assert_eq!(ask("anything").await, "", "tokens are ignored while authentication is off");
     enable(&node).await;
-    assert_eq!(ask(&root).await, INVALID_TOKEN, "the secret is another");
+    assert_eq!(ask(&root).await, INVALID_TOKEN, "enabling again changes the signing secret");
 }
 
-/// GHSA-q8m4-xhhv-38mg and CVE-2023-32082.
+/// Guards against etcd's vulnerabilities GHSA-q8m4-xhhv-38mg and CVE-2023-32082.
 #[tokio::test]
 async fn lease_keys_require_read_permission() {
     let node = member(true).await;
@@ -473,7 +474,7 @@ fn debug_output_hides_passwords() {
     assert!(!format!("{caller:?}").contains("secret"));
 }
 
-/// CVE-2018-16886: the gateway acts as its clients, never under a certificate of its own.
+/// Guards against etcd's CVE-2018-16886, where a certificate's name authenticated gateway calls.
 #[tokio::test]
 async fn gateway_never_authenticates_by_certificate_name() {
     let node = member(true).await;
@@ -504,7 +505,7 @@ async fn gateway_never_authenticates_by_certificate_name() {
     with_users(&node).await;
     enable(&node).await;
     assert!(ask("root").await.starts_with("CommonName of client"), "{}", ask("root").await);
-    assert_eq!(ask("").await, USER_EMPTY, "nor does one without a name");
+    assert_eq!(ask("").await, USER_EMPTY, "a certificate without a name is anonymous");
 }
 
 #[tokio::test]
@@ -540,9 +541,10 @@ fn brief(line: &str) -> [String; 3] {
 async fn cancelled_call_is_audited() {
     let node = member(true).await;
     with_users(&node).await;
-    let (name, nobody) = (Bytes::from("bob".to_owned()).encode_to_vec(), Credentials::default());
+    let name = Bytes::from("bob".to_owned()).encode_to_vec();
+    let nobody = Credentials::default();
     let given_up = call(&node.service, "/etcdserverpb.Auth/UserDelete", name.into(), &nobody);
-    assert!(given_up.now_or_never().is_none(), "it waits for the log");
+    assert!(given_up.now_or_never().is_none(), "the call must be dropped before it commits");
     let last = node.audited.try_iter().last().expect("a line");
     assert_eq!(brief(&last), ["?", "etcdserverpb.Auth/UserDelete", "Cancelled"]);
 }
@@ -553,7 +555,7 @@ async fn forged_token_is_audited_without_a_user() {
     with_users(&node).await;
     let forged = URL_SAFE_NO_PAD.encode([&[1_u8][..], &[0x7f; 16], b"root"].concat());
     let forged = Credentials::token(&format!("{forged}.eA"));
-    // Without an address, the call is refused before its token is verified.
+    // `MemberAdd` without a peer URL is refused before its token is verified.
     let path = "/etcdserverpb.Cluster/MemberAdd";
     let status = call(&node.service, path, Bytes::new(), &forged).await;
     assert_eq!(status.code(), Code::InvalidArgument);

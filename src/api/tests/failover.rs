@@ -1,5 +1,5 @@
-//! Each passing state of a member that reaches no voter, against each kind of call and each
-//! generation of Go's client.
+//! Tests how a member that is not ready, and has no voter to forward to, refuses calls. Covers each
+//! transient state, each kind of call, and each generation of etcd's Go client.
 
 use prost::Message;
 use tonic::codec::Streaming;
@@ -9,18 +9,28 @@ use crate::proto::v3lockpb::LockRequest;
 
 use super::*;
 
-/// A state, whether the node has a leader for requests, and the status that it publishes.
+/// A state's name, whether the fake driver acts as leader, and the change to the member's status.
 type State = (&'static str, bool, fn(&mut node::Status));
 
 const STATES: [State; 6] = [
-    ("starting", false, |status| (status.lacks_data, status.applied_at_start) = (true, false)),
+    ("starting", false, |status| {
+        status.lacks_data = true;
+        status.applied_at_start = false;
+    }),
     ("rebuilding", false, |status| {
-        (status.lacks_data, status.applied_at_start) = (true, false);
+        status.lacks_data = true;
+        status.applied_at_start = false;
         status.leader = NodeId::new(2);
     }),
-    ("joining", false, |status| (status.lacks_data, status.learner) = (true, true)),
+    ("joining", false, |status| {
+        status.lacks_data = true;
+        status.learner = true;
+    }),
     ("waiting for its promotion", true, |status| status.learner = true),
-    ("stale replica", true, |status| (status.learner, status.replica) = (true, true)),
+    ("stale replica", true, |status| {
+        status.learner = true;
+        status.replica = true;
+    }),
     ("removed", true, |status| status.removed = true),
 ];
 
@@ -33,7 +43,7 @@ enum Policy {
 }
 
 impl Policy {
-    /// The rules that all releases share.
+    /// Whether every release of the Go client retries the call after `status`.
     fn retries(self, status: &Status) -> bool {
         status.code() == Code::Unavailable
             && match self {
@@ -82,12 +92,14 @@ async fn error_of(node: &TestServer, path: &str, message: &[u8], headers: [&str;
 }
 
 #[tokio::test]
-async fn member_in_a_passing_state_sends_every_client_on() {
+async fn member_in_a_transient_state_returns_errors_that_clients_retry() {
     for (state, leads, change) in STATES {
         let node = member(leads).await;
         node.become_unready(change);
         for (path, policy, message) in calls() {
-            for headers in ["3.4", "3.5", "3.6"].map(|one| [[one, "true"], [one, "false"]]).concat()
+            for headers in ["3.4", "3.5", "3.6"]
+                .map(|version| [[version, "true"], [version, "false"]])
+                .concat()
             {
                 let status = error_of(&node, path, &message, headers).await;
                 assert!(policy.retries(&status), "{state}, {path}, {headers:?}: {status}");
@@ -113,7 +125,7 @@ async fn backup_needs_recent_data() {
 }
 
 #[tokio::test]
-async fn member_without_a_leader_says_so_unless_it_starts_or_stops() {
+async fn no_leader_error_is_retryable_only_during_startup_or_shutdown() {
     type Change = fn(&mut node::Status);
     let changes: [(Change, bool); 3] = [
         (|_| (), false),
@@ -143,7 +155,7 @@ async fn stream_that_requires_a_leader_waits_for_an_election() {
 }
 
 #[tokio::test]
-async fn long_write_delays_reads_and_no_probe() {
+async fn long_write_delays_reads_but_not_probes() {
     let node = member(true).await;
     let (mut kv, handle) = (KvClient::new(node.client.clone()), node.handle.clone());
     let closed = handle.store_gate().close();
@@ -167,7 +179,8 @@ async fn write_waits_for_an_election_but_not_for_a_long_catch_up() {
         let (handle, mut ends) = Handle::for_tests(Arc::default(), Vec::new());
         ends.status.send_modify(|status| {
             let status = Arc::make_mut(status);
-            (status.applied_at_start, status.leader) = (false, leader.and_then(NodeId::new));
+            status.applied_at_start = false;
+            status.leader = leader.and_then(NodeId::new);
         });
         tokio::spawn(async move {
             let Some(Event::Read { reply }) = ends.requests.recv().await else { return };

@@ -12,10 +12,11 @@ fn ask(service: &str) -> HealthCheckRequest {
 #[tokio::test]
 async fn health_is_answered_on_both_ports() {
     let node = member(true).await;
-    for (channel, own) in [(node.client, "etcdserverpb.KV"), (node.peer, "proto.NodeRegistration")]
+    for (channel, served) in
+        [(node.client, "etcdserverpb.KV"), (node.peer, "proto.NodeRegistration")]
     {
         let mut health = HealthClient::new(channel);
-        for service in ["", "ready", "leader", own] {
+        for service in ["", "ready", "leader", served] {
             let answer = health.check(ask(service)).await.expect("known").into_inner();
             assert_eq!(answer.status(), ServingStatus::Serving, "{service}");
         }
@@ -58,7 +59,7 @@ async fn the_peer_port_limits_watches_of_health() {
             Ok(watch) => watches.push(watch),
             Err(status) => break status,
         }
-        assert!(watches.len() < 1000, "there is no limit");
+        assert!(watches.len() < 1000, "the watch limit was not enforced");
     };
     assert_eq!((watches.len(), refused.code()), (256, Code::ResourceExhausted));
 }

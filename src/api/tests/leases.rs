@@ -1,4 +1,4 @@
-//! Streams of keep-alives.
+//! Tests of lease keep-alive streams.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ async fn grant(node: &TestServer, id: i64) {
     leases.lease_grant(pb::LeaseGrantRequest { id, ttl: 60 }).await.expect("granted");
 }
 
-/// The responses to keep-alives for these leases. The client may send more of them.
+/// Sends a keep-alive for each of `leases`, and returns the responses. The stream stays open.
 async fn keep_alive(
     node: &TestServer,
     leases: &[i64],
@@ -56,14 +56,14 @@ async fn refused_keep_alive_ends_the_stream_after_earlier_responses() {
 }
 
 #[tokio::test]
-async fn keep_alives_that_require_a_leader_end_without_one() {
+async fn keep_alive_stream_with_hasleader_ends_when_the_leader_is_lost() {
     let node = member(true).await;
-    let mut patient = keep_alive(&node, &[], None).await;
-    let mut led = keep_alive(&node, &[], Some(("hasleader", "true"))).await;
+    let mut plain = keep_alive(&node, &[], None).await;
+    let mut needs_leader = keep_alive(&node, &[], Some(("hasleader", "true"))).await;
     node.status.send_modify(|status| Arc::make_mut(status).leader = None);
-    let end = tokio::time::timeout(TIMEOUT, led.message()).await.expect("it ends");
+    let end = tokio::time::timeout(TIMEOUT, needs_leader.message()).await.expect("it ends");
     assert_refused(end, Code::Unavailable, "etcdserver: no leader");
-    assert!(patient.message().now_or_never().is_none(), "this client does not require one");
+    assert!(plain.message().now_or_never().is_none(), "a stream without `hasleader` stays open");
 }
 
 #[tokio::test]

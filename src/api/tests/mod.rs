@@ -1,5 +1,5 @@
-//! Both ports, with generated clients on loopback. The member has the real [`Handle`], and a driver
-//! that applies each proposal at once, or has no leader.
+//! Tests of the client and peer ports, with generated clients on loopback. The member has the real
+//! [`Handle`], but a fake driver that either applies each proposal at once or reports "no leader".
 
 use std::net::SocketAddr;
 use std::sync::{Arc, RwLock};
@@ -74,7 +74,7 @@ struct TestServer {
 }
 
 impl TestServer {
-    /// Makes the member a learner that an operator has asked for.
+    /// Makes the member a permanent learner, as if an operator had added it as one.
     fn become_learner(&self) {
         let mut config = crate::raft::Configuration::of_voters(NodeId::new(2));
         config.learners.extend(NodeId::new(1));
@@ -91,7 +91,7 @@ impl TestServer {
     }
 }
 
-/// A member that leads if `leads`, and otherwise knows no leader.
+/// Starts a member that is the leader if `leads` is true, and is leaderless otherwise.
 async fn member(leads: bool) -> TestServer {
     let id = NodeId::new(1).expect("positive");
     let machine = Arc::new(RwLock::new(kv::Machine::new()));
@@ -104,7 +104,7 @@ async fn member(leads: bool) -> TestServer {
         replica: false,
     }];
     let (handle, ends) = Handle::for_tests(Arc::clone(&machine), members);
-    // It counts only once a test makes the member a replica, whose lag is then unknown.
+    // The lag limit applies only to replicas. Their lag is unknown here, so they count as stale.
     let handle = handle.with_lag_max(Some(Duration::from_secs(1)));
     let TestEnds { requests, status, .. } = ends;
     status.send_replace(Arc::new(node::Status {
@@ -202,7 +202,7 @@ async fn drive(
             Event::Transfer { reply, .. } | Event::Change { reply, .. } => {
                 let _ = reply.send(Err(RequestError::NotLeader));
             }
-            other => panic!("not asked for in these tests: {other:?}"),
+            other => panic!("unexpected event: {other:?}"),
         }
     }
 }
@@ -269,7 +269,7 @@ async fn multi_step_range_returns_all_keys() {
     assert!(answer.kvs.windows(2).all(|pair| pair[0].key < pair[1].key));
 }
 
-/// `count` keys of 1 KiB.
+/// Writes `count` keys, each with a value of 1 KiB.
 async fn kilobytes(kv: &mut KvClient<Channel>, count: usize) {
     for number in 0..count {
         kv.put(put_of(format!("key{number:04}"), vec![b'v'; 1024])).await.expect("done");
@@ -289,7 +289,7 @@ fn op(request: pb::request_op::Request) -> pb::RequestOp {
 }
 
 #[tokio::test]
-async fn a_response_is_the_same_whatever_its_size() {
+async fn large_range_and_txn_responses_are_complete() {
     let node = member(true).await;
     let mut kv = KvClient::new(node.client);
     kilobytes(&mut kv, 150).await;
@@ -320,7 +320,7 @@ async fn a_response_is_the_same_whatever_its_size() {
         Some(pb::response_op::Response::ResponseRange(after)),
     ] = &outcomes[..]
     else {
-        panic!("other outcomes than asked for: {outcomes:?}");
+        panic!("expected a range, a deletion and a range: {outcomes:?}");
     };
     assert_eq!((before.kvs.len(), deleted.deleted, after.kvs.len()), (150, 150, 0));
     assert_eq!(before.kvs, deleted.prev_kvs);
@@ -360,7 +360,7 @@ async fn long_read_yields_to_other_requests() {
 async fn oversized_response_is_refused_without_effect() {
     let node = member(true).await;
     let mut kv = KvClient::new(node.client);
-    // Half of the memory for responses, and one.
+    // Store enough that a full range needs just over half of the response memory.
     kilobytes(&mut kv, RESPONSE_MEMORY_BYTES as usize / 2 / 1024).await;
     let too_large = "etcdserver: response is too large";
     assert_refused(kv.range(all()).await, Code::ResourceExhausted, too_large);
@@ -450,7 +450,7 @@ async fn unknown_service_is_named_in_unimplemented_error() {
     assert_refused(nodes, Code::Unimplemented, "unknown service proto.NodeRegistration");
 }
 
-/// One answer of reflection, in the newer of its versions.
+/// Sends one request to the `v1` reflection service, and returns its response.
 async fn reflected(channel: Channel, question: MessageRequest) -> MessageResponse {
     let request = ServerReflectionRequest { host: String::new(), message_request: Some(question) };
     let mut reflection = ServerReflectionClient::new(channel);
@@ -459,7 +459,7 @@ async fn reflected(channel: Channel, question: MessageRequest) -> MessageRespons
     answer.expect("one answer").expect("no error").message_response.expect("a message")
 }
 
-/// Like `reflected`, in the older version, whose messages have the same form.
+/// Asks the `v1alpha` reflection service for the file that contains `symbol`.
 async fn reflected_alpha(channel: Channel, symbol: &str) -> v1alpha::MessageResponse {
     let request = v1alpha::ServerReflectionRequest {
         host: String::new(),
@@ -480,7 +480,7 @@ async fn reflection_describes_exactly_the_served_services() {
         let list = MessageRequest::ListServices(String::new());
         let answer = reflected(channel.clone(), list).await;
         let MessageResponse::ListServicesResponse(list) = answer else {
-            panic!("another answer than asked for: {answer:?}");
+            panic!("expected a list of services: {answer:?}");
         };
         let names: Vec<_> = list.service.iter().map(|service| service.name.as_str()).collect();
         assert_eq!(names, served);
@@ -528,12 +528,12 @@ async fn learner_serves_only_calls_that_need_no_quorum() {
         assert_eq!(refused, expected, "{}/{}", method.service, method.name);
     }
     let mut kv = KvClient::new(node.client.clone());
-    kv.range(get("k", true)).await.expect("its own data, as old as they may be");
+    kv.range(get("k", true)).await.expect("a learner serves serializable reads");
     assert_refused(kv.range(get("k", false)).await, Code::FailedPrecondition, text);
 
     node.status.send_modify(|status| Arc::make_mut(status).learner = false);
-    kv.range(get("k", false)).await.expect("it votes now");
-    kv.put(put("k", "v")).await.expect("it votes now");
+    kv.range(get("k", false)).await.expect("a voter serves linearizable reads");
+    kv.put(put("k", "v")).await.expect("a voter serves writes");
 }
 
 #[tokio::test]
@@ -575,7 +575,7 @@ async fn calls_are_counted_by_final_status() {
         format!("grpc_server_handled_total{{grpc_code=\"Canceled\",{watch} 1"),
         format!("grpc_server_msg_sent_total{{{watch} 1"),
     ];
-    // The server notices a client's disconnect with a delay.
+    // Poll the metrics, because the server notices the cancelled watch only after a delay.
     for _ in 0..1000 {
         let text = node.metrics.render(Format::Prometheus);
         if expected.iter().all(|line| text.lines().any(|printed| printed == line)) {

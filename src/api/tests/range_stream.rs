@@ -12,7 +12,7 @@ use crate::handlers::{self, Caller, Consistency};
 
 use super::{RESPONSE_MEMORY_BYTES, all, assert_refused, get, kilobytes, member, put};
 
-/// All messages of a call.
+/// Calls `RangeStream`, and collects all of its messages.
 async fn messages(
     kv: &mut KvClient<Channel>,
     request: pb::RangeRequest,
@@ -25,13 +25,13 @@ async fn messages(
     Ok(messages)
 }
 
-/// Merges the messages. Only the last may contain anything but keys.
+/// Merges the messages into one response. Asserts that all but the last contain only keys.
 fn joined(mut messages: Vec<pb::RangeResponse>) -> pb::RangeResponse {
     let last = messages.pop().expect("at least one");
     let mut kvs = Vec::new();
     for message in messages {
         assert_eq!((message.header, message.more, message.count), (None, false, 0));
-        assert!(!message.kvs.is_empty(), "a message that says nothing");
+        assert!(!message.kvs.is_empty(), "only the last message may have no keys");
         kvs.extend(message.kvs);
     }
     kvs.extend(last.kvs);
@@ -99,7 +99,7 @@ async fn range_stream_keeps_its_revision_until_compaction() {
     let chunk = stream.next().await.expect("the second").expect("present");
     keys += chunk.response.kvs.len();
     assert_eq!((chunk.response.revision, chunk.last), (revision - 1, false));
-    assert!(keys < 100, "something is left");
+    assert!(keys < 100, "some keys must remain unread before the compaction");
     kv.compact(pb::CompactionRequest { revision, physical: true }).await.expect("done");
     let end = stream.next().await.map(|_| ()).expect_err("the revision is gone");
     assert_eq!(end, handlers::Error::Kv(kv::Error::Compacted));

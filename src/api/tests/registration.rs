@@ -13,7 +13,7 @@ async fn node_registration_is_served() {
     assert!(beat.into_inner().flag);
     node.status.send_modify(|status| Arc::make_mut(status).leader_confirmed = false);
     let beat = registration.send_heart_beat(Signal { flag: true }).await.expect("done");
-    assert!(!beat.into_inner().flag, "a leader that nobody hears is in touch with none");
+    assert!(!beat.into_inner().flag, "a leader without a quorum must report false");
     for (id, term, granted) in [("1", 6, true), ("1", 5, false), ("1", -1, false), ("x", 9, false)]
     {
         let args = RequestVoteArgs { candidate_id: id.to_owned(), candidate_term: term };

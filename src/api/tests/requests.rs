@@ -32,7 +32,6 @@ async fn compressed_messages_are_served_in_calls_and_in_streams() {
     kv.put(put("k", value.clone())).await.expect("done");
     let read = kv.range(get("k", false)).await.expect("done").into_inner();
     assert_eq!(read.kvs[0].value, value);
-    // This one passes through tonic.
     let compaction = pb::CompactionRequest { revision: 2, physical: false };
     kv.compact(compaction).await.expect("done");
 
@@ -74,17 +73,17 @@ async fn lease_keys_count_as_response_memory_until_read() {
         .body(Body::new(axum::body::Body::from(body)))
         .expect("a request");
     let response = node.service.clone().oneshot(request).await.expect("infallible");
-    assert!(memory.available_bytes() < all_bytes, "nobody reads it");
+    assert!(memory.available_bytes() < all_bytes, "an unread response must hold its memory");
     drop(response);
     // The memory is freed asynchronously, on another thread.
     let began = Instant::now();
     while memory.available_bytes() != all_bytes {
-        assert!(began.elapsed() < Duration::from_secs(20), "something is still held");
+        assert!(began.elapsed() < Duration::from_secs(20), "the memory was not released");
         tokio::task::yield_now().await;
     }
 }
 
-/// The status of a call with this header, whose request never ends.
+/// Calls `path` with one extra header and a body that never ends. Returns the resulting status.
 async fn status_of(node: &TestServer, path: &str, (name, value): (&str, &str)) -> (Code, String) {
     let silent = tokio_stream::pending::<Result<Bytes, Infallible>>();
     let request = http::Request::post(path)
@@ -134,12 +133,12 @@ async fn only_the_exact_path_of_a_method_is_served() {
     for path in ["/etcdserverpb.KV/Put", "/etcdserverpb.Lease/LeaseGrant"] {
         let request = http::Request::get(path).body(Body::empty()).expect("a request");
         let response = node.service.clone().oneshot(request).await.expect("infallible");
-        assert_eq!(response.status(), 404, "{path} is no page");
+        assert_eq!(response.status(), 404, "{path} must not be served over plain HTTP");
     }
 }
 
 #[tokio::test]
-async fn learner_refusal_has_the_clients_failover_code() {
+async fn learner_refuses_with_the_code_that_each_client_version_retries() {
     let node = member(true).await;
     node.become_learner();
     let (mut kv, text) = (KvClient::new(node.client), "etcdserver: rpc not supported for learner");
@@ -162,7 +161,7 @@ async fn learner_refusal_has_the_clients_failover_code() {
 }
 
 #[tokio::test]
-async fn the_peer_port_decompresses_nothing() {
+async fn peer_port_refuses_compressed_requests() {
     let mut health = HealthClient::new(member(true).await.peer).send_compressed(GZIP);
     let refused = health.check(HealthCheckRequest::default()).await.expect_err("refused");
     assert_eq!(refused.code(), Code::Unimplemented);

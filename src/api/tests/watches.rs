@@ -1,5 +1,5 @@
-//! Streams of watches. The member here announces no revision, so events come from history, or in
-//! reply to a request.
+//! Tests of watch streams. The fake driver does not notify watches of new revisions, so the tests
+//! receive only events from history and responses to their own requests.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -63,7 +63,7 @@ async fn watches_are_created_refused_and_cancelled_as_in_etcd() {
     let mut watches = Watches::open(node.client.clone()).await;
     let created = watches.ask(RequestUnion::CreateRequest(create("other", 0))).await;
     assert_eq!((created.watch_id, created.created, created.canceled), (0, true, false));
-    let header = created.header.expect("Go clients fail without one");
+    let header = created.header.expect("Go clients require a header");
     assert_eq!((header.cluster_id, header.member_id, header.revision), (CLUSTER_ID, 1, 3));
 
     let twice = pb::WatchCreateRequest { watch_id: 7, ..create("other", 0) };
@@ -82,8 +82,8 @@ async fn watches_are_created_refused_and_cancelled_as_in_etcd() {
     let filters = vec![FilterType::Nodelete as i32];
     let history = pb::WatchCreateRequest { prev_kv: true, filters, ..create("k", 2) };
     assert!(watches.ask(RequestUnion::CreateRequest(history)).await.created);
-    let told = watches.next().await;
-    let values: Vec<_> = told
+    let replayed = watches.next().await;
+    let values: Vec<_> = replayed
         .events
         .iter()
         .map(|event| {
@@ -167,7 +167,7 @@ async fn watch_request_flood_yields_to_other_tasks() {
         let request = pb::WatchRequest { request_union: Some(request) };
         sent.put_u8(0);
         sent.put_u32(u32::try_from(request.encoded_len()).expect("it is short"));
-        request.encode(&mut sent).expect("it grows");
+        request.encode(&mut sent).expect("a vector grows as needed");
     }
     let request = http::Request::post("/etcdserverpb.Watch/Watch")
         .version(http::Version::HTTP_2)
@@ -186,7 +186,7 @@ async fn watch_request_flood_yields_to_other_tasks() {
         let frame = frame.await.expect("the stream goes on").expect("no frame fails");
         answers += messages.take(&frame.into_data().expect("the stream goes on"));
     }
-    assert!(turns >= 3, "{turns} turns for others");
+    assert!(turns >= 3, "the stream yielded only {turns} times");
 }
 
 /// Sends a message of the wrong type to the stream at `path`, and returns the final status.
@@ -210,14 +210,14 @@ async fn malformed_request_ends_its_stream_with_a_status() {
         let text = format!("grpc: received message larger than max ({found} vs. {limit})");
         let refused = refusal(&node.client, path, request).await;
         assert_eq!((refused.code(), refused.message()), (Code::ResourceExhausted, &text[..]));
-        // A byte where one stream has a message, and the other a number.
+        // Field 1 is invalid for both streams: `Watch` expects a message, and keep-alives a number.
         let refused = refusal(&node.client, path, put("\u{7}", "")).await;
         assert_eq!(refused.code(), Code::Internal, "{path}: {refused}");
     }
 }
 
 #[tokio::test]
-async fn observe_reports_a_compacted_leader_once() {
+async fn observe_reports_a_leader_elected_before_a_compaction_exactly_once() {
     let node = member(true).await;
     let mut kv = KvClient::new(node.client.clone());
     for (key, value) in [("e/1", "old"), ("other", "1"), ("other", "2")] {
@@ -228,7 +228,7 @@ async fn observe_reports_a_compacted_leader_once() {
     let (revision, leader) = observer.next().await.expect("there is one").response;
     assert_eq!((revision, &leader.value[..]), (4, &b"old"[..]));
     let counts = node.server.watches().counts();
-    assert_eq!((counts.watches, counts.behind), (1, 0), "it has no history to read");
+    assert_eq!((counts.watches, counts.behind), (1, 0), "the observer must not replay history");
     kv.put(put("e/1", "new")).await.expect("done");
     while node.server.watches().step() {}
     let (revision, leader) = observer.next().await.expect("it goes on").response;
