@@ -1,7 +1,7 @@
-//! The console's reads for which etcd's API has no call, below `/console/api/`.
+//! The routes below `/console/api/`: reads that the console needs and etcd's API does not offer.
 //!
-//! They follow the JSON gateway: the token is in `Authorization`, bytes are in base64, revisions
-//! are strings, and an error has a gRPC code. All read this member's own copy.
+//! The routes use the JSON gateway's conventions: the token is in `Authorization`, bytes are in
+//! base64, revisions are strings, and an error has a gRPC code. All routes read the local store.
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -56,11 +56,12 @@ fn from_base64<'de, D: Deserializer<'de>>(from: D) -> Result<Bytes, D::Error> {
 async fn access(State(server): State<Server>, headers: HeaderMap) -> Answer {
     let known = server.known_permissions(&caller_of(&headers, None)).await.map_err(Refusal)?;
     let except = |excluded: PermissionKind| -> Vec<Value> {
-        let range = |one: &Permission| {
-            let (key, range_end) = (STANDARD.encode(&one.key), STANDARD.encode(&one.range_end));
+        let range = |permission: &Permission| {
+            let (key, range_end) =
+                (STANDARD.encode(&permission.key), STANDARD.encode(&permission.range_end));
             json!({"key": key, "range_end": range_end})
         };
-        known.iter().flatten().filter(|one| one.kind != excluded).map(range).collect()
+        known.iter().flatten().filter(|permission| permission.kind != excluded).map(range).collect()
     };
     Ok(Json(json!({
         "is_admin": known.is_none(),
@@ -87,7 +88,8 @@ async fn usage(
 ) -> Answer {
     let UsageRequest { key, range_end, prefix_bytes, live_first } = request;
     let range = RangeRequest { key, range_end, ..RangeRequest::default() };
-    let (caller, grouping) = (caller_of(&headers, None), Grouping { prefix_bytes, live_first });
+    let caller = caller_of(&headers, None);
+    let grouping = Grouping { prefix_bytes, live_first };
     let children = server.usage(&caller, range, grouping).await.map_err(Refusal)?;
     let shown = |path: &[u8], is_folder: bool, usage: Usage| {
         json!({
@@ -99,8 +101,11 @@ async fn usage(
             "modified": usage.modified.to_string(),
         })
     };
-    let largest: Vec<_> =
-        children.largest.iter().map(|one| shown(&one.path, one.is_folder, one.usage)).collect();
+    let largest: Vec<_> = children
+        .largest
+        .iter()
+        .map(|child| shown(&child.path, child.is_folder, child.usage))
+        .collect();
     let total = shown(b"", true, children.total);
     Ok(Json(json!({"total": total, "count": children.count, "largest": largest})))
 }

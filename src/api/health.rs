@@ -23,23 +23,24 @@ use crate::raft::NodeId;
 /// open them.
 const PEER_WATCHES_MAX: usize = 256;
 
-/// A service name for `Check` that only a member with a raised priority knows. It is healthy when
-/// the member is ready and expects no transfer to itself.
+/// A service name for `Check` that exists only on a member with a raised leader priority. The
+/// result is `SERVING` if the member is ready and is not waiting for a leadership transfer to it.
 pub(super) const PREFERRED_LEADER: &str = "preferred-leader";
 
-/// A service name for `Check` that a member knows only while it forwards a transfer to `target`.
+/// A service name for `Check` that exists only while this member is forwarding a request to
+/// transfer leadership to `target`.
 pub(super) fn transfer_to(target: NodeId) -> String {
     format!("transfer-to-{target}")
 }
 
-/// The subject of a health check, by its service name.
+/// The property that a health check tests. The request's service name selects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Question {
     /// `""`: is the member alive?
     Alive,
     /// `ready`, or the name of a service of this port: does the member serve requests?
     Ready,
-    /// `leader`: does the member lead, as a quorum confirms?
+    /// `leader`: is the member the leader, confirmed by a quorum?
     Leader,
     /// Any other name.
     Unknown,
@@ -49,7 +50,7 @@ enum Question {
 pub(super) struct HealthService {
     handle: Handle<NoStore>,
     services: &'static [&'static str],
-    /// None on the peer port, where each watch runs a monitor of its own.
+    /// The monitor that all watches share. `None` on the peer port, where each watch runs its own.
     monitor: Option<HealthMonitor>,
     own_monitors: Arc<Semaphore>,
 }
@@ -136,18 +137,19 @@ impl Health for HealthService {
     }
 }
 
-/// Yields the current result and each change. Ends after the result for a node that shuts down.
+/// Yields the current health result, and then each change. When the node shuts down, the stream
+/// reports any final change and ends.
 fn verdicts(
     question: Question,
     health: watch::Receiver<Arc<node::Status>>,
 ) -> impl Stream<Item = Result<HealthCheckResponse, Status>> + Send {
     stream::unfold(Some((health, None)), move |watching| async move {
-        let (mut health, said) = watching?;
-        let is_news = |status: &node::Status| Some(question.answer(status).status) != said;
-        let next = health.wait_for(|status| status.shutting_down || is_news(status));
-        // An error: the member has ended.
+        let (mut health, reported) = watching?;
+        let has_changed = |status: &node::Status| Some(question.answer(status).status) != reported;
+        let next = health.wait_for(|status| status.shutting_down || has_changed(status));
+        // `wait_for` fails only if the member has stopped. End the stream in that case.
         let status = Arc::clone(&*next.await.ok()?);
-        if !is_news(&status) {
+        if !has_changed(&status) {
             return None;
         }
         let verdict = question.answer(&status);
@@ -174,22 +176,22 @@ mod tests {
     /// The results that a watch reports for this sequence of statuses, and whether it has ended.
     fn watched(question: Question, statuses: &[Arc<node::Status>]) -> (Vec<i32>, bool) {
         let (health, seen) = watch::channel(Arc::clone(&statuses[0]));
-        let (mut verdicts, mut said) = (Box::pin(verdicts(question, seen)), Vec::new());
+        let (mut verdicts, mut reported) = (Box::pin(verdicts(question, seen)), Vec::new());
         for status in statuses {
             health.send_replace(Arc::clone(status));
             while let Some(next) = verdicts.next().now_or_never() {
-                let Some(verdict) = next else { return (said, true) };
-                said.push(verdict.expect("never fails").status);
+                let Some(verdict) = next else { return (reported, true) };
+                reported.push(verdict.expect("never fails").status);
             }
         }
-        (said, false)
+        (reported, false)
     }
 
     #[test]
     fn health_watch_reports_only_changes() {
         let statuses = [false, false, true, true, false].map(|ready| status(ready, false));
-        let told = [NOT_SERVING, SERVING, NOT_SERVING].to_vec();
-        assert_eq!(watched(Question::Ready, &statuses), (told, false));
+        let expected = [NOT_SERVING, SERVING, NOT_SERVING].to_vec();
+        assert_eq!(watched(Question::Ready, &statuses), (expected, false));
         assert_eq!(watched(Question::Alive, &statuses), (vec![SERVING], false));
         assert_eq!(watched(Question::Leader, &statuses), (vec![NOT_SERVING], false));
     }

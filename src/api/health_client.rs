@@ -1,5 +1,5 @@
-//! The client of the health service, for `raft-node health`. The image contains only this program,
-//! so this is also the health check of the container.
+//! The client of the gRPC health service, for `raft-node health`. The container image runs that
+//! command as its health check.
 
 use std::time::Duration;
 
@@ -10,9 +10,9 @@ use tonic_health::pb::health_client::HealthClient;
 use crate::net::address::HostPort;
 use crate::net::dial::{DialError, Dialer};
 
-use super::peer::vacancy;
+use super::peer::empty_pod;
 
-/// Longer than a healthy node takes, and shorter than the usual time limits of probes.
+/// Timeout of a health check: ample for a healthy node, and below the usual probe timeouts.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why the health of a node is not known.
@@ -27,7 +27,7 @@ pub enum HealthCheckError {
         source: DialError,
     },
     /// The node answered with an error.
-    #[error("{addr} refuses to say: {}", .status.message())]
+    #[error("the health check of {addr} failed: {}", .status.message())]
     Refused {
         /// The address that was checked.
         addr: HostPort,
@@ -53,13 +53,13 @@ pub async fn health(
     Ok(reply.into_inner().status() == ServingStatus::Serving)
 }
 
-/// Whether there is a member at the peer address `addr`, healthy or not. This waits for a slow name
-/// server, since a member that exists must not count as absent.
+/// Whether a member, healthy or not, responds at the peer address `addr`. The name is resolved
+/// before the timeout starts, so that slow DNS does not make a running member appear absent.
 pub async fn answers(dialer: &Dialer, addr: &HostPort) -> bool {
     dialer.look_up(addr).await;
     match health(dialer, addr, "").await {
         Ok(_) => true,
-        Err(HealthCheckError::Refused { status, .. }) => vacancy::address_in(&status).is_none(),
+        Err(HealthCheckError::Refused { status, .. }) => empty_pod::address_in(&status).is_none(),
         Err(HealthCheckError::Unreachable { .. }) => false,
     }
 }

@@ -60,28 +60,28 @@ pub mod bare {
     use crate::kv;
     use crate::proto::etcdserverpb as pb;
 
-    /// A read.
+    /// Converts and validates a `Range` request.
     pub fn range(request: pb::RangeRequest) -> Result<kv::RangeRequest, Status> {
         let request = convert::range(request)?;
         request.validate().map_err(to_status)?;
         Ok(request)
     }
 
-    /// A write.
+    /// Converts and validates a `Put` request.
     pub fn put(request: pb::PutRequest) -> Result<kv::PutRequest, Status> {
         let request = convert::put(request);
         request.validate().map_err(to_status)?;
         Ok(request)
     }
 
-    /// A deletion.
+    /// Converts and validates a `DeleteRange` request.
     pub fn delete_range(request: pb::DeleteRangeRequest) -> Result<kv::DeleteRangeRequest, Status> {
         let request = convert::delete_range(request);
         request.validate().map_err(to_status)?;
         Ok(request)
     }
 
-    /// A transaction.
+    /// Converts and validates a `Txn` request.
     pub fn txn(request: pb::TxnRequest) -> Result<kv::TxnRequest, Status> {
         let request = convert::txn(request)?;
         request.validate().map_err(to_status)?;
@@ -89,8 +89,8 @@ pub mod bare {
     }
 }
 
-/// The version of etcd whose behaviour this server has. Clients decide by it which features they
-/// use, so it is a plain semantic version.
+/// The etcd version that this server emulates. It must be a plain semantic version, because clients
+/// parse it to decide which features to use.
 pub const VERSION: &str = "3.6.14";
 
 /// The lowest version that every member of a cluster supports.
@@ -99,11 +99,10 @@ pub const CLUSTER_VERSION: &str = "3.6.0";
 /// The version of the stored data.
 pub const STORAGE_VERSION: &str = crate::backup::STORAGE_VERSION;
 
-/// The largest response.
+/// Maximum size of a response message.
 const ANSWER_BYTES_MAX: usize = MESSAGE_BYTES_MAX as usize;
 
-/// The largest request for the health or the description of a service. It contains little more than
-/// a name.
+/// Maximum size of a health or reflection request, which contains little more than a name.
 const NAME_BYTES_MAX: usize = 4 << 10;
 
 const REFLECTION: &str = "grpc.reflection.v1.ServerReflection";
@@ -187,8 +186,8 @@ pub fn rpc_names() -> impl Iterator<Item = RpcName> {
     })
 }
 
-/// Adds the other services of the peer port to `services`, which holds the transport's. `dialer` is
-/// the transport's dialer.
+/// Adds the remaining services of the peer port to `services`, which already holds those of the
+/// Raft transport. `dialer` is the transport's dialer.
 pub fn peer_routes(
     membership: Membership,
     dialer: Dialer,
@@ -198,7 +197,7 @@ pub fn peer_routes(
     peer_routes_of(membership, dialer, request_vote, services)
 }
 
-/// [`peer_routes`], also for the consensus thread, whose handle has no store.
+/// Like [`peer_routes`], but also accepts a handle without a store, as the consensus thread has.
 pub(crate) fn peer_routes_of<S>(
     membership: Membership<S>,
     dialer: Dialer,
