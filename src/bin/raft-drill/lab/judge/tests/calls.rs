@@ -13,7 +13,7 @@ fn failure(at: Ms) -> Call {
 }
 
 #[test]
-fn stall_needs_effort_without_success() {
+fn retrying_beyond_the_recovery_timeout_is_reported_as_stalled() {
     let mistake = || Record {
         calls: (10..23).map(|s| failure(s * 1000)).chain([read(23_000)]).collect(),
         ..record(Kind::Partition)
@@ -33,7 +33,7 @@ fn stall_needs_effort_without_success() {
             (Clean, "it calls rarely", |r| drop(r.calls.drain(1..13))),
             (Clean, "it gave one call up", |r| drop(r.calls.drain(3..13))),
             (Clean, "the cluster did not serve", |r| r.serving = vec![0..12_000, 15_000..60_000]),
-            (Clean, "its deadline is the patience", |r| {
+            (Clean, "its deadline is the timeout", |r| {
                 r.calls = vec![call(Method::Put, 10_000, 20_050, Ending::Cancelled), read(20_100)];
             }),
             (Clean, "a keep-alive may wait", |r| {
@@ -51,24 +51,26 @@ fn dead_client() -> Record {
 }
 
 #[test]
-fn exit_or_login_excuses_only_a_client_that_goes_on() {
+fn exit_or_failed_login_is_reported_unless_a_restart_or_login_follows() {
     check(
         dead_client,
         Rule::NeverRecovered,
         Fails,
         &[
-            (Fails, "it crashed, and its twin lives", |r| {
+            (Fails, "it crashed, and a sibling lives", |r| {
                 process(r, "", "app", 0..10_100);
                 process(r, "twin", "app", 100..60_000);
                 process(r, "tool", "etcdctl", 11_000..11_100);
             }),
             (Warns, "it ended as its member crashed", |r| {
-                (r.faults[0].kind, r.calls[19]) = (Kind::Kill, read(9900));
+                r.faults[0].kind = Kind::Kill;
+                r.calls[19] = read(9900);
                 process(r, "", "app", 0..10_100);
                 process(r, "other", "tool", 100..60_000);
             }),
-            (Fails, "it ended as its member crashed, and its twin lives", |r| {
-                (r.faults[0].kind, r.calls[19]) = (Kind::Kill, read(9900));
+            (Fails, "it ended as its member crashed, and a sibling lives", |r| {
+                r.faults[0].kind = Kind::Kill;
+                r.calls[19] = read(9900);
                 process(r, "", "app", 0..10_100);
                 process(r, "twin", "app", 100..60_000);
             }),
@@ -90,7 +92,7 @@ fn exit_or_login_excuses_only_a_client_that_goes_on() {
 }
 
 #[test]
-fn dead_client_was_busy_and_met_a_fault() {
+fn busy_client_that_stops_at_a_fault_is_reported_as_never_recovered() {
     fn wait_for_a_key(record: &mut Record) {
         let waiting = super::watch(10, 9, 10_100, 60_000, Ending::Cancelled);
         record.watches.push(Watch { keys: Keys::new(b"lock/a", b""), ..waiting });
@@ -108,7 +110,7 @@ fn dead_client_was_busy_and_met_a_fault() {
             (Fails, "only its lease lives on", |r| {
                 r.calls.push(call(Method::KeepAlive, 50_000, 50_001, Ending::Answered));
             }),
-            (Clean, "it calls only for a cause, and its lease lives on", |r| {
+            (Clean, "it calls only on demand, and its lease lives on", |r| {
                 r.faults[0].kind = Kind::Kill;
                 r.calls = [100, 200, 2000, 2100, 9000, 9100, 9900].map(read).into();
                 r.calls.push(call(Method::KeepAlive, 50_000, 50_001, Ending::Answered));
@@ -123,7 +125,7 @@ fn dead_client_was_busy_and_met_a_fault() {
                 wait_for_a_key(r);
                 r.queues = [b"lock/".to_vec()].into();
             }),
-            (Fails, "it failed beside its last success", |r| {
+            (Fails, "a failure overlapped its last success", |r| {
                 r.calls.push(Call { sent: 10_009, ..read(10_010) });
             }),
             (Clean, "its retry succeeded, and then it had finished", |r| {
@@ -147,13 +149,16 @@ fn dead_client_was_busy_and_met_a_fault() {
             (Fails, "its Lock failed too", |r| {
                 r.calls.push(call(Method::Lock, 10_100, 10_200, Ending::Failed));
             }),
-            (Clean, "it still backs off", |r| (r.faults[0].kind, r.end) = (Kind::Outage, 45_000)),
+            (Clean, "it still backs off", |r| {
+                r.faults[0].kind = Kind::Outage;
+                r.end = 45_000;
+            }),
         ],
     );
 }
 
 #[test]
-fn repeated_write_is_an_unguarded_retry() {
+fn unguarded_retry_of_an_applied_put_is_reported() {
     fn double(record: &mut Record) {
         record.calls.extend((1..9).map(|n| put("a", n, n * 1000 + 100)));
     }
@@ -173,10 +178,10 @@ fn repeated_write_is_an_unguarded_retry() {
                 double(r);
                 r.calls.push(put("a", 0, 10_200));
             }),
-            (Clean, "it is guarded", |r| r.calls[0].write.as_mut().unwrap().is_guarded = true),
+            (Clean, "the put is guarded", |r| r.calls[0].write.as_mut().unwrap().is_guarded = true),
             (Clean, "the second write differs", |r| r.calls[1] = put("a", 99, 10_100)),
             (Clean, "another client wrote it", |r| r.calls[1].client = "other".into()),
-            (Clean, "it is a heartbeat", |r| r.calls.push(put("a", 0, 10_200))),
+            (Clean, "the put is a heartbeat", |r| r.calls.push(put("a", 0, 10_200))),
             (Clean, "it read the key first", |r| r.calls.push(read(10_050))),
             (Clean, "the key is its registration", |r| r.calls[0].lease = 5),
         ],
@@ -184,7 +189,7 @@ fn repeated_write_is_an_unguarded_retry() {
 }
 
 #[test]
-fn read_goes_back_behind_a_change_that_was_seen() {
+fn reads_older_than_an_earlier_read_get_a_warning() {
     fn stale(at: Ms) -> Call {
         Call { revision: 10, is_serializable: true, member: 1, ..read(at) }
     }
@@ -205,13 +210,13 @@ fn read_goes_back_behind_a_change_that_was_seen() {
             (Clean, "it left that member", |r| r.calls.truncate(3)),
             (Clean, "it asked again at once", |r| r.calls.extend([read(13_005), read(15_005)])),
             (Clean, "it asked for that revision", |r| r.calls[1].is_serializable = false),
-            (Clean, "the reads were side by side", |r| r.calls[0].ended = 13_500),
+            (Clean, "the reads were concurrent", |r| r.calls[0].ended = 13_500),
         ],
     );
 }
 
 #[test]
-fn retry_storm_has_no_pauses() {
+fn retries_without_backoff_get_a_warning() {
     fn attempts(every: Ms) -> impl Iterator<Item = std::ops::Range<Ms>> {
         (0..3000 / every).map(move |n| 11_000 + n * every..11_001 + n * every)
     }
@@ -220,7 +225,8 @@ fn retry_storm_has_no_pauses() {
     }
     fn connect(record: &mut Record) {
         process(record, "", "app", 0..60_000);
-        (record.calls, record.turned_away) = (Vec::new(), attempts(4).map(|at| (0, at)).collect());
+        record.calls = Vec::new();
+        record.turned_away = attempts(4).map(|at| (0, at)).collect();
     }
     check(
         || Record { calls: calls(4), ..record(Kind::Outage) },
@@ -232,7 +238,8 @@ fn retry_storm_has_no_pauses() {
                 let retry = |at: std::ops::Range<Ms>| {
                     super::watch(1, 0, at.start, at.end, Ending::Compacted)
                 };
-                (r.calls, r.watches) = (Vec::new(), attempts(4).map(retry).collect());
+                r.calls = Vec::new();
+                r.watches = attempts(4).map(retry).collect();
             }),
             (Clean, "it pauses for 15 ms", |r| r.calls = calls(16)),
             (Clean, "it pauses after trying each member", |r| {

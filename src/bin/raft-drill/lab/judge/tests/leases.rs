@@ -7,7 +7,7 @@ use crate::lab::finding::Rule;
 use crate::lab::record::Record;
 use crate::lab::traffic::{Call, Change, Ending, Method, Write};
 
-/// A keep-alive of the lease 5 that has no success.
+/// An unsuccessful keep-alive for lease 5.
 fn attempt(sent: Ms, ended: Ms, ending: Ending) -> Call {
     Call { lease: 5, ..call(Method::KeepAlive, sent, ended, ending) }
 }
@@ -24,7 +24,7 @@ fn revoke(at: Ms) -> Call {
     Call { method: Method::Revoke, ..attempt(at, at + 1, Ending::Failed) }
 }
 
-/// The lease 5, of 6 s, is renewed at 9 s, and ends at 15 s.
+/// A record in which lease 5, with a TTL of 6 s, is renewed at 9 s and expires at 15 s.
 fn leased(kind: Kind, later: Call) -> Record {
     Record {
         calls: vec![renewal(5, 9000), later],
@@ -34,7 +34,7 @@ fn leased(kind: Kind, later: Call) -> Record {
 }
 
 #[test]
-fn lost_lease_was_wanted_and_renewable() {
+fn lease_that_expires_waiting_at_a_faulty_member_is_reported() {
     check(
         || leased(Kind::Silent, attempt(11_000, 23_000, Ending::Answered)),
         Rule::LeaseLost,
@@ -50,7 +50,7 @@ fn lost_lease_was_wanted_and_renewable() {
             (Clean, "it revoked the lease", |r| r.calls.push(revoke(12_000))),
             (Clean, "it let the lease end, and looked", |r| r.calls[1].sent = 22_999),
             (Clean, "its member was healthy, and the host slow", |r| r.calls[1].member = 1),
-            (Clean, "it gave the member up in time", |r| {
+            (Clean, "it left the member in time", |r| {
                 r.calls[1] = attempt(11_000, 12_000, Ending::Cancelled);
                 r.calls.push(attempt(16_000, 16_001, Ending::Answered));
             }),
@@ -60,7 +60,7 @@ fn lost_lease_was_wanted_and_renewable() {
 }
 
 #[test]
-fn stopped_keep_alives_follow_a_failure() {
+fn keep_alives_that_stop_after_an_error_are_reported() {
     check(
         || leased(Kind::Kill, attempt(10_000, 10_000, Ending::Failed)),
         Rule::KeepAliveStopped,
@@ -82,7 +82,7 @@ fn stopped_keep_alives_follow_a_failure() {
 }
 
 #[test]
-fn lost_registration_never_returns() {
+fn expired_key_that_is_not_put_again_is_reported() {
     fn register(record: &mut Record, key: &str) {
         record.calls.extend([grant(6, 24_000), renewal(6, 59_000)]);
         record.changes.push(change(key, 6, 24_000));
@@ -97,8 +97,8 @@ fn lost_registration_never_returns() {
         Fails,
         &[
             (Fails, "it got a lease, but put no key", |r| r.calls.push(grant(6, 24_000))),
-            (Fails, "it tidied up after the end", |r| r.calls.push(revoke(23_000))),
-            (Fails, "only its twin returned", |r| {
+            (Fails, "it revoked the expired lease", |r| r.calls.push(revoke(23_000))),
+            (Fails, "only a sibling returned", |r| {
                 r.changes.extend([change("s/b", 7, 1001), change("s/b", 0, 14_901)]);
                 register(r, "s/b");
             }),
@@ -132,7 +132,7 @@ fn lost_registration_never_returns() {
 }
 
 #[test]
-fn registration_returns_without_its_lease() {
+fn key_that_is_put_again_without_a_lease_is_reported() {
     let mistake = || {
         let mut record =
             leased(Kind::WithholdKeepAlives, attempt(11_000, 23_000, Ending::Answered));

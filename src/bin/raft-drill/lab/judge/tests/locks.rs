@@ -10,7 +10,7 @@ use crate::lab::record::Record;
 use crate::lab::traffic::{Call, Ending, Keys, Method, Write};
 use std::ops::Range;
 
-/// The contender with the `lease` 1 or 2 makes `call`, on a connection of its own.
+/// Attributes `call` to the contender with this `lease` (1 or 2), on that contender's connection.
 fn by(lease: u64, call: Call) -> Call {
     Call { client: format!("contender {lease}").into(), connection: Some(lease), ..call }
 }
@@ -65,7 +65,7 @@ fn stop_in_time(record: &mut Record) {
 }
 
 #[test]
-fn deposed_holder_writes_beside_its_successor() {
+fn holder_that_keeps_writing_after_losing_its_lock_is_reported() {
     check(
         two_holders,
         Rule::DeposedHolder,
@@ -95,7 +95,7 @@ fn deposed_holder_writes_beside_its_successor() {
             }),
             (Warns, "the successor writes nothing", |r| r.calls.retain(|call| !is_of(call, 2))),
             (Clean, "it stops in time", stop_in_time),
-            (Clean, "it was frozen, and writes once at the thaw", |r| {
+            (Clean, "it was frozen, and writes once on resuming", |r| {
                 r.faults[0].kind = Kind::FreezeInstance;
                 r.calls
                     .retain(|call| !is_of(call, 1) || call.sent < 10_000 || call.sent / 1000 == 23);
@@ -130,7 +130,7 @@ fn deposed_holder_writes_beside_its_successor() {
 }
 
 #[test]
-fn contender_queues_behind_its_own_key() {
+fn contender_behind_its_own_key_is_reported_as_self_deadlock() {
     let mistake = || {
         let renewal =
             |at| Call { lease: 1, ttl_s: 14, ..call(Method::KeepAlive, at, at, Ending::Answered) };
@@ -161,7 +161,7 @@ fn contender_queues_behind_its_own_key() {
 }
 
 #[test]
-fn holder_never_renews_its_lease() {
+fn holder_that_never_renews_its_lease_gets_a_warning() {
     let mistake = || {
         let mut record = two_holders();
         record.calls.truncate(2);
@@ -181,7 +181,7 @@ fn holder_never_renews_its_lease() {
                 r.calls.push(by(1, Call { lease: 1, ..attempt }));
             }),
             (Clean, "its process has ended", |r| super::process(r, "contender 1", "job", 0..5000)),
-            (Clean, "the keys are no lock", |r| r.queues.clear()),
+            (Clean, "the keys are not a lock", |r| r.queues.clear()),
         ],
     );
 }

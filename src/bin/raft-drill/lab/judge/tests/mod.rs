@@ -1,4 +1,5 @@
-//! Each rule: a mistake that it names, and the nearest correct behaviours that it lets pass.
+//! Tests each rule with a mistake that it must report, and similar correct behaviours that it must
+//! accept.
 
 mod calls;
 mod leases;
@@ -71,28 +72,30 @@ fn process(record: &mut Record, client: &str, program: &str, time: std::ops::Ran
     record.processes.push(Process { program, began, ended, ..Process::default() });
 }
 
-/// What a record is to yield.
+/// The expected result of a rule for a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Level {
     Fails,
     Warns,
-    /// Not even a warning, since `--strict` would fail a correct client.
+    /// No finding at all. Even a warning would fail a correct client under `--strict`.
     Clean,
 }
 
-/// Another behaviour, as a change of the record of a mistake.
+/// A variation of a mistake: the expected level, a label, and the edit to the mistake's record.
+/// In a label, "it" is the client under test.
 type Variant = (Level, &'static str, fn(&mut Record));
 
+/// Asserts that `rule` reports `mistake` at `level`, and each of the `variants` at its own level.
 fn check(mistake: impl Fn() -> Record, rule: Rule, level: Level, variants: &[Variant]) {
     let itself: Variant = (level, "the mistake", |_| {});
-    let blind: Variant = (Level::Clean, "the lab saw too little", |r| r.blind_spot = Some(""));
+    let blind: Variant = (Level::Clean, "an incomplete record", |r| r.blind_spot = Some(""));
     for (level, name, change) in [itself, blind].iter().chain(variants) {
         let mut record = mistake();
         change(&mut record);
         record.changes.sort_by_key(|change| change.revision);
         let findings = judge(&record, 11_000).findings;
-        let own = findings.iter().filter(|finding| finding.rule == rule);
-        let found = match own.map(|finding| finding.doubt.is_none()).max() {
+        let of_rule = findings.iter().filter(|finding| finding.rule == rule);
+        let found = match of_rule.map(|finding| finding.doubt.is_none()).max() {
             Some(true) => Level::Fails,
             Some(false) => Level::Warns,
             None => Level::Clean,

@@ -16,7 +16,8 @@ use crate::lab::verdict::{Outcome, Standard, decide};
 const LIMIT: Ms = 11_000;
 const END: Ms = 120_000;
 
-/// Five answers a second until `END`. Each of the `turns` is a second, and the answer from then on.
+/// Builds five probe answers per second until `END`. Each of `turns` gives a time in seconds, and
+/// the answer from then on.
 pub fn answers(turns: &[(Ms, Answer)]) -> Answers {
     let mut all = Answers::default();
     for at in (0..END).step_by(200) {
@@ -30,7 +31,7 @@ fn life(began: Ms, ended: Option<Ms>) -> Life {
     Life { began, served: Some(began + 100), ended }
 }
 
-/// The key of the leader's lease, which is last renewed at 9 s, and expires at `expiry`.
+/// Adds the leader's key, with a lease that is last renewed at 9 s and expires at `expiry`.
 fn lease_until(record: &mut Record, expiry: Ms) {
     let renewal = call(Method::KeepAlive, 9000, 9001, Ending::Answered);
     record.calls = (0..120).map(|s| read(s * 1000)).collect();
@@ -49,7 +50,8 @@ fn failover(kind: Kind) -> Record {
     };
     let instances = vec![instance(&[(0, Yes), (15, No)]), instance(&[(0, No), (16, Yes)])];
     let mut record = Record { instances, roster: Roster::Started, end: END, ..record(kind) };
-    (record.course.asks_ready, record.course.asks_leads) = (true, true);
+    record.course.asks_ready = true;
+    record.course.asks_leads = true;
     record.serving[0].end = END;
     hit(&mut record, kind);
     lease_until(&mut record, 15_000);
@@ -89,7 +91,7 @@ fn no_leader() -> Record {
 }
 
 #[test]
-fn two_leaders_overlap_for_longer_than_a_grace() {
+fn two_leaders_beyond_the_grace_period_are_reported() {
     check(
         two_leaders,
         Rule::TwoLeaders,
@@ -100,12 +102,12 @@ fn two_leaders_overlap_for_longer_than_a_grace() {
             (Clean, "its probe gives no answer", |r| {
                 leads(r, 0, &[(0, Yes), (11, Silence), (24, No)]);
             }),
-            (Clean, "it was frozen, and steps down at the thaw", |r| hit(r, Kind::FreezeInstance)),
-            (Clean, "it needs 2 s after the thaw", |r| {
+            (Clean, "it was frozen, and steps down on resuming", |r| hit(r, Kind::FreezeInstance)),
+            (Clean, "it needs 2 s after resuming", |r| {
                 hit(r, Kind::FreezeInstance);
                 leads(r, 0, &[(0, Yes), (10, Silence), (23, Yes), (25, No)]);
             }),
-            (Fails, "it needs 5 s after the thaw", |r| {
+            (Fails, "it needs 5 s after resuming", |r| {
                 hit(r, Kind::FreezeInstance);
                 leads(r, 0, &[(0, Yes), (10, Silence), (23, Yes), (28, No)]);
             }),
@@ -131,7 +133,7 @@ fn two_leaders_overlap_for_longer_than_a_grace() {
 }
 
 #[test]
-fn no_leader_needs_denials_after_the_lease_has_expired() {
+fn no_leader_is_reported_if_all_probes_say_no_after_lease_expiry() {
     check(
         no_leader,
         Rule::NoLeader,
@@ -139,7 +141,7 @@ fn no_leader_needs_denials_after_the_lease_has_expired() {
         &[
             (Clean, "the standby takes over", |r| leads(r, 1, &[(0, No), (16, Yes)])),
             (Clean, "it polls every 10 s", |r| leads(r, 1, &[(0, No), (25, Yes)])),
-            (Fails, "it takes over after the patience", |r| leads(r, 1, &[(0, No), (28, Yes)])),
+            (Fails, "it takes over after the timeout", |r| leads(r, 1, &[(0, No), (28, Yes)])),
             (Clean, "its campaign waits at a frozen member", |r| {
                 hit(r, Kind::Freeze);
                 leads(r, 1, &[(0, No), (28, Yes)]);
@@ -153,7 +155,7 @@ fn no_leader_needs_denials_after_the_lease_has_expired() {
                 r.calls.last_mut().unwrap().sent = 118_000;
                 r.calls.last_mut().unwrap().ended = 118_001;
             }),
-            (Clean, "the election has a timeout in place of a lease", |r| {
+            (Clean, "the election has a timeout without a gap of a lease", |r| {
                 r.changes.clear();
                 leads(r, 1, &[(0, No), (50, Yes)]);
             }),
@@ -196,7 +198,7 @@ fn application_has_to_be_ready_while_the_cluster_serves() {
         Fails,
         &[
             (Fails, "the probe gives no answer", |r| ready(r, [&[(0, Yes), (10, Silence)]; 2])),
-            (Clean, "it is back within the patience", |r| {
+            (Clean, "it is back within the timeout", |r| {
                 ready(r, [&[(0, Yes), (10, No), (20, Yes)]; 2]);
             }),
             (Clean, "the probe itself takes 5 s", |r| r.instances[0].ready.usual_time = Some(5000)),
@@ -259,7 +261,7 @@ fn correct_failover_has_no_finding_under_any_fault_of_an_instance() {
 }
 
 #[test]
-fn figures_tell_a_takeover_from_a_leader_that_stays() {
+fn takeover_time_and_downtime_are_measured_from_the_probes() {
     let takeover = |record: &Record| judge(record, LIMIT).takeovers[0];
     let mut record = no_leader();
     assert_eq!(takeover(&record), Some(Takeover::Never));
@@ -274,7 +276,7 @@ fn figures_tell_a_takeover_from_a_leader_that_stays() {
 }
 
 #[test]
-fn question_that_the_next_fault_breaks_shows_no_vacancy() {
+fn probe_interrupted_by_the_next_fault_does_not_count_as_leaderless() {
     let takeover = |next_fault: Ms| {
         let mut record = no_leader();
         leads(&mut record, 0, &[(0, Yes), (30, Silence)]);
@@ -287,7 +289,7 @@ fn question_that_the_next_fault_breaks_shows_no_vacancy() {
 }
 
 #[test]
-fn unknown_leader_at_the_end_is_no_pass() {
+fn unknown_leader_at_the_end_is_inconclusive() {
     let outcome = |turns: &[(Ms, Answer)]| {
         let mut record = no_leader();
         leads(&mut record, 1, turns);
@@ -300,7 +302,7 @@ fn unknown_leader_at_the_end_is_no_pass() {
 }
 
 #[test]
-fn long_overlap_of_leaders_during_a_stall_is_no_pass() {
+fn long_overlap_of_leaders_during_a_stall_is_inconclusive() {
     let verdict = |steps_down_s: Ms| {
         let mut record = failover(Kind::CutOff);
         record.serving = vec![0..16_500, 23_000..END];
@@ -315,7 +317,7 @@ fn long_overlap_of_leaders_during_a_stall_is_no_pass() {
 }
 
 #[test]
-fn next_fault_waits_for_the_instance_and_a_leader_but_not_beyond_the_patience() {
+fn next_fault_waits_for_the_instance_and_a_leader_up_to_the_recovery_timeout() {
     let pending = |mut record: Record| {
         record.faults[0].to = 17_000;
         [20_000, 24_000, 30_000].map(|end| is_pending(&Record { end, ..record.clone() }, LIMIT))
@@ -337,7 +339,7 @@ fn next_fault_waits_until_an_overlap_of_leaders_is_proved() {
 }
 
 #[test]
-fn lanes_show_who_led_and_where_two_did() {
+fn lanes_show_leadership_and_overlapping_leaders() {
     let mut record = two_leaders();
     hit(&mut record, Kind::FreezeInstance);
     leads(&mut record, 0, &[(0, Yes), (30, No)]);

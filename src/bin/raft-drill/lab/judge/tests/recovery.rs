@@ -12,7 +12,7 @@ use serde_json::json;
 
 const LIMIT: Ms = 11_000;
 
-/// The record as a review at `now` sees it.
+/// Truncates `record` to what had happened by `now`.
 fn at(now: Ms, mut record: Record) -> Record {
     record.calls.retain(|call| call.sent < now);
     record.watches.retain(|watch| watch.requested < now);
@@ -35,7 +35,7 @@ fn overdue_lease(ttl_s: i64) -> Record {
 }
 
 #[test]
-fn next_fault_waits_for_the_application_but_not_beyond_the_patience() {
+fn next_fault_waits_for_the_application_up_to_the_recovery_timeout() {
     let reader = |kind, seconds: &[Ms]| Record {
         calls: seconds.iter().map(|s| read(s * 1000)).collect(),
         ..record(kind)
@@ -60,7 +60,7 @@ fn next_fault_waits_for_the_application_but_not_beyond_the_patience() {
 }
 
 #[test]
-fn harm_counts_although_the_next_fault_heals_it() {
+fn finding_is_kept_if_the_client_recovers_only_after_the_next_fault() {
     assert!(harm(&at(30_000, broken_watch()), LIMIT).is_empty());
     let mut record = broken_watch();
     record.course.findings = harm(&at(35_000, record.clone()), LIMIT);

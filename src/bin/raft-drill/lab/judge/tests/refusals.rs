@@ -8,7 +8,7 @@ use crate::lab::judge::{Recovery, judge};
 use crate::lab::record::Record;
 use crate::lab::traffic::{Call, Ending, Method};
 
-/// Reads at the first member, but for the time in which that member is dead.
+/// Regular reads at the first member, except while that member is down.
 fn reads(every: Ms) -> Vec<Call> {
     (0..60_000 / every)
         .map(|n| n * every)
@@ -18,17 +18,17 @@ fn reads(every: Ms) -> Vec<Call> {
 }
 
 fn keep_alives(record: &mut Record) {
-    for one in &mut record.calls {
-        *one = Call {
+    for recorded in &mut record.calls {
+        *recorded = Call {
             lease: 5,
             ttl_s: 60,
-            ..call(Method::KeepAlive, one.sent, one.ended, one.ending)
+            ..call(Method::KeepAlive, recorded.sent, recorded.ended, recorded.ending)
         };
     }
 }
 
 #[test]
-fn regular_client_is_silent_while_its_member_is_dead() {
+fn client_that_waits_for_its_dead_member_is_reported_as_stalled() {
     let mistake = || Record { calls: reads(500), ..record(Kind::Kill) };
     check(
         mistake,
@@ -39,24 +39,27 @@ fn regular_client_is_silent_while_its_member_is_dead() {
             (Clean, "it calls another member", |r| {
                 r.calls.push(Call { member: 1, ..read(12_000) });
             }),
-            (Clean, "the member was back within the patience", |r| r.faults[0].to = 20_000),
+            (Clean, "the member was back within the timeout", |r| r.faults[0].to = 20_000),
             (Clean, "no member served", |r| r.serving = vec![0..10_000, 20_000..60_000]),
             (Clean, "it polls every 7 s", |r| r.calls = reads(7000)),
             (Clean, "it makes such pauses by itself", |r| {
-                r.calls.retain(|one| !(30_000..45_000).contains(&one.sent));
+                r.calls.retain(|call| !(30_000..45_000).contains(&call.sent));
             }),
             (Clean, "it had fallen silent before", |r| {
-                r.calls.retain(|one| !(5000..10_000).contains(&one.sent));
+                r.calls.retain(|call| !(5000..10_000).contains(&call.sent));
             }),
             (Clean, "it had finished, and gets new work much later", |r| {
-                r.calls.retain(|one| !(10_000..40_000).contains(&one.sent));
+                r.calls.retain(|call| !(10_000..40_000).contains(&call.sent));
             }),
-            (Clean, "it calls only for a cause", |r| r.calls = vec![read(9900), read(23_100)]),
-            (Clean, "it calls twice for each cause", |r| {
+            (Clean, "it calls only on demand", |r| r.calls = vec![read(9900), read(23_100)]),
+            (Clean, "it calls twice for each trigger", |r| {
                 r.calls = [9800, 9900, 23_100, 23_200].map(read).into();
             }),
             (Clean, "its next call goes to another member", |r| {
-                r.calls.iter_mut().filter(|one| one.sent > 10_000).for_each(|one| one.member = 1);
+                r.calls
+                    .iter_mut()
+                    .filter(|call| call.sent > 10_000)
+                    .for_each(|call| call.member = 1);
             }),
             (Clean, "only keep-alives wait, and their lease lives", keep_alives),
             (Fails, "keep-alives wait, and their lease ends", |r| {
@@ -69,7 +72,7 @@ fn regular_client_is_silent_while_its_member_is_dead() {
 }
 
 #[test]
-fn watch_waits_for_its_dead_member() {
+fn watch_that_waits_for_its_dead_member_is_reported_as_stranded() {
     let watches = || {
         vec![
             watch(1, 9, 0, 10_001, Ending::Failed),
@@ -84,12 +87,14 @@ fn watch_waits_for_its_dead_member() {
             (Warns, "nothing changed", |r| r.changes.clear()),
             (Warns, "the key is a leader's, which stayed", |r| r.changes = vec![change("a", 5, 1)]),
             (Clean, "--leads judges that election", |r| {
-                (r.changes, r.course.asks_leads) = (vec![change("a", 5, 1)], true);
+                r.changes = vec![change("a", 5, 1)];
+                r.course.asks_leads = true;
             }),
             (Clean, "it resumes at another member", |r| {
-                (r.watches[1].member, r.watches[1].requested) = (1, 11_000);
+                r.watches[1].member = 1;
+                r.watches[1].requested = 11_000;
             }),
-            (Clean, "the member was back within the patience", |r| r.faults[0].to = 20_000),
+            (Clean, "the member was back within the timeout", |r| r.faults[0].to = 20_000),
             (Clean, "it polls meanwhile", |r| {
                 r.calls.extend((11..23).map(|s| Call { member: 1, ..read(s * 1000) }));
             }),

@@ -19,13 +19,13 @@ fn renewal(client: &str, lease: i64, at: Ms) -> Call {
 }
 
 fn name_key(record: &mut Record, key: &str) {
-    for one in &mut record.calls {
-        one.key = key.into();
+    for call in &mut record.calls {
+        call.key = key.into();
     }
 }
 
 #[test]
-fn refused_campaigns_show_a_lock_without_a_holder() {
+fn unheld_lock_with_only_refused_campaigns_is_reported() {
     let mistake = || Record {
         calls: (23..60).map(|s| campaign(Method::Txn, 5, s * 1000, Ending::Refused)).collect(),
         changes: vec![change("l/5", 5, 1000), change("l/5", 0, 15_000)],
@@ -39,7 +39,7 @@ fn refused_campaigns_show_a_lock_without_a_holder() {
             (Clean, "another contender holds the lock", |r| {
                 r.changes.push(change("l/6", 6, 24_000));
             }),
-            (Clean, "it gets a new lease within the patience", |r| r.calls.truncate(10)),
+            (Clean, "it gets a new lease within the timeout", |r| r.calls.truncate(10)),
             (Clean, "--leads is asked instead", |r| r.course.asks_leads = true),
             (Clean, "the key is its registration", |r| name_key(r, "services/a")),
             (Fails, "two clients want the single key", |r| {
@@ -57,7 +57,7 @@ fn queue(calls: Vec<Call>) -> Record {
 }
 
 #[test]
-fn failed_lock_call_leaves_a_holder_that_does_not_know() {
+fn key_of_a_failed_lock_call_that_blocks_the_queue_is_reported() {
     let lost = || campaign(Method::Lock, 5, 10_000, Ending::ReplyLost);
     check(
         || queue(vec![lost(), renewal("", 5, 58_000), renewal("twin", 6, 58_000)]),
@@ -78,7 +78,7 @@ fn failed_lock_call_leaves_a_holder_that_does_not_know() {
 }
 
 #[test]
-fn contender_waits_behind_its_forgotten_key() {
+fn contender_behind_its_own_abandoned_key_gets_a_warning() {
     check(
         || queue(vec![renewal("", 5, 9000), renewal("", 6, 58_000)]),
         Rule::NoLeader,
@@ -92,7 +92,7 @@ fn contender_waits_behind_its_forgotten_key() {
             }),
             (Clean, "the key is another client's", |r| r.calls[0].client = "twin".into()),
             (Clean, "the process has two contenders", |r| r.calls.push(renewal("", 5, 55_000))),
-            (Clean, "the key expires within the patience", |r| {
+            (Clean, "the key expires within the timeout", |r| {
                 r.changes.push(change("l/5", 0, 33_000));
             }),
         ],

@@ -1,4 +1,4 @@
-//! What the first fault waits for, and the faults that have met nothing all the same.
+//! Tests when the first fault begins, and the notes about faults that affected no client.
 
 use super::probes::answers;
 use super::{process, put, read, record, watch};
@@ -21,13 +21,13 @@ fn start(lives: &[Range<Ms>], calls: &[Call], watches: &[Watch]) -> Option<Ms> {
             record.processes[index].pid = Some(1);
         }
         record.calls = calls.iter().filter(|call| call.sent <= now).cloned().collect();
-        record.watches = watches.iter().filter(|one| one.requested <= now).cloned().collect();
+        record.watches = watches.iter().filter(|watch| watch.requested <= now).cloned().collect();
         awaited(&record, now).is_none()
     })
 }
 
 #[test]
-fn faults_wait_for_a_client_that_stays_and_shows_its_work() {
+fn first_fault_waits_for_steady_traffic() {
     let service = |from: Ms| from..Ms::MAX;
     let watching = |at: Ms| [watch(1, 0, at, 60_000, Ending::Cancelled)];
     let jobs = |every: Ms| (0..40).map(|n| put("done/1", n, n * every)).collect::<Vec<_>>();
@@ -53,13 +53,15 @@ fn faults_wait_for_a_client_that_stays_and_shows_its_work() {
 fn faults_wait_for_every_instance_and_for_a_leader() {
     let instances = vec![Instance::default(); 2];
     let mut record = Record { instances, roster: Roster::Started, ..Record::default() };
-    (record.course.asks_ready, record.course.asks_leads) = (true, true);
+    record.course.asks_ready = true;
+    record.course.asks_leads = true;
     let second = InstanceId::from_index(1);
     let called = vec![Life { began: 0, served: Some(1), ended: None }];
     assert_eq!(awaited(&record, 40_000), Some(Awaited::Ready));
     record.instances[0].ready = answers(&[(0, Yes)]);
     assert_eq!(awaited(&record, 40_000), Some(Awaited::Request));
-    (record.calls, record.processes) = (vec![read(0)], vec![Process::default()]);
+    record.calls = vec![read(0)];
+    record.processes = vec![Process::default()];
     record.instances[0].lives.clone_from(&called);
     assert_eq!(awaited(&record, 40_000), Some(Awaited::Instance(second)));
     record.instances[1].lives = called;
@@ -71,7 +73,7 @@ fn faults_wait_for_every_instance_and_for_a_leader() {
 }
 
 #[test]
-fn fault_that_met_nothing_is_not_tested() {
+fn fault_that_affects_no_client_is_noted_as_not_tested() {
     let notes = |kind, watch_from: Ms, member| {
         let watches = vec![Watch { member, ..watch(1, 0, watch_from, 60_000, Ending::Cancelled) }];
         judge(&Record { watches, ..record(kind) }, 11_000).notes.join(" ")
@@ -86,7 +88,7 @@ fn fault_that_met_nothing_is_not_tested() {
 }
 
 #[test]
-fn lost_request_is_tested_only_by_a_write() {
+fn lose_request_without_a_write_is_noted_as_not_tested() {
     let mut record = record(Kind::LoseRequest);
     assert!(judge(&record, 11_000).notes.join(" ").ends_with("the instance did not write."));
     record.lost_requests.insert(0, [7].into());
@@ -94,7 +96,7 @@ fn lost_request_is_tested_only_by_a_write() {
 }
 
 #[test]
-fn fault_that_a_lease_outlasts_is_not_tested() {
+fn cut_off_shorter_than_the_lease_is_noted_as_not_tested() {
     let notes = |expiry: Ms| {
         let calls = vec![Call { lease: 5, ttl_s: 6, ..read(9000) }];
         let record = Record { calls, lease_ends: [(5, expiry)].into(), ..record(Kind::CutOff) };

@@ -18,7 +18,7 @@ fn by_other(call: Call) -> Call {
 }
 
 #[test]
-fn abandoned_watch_needs_a_break_and_a_missed_change() {
+fn broken_watch_that_is_not_resumed_is_reported() {
     let watches = || vec![watch(1, 9, 0, 10_000, Ending::Failed)];
     check(
         || Record { watches: watches(), ..record(Kind::Kill) },
@@ -45,7 +45,7 @@ fn abandoned_watch_needs_a_break_and_a_missed_change() {
             (Warns, "it waited for one event", |r| {
                 r.watches[0] = watch(10, 9, 0, 10_000, Ending::Failed);
             }),
-            (Fails, "the lab had kept events from it", |r| {
+            (Fails, "--change-watched caused no event before the fault", |r| {
                 r.watches[0] = watch(10, 9, 0, 10_000, Ending::Failed);
                 r.course.changes_watched = true;
             }),
@@ -58,13 +58,14 @@ fn abandoned_watch_needs_a_break_and_a_missed_change() {
                 r.watches.push(watch(10, 59, 10_300, 60_000, Ending::Failed));
             }),
             (Warns, "it gave up at its own timeout", |r| {
-                (r.watches[0].ending, r.watches[0].ended) = (Ending::Cancelled, 14_000);
+                r.watches[0].ending = Ending::Cancelled;
+                r.watches[0].ended = 14_000;
             }),
             (Clean, "it cancelled the watch", |r| r.watches[0].ending = Ending::Cancelled),
             (Clean, "it resumed", |r| {
                 r.watches.push(watch(10, 59, 30_000, 60_000, Ending::Failed));
             }),
-            (Clean, "it watches more instead", |r| {
+            (Clean, "it watches a wider range", |r| {
                 let wider = watch(10, 59, 30_000, 60_000, Ending::Failed);
                 r.watches.push(Watch { keys: Keys::new(b"a", b"b"), ..wider });
             }),
@@ -96,7 +97,7 @@ fn resumed_at(first: i64) -> Record {
 }
 
 #[test]
-fn skipped_event_was_neither_delivered_nor_read() {
+fn watch_that_resumes_past_an_unread_change_is_reported() {
     check(
         || resumed_at(13),
         Rule::EventsSkipped,
@@ -107,7 +108,8 @@ fn skipped_event_was_neither_delivered_nor_read() {
                 r.watches[0].ending = Ending::Cancelled;
             }),
             (Warns, "it closed the busy watch itself", |r| {
-                (r.watches[0].ending, r.watches[0].ended) = (Ending::Cancelled, 9100);
+                r.watches[0].ending = Ending::Cancelled;
+                r.watches[0].ended = 9100;
             }),
             (Warns, "it returned much later", |r| r.watches[1].requested = 30_000),
             (Warns, "another client read the keys", |r| r.calls.push(by_other(read(14_000)))),
@@ -118,7 +120,7 @@ fn skipped_event_was_neither_delivered_nor_read() {
             (Clean, "it waited for one event", |r| {
                 r.watches[0] = watch(9, 9, 5000, 9010, Ending::Cancelled);
             }),
-            (Clean, "it resumed in place", |r| *r = resumed_at(10)),
+            (Clean, "it resumed without a gap", |r| *r = resumed_at(10)),
             (Clean, "it read, then watched", |r| r.calls.push(read(12_000))),
             (Clean, "it only counts the keys, and did so again", |r| {
                 r.calls.extend([0, 12_000].map(|at| Call { is_count: true, ..read(at) }));
@@ -137,7 +139,7 @@ fn skipped_event_was_neither_delivered_nor_read() {
 }
 
 #[test]
-fn loop_of_watches_from_the_present_skips_events() {
+fn watch_loop_without_a_start_revision_gets_a_warning() {
     let once = |s: u64| {
         let revision = s.cast_signed();
         watch(revision, revision, s * 1000 - 500, s * 1000 + 10, Ending::Cancelled)
@@ -152,14 +154,14 @@ fn loop_of_watches_from_the_present_skips_events() {
                 r.calls = (1..31).map(|s| read(s * 1000 + 20)).collect();
             }),
             (Clean, "no change fell between two watches", |r| {
-                r.changes.retain(|one| one.revision % 2 == 1);
+                r.changes.retain(|change| change.revision % 2 == 1);
             }),
         ],
     );
 }
 
 #[test]
-fn watches_pile_up_with_the_faults() {
+fn watch_count_that_rises_with_each_fault_is_reported() {
     let mistake = || {
         let times = [10_000, 20_000, 30_000];
         let open = |at: Ms| watch(1, 0, at, 60_000, Ending::Failed);
@@ -175,19 +177,19 @@ fn watches_pile_up_with_the_faults() {
         Rule::WatchesPiledUp,
         Fails,
         &[
-            (Warns, "it rose twice", |r| r.watches.truncate(3)),
+            (Warns, "the count rose twice", |r| r.watches.truncate(3)),
             (Clean, "a second part started late", |r| r.watches.truncate(2)),
             (Clean, "each watch replaced the last", |r| {
                 for watch in &mut r.watches[..3] {
                     watch.ended = watch.requested + 10_000;
                 }
             }),
-            (Clean, "it rose although nothing failed", |r| drop(r.calls.remove(1))),
-            (Fails, "one more came late, during the next fault", |r| {
+            (Clean, "the count rose although nothing failed", |r| drop(r.calls.remove(1))),
+            (Fails, "an extra watch came late, during the next fault", |r| {
                 r.faults.push(Fault::sample(Kind::Reset, None, 35_000, 35_100));
                 r.watches.push(watch(1, 0, 35_500, 60_000, Ending::Failed));
             }),
-            (Clean, "one more came two faults after the last failure", |r| {
+            (Clean, "an extra watch came two faults after the last failure", |r| {
                 let times = [35_000, 40_000];
                 r.faults.extend(times.map(|at| Fault::sample(Kind::Reset, None, at, at + 100)));
                 r.watches.push(watch(1, 0, 40_500, 60_000, Ending::Failed));
@@ -205,18 +207,18 @@ fn watches_pile_up_with_the_faults() {
 }
 
 #[test]
-fn repeated_event_had_arrived_long_before_the_break() {
+fn watch_that_replays_consumed_events_gets_a_warning() {
     check(
         || resumed_at(1),
         Rule::EventsRepeated,
         Warns,
         &[
-            (Clean, "it resumed in place", |r| *r = resumed_at(10)),
+            (Clean, "it resumed without a gap", |r| *r = resumed_at(10)),
             (Clean, "it watches from the revision of a new read", |r| {
                 r.calls.push(Call { revision: 1, ..read(11_000) });
             }),
             (Clean, "the reset may have dropped the event", |r| *r = resumed_at(9)),
-            (Clean, "its twin was further behind", |r| {
+            (Clean, "a parallel watch was further behind", |r| {
                 r.watches[1] = watch(5, 59, 12_000, 60_000, Ending::Failed);
                 r.watches.push(watch(1, 4, 0, 10_000, Ending::Failed));
             }),
@@ -225,9 +227,10 @@ fn repeated_event_had_arrived_long_before_the_break() {
 }
 
 #[test]
-fn stranded_watch_stays_and_misses_a_change() {
+fn watch_that_stays_on_a_partitioned_member_is_reported() {
     fn silence(record: &mut Record) {
-        (record.faults[0].kind, record.watches[0].connection) = (Kind::Silent, Some(7));
+        record.faults[0].kind = Kind::Silent;
+        record.watches[0].connection = Some(7);
     }
     let watches = || vec![watch(1, 9, 0, 60_000, Ending::Failed)];
     check(
@@ -260,17 +263,18 @@ fn stranded_watch_stays_and_misses_a_change() {
     );
 }
 
-/// Comparing each watch with every other, or with every change, would take many minutes.
+/// Guards against quadratic cost: comparing each watch with every other watch or change would take
+/// many minutes.
 #[test]
 fn ten_thousand_watches_are_judged_in_seconds() {
     let mut record = Record { changes: Vec::new(), ..record(Kind::Kill) };
     for number in 0..10_000 {
         let prefix = |end: char| format!("p/{number}{end}").into_bytes();
-        let (own, shared) = (Keys::new(&prefix('/'), &prefix('0')), Keys::new(b"q/", b"q0"));
+        let (distinct, shared) = (Keys::new(&prefix('/'), &prefix('0')), Keys::new(b"q/", b"q0"));
         let revision = 100 + number;
         record.changes.push(Change { at: 11_000, revision, key: prefix('/'), ..Change::default() });
-        record.calls.push(Call { reads: vec![own.clone()], ..read(0) });
-        for keys in [own, shared] {
+        record.calls.push(Call { reads: vec![distinct.clone()], ..read(0) });
+        for keys in [distinct, shared] {
             record
                 .watches
                 .push(Watch { keys: keys.clone(), ..watch(1, 9, 0, 10_000, Ending::Failed) });

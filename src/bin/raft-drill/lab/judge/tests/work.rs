@@ -8,12 +8,13 @@ use crate::lab::record::Record;
 use crate::lab::traffic::{Call, Ending, Method};
 use std::ops::Range;
 
-/// Two jobs a second.
+/// The puts of a worker that completes two jobs per second.
 fn jobs(seconds: Range<Ms>) -> impl Iterator<Item = Call> {
     (2 * seconds.start..2 * seconds.end).map(|n| put(&format!("done/{n}"), n, n * 500))
 }
 
-/// The jobs end with the fault, at which a call fails. The client's reads go on.
+/// A record in which a call fails at the fault and the client's writes stop, while its reads
+/// continue.
 pub fn stopped() -> Record {
     let failure = call(Method::Txn, 10_000, 10_001, Ending::Failed);
     let reads = (0..60).map(|s| read(s * 1000));
@@ -23,11 +24,12 @@ pub fn stopped() -> Record {
     }
 }
 
-/// A key stays ahead in a lock's queue. Its lease of 30 s was last renewed at `renewed`.
+/// Adds a key that blocks a lock's queue. Its 30 s lease was last renewed at `renewed`.
 fn block(record: &mut Record, renewed: Ms) {
     let renewal = call(Method::KeepAlive, renewed, renewed, Ending::Answered);
     record.calls.push(Call { lease: 1, ttl_s: 30, ..renewal });
-    (record.changes, record.queues) = (vec![change("l/x", 1, 9900)], [b"l/".to_vec()].into());
+    record.changes = vec![change("l/x", 1, 9900)];
+    record.queues = [b"l/".to_vec()].into();
 }
 
 fn by_twin(call: Call) -> Call {
@@ -35,31 +37,35 @@ fn by_twin(call: Call) -> Call {
 }
 
 #[test]
-fn regular_writes_have_to_resume() {
+fn regular_writes_that_stop_at_a_fault_are_reported() {
     check(
         stopped,
         Rule::WorkStopped,
         Fails,
         &[
-            (Fails, "it resumed after the patience", |r| r.calls.extend(jobs(37..60))),
+            (Fails, "it resumed after the timeout", |r| r.calls.extend(jobs(37..60))),
             (Fails, "it keeps a leaked lock alive", |r| block(r, 58_000)),
             (Fails, "a later fault ended that lock", |r| {
                 block(r, 38_000);
                 r.changes.push(change("l/x", 0, 68_000));
-                (r.serving[0].end, r.end) = (70_000, 70_000);
+                r.serving[0].end = 70_000;
+                r.end = 70_000;
                 r.calls.extend(jobs(68..70));
             }),
             (Fails, "it works on a slow timer", |r| {
                 r.calls.splice(1..21, (0..7).map(|n| put("done/1", n, n * 5000)));
-                (r.faults[0].from, r.faults[0].to) = (4000, 34_000);
-                (r.calls[0].sent, r.calls[0].ended) = (33_000, 33_001);
+                r.faults[0].from = 4000;
+                r.faults[0].to = 34_000;
+                r.calls[0].sent = 33_000;
+                r.calls[0].ended = 33_001;
             }),
             (Fails, "one call waited at the silent member", |r| {
-                (r.faults[0].kind, r.calls[0].ended) = (Kind::Silent, 23_000);
+                r.faults[0].kind = Kind::Silent;
+                r.calls[0].ended = 23_000;
                 r.calls.extend(jobs(23..60));
             }),
             (Warns, "no call failed", |r| drop(r.calls.remove(0))),
-            (Warns, "only its twin goes on", |r| r.calls.extend(jobs(0..60).map(by_twin))),
+            (Warns, "only a sibling goes on", |r| r.calls.extend(jobs(0..60).map(by_twin))),
             (Warns, "it turned to other keys", |r| {
                 r.calls.extend((10..60).map(|s| put("next/1", s, s * 1000)));
             }),
@@ -77,11 +83,11 @@ fn regular_writes_have_to_resume() {
                 r.calls.push(call(Method::Txn, 18_000, 18_001, Ending::Failed));
             }),
             (Clean, "it resumed in time", |r| r.calls.extend(jobs(33..60))),
-            (Clean, "its twin has won the lock", |r| {
+            (Clean, "a sibling has won the lock", |r| {
                 r.calls[0].lease = 1;
                 r.calls.extend(jobs(24..60).map(by_twin));
             }),
-            (Clean, "its twin wins each comparison", |r| {
+            (Clean, "a sibling wins each comparison", |r| {
                 r.calls.extend(jobs(0..60).map(by_twin));
                 r.calls.extend(jobs(10..60).map(|job| Call { write: None, ..job }));
             }),
@@ -90,18 +96,21 @@ fn regular_writes_have_to_resume() {
                 r.changes.push(change("l/x", 0, 45_000));
                 r.calls.extend(jobs(45..60));
             }),
-            (Clean, "it still waits for that", |r| block(r, 9900)),
+            (Clean, "it still waits for an abandoned lock", |r| block(r, 9900)),
             (Clean, "it had only set its keys up", |r| drop(r.calls.drain(9..21))),
-            (Clean, "it writes only for a cause", |r| drop(r.calls.drain(2..19))),
+            (Clean, "it writes only on demand", |r| drop(r.calls.drain(2..19))),
             (Clean, "it finished long after the fault", |r| r.calls.extend(jobs(10..30))),
-            (Clean, "it still backs off", |r| (r.faults[0].kind, r.end) = (Kind::Outage, 45_000)),
+            (Clean, "it still backs off", |r| {
+                r.faults[0].kind = Kind::Outage;
+                r.end = 45_000;
+            }),
             (Clean, "it is a test suite", |r| r.course.restarts = vec![12_000]),
         ],
     );
 }
 
 #[test]
-fn lock_has_to_change_hands_again() {
+fn lock_that_stops_changing_hands_at_a_fault_is_reported() {
     fn hold(record: &mut Record, seconds: Range<Ms>) {
         for at in seconds.map(|s| s * 1000) {
             record.changes.extend([change("l/x", 1, at + 1), change("l/x", 0, at + 500)]);
@@ -124,7 +133,7 @@ fn lock_has_to_change_hands_again() {
         Rule::WorkStopped,
         Fails,
         &[
-            (Clean, "it does so again", |r| hold(r, 24..60)),
+            (Clean, "the lock changes hands again", |r| hold(r, 24..60)),
             (Clean, "it is an election, and only faults have deposed its leaders", |r| {
                 r.changes.truncate(2);
                 for at in [3000, 5700, 9000, 11_500, 14_600, 17_600, 21_000] {
