@@ -1,4 +1,4 @@
-//! What one instance did over time, from its lives, its answers, and the faults that hit it.
+//! One instance's timeline, derived from its starts and exits, its probe answers, and its faults.
 
 use crate::lab::fault::{Fault, Kind, Ms};
 use crate::lab::instance::{Answer, Instance, InstanceId, Life, Roster};
@@ -7,20 +7,23 @@ use crate::lab::judge::times::Times;
 use crate::lab::record::Record;
 use std::ops::Range;
 
-/// No program can know that it was frozen, so its answers prove nothing for this long afterwards.
+/// For this long after a freeze, an instance's claim to lead is ignored: it cannot know yet that it
+/// was frozen.
 const THAW_GRACE: Ms = 1000;
 
 pub struct Conduct {
     pub running: Times,
     pub frozen: Times,
-    /// The instance ran, had had its time to start, and no fault kept it from the cluster.
+    /// The times in which the instance was running, past its startup, and neither frozen nor cut
+    /// off.
     pub able: Times,
     pub ready: Times,
-    /// The instance said that it leads, and could act.
+    /// The times in which the instance reported that it leads, and could act.
     pub leading: Times,
-    /// The part of `leading` between two answers, which no freeze and no restart puts in doubt.
+    /// The part of `leading` between two positive probes, excluding the times around a freeze or
+    /// restart.
     pub proved_leading: Times,
-    /// The instance said that it does not lead, or could not act.
+    /// The times in which the instance reported that it does not lead, or could not act.
     pub not_leading: Times,
 }
 
@@ -30,23 +33,29 @@ impl Conduct {
     }
 
     fn new(record: &Record, id: InstanceId, instance: &Instance, end: Ms) -> Self {
-        let own = |kind| {
-            record.faults.iter().filter(move |one| one.kind == kind && one.instance == Some(id))
+        let faults_of = |kind| {
+            record
+                .faults
+                .iter()
+                .filter(move |fault| fault.kind == kind && fault.instance == Some(id))
         };
         let lifetime = |life: &Life| life.began..life.ended.map_or(end, |at| at.min(end));
         let running: Times = instance.lives.iter().map(lifetime).collect();
         let time = |fault: &Fault| fault.from..fault.to.min(end);
-        let frozen: Times = own(Kind::FreezeInstance).map(time).collect();
-        // A probe may read a file, which goes on saying yes. Survivors give true answers.
-        let stills = || own(Kind::FreezeInstance).filter(|fault| !fault.has_survivors);
-        let acting = running.without(&stills().map(time).collect());
-        let doubtful = stills().map(|fault| fault.from..fault.to + THAW_GRACE).collect();
-        let cut_off =
-            own(Kind::CutOff).filter_map(|one| Some(one.from..backoff_end(one)?)).collect();
+        let frozen: Times = faults_of(Kind::FreezeInstance).map(time).collect();
+        // Ignore answers while the whole instance is frozen, because a probe may read a stale file.
+        // Answers stay valid if some of its processes keep running.
+        let full_freezes = || faults_of(Kind::FreezeInstance).filter(|fault| !fault.has_survivors);
+        let acting = running.without(&full_freezes().map(time).collect());
+        let doubtful = full_freezes().map(|fault| fault.from..fault.to + THAW_GRACE).collect();
+        let cut_off = faults_of(Kind::CutOff)
+            .filter_map(|fault| Some(fault.from..backoff_end(fault)?))
+            .collect();
         let starting = starts(record, instance).collect();
 
         let yes = instance.leads.periods.iter().filter(|period| period.answer == Answer::Yes);
-        // A yes that outlasts its life is stale.
+        // Cut each period of leadership off at the instance's exit. Later positive answers are
+        // stale.
         let proved = yes.filter_map(|period| {
             let life = lifetime(instance.life_at(period.first.end).or(instance.lives.first())?);
             Some(period.first.end.max(life.start)..period.last.start.min(life.end))
@@ -65,7 +74,7 @@ impl Conduct {
     }
 }
 
-/// The times in which the instance started again. A start may take as long as the first did.
+/// The startup span of each restart of the instance, capped at the duration of its first startup.
 pub fn starts(record: &Record, instance: &Instance) -> impl Iterator<Item = Range<Ms>> {
     let first_fault = record.faults.first().map_or(Ms::MAX, |fault| fault.from);
     let is_asked = instance.ready.first_yes(0).is_some_and(|at| at < first_fault);

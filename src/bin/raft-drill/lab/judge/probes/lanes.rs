@@ -9,10 +9,10 @@ use crate::lab::judge::times::Times;
 use crate::lab::record::Record;
 use std::ops::Range;
 
-/// A client that ends sooner is a tool, and gets no lane.
+/// A discovered client that exits within this time counts as a one-off tool, and gets no lane.
 const MOMENT: Ms = 2000;
 
-/// Where several states hold, the first shows.
+/// An instance's state in the timeline. If several states apply, the first listed is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
     Stopped,
@@ -21,7 +21,7 @@ pub enum State {
     Down,
     Leads,
     Works,
-    /// No probe says whether the instance works.
+    /// The instance is running, but no probe shows whether it works.
     Runs,
 }
 
@@ -36,7 +36,7 @@ impl State {
         Self::Runs,
     ];
 
-    /// As in the API and the style sheets.
+    /// The state's name in the API and in the style sheets.
     pub fn name(self) -> &'static str {
         match self {
             Self::Stopped => "stopped",
@@ -61,30 +61,32 @@ pub fn lanes(record: &Record, end: Ms) -> Vec<Lane> {
     let conducts = Conduct::of_all(record, end);
     let overlaps = overlaps(&conducts);
     let is_only_leader_ready = !are_standbys_ready(record, &conducts);
-    let served = Times::union(conducts.iter().map(|one| &one.ready));
+    let served = Times::union(conducts.iter().map(|conduct| &conduct.ready));
     let lane = |(id, instance): (InstanceId, &Instance)| {
-        let own = &conducts[id.index()];
+        let conduct = &conducts[id.index()];
         let mut rest = Times::from(instance.lives.first().map_or(end, |life| life.began)..end);
         let mut periods = Vec::new();
         for state in State::ALL {
             let times = match state {
-                State::Stopped => rest.without(&own.running),
+                State::Stopped => rest.without(&conduct.running),
                 State::TwoLeaders => {
-                    let own = overlaps.iter().filter(|overlap| overlap.pair.contains(&id));
-                    own.map(|overlap| overlap.time.clone()).collect()
+                    let involved = overlaps.iter().filter(|overlap| overlap.pair.contains(&id));
+                    involved.map(|overlap| overlap.time.clone()).collect()
                 }
-                State::Frozen => own.frozen.without(&own.leading),
+                State::Frozen => conduct.frozen.without(&conduct.leading),
                 State::Down => {
                     let failures = [Answer::No, Answer::Silence];
-                    let down: Times =
-                        failures.iter().flat_map(|one| instance.ready.times(*one, end)).collect();
+                    let down: Times = failures
+                        .iter()
+                        .flat_map(|answer| instance.ready.times(*answer, end))
+                        .collect();
                     let since = instance.ready.first_yes(0).unwrap_or(0);
                     let down = down.within(&(since..end));
                     if is_only_leader_ready { down.without(&served) } else { down }
                 }
-                State::Leads => own.leading.clone(),
-                State::Works => own.ready.clone(),
-                State::Runs => own.running.clone(),
+                State::Leads => conduct.leading.clone(),
+                State::Works => conduct.ready.clone(),
+                State::Runs => conduct.running.clone(),
             };
             periods.extend(rest.and(&times).spans().map(|time| (state, time)));
             rest = rest.without(&times);

@@ -9,7 +9,8 @@ use crate::lab::judge::times::Times;
 use crate::lab::judge::{Judgement, fault_at, seconds};
 use std::ops::Range;
 
-/// A deposed leader has this long to notice. The session of etcd's Go client looks once a second.
+/// The time that a deposed leader gets to step down. The session of etcd's Go client checks once a
+/// second.
 pub const OVERLAP_MAX: Ms = 2000;
 
 /// What became of the leadership after a fault.
@@ -29,10 +30,10 @@ pub struct Overlap {
 
 pub fn overlaps(conducts: &[Conduct]) -> Vec<Overlap> {
     let mut all = Vec::new();
-    for (first, one) in conducts.iter().enumerate() {
+    for (first, conduct) in conducts.iter().enumerate() {
         for (second, other) in conducts.iter().enumerate().skip(first + 1) {
             let pair = [first, second].map(InstanceId::from_index);
-            let both = one.proved_leading.and(&other.proved_leading);
+            let both = conduct.proved_leading.and(&other.proved_leading);
             all.extend(both.spans().map(|time| Overlap { pair, time }));
         }
     }
@@ -40,15 +41,18 @@ pub fn overlaps(conducts: &[Conduct]) -> Vec<Overlap> {
 }
 
 impl Inquiry<'_, '_> {
-    /// Returns whether the run has ended in a long vacancy that the answers do not prove.
+    /// Checks `two-leaders` and `no-leader`. Returns whether the run ended in a long period without
+    /// a known leader, for which the answers do not prove `no-leader`.
     pub(super) fn judge_leaders(&self, judgement: &mut Judgement) -> bool {
         let mut is_leader_unknown = false;
         let Judgement { findings, tally, takeovers, notes, .. } = judgement;
         *takeovers = self.case.windows().map(|(_, window)| self.takeover(&window)).collect();
-        findings.extend(overlaps(&self.conducts).iter().filter_map(|one| self.two_leaders(one)));
-        let denials = self.conducts.iter().map(|one| &one.not_leading);
-        let denied = denials.fold(self.campaign_chances(), |all, one| all.and(one));
-        for gap in self.vacancies().iter().filter(|gap| gap.is_too_long()) {
+        findings.extend(
+            overlaps(&self.conducts).iter().filter_map(|overlap| self.two_leaders(overlap)),
+        );
+        let denials = self.conducts.iter().map(|conduct| &conduct.not_leading);
+        let denied = denials.fold(self.campaign_chances(), |all, times| all.and(times));
+        for gap in self.leaderless_periods().iter().filter(|gap| gap.is_too_long()) {
             let finding = self.no_leader(gap, &denied);
             let unanswered = self.campaign_chances().within(&gap.time).without(&denied).length();
             if finding.is_none() && unanswered > BLIP {
@@ -61,7 +65,7 @@ impl Inquiry<'_, '_> {
             findings.extend(finding);
         }
         tally.takeovers =
-            takeovers.iter().filter(|one| matches!(one, Some(Takeover::By(..)))).count();
+            takeovers.iter().filter(|takeover| matches!(takeover, Some(Takeover::By(..)))).count();
         tally.asks_leads = self.case.record.course.asks_leads;
         tally.instances = self.conducts.len();
         is_leader_unknown
@@ -76,7 +80,7 @@ impl Inquiry<'_, '_> {
 
     /// `two-leaders`: two instances say that they lead, at the same time and for more than 2 s.
     fn two_leaders(&self, overlap: &Overlap) -> Option<Finding> {
-        let Overlap { pair: [one, other], time } = overlap;
+        let Overlap { pair: [first, second], time } = overlap;
         let hint = if time.start < self.case.first_fault() {
             " That began before any fault: does --leads ask each instance, by $LAB_INSTANCE?"
         } else {
@@ -86,62 +90,68 @@ impl Inquiry<'_, '_> {
         let what = format!("By --leads, both instances led for {length}.{hint}");
         let finding = Finding::without_call(
             Rule::TwoLeaders,
-            &format!("{one} and {other}"),
+            &format!("{first} and {second}"),
             time.start,
             what,
         );
         (self.length(overlap) > OVERLAP_MAX).then_some(finding)
     }
 
-    /// A note for each overlap that only a stall of the host or the cluster keeps from being
-    /// `two-leaders`. Such an overlap proves no mistake, and allows no pass.
+    /// A note for each overlap that would be `two-leaders` if the host or the cluster had not
+    /// stalled during it. Such an overlap makes the run inconclusive.
     pub(super) fn doubtful_overlaps(&self) -> Vec<String> {
         let note = |overlap: &Overlap| {
-            let Overlap { pair: [one, other], time } = overlap;
+            let Overlap { pair: [first, second], time } = overlap;
             let elapsed = time.end - time.start;
             (elapsed > OVERLAP_MAX && self.length(overlap) <= OVERLAP_MAX).then(|| {
                 let elapsed = seconds(elapsed);
-                format!("Not known: whether only a stall let {one} and {other} lead for {elapsed}.")
+                format!(
+                    "Not known: whether only a stall let {first} and {second} lead for {elapsed}."
+                )
             })
         };
         overlaps(&self.conducts).iter().filter_map(note).collect()
     }
 
-    /// Whether two instances say that they lead, and have not yet done so for too long.
+    /// Whether two instances claim to lead now, but not yet for long enough to prove `two-leaders`.
     pub(super) fn has_young_overlap(&self) -> bool {
         let record = self.case.record;
-        let leaders: Vec<_> = record.numbered().filter(|(_, one)| one.leads_now()).collect();
-        let since = leaders.iter().filter_map(|(_, one)| Some(one.leads.periods.last()?.first.end));
+        let leaders: Vec<_> =
+            record.numbered().filter(|(_, instance)| instance.leads_now()).collect();
+        let since = leaders
+            .iter()
+            .filter_map(|(_, instance)| Some(instance.leads.periods.last()?.first.end));
         let since =
             since.chain(record.faults.last().map(|fault| fault.to)).max().unwrap_or_default();
-        let is_proved = |one: &Overlap| one.time.end >= since && self.length(one) > OVERLAP_MAX;
+        let is_proved =
+            |overlap: &Overlap| overlap.time.end >= since && self.length(overlap) > OVERLAP_MAX;
         leaders.len() > 1
             && record.end < since + 3 * OVERLAP_MAX
             && !overlaps(&self.conducts).iter().any(is_proved)
     }
 
-    /// The times in which a campaign could have succeeded. A campaign may wait at a member that
-    /// gives no sign of its fault.
+    /// The times in which a campaign could have succeeded. Excludes faults with a silent or frozen
+    /// member, where a campaign may hang without an error.
     fn campaign_chances(&self) -> Times {
         self.chances
             .without(&self.case.fault_times(|kind| matches!(kind, Kind::Silent | Kind::Freeze)))
     }
 
     /// The times since the first fault in which no instance was known to lead.
-    pub(super) fn vacancies(&self) -> Vec<Gap> {
+    pub(super) fn leaderless_periods(&self) -> Vec<Gap> {
         let record = self.case.record;
         if !record.course.asks_leads {
             return Vec::new();
         }
-        let vacant = Times::from(self.case.first_fault()..record.end).without(&self.led);
+        let leaderless = Times::from(self.case.first_fault()..record.end).without(&self.led);
         let chances = self.campaign_chances();
-        vacant.spans().map(|time| self.gap(time, &chances, self.case.limit)).collect()
+        leaderless.spans().map(|time| self.gap(time, &chances, self.case.limit)).collect()
     }
 
-    /// `no-leader`: all instances say that they do not lead, for longer than the patience after the
-    /// old lease has expired.
-    fn no_leader(&self, vacancy: &Gap, denied: &Times) -> Option<Finding> {
-        let gap = self.gap(vacancy.time.clone(), denied, vacancy.allowed);
+    /// `no-leader`: all instances report that they do not lead, for longer than the recovery
+    /// timeout after the old lease has expired.
+    fn no_leader(&self, leaderless: &Gap, denied: &Times) -> Option<Finding> {
+        let gap = self.gap(leaderless.time.clone(), denied, leaderless.allowed);
         let what = format!(
             "By --leads, no instance led for {}. For {} of that time, the cluster served, an \
              instance could reach it, and no lease had to expire.{}",
@@ -158,9 +168,9 @@ impl Inquiry<'_, '_> {
     fn silent_instances(&self, time: &Range<Ms>) -> impl Iterator<Item = String> {
         let record = self.case.record;
         record.numbered().filter_map(move |(id, _)| {
-            let own =
+            let calls =
                 record.calls.iter().filter(|call| record.instance_of(&call.client) == Some(id));
-            let last = own.map(|call| call.sent).filter(|sent| *sent < time.end).max()?;
+            let last = calls.map(|call| call.sent).filter(|sent| *sent < time.end).max()?;
             let is_silent = last < time.start
                 && self.conducts[id.index()].able.within(time).length() > self.case.limit;
             let fault = fault_at(record, last).filter(|_| is_silent)?;
@@ -174,31 +184,33 @@ impl Inquiry<'_, '_> {
 
     /// The first change of the leader during `window`.
     fn takeover(&self, window: &Range<Ms>) -> Option<Takeover> {
-        let terms = self.conducts.iter().enumerate().flat_map(|(index, own)| {
-            let starts = own.leading.spans().map(|span| span.start);
-            let new = starts.filter(|at| window.contains(at) && self.begins_term(own, *at));
+        let takeovers = self.conducts.iter().enumerate().flat_map(|(index, conduct)| {
+            let starts = conduct.leading.spans().map(|span| span.start);
+            let new =
+                starts.filter(|at| window.contains(at) && self.is_new_leadership(conduct, *at));
             new.map(move |at| (at, InstanceId::from_index(index)))
         });
-        let is_vacant = self.case.record.course.asks_leads && !self.was_led_before(window.end);
-        let first = terms.min().map(|(at, id)| Takeover::By(id, at - window.start));
-        first.or(is_vacant.then_some(Takeover::Never))
+        let is_leaderless = self.case.record.course.asks_leads && !self.was_led_before(window.end);
+        let first = takeovers.min().map(|(at, id)| Takeover::By(id, at - window.start));
+        first.or(is_leaderless.then_some(Takeover::Never))
     }
 
-    /// Whether an instance led until `at`. A question that is still open then does not count,
-    /// because a fault that begins at that moment decides its answer.
+    /// Whether an instance led just before `at`. A probe in flight at `at` is ignored, because the
+    /// fault that begins then determines its answer.
     fn was_led_before(&self, at: Ms) -> bool {
-        let periods = self.case.record.instances.iter().flat_map(|one| &one.leads.periods);
-        let open = periods.filter(|one| one.first.start < at && at <= one.first.end);
-        let mut moments = open.map(|one| one.first.start).chain([at]);
+        let periods =
+            self.case.record.instances.iter().flat_map(|instance| &instance.leads.periods);
+        let open = periods.filter(|period| period.first.start < at && at <= period.first.end);
+        let mut moments = open.map(|period| period.first.start).chain([at]);
         moments.any(|moment| self.led.contains(moment.saturating_sub(1)))
     }
 
-    /// A leader that answers again after a freeze or a silence only continues its term, unless
-    /// another instance has led meanwhile.
-    fn begins_term(&self, own: &Conduct, at: Ms) -> bool {
-        let previous = own.leading.within(&(0..at)).spans().next_back().map(|span| span.end);
+    /// Whether the instance newly became the leader at `at`. Answering again after a freeze or
+    /// unanswered probes does not count, unless it stepped down or another instance led meanwhile.
+    fn is_new_leadership(&self, conduct: &Conduct, at: Ms) -> bool {
+        let previous = conduct.leading.within(&(0..at)).spans().next_back().map(|span| span.end);
         previous.is_none_or(|end| {
-            let stepped_down = own.not_leading.without(&own.frozen);
+            let stepped_down = conduct.not_leading.without(&conduct.frozen);
             Times::union([&stepped_down, &self.led]).within(&(end..at)).length() > 0
         })
     }

@@ -21,22 +21,22 @@ pub use lanes::{Lane, State, lanes};
 pub use leaders::{OVERLAP_MAX, Takeover};
 pub use readiness::Downtime;
 
-/// An election that uses no lease of the cluster has a timeout that the lab cannot see. This is
-/// twice the default of Kubernetes' elections.
+/// The timeout assumed for an election that uses no etcd lease, since the lab cannot observe it.
+/// This is twice the default of Kubernetes' leader election.
 pub const UNSEEN_LEASE: Ms = 30_000;
 /// The next fault waits at most this long for a lease to expire.
 const LEASE_WAIT_MAX: Ms = 120_000;
-/// An instance that has come back campaigns again within this time.
+/// The time in which an instance is expected to campaign again after its fault.
 const REJOINING: Ms = 6000;
-/// A gap that is younger than this at the end of a run may be one unlucky answer.
+/// A gap shorter than this at the end of a run is ignored, because it may be a single failed probe.
 const BLIP: Ms = 2000;
 
-/// A time in which the application lacked something.
+/// A span in which the application had no leader, was not ready, or had not reconnected.
 struct Gap {
     time: Range<Ms>,
     /// The part of the time that counts against the application.
     counted: Ms,
-    /// The application may take this long.
+    /// The limit for `counted`, above which the gap is a finding.
     allowed: Ms,
 }
 
@@ -46,17 +46,18 @@ impl Gap {
     }
 }
 
-/// The case, as far as the instances are concerned.
+/// A [`Case`] with the instances' timelines, which the probe rules share.
 pub(super) struct Inquiry<'c, 'r> {
     case: &'c Case<'r>,
     leased_keys: &'c LeasedKeys<'r>,
-    /// By the index of the instance.
+    /// Each instance's timeline, by instance index.
     conducts: Vec<Conduct>,
-    /// Some instance said that it leads.
+    /// The times in which some instance reported that it leads.
     led: Times,
-    /// The cluster served, and the lab withheld nothing from all clients.
+    /// The times in which the cluster served, excluding backoff after outages and faults that
+    /// withhold keep-alives or watches.
     service: Times,
-    /// In that service, some instance could have taken over.
+    /// The part of `service` in which some instance could have taken over.
     chances: Times,
 }
 
@@ -65,12 +66,13 @@ impl<'c, 'r> Inquiry<'c, 'r> {
         let record = case.record;
         let conducts = Conduct::of_all(record, record.end);
         let outages = record.faults.iter().filter(|fault| fault.kind.is_outage());
-        let backoffs: Times = outages.filter_map(|one| Some(one.from..backoff_end(one)?)).collect();
+        let backoffs: Times =
+            outages.filter_map(|fault| Some(fault.from..backoff_end(fault)?)).collect();
         let withheld =
             case.fault_times(|kind| matches!(kind, Kind::WithholdKeepAlives | Kind::Compact));
         let service = case.serving().without(&withheld).without(&backoffs);
-        let chances = service.and(&Times::union(conducts.iter().map(|one| &one.able)));
-        let led = Times::union(conducts.iter().map(|one| &one.leading));
+        let chances = service.and(&Times::union(conducts.iter().map(|conduct| &conduct.able)));
+        let led = Times::union(conducts.iter().map(|conduct| &conduct.leading));
         Self { case, leased_keys, conducts, led, service, chances }
     }
 
@@ -83,7 +85,7 @@ impl<'c, 'r> Inquiry<'c, 'r> {
         let doubts = self.doubtful_overlaps();
         judgement.unsettled = if !doubts.is_empty() {
             Some("two instances led at once while the cluster stalled: is this host too busy?")
-        } else if is_leader_unknown || is_unsettled(self.vacancies()) {
+        } else if is_leader_unknown || is_unsettled(self.leaderless_periods()) {
             Some("when the run ended, no instance was known to lead")
         } else {
             is_unsettled(self.downtimes()).then_some("when the run ended, --ready still failed")
@@ -91,10 +93,10 @@ impl<'c, 'r> Inquiry<'c, 'r> {
         judgement.notes.extend(doubts);
     }
 
-    /// Whether `gap` lasts until the end, and could still close in time.
+    /// Whether `gap` lasts until the end of the record, and could still close within its limit.
     fn is_open(&self, gap: &Gap) -> bool {
         let end = self.case.record.end;
-        let is_alive = self.conducts.iter().any(|one| one.running.contains(end - 1));
+        let is_alive = self.conducts.iter().any(|conduct| conduct.running.contains(end - 1));
         gap.time.end >= end && !gap.is_too_long() && is_alive
     }
 
@@ -102,19 +104,25 @@ impl<'c, 'r> Inquiry<'c, 'r> {
     pub fn is_pending(&self) -> bool {
         let record = self.case.record;
         let since = record.faults.last().map_or(0, |fault| fault.to);
-        let is_outdated =
-            |answers: &Answers| answers.periods.last().is_some_and(|one| one.last.start < since);
-        // The proof of a vacancy lags behind the vacancy by the first answers.
-        let vacancies =
-            self.vacancies().into_iter().map(|gap| Gap { allowed: gap.allowed + BLIP, ..gap });
-        let gaps = vacancies.chain(self.downtimes());
+        let is_outdated = |answers: &Answers| {
+            answers.periods.last().is_some_and(|period| period.last.start < since)
+        };
+        // Wait a little longer for a leaderless period, because the probes confirm it only after a
+        // delay.
+        let leaderless_periods = self
+            .leaderless_periods()
+            .into_iter()
+            .map(|gap| Gap { allowed: gap.allowed + BLIP, ..gap });
+        let gaps = leaderless_periods.chain(self.downtimes());
         let of_instances =
-            (self.absences().into_iter().chain(self.silent_starts())).map(|one| one.1);
-        let is_waiting =
-            record.instances.iter().any(|one| is_outdated(&one.ready) || is_outdated(&one.leads))
-                || gaps.chain(of_instances).any(|gap| self.is_open(&gap))
-                || self.has_young_overlap()
-                || self.is_rejoining();
+            (self.absences().into_iter().chain(self.silent_starts())).map(|entry| entry.1);
+        let is_waiting = record
+            .instances
+            .iter()
+            .any(|instance| is_outdated(&instance.ready) || is_outdated(&instance.leads))
+            || gaps.chain(of_instances).any(|gap| self.is_open(&gap))
+            || self.has_young_overlap()
+            || self.is_rejoining();
         is_waiting && record.end < since + LEASE_WAIT_MAX + self.case.limit
     }
 
@@ -130,18 +138,17 @@ impl<'c, 'r> Inquiry<'c, 'r> {
         })
     }
 
-    /// The gap during `time`. Only the longest part of `counting` between two waits for a lease
-    /// counts.
+    /// Builds the gap for `time`. Waits for a lease to expire split `time` into parts, and only the
+    /// part with the largest overlap with `counting` is counted.
     fn gap(&self, time: Range<Ms>, counting: &Times, allowed: Ms) -> Gap {
-        // An application that has a leader waits for no lease.
+        // An expiring lease excuses the application only while it has no leader.
         let free = Times::from(time.clone()).without(&self.lease_waits(&time).without(&self.led));
         let counted = free.spans().map(|span| counting.within(&span).length()).max();
         Gap { time, counted: counted.unwrap_or_default(), allowed }
     }
 
-    /// The times in which a key waited for its lease to expire, and so may have blocked a
-    /// successor. Keys that the application abandons later in the `gap`, without a fault, are no
-    /// excuse.
+    /// The times in which a key with an expiring lease may have blocked a successor. Keys that were
+    /// put late in `gap` and outside a fault are not included.
     fn lease_waits(&self, gap: &Range<Ms>) -> Times {
         let (case, asks_leads) = (self.case, self.case.record.course.asks_leads);
         if asks_leads && self.leased_keys.all.is_empty() {

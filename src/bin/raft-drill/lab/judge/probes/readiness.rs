@@ -10,22 +10,23 @@ use crate::lab::judge::{Judgement, seconds};
 use crate::lab::record::Record;
 use std::ops::Range;
 
-/// While others serve, one instance may take this long to rejoin them, as a database that rewinds.
+/// How long one instance may stay unready while others serve. A database, for example, may have to
+/// rewind first.
 const REJOIN_MAX: Ms = 60_000;
 
 /// How long no instance was ready, from one fault to the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Downtime {
-    /// While the cluster served.
+    /// The downtime while the cluster served.
     pub own: Ms,
-    /// While the cluster could not serve either.
+    /// The downtime while the cluster was unavailable too.
     pub with_cluster: Ms,
 }
 
 /// Whether `--ready` holds for a standby too. Some applications are ready only at their leader.
 pub fn are_standbys_ready(record: &Record, conducts: &[Conduct]) -> bool {
     let calm = Times::from(0..record.faults.first().map_or(Ms::MAX, |fault| fault.from));
-    conducts.iter().fold(calm, |all, one| all.and(&one.ready)).length() > 0
+    conducts.iter().fold(calm, |all, conduct| all.and(&conduct.ready)).length() > 0
 }
 
 impl Inquiry<'_, '_> {
@@ -66,13 +67,15 @@ impl Inquiry<'_, '_> {
         let record = self.case.record;
         let asked =
             if record.course.asks_ready { self.case.first_fault()..record.end } else { 0..0 };
-        Times::from(asked).without(&Times::union(self.conducts.iter().map(|one| &one.ready)))
+        Times::from(asked)
+            .without(&Times::union(self.conducts.iter().map(|conduct| &conduct.ready)))
     }
 
-    /// The patience, and the time that the probe itself takes.
+    /// The recovery timeout, plus the usual duration of the slowest `--ready` probe.
     fn recovery_timeout(&self) -> Ms {
         let instances = self.case.record.instances.iter();
-        self.case.limit + instances.filter_map(|one| one.ready.usual_time).max().unwrap_or_default()
+        self.case.limit
+            + instances.filter_map(|instance| instance.ready.usual_time).max().unwrap_or_default()
     }
 
     pub(super) fn downtimes(&self) -> Vec<Gap> {
@@ -82,9 +85,9 @@ impl Inquiry<'_, '_> {
             .collect()
     }
 
-    /// The times in which `own` could have come back: between the faults.
-    fn calm(&self, own: &Conduct) -> Times {
-        self.service.and(&own.able).without(&self.case.fault_times(|_| true))
+    /// The times between faults in which the instance could have recovered.
+    fn calm(&self, conduct: &Conduct) -> Times {
+        self.service.and(&conduct.able).without(&self.case.fault_times(|_| true))
     }
 
     /// The times in which one of several instances ran, and was not ready.
@@ -93,27 +96,33 @@ impl Inquiry<'_, '_> {
         if self.conducts.len() < 2 || !are_standbys_ready(record, &self.conducts) {
             return all;
         }
-        for (index, own) in self.conducts.iter().enumerate() {
-            let down =
-                own.running.within(&(self.case.first_fault()..record.end)).without(&own.ready);
-            let (calm, allowed) = (self.calm(own), self.recovery_timeout().max(REJOIN_MAX));
+        for (index, conduct) in self.conducts.iter().enumerate() {
+            let down = conduct
+                .running
+                .within(&(self.case.first_fault()..record.end))
+                .without(&conduct.ready);
+            let (calm, allowed) = (self.calm(conduct), self.recovery_timeout().max(REJOIN_MAX));
             let gaps = down.spans().map(|time| self.gap(time, &calm, allowed));
             all.extend(gaps.map(|gap| (InstanceId::from_index(index), gap)));
         }
         all
     }
 
-    /// `not-ready`: no instance is ready for longer than the patience while the cluster serves, or
-    /// one `instance` stays unready for a minute between the faults.
+    /// `not-ready`: no instance is ready for longer than the recovery timeout while the cluster
+    /// serves, or one `instance` stays unready for a minute between the faults.
     fn not_ready(&self, instance: Option<InstanceId>, gap: &Gap) -> Finding {
         let (record, last) = (self.case.record, gap.time.end - 1);
-        let able = self.conducts.iter().position(|one| one.able.contains(last)).unwrap_or_default();
-        let witness = &record.instances[instance.map_or(able, InstanceId::index)];
+        let able = self
+            .conducts
+            .iter()
+            .position(|conduct| conduct.able.contains(last))
+            .unwrap_or_default();
+        let probed = &record.instances[instance.map_or(able, InstanceId::index)];
         let what = format!(
             "For {}, of which {} count, --ready {}.",
             seconds(gap.time.end - gap.time.start),
             seconds(gap.counted),
-            witness.ready.wording_at(last)
+            probed.ready.wording_at(last)
         );
         let client = instance.map_or("the application".to_owned(), |id| id.to_string());
         Finding::without_call(Rule::NotReady, &client, gap.time.start, what)
