@@ -1,18 +1,18 @@
 //! Clients that are slow to succeed again, or never do.
 
-use super::{Case, Finding, Judgement, Rule, backoff_end, family, is_login, seconds};
+use super::{Case, Finding, Judgement, Rule, backoff_end, is_login, key_pattern, seconds};
 use crate::lab::fault::{Fault, Ms};
 use crate::lab::traffic::{Call, Ending, Method, directory};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A call that takes longer was held up.
+/// A call that takes longer than this counts as stalled, even if it succeeds.
 const SLOW: Ms = 1500;
 /// A client is busy if its latest calls, up to this many, are spread over `BUSY_FOR`.
 const LATEST_CALLS: usize = 30;
 const BUSY_FOR: Ms = 900;
-/// Only of a client that calls this often, and regularly, is it known when the next call is due.
+/// The longest interval between regular calls for which the lab predicts the client's next call.
 const RHYTHM_MAX: Ms = 3000;
 
 /// A client's longest wait for a success after a fault, while the cluster served.
@@ -48,10 +48,11 @@ impl<'c, 'r> History<'c, 'r> {
 impl<'r> Case<'r> {
     /// For each fault, the longest wait of each client.
     pub(super) fn waits(&self) -> Vec<Vec<(Recovery, Arc<str>)>> {
-        let histories: Vec<History> = self.calls.values().map(|own| History::new(own)).collect();
+        let histories: Vec<History> =
+            self.calls.values().map(|calls| History::new(calls)).collect();
         let recovery = |history: &History, window: &Range<Ms>, call: &Call| {
             let from = call.sent.max(window.start);
-            // The next fault answers for the rest of a call that lasts into it.
+            // If a call lasts into the next fault, attribute the rest of its wait to that fault.
             let end = if call.ended > window.end { window.end } else { Ms::MAX };
             match history.next_success(from) {
                 Some(success) => Some(Recovery::After(self.served.during(from..success.min(end)))),
@@ -62,7 +63,8 @@ impl<'r> Case<'r> {
         };
         let waits = |fault: &'r Fault, window: Range<Ms>| {
             let waits = histories.iter().filter_map(|history| {
-                // After a stream has broken, the next keep-alive is not due at once.
+                // Ignore the entry for a broken keep-alive stream: the next keep-alive is not due
+                // yet, so the client is not waiting.
                 let is_break =
                     |call: &&Call| call.method == Method::KeepAlive && call.sent == call.ended;
                 let calls =
@@ -75,7 +77,8 @@ impl<'r> Case<'r> {
         self.windows().map(|(fault, window)| waits(fault, window)).collect()
     }
 
-    /// Keep-alives and watches may wait longer without harm, and have rules of their own.
+    /// Checks unary calls for `stalled` and `never-recovered`. Keep-alives and watches may wait
+    /// longer without harm, and have their own rules.
     pub(super) fn judge_calls(&self, judgement: &mut Judgement) {
         let logins = self.record.calls.iter().filter(|call| is_login(call));
         let logins: BTreeMap<_, _> = logins.map(|call| (&call.client, call.ended)).collect();
@@ -88,18 +91,19 @@ impl<'r> Case<'r> {
                 judgement.tally.calls_failed +=
                     usize::from(!call.is_served() && call.ended < self.record.end);
             }
-            // Go's client logs in for each stream, and has recovered once a login succeeds.
+            // Ignore failed logins before the last successful login. Go's client logs in for each
+            // stream, and has recovered once a login succeeds.
             let last_login = logins.get(&calls[0].client).copied().unwrap_or_default();
             unary.retain(|call| call.method != Method::Authenticate || call.sent > last_login);
             let stalls =
                 self.windows().filter_map(|(fault, time)| self.stall(&history, fault, &time));
-            judgement.findings.extend(stalls.chain(self.death(&unary, &history)));
+            judgement.findings.extend(stalls.chain(self.never_recovered(&unary, &history)));
         }
     }
 
-    /// `stalled`: a client waits or retries for longer than the patience, without a success.
+    /// `stalled`: a client waits or retries without success for longer than the recovery timeout.
     fn stall(&self, history: &History, fault: &Fault, window: &Range<Ms>) -> Option<Finding> {
-        // After an outage, a correct client may sleep through its backoff.
+        // After an outage or a cut-off, use the clock that excludes the client's backoff.
         let clock = if backoff_end(fault).is_some() { &self.fair } else { &self.served };
         let is_bad = |call: &&Call| !call.is_served() || call.ended - call.sent > SLOW;
         let bad: Vec<&Call> =
@@ -107,15 +111,15 @@ impl<'r> Case<'r> {
         let success_after = |call: &Call| history.next_success(call.sent.max(window.start));
         let length = |effort: &[&Call]| {
             let last = effort.iter().map(|call| call.ended).max().unwrap_or_default();
-            // A client that has paused between its attempts is still at it during the next pause.
+            // Count the backoff after the last attempt too, estimated from the earlier pauses.
             let pauses = effort.windows(2).map(|pair| pair[1].sent.saturating_sub(pair[0].ended));
             let pause = if effort.len() > 2 { pauses.max().unwrap_or_default() } else { 0 };
             let end = last.max(fault.to.min(last + 2 * pause)).min(window.end);
             let end = end.min(success_after(effort[0]).unwrap_or(Ms::MAX));
             clock.during(effort[0].sent.max(window.start)..end)
         };
-        // An effort is the bad calls between two successes.
-        let efforts = bad.chunk_by(|one, next| success_after(one) == success_after(next));
+        // Group the failed or slow calls between two successes into one "effort".
+        let efforts = bad.chunk_by(|call, next| success_after(call) == success_after(next));
         let effort = efforts.max_by_key(|effort| length(effort))?;
         let time = Some(length(effort)).filter(|time| *time > self.limit)?;
         let what = format!("No call succeeded for {}, although the cluster served.", seconds(time));
@@ -124,7 +128,7 @@ impl<'r> Case<'r> {
         Some(Finding { at: finding.at.max(window.start), ..finding })
     }
 
-    /// Whether the client has gone on from `call` to watch a key ahead in the queue of a lock.
+    /// Whether the client has watched a key in a lock's queue since `call`, as a waiter does.
     fn is_queued_since(&self, call: &Call) -> bool {
         self.record.watches.iter().any(|watch| {
             watch.client == call.client
@@ -134,28 +138,29 @@ impl<'r> Case<'r> {
         })
     }
 
-    /// Whether the client has gone on from `call` to `Lock` or `Campaign`, and not given that up.
+    /// Whether the client has called `Lock` or `Campaign` since `call`, and has won or may still be
+    /// trying.
     fn contends_since(&self, call: &Call) -> bool {
-        let contests = self.calls_of(&call.client).iter().filter(|one| one.method.queues());
-        contests.filter(|one| one.ended >= call.sent).any(|one| {
-            one.ending == Ending::Answered && one.ended > call.ended
-                || self.chance_since(&call.client, one.ended) <= self.limit
+        let contests = self.calls_of(&call.client).iter().filter(|attempt| attempt.method.queues());
+        contests.filter(|attempt| attempt.ended >= call.sent).any(|attempt| {
+            attempt.ending == Ending::Answered && attempt.ended > call.ended
+                || self.chance_since(&call.client, attempt.ended) <= self.limit
         })
     }
 
     /// `never-recovered`: a busy client meets a fault, and none of its `unary` calls succeeds
     /// again.
-    fn death(&self, unary: &[&Call], history: &History) -> Option<Finding> {
+    fn never_recovered(&self, unary: &[&Call], history: &History) -> Option<Finding> {
         let end = unary.iter().rposition(|call| call.is_served())?;
         let (last, later) = (unary[end], &unary[end + 1..]);
         let served = unary[..=end].iter().rev().filter(|call| call.is_served());
-        // Of a burst, one call counts.
+        // Count a burst of calls as one call.
         let mut times: Vec<Ms> = served.map(|call| call.sent).collect();
         times.dedup_by(|earlier, kept| *kept - *earlier < 50);
         times.truncate(LATEST_CALLS);
         let mut pauses: Vec<Ms> = times.windows(2).map(|pair| pair[0] - pair[1]).collect();
         pauses.sort_unstable();
-        // The median, because the pauses of earlier faults would inflate a mean.
+        // Use the median pause, because the pauses during earlier faults would inflate a mean.
         let pause = *pauses.get(pauses.len() / 2)?;
         let absence = self.chance_since(&last.client, last.sent);
         if pauses.iter().sum::<Ms>() < BUSY_FOR || absence <= self.limit.max(3 * pause) {
@@ -164,18 +169,20 @@ impl<'r> Case<'r> {
         if self.contends_since(last) {
             return None;
         }
-        // A client that lives on may call only for a cause, or have turned to waiting for a lock.
+        // If the client's keep-alives or watches still succeed, blame it only if its calls were
+        // regular. It may call only on demand, or now be waiting for a lock.
         let lives = history.next_success(last.ended + self.limit).is_some();
-        let beats = pauses.iter().filter(|one| (pause / 2..=pause * 2).contains(one)).count();
+        let beats = pauses.iter().filter(|gap| (pause / 2..=pause * 2).contains(gap)).count();
         let has_rhythm = pause <= RHYTHM_MAX && beats * 3 >= pauses.len() * 2;
-        let is_like =
-            |call: &&&Call| call.method == last.method && family(&call.key) == family(&last.key);
+        let is_like = |call: &&&Call| {
+            call.method == last.method && key_pattern(&call.key) == key_pattern(&last.key)
+        };
         let is_routine = unary[..end].iter().rev().take(8).filter(is_like).count() >= 2;
         if lives && (!(has_rhythm && beats >= 4 && is_routine) || self.is_queued_since(last)) {
             return None;
         }
-        // Of calls side by side, an earlier one may have been the one to fail. A call that
-        // begins as the failure ends is its retry.
+        // Find the failed call: after the last success, or else concurrent with it. A failure that
+        // had ended when the last success was sent does not count, because it was retried.
         let is_failure = |call: &&&Call| !call.is_served() && call.ended > last.sent;
         let failure =
             later.first().or_else(|| unary.iter().rev().take(LATEST_CALLS).find(is_failure));

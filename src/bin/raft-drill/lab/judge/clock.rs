@@ -1,4 +1,4 @@
-//! Time that counts against a client.
+//! Measures the time that counts towards a client's recovery timeout.
 
 use crate::lab::fault::Ms;
 use crate::lab::record::Record;
@@ -6,12 +6,12 @@ use std::ops::Range;
 
 /// A clock that runs only while the cluster serves.
 pub struct Clock {
-    /// The times in which it runs, in order, each with the reading at its start.
+    /// The spans in which the clock runs, in order, each with the clock's reading at its start.
     parts: Vec<(Range<Ms>, Ms)>,
 }
 
 impl Clock {
-    /// The clock also stands during the `pauses`, and after the end of the run.
+    /// Creates a clock that is also stopped during `pauses` and after the end of the run.
     pub fn new(record: &Record, pauses: impl IntoIterator<Item = Range<Ms>>) -> Self {
         let mut times = record.serving.clone();
         for pause in pauses.into_iter().chain(std::iter::once(record.end..Ms::MAX)) {

@@ -8,7 +8,8 @@ use crate::lab::fault::Ms;
 use crate::lab::traffic::{Call, Ending, Method, directory};
 use std::collections::BTreeMap;
 
-/// A keep-alive that is sent sooner after an error may have been under way.
+/// The time that a client gets to abandon a lease after an error. A keep-alive within it may
+/// already have been in flight.
 const ABANDONED_WITHIN: Ms = 1000;
 
 impl Case<'_> {
@@ -34,25 +35,25 @@ impl Case<'_> {
 
     /// `self-deadlock`: a client queues behind its own key, and keeps that key alive.
     ///
-    /// The client never learned that `put` had made the holding at `index`.
+    /// `put` created the leased key at `index`, but the client never received the response.
     fn deadlock(&self, leased_keys: &LeasedKeys, index: usize, put: &Call) -> Option<Finding> {
         let (old, queue) = (&leased_keys.all[index], directory(&put.key));
         let end = old.end.map_or(self.record.end, |end| end.at);
         if self.calm.during(put.ended..end) <= self.limit || queue.is_empty() {
             return None;
         }
-        let is_own = |one: &&LeasedKey| {
-            let lease = leased_keys.leases.get(&one.put.lease);
-            directory(&one.put.key) == queue
-                && one.put.at < end
+        let is_own = |other: &&LeasedKey| {
+            let lease = leased_keys.leases.get(&other.put.lease);
+            directory(&other.put.key) == queue
+                && other.put.at < end
                 && lease.is_some_and(|lease| lease.renewed.client == put.client)
         };
         let mut later = leased_keys.all[index + 1..].iter().filter(is_own);
         let soon = put.ended.saturating_sub(ABANDONED_WITHIN)..put.ended + self.limit;
-        let new = later.find(|one| soon.contains(&one.put.at))?;
+        let new = later.find(|other| soon.contains(&other.put.at))?;
         let mut reads = self.calls_of(&put.client).iter().flat_map(|call| &call.reads);
         let may_be_queue = later.next().is_none() && reads.any(|keys| keys.key == queue);
-        // A correct client lets the old lease expire.
+        // Do not blame a client that stopped renewing the old lease: letting it expire is correct.
         let renewed = leased_keys.leases[&put.lease].renewed;
         if renewed.sent <= new.put.at + ABANDONED_WITHIN || !old.is_queued && !may_be_queue {
             return None;
@@ -63,7 +64,7 @@ impl Case<'_> {
             quoted(&new.put.key),
             seconds(end - new.put.at)
         );
-        let doubt = (!old.is_queued).then_some("these keys may be no lock");
+        let doubt = (!old.is_queued).then_some("these keys may not be a lock");
         let finding = Finding::at_call(Rule::SelfDeadlock, put, what, doubt);
         Some(Finding { at: put.ended, ..finding })
     }
@@ -73,7 +74,7 @@ impl Case<'_> {
     fn unrenewed(&self, tenures: &[Tenure]) -> Option<Finding> {
         let Tenure { leased_key, lease, .. } = tenures[0];
         let (client, end) = (&lease.renewed.client, leased_key.end.filter(|_| leased_key.is_lost)?);
-        let is_contested = || tenures.iter().any(|one| one.lease.renewed.client != *client);
+        let is_contested = || tenures.iter().any(|tenure| tenure.lease.renewed.client != *client);
         if lease.is_kept() || self.has_exited(client) || !leased_key.is_queued && !is_contested() {
             return None;
         }

@@ -8,9 +8,9 @@ use crate::lab::traffic::{Change, Keys};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Range;
 
-/// A value for each of many ranges, found by a key in the range.
+/// A map from key ranges to values, which can find all ranges that contain a key.
 struct Ranges<'r, T> {
-    /// By what all keys of a range begin with.
+    /// The ranges, grouped by the prefix that all keys of a range share.
     stems: HashMap<&'r [u8], BTreeMap<&'r Keys, T>>,
 }
 
@@ -23,7 +23,7 @@ impl<T> Default for Ranges<'_, T> {
 impl<'r, T: Default> Ranges<'r, T> {
     fn entry(&mut self, keys: &'r Keys) -> &mut T {
         let end = if keys.end.is_empty() { &keys.key } else { &keys.end };
-        let common = keys.key.iter().zip(end).take_while(|(one, other)| one == other).count();
+        let common = keys.key.iter().zip(end).take_while(|(left, right)| left == right).count();
         // The end of a prefix is that prefix with its last byte raised by one.
         let is_prefix = end.len() == common + 1
             && keys.key.get(common).is_some_and(|last| last.checked_add(1) == Some(end[common]));
@@ -55,16 +55,16 @@ pub fn changes_by_keys<'r>(
     changes
 }
 
-/// What was learned of one range.
+/// The watch events and reads that were received for one key range.
 #[derive(Default)]
-struct Lessons {
+struct Observations {
     /// When each revision was first delivered.
     events: HashMap<i64, Ms>,
     /// When reads were sent, in order, each with the highest revision read so far.
     reads: Vec<(Ms, i64)>,
 }
 
-impl Lessons {
+impl Observations {
     fn add_read(&mut self, sent: Ms, revision: i64) {
         let highest = self.reads.last().map_or(revision, |(_, earlier)| revision.max(*earlier));
         self.reads.push((sent, highest));
@@ -79,9 +79,9 @@ impl Lessons {
 
 #[derive(Default)]
 pub struct Knowledge<'r> {
-    clients: HashMap<&'r str, Ranges<'r, Lessons>>,
+    clients: HashMap<&'r str, Ranges<'r, Observations>>,
     /// The reads of all clients together.
-    anyone: Ranges<'r, Lessons>,
+    anyone: Ranges<'r, Observations>,
 }
 
 impl<'r> Knowledge<'r> {
@@ -94,18 +94,19 @@ impl<'r> Knowledge<'r> {
         let listed: BTreeSet<_> =
             listings.flat_map(|call| call.reads.iter().map(|keys| (&call.client, keys))).collect();
         for call in reads {
-            // A count does not refresh the values that a client has read.
+            // Ignore a count-only read if the client also reads the range's values, which a count
+            // does not refresh.
             let informs = |keys: &&Keys| !call.is_count || !listed.contains(&(&call.client, *keys));
             for keys in call.reads.iter().filter(informs) {
-                let own = this.clients.entry(&call.client).or_default();
-                own.entry(keys).add_read(call.sent, call.revision);
+                let ranges = this.clients.entry(&call.client).or_default();
+                ranges.entry(keys).add_read(call.sent, call.revision);
                 this.anyone.entry(keys).add_read(call.sent, call.revision);
             }
         }
         for watch in &case.record.watches {
-            let lessons = this.clients.entry(&watch.client).or_default().entry(&watch.keys);
+            let observed = this.clients.entry(&watch.client).or_default().entry(&watch.keys);
             for (revision, at) in &watch.delivered {
-                let first = lessons.events.entry(*revision).or_insert(*at);
+                let first = observed.events.entry(*revision).or_insert(*at);
                 *first = (*first).min(*at);
             }
         }
@@ -114,19 +115,19 @@ impl<'r> Knowledge<'r> {
 
     /// Whether `client` has learned of `change` by the time `by`.
     pub fn knows(&self, client: &str, change: &Change, by: Ms) -> bool {
-        self.clients.get(client).is_some_and(|own| {
-            own.containing(&change.key).any(|(_, lessons)| lessons.has(change.revision, by))
+        self.clients.get(client).is_some_and(|ranges| {
+            ranges.containing(&change.key).any(|(_, observed)| observed.has(change.revision, by))
         })
     }
 
-    /// Whether any client has read the changed key since, by the time `by`.
+    /// Whether any client had read the key at or after the revision of `change` by the time `by`.
     pub fn was_read(&self, change: &Change, by: Ms) -> bool {
-        self.anyone.containing(&change.key).any(|(_, lessons)| lessons.has(change.revision, by))
+        self.anyone.containing(&change.key).any(|(_, observed)| observed.has(change.revision, by))
     }
 
     /// Whether any client has read `key` at exactly `revision`, since the time `from`.
     pub fn was_read_at(&self, key: &[u8], revision: i64, from: Ms) -> bool {
-        self.anyone.containing(key).any(|(_, Lessons { reads, .. })| {
+        self.anyone.containing(key).any(|(_, Observations { reads, .. })| {
             let since = &reads[reads.partition_point(|(sent, _)| *sent < from)..];
             since.binary_search_by_key(&revision, |(_, highest)| *highest).is_ok()
         })
@@ -134,7 +135,7 @@ impl<'r> Knowledge<'r> {
 
     /// Whether any client has read `key` during `time`.
     pub fn was_read_during(&self, key: &[u8], time: &Range<Ms>) -> bool {
-        self.anyone.containing(key).any(|(_, Lessons { reads, .. })| {
+        self.anyone.containing(key).any(|(_, Observations { reads, .. })| {
             let since = &reads[reads.partition_point(|(sent, _)| *sent < time.start)..];
             since.first().is_some_and(|(sent, _)| time.contains(sent))
         })
@@ -142,9 +143,9 @@ impl<'r> Knowledge<'r> {
 
     /// How often `client` has read `key` since the time `from`.
     pub fn reads_since(&self, client: &str, key: &[u8], from: Ms) -> usize {
-        let since = |(_, lessons): (&Keys, &Lessons)| {
-            lessons.reads.len() - lessons.reads.partition_point(|(sent, _)| *sent < from)
+        let since = |(_, observed): (&Keys, &Observations)| {
+            observed.reads.len() - observed.reads.partition_point(|(sent, _)| *sent < from)
         };
-        self.clients.get(client).map_or(0, |own| own.containing(key).map(since).sum())
+        self.clients.get(client).map_or(0, |ranges| ranges.containing(key).map(since).sum())
     }
 }

@@ -6,7 +6,7 @@ use crate::lab::traffic::{Call, Change, Method};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// The lab notices the end of a lease up to this much later.
+/// The maximum delay with which the lab detects that a lease has ended.
 pub const NOTICED_WITHIN: Ms = 500;
 
 pub struct Lease<'r> {
@@ -14,9 +14,10 @@ pub struct Lease<'r> {
     pub calls: Vec<&'r Call>,
     /// The grant, or the latest keep-alive that succeeded.
     pub renewed: &'r Call,
-    /// The keep-alives without success since.
+    /// The unsuccessful keep-alives since `renewed`.
     pub attempts: Vec<&'r Call>,
-    /// When the lease ended, unless its client had given it up in time.
+    /// When the lease expired. `None` if it is still alive, or the client revoked it before its TTL
+    /// ran out.
     pub expiry: Option<Ms>,
 }
 
@@ -30,21 +31,22 @@ impl Lease<'_> {
     }
 }
 
-/// A key during the time in which it had one lease.
+/// A key, for as long as it was attached to one lease.
 pub struct LeasedKey<'r> {
     pub put: &'r Change,
-    /// The deletion, or the put without this lease.
+    /// The change that detached the key: its deletion, or a put without this lease.
     pub end: Option<&'r Change>,
     /// The key was deleted because its lease expired.
     pub is_lost: bool,
-    /// The key was put on a condition, as a lock is.
+    /// Whether the key was put in a transaction with a comparison, as a lock's key is.
     pub is_guarded: bool,
     /// The key stands in the queue of a lock or an election.
     pub is_queued: bool,
 }
 
 impl LeasedKey<'_> {
-    /// The time of the holding, if the run ends at `end`.
+    /// The span in which the key had this lease. It lasts until `end` if the key was never
+    /// detached.
     pub fn time(&self, end: Ms) -> Range<Ms> {
         self.put.at..self.end.map_or(end, |change| change.at)
     }
@@ -52,7 +54,7 @@ impl LeasedKey<'_> {
 
 pub struct LeasedKeys<'r> {
     pub leases: BTreeMap<i64, Lease<'r>>,
-    /// In the order of their puts.
+    /// All leased keys, in the order in which they were put.
     pub all: Vec<LeasedKey<'r>>,
 }
 
@@ -75,7 +77,8 @@ impl<'r> LeasedKeys<'r> {
                     continue;
                 }
                 let expiry = leases.get(&leased_key.put.lease).and_then(|lease| lease.expiry);
-                // The lab polls leases but watches keys, so it sees the deletion first.
+                // Allow the expiry to be recorded shortly after the deletion, because the lab polls
+                // leases but watches keys.
                 let is_cause = |at: Ms| case.served.during(change.at..at) <= 2 * NOTICED_WITHIN;
                 leased_key.is_lost = change.is_delete && expiry.is_some_and(is_cause);
                 leased_key.end = Some(change);
@@ -106,10 +109,11 @@ fn lease<'r>(case: &Case<'r>, mut calls: Vec<&'r Call>) -> Option<Lease<'r>> {
     };
     let attempts = calls.iter().copied().filter(is_attempt).collect();
     let mut lease = Lease { calls, renewed, attempts, expiry: None };
-    // A client that revokes a lease which has lapsed by its own clock only tidies up.
+    // A revoke counts as giving the lease up only before the TTL has run out. A later revoke is
+    // just cleanup.
     let lapse = renewed.sent.saturating_add(lease.ttl()).saturating_sub(NOTICED_WITHIN);
     let is_given_up =
-        lease.calls.iter().any(|one| one.method == Method::Revoke && one.sent < lapse);
+        lease.calls.iter().any(|call| call.method == Method::Revoke && call.sent < lapse);
     let end = case.record.lease_ends.get(&renewed.lease).copied();
     lease.expiry = end.filter(|at| *at < case.record.end && !is_given_up);
     Some(lease)

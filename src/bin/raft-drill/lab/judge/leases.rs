@@ -12,18 +12,19 @@ const FAILOVER: Ms = 3000;
 
 /// What a client has done with leases.
 #[derive(Default)]
-struct Habits {
+struct LeaseUsage {
     last_grant: Ms,
     last_call: Ms,
-    /// It sends keep-alives on a lasting stream, which takes no deadline for one of them.
+    /// Whether the client sends keep-alives on a long-lived stream, where a single keep-alive
+    /// cannot have a deadline.
     streams: bool,
 }
 
 impl Case<'_> {
     pub(super) fn judge_leases(&self, leased_keys: &LeasedKeys, judgement: &mut Judgement) {
         let Judgement { findings, tally, .. } = judgement;
-        let habits: BTreeMap<&str, Habits> =
-            self.calls.iter().map(|(client, calls)| (*client, habits(calls))).collect();
+        let usage: BTreeMap<&str, LeaseUsage> =
+            self.calls.iter().map(|(client, calls)| (*client, usage(calls))).collect();
         let mut losses: BTreeMap<i64, Vec<(&LeasedKey, bool)>> = BTreeMap::new();
         for (leased_key, has_returned) in self.losses(leased_keys) {
             losses.entry(leased_key.put.lease).or_default().push((leased_key, has_returned));
@@ -34,21 +35,23 @@ impl Case<'_> {
             tally.leases_kept += usize::from(is_tested && lease.is_kept());
             let Some(expiry) = lease.expiry else { continue };
             tally.leases_ended += usize::from(lease.is_kept());
-            let habits = &habits[&*lease.renewed.client];
+            let usage = &usage[&*lease.renewed.client];
             let keys = losses.get(id).map_or(&[][..], Vec::as_slice);
             let found = [
-                self.stopped(lease, expiry, habits),
-                self.unregistered(lease, keys, habits),
-                self.lost(lease, expiry, habits),
+                self.stopped(lease, expiry, usage),
+                self.unregistered(lease, keys, usage),
+                self.lost(lease, expiry, usage),
             ];
-            // Where the keys have a new holder, nobody needs this client's next lease.
+            // Drop the `keep-alive-stopped` warning if all keys were put again: this client may
+            // then need no new lease.
             let is_healed = !keys.is_empty() && keys.iter().all(|(_, has_returned)| *has_returned);
-            let is_moot = |one: &Finding| {
-                is_healed && one.rule == Rule::KeepAliveStopped && one.doubt.is_some()
+            let is_moot = |finding: &Finding| {
+                is_healed && finding.rule == Rule::KeepAliveStopped && finding.doubt.is_some()
             };
-            let found = found.into_iter().flatten().filter(|one| !is_moot(one));
-            // Of warnings, that about a key says most.
-            let rank = |one: &Finding| one.doubt.map(|_| one.rule != Rule::RegistrationLost);
+            let found = found.into_iter().flatten().filter(|finding| !is_moot(finding));
+            // Report one finding per lease. Prefer a failure, then the warning about a lost key.
+            let rank =
+                |finding: &Finding| finding.doubt.map(|_| finding.rule != Rule::RegistrationLost);
             if let Some(mut finding) = found.min_by_key(rank) {
                 if let Some((leased_key, _)) = keys.first().filter(|_| finding.key.is_empty()) {
                     finding.key.clone_from(&leased_key.put.key);
@@ -70,8 +73,10 @@ impl Case<'_> {
             .iter()
             .map(|leased_key| (&leased_key.put.key[..], leased_key))
             .collect();
-        let changes = self.record.changes.iter().filter(|one| latest.contains_key(&one.key[..]));
-        let exists: BTreeMap<_, _> = changes.map(|one| (&one.key[..], !one.is_delete)).collect();
+        let changes =
+            self.record.changes.iter().filter(|change| latest.contains_key(&change.key[..]));
+        let exists: BTreeMap<_, _> =
+            changes.map(|change| (&change.key[..], !change.is_delete)).collect();
         let unleased = |leased_key: &LeasedKey| {
             let (key, end) =
                 (&leased_key.put.key, leased_key.end.filter(|_| exists[&leased_key.put.key[..]])?);
@@ -99,17 +104,21 @@ impl Case<'_> {
         latest.into_values().filter_map(unleased).collect()
     }
 
-    /// The keys that a fault has cost their client, each with whether it returned.
+    /// The keys that were deleted because a fault made their lease expire, each with whether it was
+    /// put again.
     ///
-    /// A key that is named after its lease returns under a new name. Each new name stands for one
-    /// lost key, so that an instance that registers again does not hide one that does not.
+    /// A key that is named after its lease is put again under a new name. Each new name replaces
+    /// only one lost key, so that an instance that re-registers does not hide an instance that
+    /// fails to.
     fn losses<'h, 'r>(&self, leased_keys: &'h LeasedKeys<'r>) -> Vec<(&'h LeasedKey<'r>, bool)> {
         let mut last_puts: BTreeMap<&[u8], i64> = BTreeMap::new();
         for put in self.record.changes.iter().filter(|change| !change.is_delete) {
             last_puts.insert(&put.key, put.revision);
         }
-        // New names by their directory, and by the client that keeps them alive.
-        let (mut names, mut nearby, mut own) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        // Index the first put of each key by its directory, and by the client that renews its
+        // lease.
+        let (mut names, mut by_directory, mut by_client) =
+            (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
         let owner = |leased_key: &LeasedKey| {
             let lease =
                 leased_keys.leases.get(&leased_key.put.lease).filter(|lease| lease.is_kept());
@@ -117,8 +126,9 @@ impl Case<'_> {
         };
         for (index, leased_key) in leased_keys.all.iter().enumerate() {
             if names.insert(&leased_key.put.key) {
-                nearby.insert((directory(&leased_key.put.key), leased_key.put.at, index));
-                own.extend(owner(leased_key).map(|client| (client, leased_key.put.at, index)));
+                by_directory.insert((directory(&leased_key.put.key), leased_key.put.at, index));
+                by_client
+                    .extend(owner(leased_key).map(|client| (client, leased_key.put.at, index)));
             }
         }
         let (mut kept, mut losses) = (BTreeSet::new(), Vec::new());
@@ -132,17 +142,22 @@ impl Case<'_> {
                 continue;
             };
             let since = lease.renewed.sent.max(leased_key.put.at + 1);
-            let pools = [(&nearby, directory(key)), (&own, lease.renewed.client.as_bytes())];
-            let heir = pools.into_iter().find_map(|(pool, name)| {
+            let pools =
+                [(&by_directory, directory(key)), (&by_client, lease.renewed.client.as_bytes())];
+            let replacement = pools.into_iter().find_map(|(pool, name)| {
                 pool.range((name, since, 0)..(name, Ms::MAX, 0)).next().map(|(.., index)| *index)
             });
             let is_back = last_puts[key] > end.revision;
-            if let Some(index) = heir.filter(|_| !is_back) {
-                let heir = &leased_keys.all[index];
-                nearby.remove(&(directory(&heir.put.key), heir.put.at, index));
-                own.remove(&(owner(heir).unwrap_or_default(), heir.put.at, index));
+            if let Some(index) = replacement.filter(|_| !is_back) {
+                let replacement = &leased_keys.all[index];
+                by_directory.remove(&(directory(&replacement.put.key), replacement.put.at, index));
+                by_client.remove(&(
+                    owner(replacement).unwrap_or_default(),
+                    replacement.put.at,
+                    index,
+                ));
             }
-            losses.push((leased_key, is_back || heir.is_some()));
+            losses.push((leased_key, is_back || replacement.is_some()));
         }
         losses
     }
@@ -153,15 +168,15 @@ impl Case<'_> {
         !lease.attempts.is_empty() || self.may_have_refused(member, last, last + lease.ttl() / 2)
     }
 
-    /// `registration-lost`: a key goes with its lease at a fault, and is never put again.
+    /// `registration-lost`: a fault makes a lease expire, and its key is never put again.
     ///
-    /// A contender may well leave a lock's queue, so any other key of the lease is the better
-    /// evidence.
+    /// Prefers to report a key outside a lock's queue, because a contender may leave a queue on
+    /// purpose.
     fn unregistered(
         &self,
         lease: &Lease,
         keys: &[(&LeasedKey, bool)],
-        habits: &Habits,
+        usage: &LeaseUsage,
     ) -> Option<Finding> {
         let gone = keys.iter().filter(|(_, has_returned)| !has_returned);
         let (leased_key, _) = gone.min_by_key(|(leased_key, _)| leased_key.is_queued)?;
@@ -177,10 +192,11 @@ impl Case<'_> {
             leased_key.put.lease,
             seconds(time)
         );
-        // Without a new lease of this client, a key has returned by another, as a lock does.
-        let is_own_return = has_recovered && habits.last_grant > lease.renewed.ended;
+        // Credit this client with the restored keys only if it asked for a new lease. Otherwise
+        // another client put them, as happens with a lock.
+        let is_own_return = has_recovered && usage.last_grant > lease.renewed.ended;
         let doubt = is_own_return.then_some("other keys of that lease have returned");
-        let doubt = doubt.or(leased_key.is_queued.then_some("it may need this lock no more"));
+        let doubt = doubt.or(leased_key.is_queued.then_some("it may no longer need this lock"));
         let finding = of_lease(Rule::RegistrationLost, lease, at, what, doubt);
         Some(Finding { key: leased_key.put.key.clone(), ..finding })
     }
@@ -189,20 +205,18 @@ impl Case<'_> {
     ///
     /// Only a keep-alive that was seen to fail proves that the client did not let the lease end on
     /// purpose.
-    fn stopped(&self, lease: &Lease, expiry: Ms, habits: &Habits) -> Option<Finding> {
+    fn stopped(&self, lease: &Lease, expiry: Ms, usage: &LeaseUsage) -> Option<Finding> {
         let Lease { renewed, attempts, .. } = lease;
-        // A client that tried until the end knows that the lease is gone.
+        // The client knows of the expiry if a keep-alive was answered, or if it retried until the
+        // expiry.
         let is_final = |call: &&&Call| {
             call.ending == Ending::Answered || call.sent + 2 * NOTICED_WITHIN >= expiry
         };
         let told = attempts.iter().find(is_final);
         let last = told.or(attempts.last()).map_or(renewed.ended, |call| call.sent);
         let time = self.fair.during(last..self.exit_of(lease));
-        let goes_on = if told.is_some() {
-            habits.last_grant > renewed.ended
-        } else {
-            habits.last_call > last
-        };
+        let goes_on =
+            if told.is_some() { usage.last_grant > renewed.ended } else { usage.last_call > last };
         if !lease.is_kept() || !self.is_hit(lease) || time <= self.limit || goes_on {
             return None;
         }
@@ -232,7 +246,7 @@ impl Case<'_> {
 
     /// `lease-lost`: a lease expires while its keep-alives wait at one faulty member, although the
     /// cluster serves for most of the lease's life.
-    fn lost(&self, lease: &Lease, expiry: Ms, habits: &Habits) -> Option<Finding> {
+    fn lost(&self, lease: &Lease, expiry: Ms, usage: &LeaseUsage) -> Option<Finding> {
         let Lease { renewed, attempts, .. } = lease;
         let is_wanted = attempts.iter().any(|call| call.ended + NOTICED_WITHIN >= expiry);
         let life = self.served.during(expiry.saturating_sub(lease.ttl())..expiry);
@@ -243,8 +257,8 @@ impl Case<'_> {
             self.served.during(first..timely.iter().map(|call| call.ended).max()?.min(expiry));
         let is_fair = !self.is_withheld(expiry) && life >= lease.ttl() / 5 * 4 && time >= FAILOVER;
         let chance = self.fair.during(expiry..self.exit_of(lease));
-        let may_recover = habits.last_grant > renewed.ended || chance <= self.limit;
-        if !is_wanted || !is_fair || !self.clings(&timely) || may_recover && habits.streams {
+        let may_recover = usage.last_grant > renewed.ended || chance <= self.limit;
+        if !is_wanted || !is_fair || !self.clings(&timely) || may_recover && usage.streams {
             return None;
         }
         let what = format!(
@@ -258,17 +272,17 @@ impl Case<'_> {
     }
 }
 
-fn habits(calls: &[&Call]) -> Habits {
-    let mut habits = Habits::default();
+fn usage(calls: &[&Call]) -> LeaseUsage {
+    let mut usage = LeaseUsage::default();
     for call in calls.iter().filter(|call| matches!(call.method, Method::Grant | Method::KeepAlive))
     {
-        habits.last_call = call.sent;
-        habits.streams |= call.is_streamed;
+        usage.last_call = call.sent;
+        usage.streams |= call.is_streamed;
         if call.method == Method::Grant {
-            habits.last_grant = call.sent;
+            usage.last_grant = call.sent;
         }
     }
-    habits
+    usage
 }
 
 pub fn of_lease(

@@ -1,28 +1,32 @@
 //! Holders of a lock or an election that go on writing after they have lost it.
 //!
-//! A deposed holder may well write what needs no lock, such as its status. So a write counts only
-//! if it is like those that the holder made with the lock, and unlike those of a waiting contender.
+//! A deposed holder may still write keys that need no lock, such as its status. So a write counts
+//! only if the holder wrote the same key pattern while it held the lock, and a waiting contender
+//! did not.
 
 use super::leased_keys::{Lease, LeasedKey, LeasedKeys};
-use super::{Case, Finding, Judgement, Rule, family, fault_at, quoted, seconds};
+use super::{Case, Finding, Judgement, Rule, fault_at, key_pattern, quoted, seconds};
 use crate::lab::fault::{Kind, Ms};
 use crate::lab::record::Record;
 use crate::lab::traffic::{Call, Change, Ending, directory};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// The time in which a holder learns of its loss. Go's session looks once a second.
+/// The time that a holder gets to detect the loss of its lock. Go's session checks once a second.
 const GRACE: Ms = 2000;
-/// While keep-alives are withheld, the first successors soon lose the lock too.
+/// How many later holders to compare with a deposed holder. While keep-alives are withheld, the
+/// first successors soon lose the lock too.
 const SUCCESSORS: usize = 8;
-/// Two writers that take this many turns, beyond those of a lock's holders, run side by side.
+/// Two writers count as concurrent if they alternate more often than this, not counting changes of
+/// the lock's holder.
 const TURNS: usize = 4;
 
 /// The time in which one lease held a lock.
 pub struct Tenure<'h, 'r> {
     pub leased_key: &'h LeasedKey<'r>,
     pub lease: &'h Lease<'r>,
-    /// The put of the key, or the deletion of the last key ahead of it.
+    /// The change that granted the lock: the put of the key, or the deletion of the last key ahead
+    /// of it.
     pub start: &'r Change,
 }
 
@@ -31,7 +35,8 @@ impl Tenure<'_, '_> {
         self.start.at..self.leased_key.end.map_or(Ms::MAX, |end| end.at)
     }
 
-    /// By revisions, since the lab learns of a change late.
+    /// Whether `write` was applied while the lock was held. Compares revisions, because the
+    /// recorded times of changes lag.
     fn covers(&self, write: &Call) -> bool {
         self.start.revision < write.revision
             && self.leased_key.end.is_none_or(|end| write.revision < end.revision)
@@ -39,7 +44,7 @@ impl Tenure<'_, '_> {
 
     fn uses(&self, call: &Call) -> bool {
         call.connection.is_some()
-            && self.lease.calls.iter().any(|own| own.connection == call.connection)
+            && self.lease.calls.iter().any(|other| other.connection == call.connection)
     }
 }
 
@@ -53,12 +58,13 @@ impl<'r> Writes<'r> {
     }
 }
 
-fn families<'r>(writes: impl Iterator<Item = &'r Call>) -> BTreeSet<Vec<u8>> {
-    writes.map(|write| family(&write.key)).collect()
+fn key_patterns<'r>(writes: impl Iterator<Item = &'r Call>) -> BTreeSet<Vec<u8>> {
+    writes.map(|write| key_pattern(&write.key)).collect()
 }
 
-/// The tenures of each lock, in order, and whether it is known to be a lock. Keys in a directory
-/// that clients read may be a queue that they sort themselves, or only registrations.
+/// For each possible lock, returns whether it is certainly a lock, and its tenures in order. Leased
+/// keys in a directory that clients list are uncertain: they may be a queue that the clients sort
+/// themselves, or just registrations.
 pub fn locks<'h, 'r>(
     record: &Record,
     leased_keys: &'h LeasedKeys<'r>,
@@ -80,7 +86,7 @@ pub fn locks<'h, 'r>(
         for leased_key in queue {
             let start =
                 if leased_key.put.revision > vacated.revision { leased_key.put } else { vacated };
-            // The key may have gone before its turn.
+            // Skip a key that was removed before it reached the head of the queue.
             if leased_key.end.is_some_and(|end| end.revision <= start.revision) {
                 continue;
             }
@@ -102,7 +108,8 @@ impl Case<'_> {
         writes.0.sort_by_key(|write| write.sent);
         for (is_known, tenures) in locks(self.record, leased_keys) {
             judgement.tally.locks += usize::from(is_known);
-            for (index, old) in tenures.iter().enumerate().filter(|(_, one)| one.leased_key.is_lost)
+            for (index, old) in
+                tenures.iter().enumerate().filter(|(_, tenure)| tenure.leased_key.is_lost)
             {
                 let later = &tenures[index + 1..];
                 let mut rivals =
@@ -111,15 +118,18 @@ impl Case<'_> {
                 let found = rivals.filter_map(|new| self.overlap(old, new, &writes));
                 let found = found.min_by_key(|finding| finding.doubt.is_some());
                 let found = found.or_else(|| self.turns(old, later, &writes));
-                judgement.findings.extend(found.filter(|one| is_known || one.doubt.is_none()));
+                judgement
+                    .findings
+                    .extend(found.filter(|finding| is_known || finding.doubt.is_none()));
             }
         }
     }
 
-    /// The time after the loss of `old`, in which its process should write no more.
+    /// The span after `old` has lost the lock in which its process must not write.
     fn aftermath(&self, old: &Tenure) -> Range<Ms> {
         let (client, loss) = (&old.lease.renewed.client, old.time().end);
-        // A frozen holder cannot learn of its loss before the thaw.
+        // For a frozen holder, start the grace period when it resumes: it cannot detect the loss
+        // earlier.
         let freeze = fault_at(self.record, loss).filter(|fault| {
             fault.kind == Kind::FreezeInstance && fault.instance == self.record.instance_of(client)
         });
@@ -136,17 +146,19 @@ impl Case<'_> {
         let is_of = |tenure: &Tenure, write: &Call| {
             write.client == tenure.lease.renewed.client && (client != rival || tenure.uses(write))
         };
-        // A client has one connection to each member, so a second one is another client's.
+        // If both contenders have the same name, require that `new` has also called the write's
+        // member. A client has one connection per member, so a second connection proves a second
+        // client.
         let is_apart = |write: &Call| {
             let is_twin = |call: &&Call| call.member == write.member && call.sent < write.sent;
             client != rival || new.lease.calls.iter().any(is_twin)
         };
         let before = writes.during(old.time()).filter(|write| old.covers(write));
-        let held = families(before.clone().filter(|write| is_of(old, write)));
-        let waiting = families(before.filter(|write| is_of(new, write)));
+        let held = key_patterns(before.clone().filter(|write| is_of(old, write)));
+        let waiting = key_patterns(before.filter(|write| is_of(new, write)));
         let after = writes.during(new.time()).filter(|write| new.covers(write));
-        let shared = families(after.clone().filter(|write| is_of(new, write)));
-        let early = families(
+        let shared = key_patterns(after.clone().filter(|write| is_of(new, write)));
+        let early = key_patterns(
             writes
                 .during(0..old.leased_key.put.at.saturating_sub(GRACE))
                 .filter(|write| is_of(old, write)),
@@ -157,13 +169,13 @@ impl Case<'_> {
             aftermath.contains(&write.sent) && write.plain_write().is_some() && is_of(old, write)
         });
         let weigh = |write: &Call| {
-            let family = family(&write.key);
-            if !held.contains(&family) || waiting.contains(&family) || !is_apart(write) {
+            let pattern = key_pattern(&write.key);
+            if !held.contains(&pattern) || waiting.contains(&pattern) || !is_apart(write) {
                 return None;
             }
-            let may_be_locked = waiting.is_empty() && !early.contains(&family);
+            let may_be_locked = waiting.is_empty() && !early.contains(&pattern);
             let doubt = Some("these keys may need no lock");
-            if shared.contains(&family) {
+            if shared.contains(&pattern) {
                 Some(doubt.filter(|_| !has_waited))
             } else {
                 may_be_locked.then_some(doubt)
@@ -182,28 +194,33 @@ impl Case<'_> {
         Some(Finding::at_call(Rule::DeposedHolder, write, what, doubt))
     }
 
-    /// `deposed-holder`: keys have one writer before the loss of a lock, and two in turns after it.
+    /// `deposed-holder`: keys have one writer before a lock is lost, and two alternating writers
+    /// afterwards.
     ///
-    /// Where the wire does not tell contenders apart, what they write may.
+    /// This distinguishes contenders by the content of their writes, for when names and connections
+    /// do not.
     fn turns(&self, old: &Tenure, later: &[Tenure], writes: &Writes) -> Option<Finding> {
         let shapes = |time: Range<Ms>| {
             let mut shapes: BTreeMap<Vec<u8>, Vec<(u64, &Call)>> = BTreeMap::new();
-            for write in writes.during(time).filter(|one| one.client == old.lease.renewed.client) {
+            for write in
+                writes.during(time).filter(|write| write.client == old.lease.renewed.client)
+            {
                 let shape = write.plain_write().map(|plain| (plain.shape, write));
-                shapes.entry(family(&write.key)).or_default().extend(shape);
+                shapes.entry(key_pattern(&write.key)).or_default().extend(shape);
             }
             shapes
         };
         let Range { start, end } = self.aftermath(old);
         let time = start..end.min(start + self.limit);
-        let handovers = later.iter().take_while(|new| new.start.at < time.end).count();
-        // The lab learns of the loss late, when the next holder may have begun.
+        let holder_changes = later.iter().take_while(|new| new.start.at < time.end).count();
+        // Leave out the end of the tenure: the loss is recorded late, so the next holder may
+        // already be writing.
         let before = shapes(old.time().start..old.time().end.saturating_sub(GRACE / 2));
-        shapes(time).into_iter().find_map(|(family, mut after)| {
-            let held = before.get(&family).filter(|held| held.len() > 2)?;
-            let own = held[0].0;
-            after.dedup_by_key(|(shape, _)| *shape == own);
-            let (_, write) = after.iter().find(|(shape, _)| *shape == own)?;
+        shapes(time).into_iter().find_map(|(pattern, mut after)| {
+            let held = before.get(&pattern).filter(|held| held.len() > 2)?;
+            let holder_shape = held[0].0;
+            after.dedup_by_key(|(shape, _)| *shape == holder_shape);
+            let (_, write) = after.iter().find(|(shape, _)| *shape == holder_shape)?;
             let what = format!(
                 "After {} had gone with its lease, writes like its holder's took {} turns with \
                  those of another writer, without a comparison.",
@@ -212,13 +229,15 @@ impl Case<'_> {
             );
             let has_waited = later.first().is_some_and(|new| new.leased_key.put.at + GRACE < start);
             let doubt = (!has_waited).then_some("the other writer may not be a contender");
-            (held.iter().all(|(shape, _)| *shape == own) && after.len() > TURNS + handovers)
+            (held.iter().all(|(shape, _)| *shape == holder_shape)
+                && after.len() > TURNS + holder_changes)
                 .then(|| Finding::at_call(Rule::DeposedHolder, write, what, doubt))
         })
     }
 }
 
-/// Whether the wire shows `new` to be another contender: by its name, or by its connections.
+/// Whether `new` belongs to a different contender than `old`, judging by client name or
+/// connections.
 fn is_rival(old: &Tenure, new: &Tenure) -> bool {
     let connections = |tenure: &Tenure| -> BTreeSet<_> {
         tenure.lease.calls.iter().map(|call| call.connection).collect()

@@ -1,10 +1,10 @@
-//! Finds the application's mistakes in the record. Pure.
+//! Finds the application's mistakes, as a pure function of the record.
 //!
 //! The rules in `probes` rest on the application's own answers, and the others on its traffic. The
 //! comment of each rule's function names the finding, and states the rule.
 //!
-//! A correct client must never be blamed. So time counts only while the cluster served, whatever
-//! has informed the client excuses it, and a suspicion without proof is only a warning.
+//! A correct client must never be blamed. So time counts only while the cluster served, a change is
+//! not missed if the client received it in any way, and an unproved suspicion is only a warning.
 
 mod calls;
 mod clock;
@@ -46,29 +46,29 @@ use times::Times;
 pub use calls::Recovery;
 pub use tally::Tally;
 
-/// The lab notices the end of a process up to this much later.
+/// The maximum delay with which the lab detects that a process has exited.
 const EXIT_NOTICED_WITHIN: Ms = 1000;
 
 #[derive(Default)]
 pub struct Judgement {
-    /// In order of time.
+    /// All findings, ordered by time.
     pub findings: Vec<Finding>,
     pub tally: Tally,
     /// For each fault, the client that took longest to recover.
     pub slowest: Vec<Option<(Recovery, Arc<str>)>>,
-    /// For each fault, if `--ready` was given.
+    /// The application's downtime after each fault, if `--ready` was given.
     pub downtimes: Vec<Option<Downtime>>,
-    /// For each fault, unless the leader stayed.
+    /// The change of the application's leader after each fault, or `None` if the leader stayed.
     pub takeovers: Vec<Option<Takeover>>,
-    /// What the run has left untested or unknown, beside whole rules.
+    /// Notes on what remained untested or unknown. Untested rules are derived from `tally` instead.
     pub notes: Vec<String>,
-    /// Why the probes' answers allow no pass, even without a finding.
+    /// Why the probes' answers make the run inconclusive even if there is no finding.
     pub unsettled: Option<&'static str>,
 }
 
-/// `limit` is the time that a client may take to recover.
+/// Applies all rules to `record`. `limit` is the recovery timeout.
 pub fn judge(record: &Record, limit: Ms) -> Judgement {
-    // The calls that the record lacks could excuse any finding.
+    // Report nothing for an incomplete record: the missing calls could refute any finding.
     if record.blind_spot.is_some() {
         return Judgement::default();
     }
@@ -90,7 +90,7 @@ pub fn judge(record: &Record, limit: Ms) -> Judgement {
     case.judge_storms(&mut judgement);
     judgement.notes.extend(case.idle_faults());
     for earlier in &record.course.findings {
-        let is_proved = |one: &Finding| one.is_like(earlier) && one.doubt.is_none();
+        let is_proved = |finding: &Finding| finding.is_like(earlier) && finding.doubt.is_none();
         if !judgement.findings.iter().any(is_proved) {
             let what = format!("{} That changed only after the next fault.", earlier.what);
             judgement.findings.push(Finding { what, ..earlier.clone() });
@@ -100,21 +100,25 @@ pub fn judge(record: &Record, limit: Ms) -> Judgement {
     judgement
 }
 
-/// The instances that contend for a lock, as far as the traffic shows one.
+/// The instances that hold or wait for a lock, as inferred from their traffic.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct LockQueue {
     pub holder: Option<InstanceId>,
-    /// The longest waiter comes first.
+    /// The waiting instances, in queue order.
     pub waiters: Vec<InstanceId>,
 }
 
 pub fn lock_queue(record: &Record, limit: Ms) -> LockQueue {
     let case = Case::new(record, limit);
     let contenders = case.present_contenders(&LeasedKeys::new(&case));
-    let (holders, waiters): (Vec<_>, Vec<_>) = contenders.iter().partition(|one| one.holds);
+    let (holders, waiters): (Vec<_>, Vec<_>) =
+        contenders.iter().partition(|contender| contender.holds);
     LockQueue {
-        holder: holders.iter().find_map(|one| record.instance_of(one.client)),
-        waiters: waiters.iter().filter_map(|one| record.instance_of(one.client)).collect(),
+        holder: holders.iter().find_map(|contender| record.instance_of(contender.client)),
+        waiters: waiters
+            .iter()
+            .filter_map(|contender| record.instance_of(contender.client))
+            .collect(),
     }
 }
 
@@ -127,8 +131,8 @@ pub fn is_starved(record: &Record) -> bool {
     length > 10_000 && Clock::new(record, []).during(time) < length / 2
 }
 
-/// Until when a correct client may sleep after it could reach no member: a pause that doubles with
-/// each attempt grows as long as the fault itself.
+/// The latest time at which a correct client may still be in backoff after a fault that made all
+/// members unreachable. An exponential backoff can grow as long as the fault itself.
 pub fn backoff_end(fault: &Fault) -> Option<Ms> {
     (fault.kind.is_outage() || fault.kind == Kind::CutOff)
         .then(|| fault.to + (fault.to - fault.from))
@@ -148,17 +152,21 @@ pub fn quoted(key: &[u8]) -> String {
     format!("\"{}{more}\"", key[..key.len().min(80)].escape_ascii())
 }
 
+/// A record with the clocks and indexes that all rules share.
 struct Case<'r> {
     record: &'r Record,
+    /// The recovery timeout: how long a client may take to recover.
     limit: Ms,
-    /// Runs while some member would have served any request of any instance.
+    /// Counts the time in which some member would have served any request of any instance.
     served: Clock,
-    /// Runs while a client that stays away has no excuse. An attempt at a silent member may not
-    /// show on the wire.
+    /// Counts the time in which a client can be blamed for not calling. Unlike `served`, it
+    /// excludes backoffs, instance starts, and faults with a silent or frozen member, where an
+    /// attempt may not show on the wire.
     fair: Clock,
-    /// Runs between the faults, except for a backoff and for the start of an instance.
+    /// Counts the serving time between faults, excluding backoffs and instance starts.
     calm: Clock,
-    /// Each client's calls, by the time they were sent. A login that succeeds is no service.
+    /// Each client's calls, ordered by send time. Successful logins are omitted, because they do
+    /// not show that the client works.
     calls: BTreeMap<&'r str, Vec<&'r Call>>,
     /// When each client's process ended, if another of the same program has taken its place.
     exits: BTreeMap<&'r str, Ms>,
@@ -166,9 +174,13 @@ struct Case<'r> {
 
 impl<'r> Case<'r> {
     fn new(record: &'r Record, limit: Ms) -> Self {
-        // The rules search these lists by bisection, which would silently blame the wrong client.
+        // The rules use binary search on these lists. If unsorted, they would silently blame the
+        // wrong client.
         assert!(record.faults.is_sorted_by_key(|fault| fault.from), "faults begin in order");
-        assert!(record.changes.is_sorted_by_key(|one| one.revision), "changes arrive in order");
+        assert!(
+            record.changes.is_sorted_by_key(|change| change.revision),
+            "changes arrive in order"
+        );
         assert!(record.course.restarts.is_sorted(), "restarts are in order");
         let times = |kinds: [Kind; 2]| {
             let faults = record.faults.iter().filter(move |fault| kinds.contains(&fault.kind));
@@ -177,8 +189,9 @@ impl<'r> Case<'r> {
         let of_instances = record.faults.iter().filter(|fault| fault.kind.has_goal());
         let withheld = times([Kind::WithholdKeepAlives, Kind::Compact]);
         let withheld = withheld.chain(of_instances.map(|fault| fault.from..fault.to));
-        let backoffs = record.faults.iter().filter_map(|one| Some(one.from..backoff_end(one)?));
-        let starts = record.instances.iter().flat_map(|one| probes::starts(record, one));
+        let backoffs =
+            record.faults.iter().filter_map(|fault| Some(fault.from..backoff_end(fault)?));
+        let starts = record.instances.iter().flat_map(|instance| probes::starts(record, instance));
         let excused: Vec<_> = backoffs.chain(starts).collect();
         let faults = record.faults.iter().map(|fault| fault.from..fault.to);
         let calm = Clock::new(record, faults.chain(excused.clone()));
@@ -187,8 +200,8 @@ impl<'r> Case<'r> {
         for call in record.calls.iter().filter(|call| call.sent < record.end && !is_login(call)) {
             calls.entry(&call.client).or_default().push(call);
         }
-        for own in calls.values_mut() {
-            own.sort_by_key(|call| call.sent);
+        for client_calls in calls.values_mut() {
+            client_calls.sort_by_key(|call| call.sent);
         }
         let (served, fair) = (Clock::new(record, withheld), Clock::new(record, unfair));
         Self { record, limit, served, fair, calm, calls, exits: exits(record) }
@@ -208,13 +221,15 @@ impl<'r> Case<'r> {
         faults.map(|fault| fault.from..fault.to).collect()
     }
 
-    /// Whether `key` stands in the queue of a lock. etcd's recipe names a key after its lease.
+    /// Whether `key` is in a lock's queue: under a known queue prefix, or written conditionally and
+    /// named after its lease, as in etcd's lock recipe.
     fn is_queued(&self, key: &[u8], lease: i64, is_guarded: bool) -> bool {
         self.record.queues.contains(directory(key))
             || is_guarded && key.ends_with(format!("/{lease:x}").as_bytes())
     }
 
-    /// Each fault, with the time until the next.
+    /// Each fault, with the span from its start to the start of the next fault or the end of the
+    /// run.
     fn windows(&self) -> impl Iterator<Item = (&'r Fault, Range<Ms>)> {
         let faults = &self.record.faults;
         let ends = faults.iter().skip(1).map(|next| next.from).chain([self.record.end]);
@@ -225,15 +240,16 @@ impl<'r> Case<'r> {
         self.calls.get(client).map_or(&[], Vec::as_slice)
     }
 
-    /// When the `client` that ran at `at` was replaced. Its successor owes nothing to its watches
-    /// or leases.
+    /// When the process of `client` that ran at `at` was replaced, or else the end of the run. The
+    /// new process need not resume the old watches or leases.
     fn exit_after(&self, client: &str, at: Ms) -> Ms {
         let restarts = self.restarts();
         let next = restarts.get(restarts.partition_point(|exit| *exit < at));
         next.into_iter().chain(self.exits.get(client)).copied().fold(self.record.end, Ms::min)
     }
 
-    /// When the whole application was started again. One instance's restart spares the others.
+    /// When the whole application was restarted. Empty if the lab starts the instances, because
+    /// they then restart individually.
     fn restarts(&self) -> &[Ms] {
         if self.record.roster == Roster::Started { &[] } else { &self.record.course.restarts }
     }
@@ -246,15 +262,16 @@ impl<'r> Case<'r> {
         process.ended.is_some_and(|at| at < self.record.end)
     }
 
-    /// Whether the process of `client` has ended, and no twin shows that its program runs on.
+    /// Whether the process of `client` and all other processes of the same program have exited.
     fn may_be_done(&self, client: &str) -> bool {
-        self.record.process_of(client).is_some_and(|own| {
-            let mut twins = self.record.processes.iter().filter(|one| one.program == own.program);
+        self.record.process_of(client).is_some_and(|process| {
+            let mut twins =
+                self.record.processes.iter().filter(|other| other.program == process.program);
             twins.all(|twin| self.has_ended(twin))
         })
     }
 
-    /// The time in which the `client` that ran at `from` could have come back.
+    /// How much time `client` had to recover between `from` and its exit, on the `fair` clock.
     fn chance_since(&self, client: &str, from: Ms) -> Ms {
         self.fair.during(from..self.exit_after(client, from))
     }
@@ -272,7 +289,7 @@ impl<'r> Case<'r> {
             })
     }
 
-    /// Whether a fault lasted at `at`, or had just ended.
+    /// Whether a fault was active at `at`, or had ended at most a second earlier.
     fn is_disturbed(&self, at: Ms) -> bool {
         fault_at(self.record, at).is_some_and(|fault| at <= fault.to + 1000)
     }
@@ -284,8 +301,8 @@ impl<'r> Case<'r> {
         })
     }
 
-    /// Whether all `calls` went to one member, which a fault had hit. Calls that fail elsewhere too
-    /// show a slow host, not a client that clings to a bad member.
+    /// Whether all `calls` went to the same faulty member. Failures at other members too would
+    /// indicate a slow host, rather than a client that does not fail over.
     fn clings(&self, calls: &[&Call]) -> bool {
         let is_hit = |call: &&Call| {
             self.record.faults.iter().any(|fault| {
@@ -305,9 +322,11 @@ fn is_waiting(call: &Call, record: &Record) -> bool {
     call.method.queues() && call.ended >= record.end
 }
 
-/// A process that ends without a successor is still judged, or a healthy twin would hide its crash.
+/// The exit time of each client whose process was replaced. A process that exits without a
+/// replacement is omitted and so still judged. Otherwise a healthy process of the same program
+/// would hide its crash.
 fn exits(record: &Record) -> BTreeMap<&str, Ms> {
-    // Processes are in the order of their beginnings.
+    // Processes are ordered by start time, so the map keeps the newest of each program.
     let youngest: BTreeMap<&str, (usize, Ms)> = (record.processes.iter().enumerate())
         .map(|(at, process)| (process.program.as_str(), (at, process.began)))
         .collect();
@@ -324,9 +343,9 @@ fn exits(record: &Record) -> BTreeMap<&str, Ms> {
     record.clients.iter().filter_map(|(client, at)| Some((&**client, exit(*at)?))).collect()
 }
 
-/// What keys have in common that a program writes for one purpose: their directory, or else their
-/// name without the digits of a counter or an id.
-fn family(key: &[u8]) -> Vec<u8> {
+/// The pattern that groups keys with the same purpose: the key's directory, or for a top-level key
+/// its name without the digits of a counter or id.
+fn key_pattern(key: &[u8]) -> Vec<u8> {
     match directory(key) {
         [] | [b'/'] if key.iter().any(u8::is_ascii_digit) => {
             key.iter().copied().filter(|byte| !byte.is_ascii_hexdigit()).collect()

@@ -6,7 +6,8 @@ use crate::lab::fault::Ms;
 use crate::lab::finding::RISES_PROVED;
 use crate::lab::traffic::Watch;
 
-/// One further watch may be that of a part of the application which has started late.
+/// The watch count must rise this often for a warning. A single extra watch may belong to a
+/// component that started late.
 const RISES_SUSPECT: usize = 2;
 
 impl Case<'_> {
@@ -17,12 +18,13 @@ impl Case<'_> {
     pub(super) fn pile(&self, watches: &[&Watch], exit: Ms) -> Option<Finding> {
         let open = |at: Ms| {
             let is_open =
-                move |one: &&&Watch| one.requested < at && one.ended >= at && has_run(one);
+                move |watch: &&&Watch| watch.requested < at && watch.ended >= at && has_run(watch);
             watches.iter().filter(is_open)
         };
         let (usual, count) = (open(self.first_fault()).count(), open(exit).count());
-        // A number that still grows without a fault has another cause.
-        let is_old = |one: &&Watch| self.served.during(one.requested..exit) > self.limit / 2;
+        // Require all open watches to be old. A count that is still growing at the end is not
+        // caused by the faults.
+        let is_old = |watch: &&Watch| self.served.during(watch.requested..exit) > self.limit / 2;
         if usual == 0 || count < usual + RISES_SUSPECT || !open(exit).all(is_old) {
             return None;
         }
@@ -34,7 +36,8 @@ impl Case<'_> {
             if next > level {
                 match (has_failed, follows_failure) {
                     (true, _) => rises.push(window.start),
-                    // Perhaps a late effect of the previous fault. It refutes no proof.
+                    // This rise may be a late effect of the previous fault. Suppress a warning, but
+                    // keep a proved finding.
                     (false, true) => rises_min = RISES_PROVED,
                     (false, false) => return None,
                 }

@@ -10,7 +10,7 @@ use crate::lab::traffic::directory;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A process that has ended is shown for this long, unless it lived only for a moment.
+/// How long the page shows a process after its exit, provided it ran for longer than `MOMENT`.
 const SHOWN_FOR: Ms = 30_000;
 const MOMENT: Ms = 2000;
 const INSTANCES_MAX: usize = 50;
@@ -20,9 +20,9 @@ pub struct View {
     name: String,
     instance: Option<InstanceId>,
     is_running: bool,
-    /// By the member's name.
+    /// The number of open connections, by member name.
     connections: BTreeMap<String, u32>,
-    /// By the keys, the member of each watch.
+    /// For each watched key, the members that serve its watches.
     watches: BTreeMap<String, Vec<String>>,
     /// The time to live of each lease, by its id.
     leases: BTreeMap<String, i64>,
@@ -30,7 +30,7 @@ pub struct View {
     locks: BTreeMap<String, bool>,
     /// The longest wait for a success since the latest fault began.
     recovery_ms: Option<Ms>,
-    /// Some part has not recovered from a fault.
+    /// Whether some client in this process has not recovered from a fault.
     is_absent: bool,
     /// A finding that fails the run names this process, or its instance.
     has_failed: bool,
@@ -44,15 +44,15 @@ pub(super) struct Contender<'r> {
 }
 
 impl<'r> Case<'r> {
-    /// The contenders at the end of the record. A single key is a lock only if another client has
-    /// wanted it too.
+    /// The holders and waiters of locks at the end of the record. A key outside a queue counts as a
+    /// lock only if several clients have tried to put it.
     pub(super) fn present_contenders(&self, leased_keys: &LeasedKeys<'r>) -> Vec<Contender<'r>> {
         let (mut taken, mut contenders) = (BTreeSet::new(), Vec::new());
         let mut users: BTreeMap<&[u8], BTreeSet<&str>> = BTreeMap::new();
         for call in self.calls.values().flatten().filter(|call| call.lease != 0) {
             users.entry(&call.key).or_default().insert(&call.client);
         }
-        for leased_key in leased_keys.all.iter().filter(|one| one.end.is_none()) {
+        for leased_key in leased_keys.all.iter().filter(|key| key.end.is_none()) {
             let Some(lease) = leased_keys.leases.get(&leased_key.put.lease) else { continue };
             let (key, client) = (&leased_key.put.key[..], &*lease.renewed.client);
             let lock = if leased_key.is_queued { directory(key) } else { key };
@@ -65,7 +65,8 @@ impl<'r> Case<'r> {
     }
 }
 
-/// The `culprits` are the clients and instances that have failed.
+/// Builds the page's view of each process. `culprits` names the clients and instances that fail the
+/// run.
 pub fn views(record: &Record, limit: Ms, culprits: &BTreeSet<&str>) -> Vec<View> {
     let mut views = BTreeMap::new();
     let clients: BTreeSet<usize> = record.clients.values().copied().collect();
@@ -94,7 +95,7 @@ pub fn views(record: &Record, limit: Ms, culprits: &BTreeSet<&str>) -> Vec<View>
             change(view);
         }
     };
-    for watch in record.watches.iter().filter(|one| one.ended >= record.end) {
+    for watch in record.watches.iter().filter(|watch| watch.ended >= record.end) {
         let (keys, member) = (quoted(&watch.keys.key), member_name(watch.member));
         edit(&watch.client, &mut |view| {
             view.watches.entry(keys.clone()).or_default().push(member.clone());
@@ -121,8 +122,9 @@ pub fn views(record: &Record, limit: Ms, culprits: &BTreeSet<&str>) -> Vec<View>
             Recovery::Never => view.is_absent = true,
         });
     }
-    for absence in
-        absences(record, 0).iter().filter(|one| one.doubt.is_none() || is_fresh(record, one))
+    for absence in absences(record, 0)
+        .iter()
+        .filter(|absence| absence.doubt.is_none() || is_fresh(record, absence))
     {
         edit(&absence.client, &mut |view| view.is_absent = true);
     }

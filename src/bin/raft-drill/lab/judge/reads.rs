@@ -6,7 +6,8 @@ use crate::lab::fault::{Ms, member_name};
 use crate::lab::traffic::{Call, Change, Keys};
 use std::collections::BTreeMap;
 
-/// A client that reads again this much sooner than usual has rejected the response.
+/// A client has rejected a response if it reads again, at another member, this many times sooner
+/// than usual.
 const HASTE: Ms = 4;
 
 impl Case<'_> {
@@ -24,7 +25,8 @@ impl Case<'_> {
         let changes = changes_by_keys(self.record, series.keys().map(|(_, keys)| *keys));
         for ((_, keys), reads) in &series {
             let stale = self.stale(reads, &changes[keys]);
-            // One such response is the only way for a client to learn that a member lags.
+            // Tolerate one stale read, because a client has no other way to detect a lagging
+            // member.
             if stale.len() > 1 {
                 judgement.findings.extend(stale);
             }
@@ -34,7 +36,8 @@ impl Case<'_> {
     /// `read-went-back`: a serializable read returns an older state than the client has read
     /// before.
     ///
-    /// `reads` are one client's of the same keys, which have had these `changes`.
+    /// `reads` are one client's reads of one key range, and `changes` are the changes in that
+    /// range.
     fn stale(&self, reads: &[&Call], changes: &[&Change]) -> Vec<Finding> {
         let is_hasty = |at: usize| {
             let pause = reads[at].sent.saturating_sub(reads[at.saturating_sub(1)].ended);
@@ -43,7 +46,8 @@ impl Case<'_> {
                 next.member != reads[at].member && HASTE * rest < pause
             })
         };
-        // A client that reads in bursts is as quick after a fresh response.
+        // A quick second read is no sign of rejection if the client often does the same after fresh
+        // responses.
         let is_fresh = |at: &usize| reads[*at].revision >= reads[at - 1].revision;
         let is_habit =
             (1..reads.len()).filter(is_fresh).filter(|at| is_hasty(*at)).count() > reads.len() / 10;
@@ -65,8 +69,10 @@ impl Case<'_> {
                 continue;
             };
             // An older revision does no harm unless these keys changed in between.
-            let unseen = changes.get(changes.partition_point(|one| one.revision <= read.revision));
-            if !read.is_serializable || unseen.is_none_or(|one| one.revision > seen.revision) {
+            let unseen =
+                changes.get(changes.partition_point(|change| change.revision <= read.revision));
+            if !read.is_serializable || unseen.is_none_or(|change| change.revision > seen.revision)
+            {
                 continue;
             }
             if is_hasty(at) && !is_habit {

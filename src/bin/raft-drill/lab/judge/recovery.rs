@@ -1,5 +1,6 @@
-//! Whether the application has recovered from the latest fault. The next fault waits for that, at
-//! most for the patience, because it could heal the harm or miss a client that is away.
+//! Decides whether the application has recovered from the latest fault. The next fault waits for
+//! the recovery, up to the recovery timeout, because it could otherwise hide a failure or miss a
+//! disconnected client.
 
 use super::clock::Clock;
 use super::leased_keys::LeasedKeys;
@@ -8,22 +9,23 @@ use super::{Case, Finding, Judgement, Rule, backoff_end};
 use crate::lab::fault::{Fault, Ms};
 use crate::lab::record::Record;
 
-/// The findings that a client averts by coming back in time.
+/// The rules whose findings disappear if the client recovers in time.
 const ABSENCES: [Rule; 3] = [Rule::NeverRecovered, Rule::WatchAbandoned, Rule::RegistrationLost];
-/// A client that has called this shortly before an outage is expected back.
+/// A client that called within this time before an outage is expected to call again afterwards.
 const ACTIVE_WITHIN: Ms = 2000;
 /// The lab waits for the end of a lease that nobody renews, if its time to live is at most this.
 const TTL_MAX: Ms = 30_000;
 
-/// Whether waiting longer could change the verdict. `limit` is the time that a client may take.
+/// Whether waiting longer could change the verdict. `limit` is the recovery timeout.
 pub fn is_pending(record: &Record, limit: Ms) -> bool {
     let Some(fault) = record.faults.last().filter(|_| record.blind_spot.is_none()) else {
         return false;
     };
     let case = Case::new(record, limit);
     let leased_keys = LeasedKeys::new(&case);
-    let has_time =
-        |one: &Finding| is_fresh(record, one) && case.calm.during(one.at..record.end) <= limit;
+    let has_time = |finding: &Finding| {
+        is_fresh(record, finding) && case.calm.during(finding.at..record.end) <= limit
+    };
     case.backs_off(fault)
         || Inquiry::new(&case, &leased_keys).is_pending()
         || case.awaits_lease(&leased_keys)
@@ -31,11 +33,11 @@ pub fn is_pending(record: &Record, limit: Ms) -> bool {
         || absences(record, 0).iter().any(has_time)
 }
 
-/// What the latest fault is proved to have done.
+/// The proved findings of the `ABSENCES` rules that the latest fault has caused.
 pub fn harm(record: &Record, limit: Ms) -> Vec<Finding> {
     absences(record, limit)
         .into_iter()
-        .filter(|one| is_fresh(record, one) && one.doubt.is_none())
+        .filter(|finding| is_fresh(record, finding) && finding.doubt.is_none())
         .collect()
 }
 
@@ -44,7 +46,8 @@ pub(super) fn is_fresh(record: &Record, finding: &Finding) -> bool {
     record.faults.last().is_some_and(|fault| finding.at >= fault.from)
 }
 
-/// The `ABSENCES`. With a `limit` of 0, these are all that are under way.
+/// The findings of the `ABSENCES` rules. A `limit` of 0 yields every client that has not recovered
+/// yet.
 pub(super) fn absences(record: &Record, limit: Ms) -> Vec<Finding> {
     if record.blind_spot.is_some() {
         return Vec::new();
@@ -57,7 +60,7 @@ pub(super) fn absences(record: &Record, limit: Ms) -> Vec<Finding> {
     case.judge_calls(&mut judgement);
     case.judge_watches(&mut judgement);
     case.judge_leases(&LeasedKeys::new(&case), &mut judgement);
-    judgement.findings.retain(|one| ABSENCES.contains(&one.rule));
+    judgement.findings.retain(|finding| ABSENCES.contains(&finding.rule));
     judgement.findings
 }
 
@@ -76,12 +79,12 @@ impl Case<'_> {
             })
     }
 
-    /// Whether a key is about to go with a lease that was kept alive, and is overdue.
+    /// Whether a key is about to be deleted because its lease's next keep-alive is overdue.
     fn awaits_lease(&self, leased_keys: &LeasedKeys) -> bool {
         let open = leased_keys.all.iter().filter(|leased_key| leased_key.end.is_none());
         open.filter_map(|leased_key| leased_keys.leases.get(&leased_key.put.lease)).any(|lease| {
             let due = lease.renewed.ended + lease.ttl().min(TTL_MAX) / 2;
-            // An election prolongs a lease.
+            // Wait for up to twice the longest TTL, because a leader election extends all leases.
             let is_lasting = self.calm.during(due..self.record.end) > 2 * TTL_MAX;
             lease.is_kept() && lease.ttl() <= TTL_MAX && due < self.record.end && !is_lasting
         })

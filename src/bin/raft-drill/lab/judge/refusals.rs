@@ -1,7 +1,8 @@
 //! Clients that wait for a dead member, instead of calling another.
 //!
-//! A refused connection leaves no trace, so the evidence is a regular client's silence. The proxy
-//! does not accept and reset such connections, because clients treat a reset unlike a refusal.
+//! The proxy cannot record a refused connection, so the evidence is that a regular client stops
+//! calling. Accepting and resetting such connections is no alternative, because clients handle a
+//! reset differently from a refusal.
 
 use super::{Case, Judgement, Recovery, backoff_end, seconds};
 use crate::lab::fault::{Fault, Ms, member_name};
@@ -10,13 +11,15 @@ use crate::lab::traffic::{Call, Method};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A client is regular if it has made this many pauses by itself, which add up to `BUSY_FOR`.
+/// A client counts as regular if it has at least this many voluntary pauses between calls,
+/// totalling at least `BUSY_FOR`.
 const PAUSES_MIN: usize = 2;
 const BUSY_FOR: Ms = 900;
-/// A member ends, and accepts connections again, this close to the ends of its fault.
+/// The tolerance between the recorded start or end of a fault and the moment its member stops or
+/// listens again.
 pub const EDGE: Ms = 1000;
 
-/// A client got no answer from the time at which a call was due, while its member was down.
+/// A span in which a client's next call was due, but none succeeded while its member was down.
 struct Silence<'r> {
     last: &'r Call,
     next: Option<&'r Call>,
@@ -36,10 +39,11 @@ impl<'r> Case<'r> {
                     && call.ended <= backoff_end(fault).unwrap_or(fault.to)
             })
         };
-        let own = calls
+        let voluntary = calls
             .windows(2)
             .filter(|pair| pair[0].is_served() && !is_forced(pair[0], pair[1].sent));
-        let pauses: Vec<Ms> = own.map(|pair| pair[1].sent.saturating_sub(pair[0].ended)).collect();
+        let pauses: Vec<Ms> =
+            voluntary.map(|pair| pair[1].sent.saturating_sub(pair[0].ended)).collect();
         let is_regular = pauses.len() >= PAUSES_MIN && pauses.iter().sum::<Ms>() >= BUSY_FOR;
         pauses.into_iter().max().filter(|_| is_regular)
     }
@@ -71,14 +75,16 @@ impl<'r> Case<'r> {
         &self,
         fault: &'r Fault,
     ) -> impl Iterator<Item = (Recovery, Arc<str>)> {
-        self.silences(fault).filter(|one| one.next.is_some() || !fault.ended).map(|silence| {
-            let time = self.served.during(silence.time);
-            let is_lost = silence.next.is_none() && time > self.limit;
-            (
-                if is_lost { Recovery::Never } else { Recovery::After(time) },
-                silence.last.client.clone(),
-            )
-        })
+        self.silences(fault).filter(|silence| silence.next.is_some() || !fault.ended).map(
+            |silence| {
+                let time = self.served.during(silence.time);
+                let is_lost = silence.next.is_none() && time > self.limit;
+                (
+                    if is_lost { Recovery::Never } else { Recovery::After(time) },
+                    silence.last.client.clone(),
+                )
+            },
+        )
     }
 
     pub(super) fn judge_refusals(&self, judgement: &mut Judgement) {
@@ -89,8 +95,8 @@ impl<'r> Case<'r> {
         }
     }
 
-    /// `stalled`: a regular client falls silent while its member is down, for longer than the
-    /// patience, and calls that same member again once it is back.
+    /// `stalled`: a regular client stops calling for longer than the recovery timeout while its
+    /// member is down, and calls that same member once it is back.
     fn wait_for_member(&self, fault: &Fault, silence: &Silence) -> Option<Finding> {
         let Silence { last, next, time } = silence;
         let length = self.served.during(time.start..time.end.min(fault.to));
@@ -107,7 +113,8 @@ impl<'r> Case<'r> {
         );
         let finding =
             Finding { at: time.start, ..Finding::at_call(Rule::Stalled, last, what, None) };
-        // A backoff lasts at most as long as the fault. A later call has another cause.
+        // Count the next call as a retry only within the longest backoff, which equals the fault's
+        // duration.
         let has_returned = next.is_some_and(|next| next.sent <= 2 * fault.to - fault.from);
         (has_returned && is_harmed && length > self.limit).then_some(finding)
     }

@@ -1,25 +1,27 @@
 //! Retry storms: attempts that fail, and follow each other without a pause.
 
 use super::watches::has_run;
-use super::{Case, Finding, Judgement, Rule, family};
+use super::{Case, Finding, Judgement, Rule, key_pattern};
 use crate::lab::fault::Ms;
 use crate::lab::traffic::{Ending, Method};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// A shorter time between two attempts is what the client needs to make the next.
+/// A gap between two attempts counts as backoff only above this length. Shorter gaps are processing
+/// time.
 const PAUSE_MIN: Ms = 10;
-/// An attempt that fails more slowly has been its own pause.
+/// A failure slower than this counts as backoff.
 const ATTEMPT_MAX: Ms = 100;
 const PER_SECOND_MIN: usize = 80;
-/// Connections cannot be told apart, so each that a process usually has adds to its allowance.
+/// The allowed rate of reconnects for each connection that the process had at its peak. The lab
+/// cannot tell which connection an attempt replaces.
 const PER_SECOND_AND_CONNECTION: usize = 40;
 
-const DOUBT: &str = "many callers may each have paused";
+const DOUBT: &str = "the attempts may come from many callers that each back off";
 
-/// The beginning of the first second with at least `minimum` attempts, most of which was spent
-/// without a pause, and the number of those attempts.
+/// Finds the first second that has at least `minimum` attempts and was mostly spent without
+/// backoff. Returns the start of its first attempt, and the number of attempts.
 fn storm(mut attempts: Vec<Range<Ms>>, minimum: usize) -> Option<(Ms, usize)> {
     attempts.retain(|attempt| attempt.end - attempt.start <= ATTEMPT_MAX);
     attempts.sort_by_key(|attempt| attempt.start);
@@ -30,7 +32,7 @@ fn storm(mut attempts: Vec<Range<Ms>>, minimum: usize) -> Option<(Ms, usize)> {
         };
         second.len() >= minimum && second.windows(2).map(step).sum::<Ms>() > 500
     };
-    let mut seconds = attempts.chunk_by(|one, next| one.start / 1000 == next.start / 1000);
+    let mut seconds = attempts.chunk_by(|attempt, next| attempt.start / 1000 == next.start / 1000);
     seconds.find(has_no_pause).map(|second| (second[0].start, second.len()))
 }
 
@@ -42,14 +44,15 @@ impl Case<'_> {
             let is_lapsed = call.method == Method::KeepAlive && call.ttl_s <= 0;
             call.method != Method::Watch && (call.ending != Ending::Answered || is_lapsed)
         });
-        let calls = calls.map(|one| (&one.client, one.method, &one.key, one.sent..one.ended));
+        let calls = calls.map(|call| (&call.client, call.method, &call.key, call.sent..call.ended));
         let watches = self.record.watches.iter().filter(|watch| !has_run(watch));
-        let watches = watches
-            .map(|one| (&one.client, Method::Watch, &one.keys.key, one.requested..one.ended));
+        let watches = watches.map(|watch| {
+            (&watch.client, Method::Watch, &watch.keys.key, watch.requested..watch.ended)
+        });
         for (client, method, key, time) in calls.chain(watches) {
             if (self.first_fault()..self.record.end).contains(&time.start) {
-                let own = series.entry((client, method, family(key)));
-                own.or_insert((key, Vec::new())).1.push(time);
+                let entry = series.entry((client, method, key_pattern(key)));
+                entry.or_insert((key, Vec::new())).1.push(time);
             }
         }
         let mut find = |client: Arc<str>,
@@ -79,7 +82,12 @@ impl Case<'_> {
             if let Some(storm) = storm(attempts, usual.max(PER_SECOND_MIN)) {
                 let mut clients = self.record.clients.iter().filter(|(_, at)| **at == index);
                 let only = clients.next().filter(|_| clients.next().is_none());
-                find(only.map_or(process.name[..].into(), |one| one.0.clone()), None, &[], storm);
+                find(
+                    only.map_or(process.name[..].into(), |entry| entry.0.clone()),
+                    None,
+                    &[],
+                    storm,
+                );
             }
         }
     }

@@ -1,4 +1,4 @@
-//! What a run has put to the test.
+//! The coverage of a run: which rules and faults the application's traffic has exercised.
 
 use super::Case;
 use super::leased_keys::NOTICED_WITHIN;
@@ -7,10 +7,10 @@ use crate::lab::finding::Rule;
 use crate::lab::traffic::Ending;
 use std::ops::Range;
 
-/// A client that has called a member this shortly before a fault still uses that member.
+/// A client counts as using a member if it called that member within this time before a fault.
 const RECENT: Ms = 10_000;
 
-/// How often the faults gave the rules something to judge.
+/// Counts of the situations that the rules check.
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
     /// Calls other than keep-alives and watches, since the first fault.
@@ -19,19 +19,19 @@ pub struct Tally {
     pub watches_broken: usize,
     pub watches_resumed: usize,
     pub watches_compacted: usize,
-    /// Watches on a member that was cut off or silent for longer than the limit.
+    /// Watches on a member that was cut off or silent for longer than the recovery timeout.
     pub watches_cut_off: usize,
     /// Leases that were kept alive since the first fault.
     pub leases_kept: usize,
-    /// Those of them that expired.
+    /// Leases that had been kept alive, and expired.
     pub leases_ended: usize,
-    /// The keys that went with these leases.
+    /// Keys that were deleted because a fault made their lease expire.
     pub keys_lost: usize,
     /// Holders of a lock who lost it with their lease, and had a successor.
     pub holders_deposed: usize,
     pub replies_lost: usize,
     pub serializable_reads: usize,
-    /// Families of keys that were written regularly, and locks that changed hands regularly.
+    /// Key patterns that were written regularly, and locks that changed hands regularly.
     pub regular_work: usize,
     pub locks: usize,
     pub asks_ready: bool,
@@ -42,7 +42,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Why the run gave `rule` nothing to judge, if that is so.
+    /// The reason why the run did not exercise `rule`, or `None` if it did.
     pub fn lack(&self, rule: Rule) -> Option<&'static str> {
         let (cases, lack) = match rule {
             Rule::Stalled | Rule::NeverRecovered => {
@@ -85,7 +85,7 @@ impl Tally {
 }
 
 impl Case<'_> {
-    /// Names each fault that met nothing.
+    /// A "Not tested" note for each fault that affected no client.
     pub(super) fn idle_faults(&self) -> impl Iterator<Item = String> {
         self.windows().filter_map(|(fault, window)| {
             let (number, title, why) = (fault.id + 1, fault.title(), self.miss(fault, &window)?);
@@ -93,19 +93,20 @@ impl Case<'_> {
         })
     }
 
-    /// Why `fault` met nothing in its `window`, if that is so.
+    /// The reason why `fault` affected no client during `window`, if it is known to have affected
+    /// none.
     fn miss(&self, fault: &Fault, window: &Range<Ms>) -> Option<&'static str> {
         let (mut calls, mut watches) = (self.record.calls.iter(), self.record.watches.iter());
         let (is_met, why) = match fault.kind {
             Kind::Compact => (
-                watches.any(|one| {
-                    one.requested < fault.to && one.ended >= fault.from
-                        || one.ending == Ending::Compacted && window.contains(&one.ended)
+                watches.any(|watch| {
+                    watch.requested < fault.to && watch.ended >= fault.from
+                        || watch.ending == Ending::Compacted && window.contains(&watch.ended)
                 }),
                 "no watch was open",
             ),
             Kind::LoseReply => (
-                calls.any(|one| one.ending == Ending::ReplyLost && window.contains(&one.ended)),
+                calls.any(|call| call.ending == Ending::ReplyLost && window.contains(&call.ended)),
                 "no client wrote",
             ),
             Kind::LoseRequest => {
@@ -120,16 +121,16 @@ impl Case<'_> {
                         && time.start < fault.to
                         && time.end + RECENT > fault.from
                 };
-                let is_used = calls.any(|one| uses(one.member, one.sent..one.ended))
-                    || watches.any(|one| uses(one.member, one.requested..one.ended));
+                let is_used = calls.any(|call| uses(call.member, call.sent..call.ended))
+                    || watches.any(|watch| uses(watch.member, watch.requested..watch.ended));
                 (is_used, "no client used that member")
             }
             Kind::FreezeInstance | Kind::CutOff => {
                 let is_own = |client| self.record.instance_of(client) == fault.instance;
-                let renewals = calls.filter(|one| one.ttl_s > 0 && one.sent < fault.from);
-                let ends = renewals
-                    .filter(|one| is_own(&one.client))
-                    .map(|one| self.record.lease_ends.get(&one.lease).copied().unwrap_or(Ms::MAX));
+                let renewals = calls.filter(|call| call.ttl_s > 0 && call.sent < fault.from);
+                let ends = renewals.filter(|call| is_own(&call.client)).map(|call| {
+                    self.record.lease_ends.get(&call.lease).copied().unwrap_or(Ms::MAX)
+                });
                 let first_end = ends.filter(|end| *end >= fault.from).min();
                 let is_beyond_lease = first_end.is_none_or(|end| end <= fault.to + NOTICED_WITHIN);
                 (is_beyond_lease, "the instance's lease outlasted the fault")

@@ -1,4 +1,4 @@
-//! Sets of moments, in which the rules combine faults, answers and service.
+//! Sets of time spans, with union, intersection and difference.
 
 use crate::lab::fault::Ms;
 use std::ops::Range;
@@ -67,16 +67,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn operations_are_those_of_sets() {
+    fn span_operations_match_bitset_operations() {
         let of_bits = |bits: u64| -> Times {
             (0..6).rev().filter(|at| bits >> at & 1 == 1).map(|at| at..at + 1).collect()
         };
-        for (one, other) in (0..64).flat_map(|one| (0..64).map(move |other| (one, other))) {
-            let (left, right) = (of_bits(one), of_bits(other));
-            assert_eq!(left.and(&right), of_bits(one & other));
-            assert_eq!(left.without(&right), of_bits(one & !other));
-            assert_eq!(Times::union([&left, &right]), of_bits(one | other));
-            assert_eq!((left.length(), left.contains(2)), (one.count_ones().into(), one & 4 != 0));
+        for (left_bits, right_bits) in
+            (0..64).flat_map(|left_bits| (0..64).map(move |right_bits| (left_bits, right_bits)))
+        {
+            let (left, right) = (of_bits(left_bits), of_bits(right_bits));
+            assert_eq!(left.and(&right), of_bits(left_bits & right_bits));
+            assert_eq!(left.without(&right), of_bits(left_bits & !right_bits));
+            assert_eq!(Times::union([&left, &right]), of_bits(left_bits | right_bits));
+            assert_eq!(
+                (left.length(), left.contains(2)),
+                (left_bits.count_ones().into(), left_bits & 4 != 0)
+            );
         }
     }
 }

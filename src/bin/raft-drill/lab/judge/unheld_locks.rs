@@ -27,8 +27,8 @@ impl Case<'_> {
             judgement.findings.extend(self.futile_campaigns(leased_keys, lock, &campaigns));
         }
         for tenure in locks(self.record, leased_keys).flat_map(|(_, tenures)| tenures) {
-            let is_known = |one: &Finding| {
-                one.rule == Rule::SelfDeadlock && one.key == tenure.leased_key.put.key
+            let is_known = |finding: &Finding| {
+                finding.rule == Rule::SelfDeadlock && finding.key == tenure.leased_key.put.key
             };
             if tenure.leased_key.is_queued
                 && tenure.leased_key.end.is_none_or(|end| end.at > tenure.start.at + self.limit)
@@ -42,27 +42,27 @@ impl Case<'_> {
         }
     }
 
-    /// `no-leader`: a lock has no holder for longer than the patience, while the cluster refuses
-    /// each of its `campaigns`.
+    /// `no-leader`: a lock has no holder for longer than the recovery timeout, while the cluster
+    /// refuses each of its `campaigns`.
     fn futile_campaigns(
         &self,
         leased_keys: &LeasedKeys,
         lock: &[u8],
         campaigns: &[&Call],
     ) -> Option<Finding> {
-        // A single key that only one client creates is a registration.
+        // Skip a single key that only one client tries to create: it is a registration, not a lock.
         let is_contested = campaigns.iter().any(|call| call.client != campaigns[0].client);
         if campaigns[0].key == lock && !is_contested {
             return None;
         }
-        let is_own = |one: &&LeasedKey| one.put.key == lock || directory(&one.put.key) == lock;
+        let is_own = |key: &&LeasedKey| key.put.key == lock || directory(&key.put.key) == lock;
         let held =
-            leased_keys.all.iter().filter(is_own).map(|one| one.time(self.record.end)).collect();
-        let vacant = Times::from(self.first_fault()..self.record.end).without(&held);
-        vacant.spans().find_map(|vacancy| {
-            let mut own = campaigns.iter().filter(|call| vacancy.contains(&call.sent));
-            let first = own.next()?;
-            let time = self.fair.during(first.sent..own.next_back()?.sent);
+            leased_keys.all.iter().filter(is_own).map(|key| key.time(self.record.end)).collect();
+        let unheld = Times::from(self.first_fault()..self.record.end).without(&held);
+        unheld.spans().find_map(|span| {
+            let mut refused = campaigns.iter().filter(|call| span.contains(&call.sent));
+            let first = refused.next()?;
+            let time = self.fair.during(first.sent..refused.next_back()?.sent);
             let what = format!(
                 "For {} of service, {} had no holder, and the cluster refused each campaign, as it \
                  does for a lease that has ended.",
@@ -79,14 +79,14 @@ impl Case<'_> {
         tenure: &Tenure,
     ) -> impl Iterator<Item = &'h LeasedKey<'r>> {
         let (head, queue) = (tenure.leased_key.put, directory(&tenure.leased_key.put.key));
-        let is_behind = move |one: &&LeasedKey| {
-            one.put.revision > head.revision && directory(&one.put.key) == queue
+        let is_behind = move |waiter: &&LeasedKey| {
+            waiter.put.revision > head.revision && directory(&waiter.put.key) == queue
         };
         leased_keys.all.iter().filter(is_behind)
     }
 
-    /// `no-leader`: others wait for longer than the patience behind a key whose `Lock` or
-    /// `Campaign` has failed, and whose client still renews its lease.
+    /// `no-leader`: a `Lock` or `Campaign` call fails but leaves its key first in the queue. The
+    /// client keeps renewing the lease, and others wait for longer than the recovery timeout.
     fn unaware_holder(&self, leased_keys: &LeasedKeys, tenure: &Tenure) -> Option<Finding> {
         let key = &tenure.leased_key.put.key;
         let attempts: Vec<_> = tenure.lease.calls.iter().filter(|call| call.key == *key).collect();
@@ -95,7 +95,8 @@ impl Case<'_> {
             attempts.iter().all(|call| call.method.queues() && call.ending != Ending::Answered);
         let since = tenure.start.at.max(last.ended);
         let until = tenure.leased_key.time(self.record.end).end.min(tenure.lease.renewed.sent);
-        let wanted: Times = Self::waiters(leased_keys, tenure).map(|one| one.time(until)).collect();
+        let wanted: Times =
+            Self::waiters(leased_keys, tenure).map(|waiter| waiter.time(until)).collect();
         let time: u64 =
             wanted.within(&(since..until)).spans().map(|span| self.calm.during(span)).sum();
         let what = format!(
@@ -112,14 +113,15 @@ impl Case<'_> {
         (is_unaware && time > self.limit).then_some(finding)
     }
 
-    /// `no-leader`: a client waits for longer than the patience behind a key of its own, whose
-    /// lease it neither renews nor tries to revoke.
+    /// `no-leader`: a client waits for longer than the recovery timeout behind its own earlier key,
+    /// whose lease it neither renews nor tries to revoke.
     fn forgotten_key(&self, leased_keys: &LeasedKeys, tenure: &Tenure) -> Option<Finding> {
         let Tenure { leased_key, lease, start } = tenure;
         let (renewed, end) = (lease.renewed, leased_key.time(self.record.end).end);
-        let is_own = |one: &&LeasedKey| {
-            let owner = leased_keys.leases.get(&one.put.lease).map(|lease| &lease.renewed.client);
-            owner == Some(&renewed.client) && one.put.at > renewed.sent
+        let is_own = |waiter: &&LeasedKey| {
+            let owner =
+                leased_keys.leases.get(&waiter.put.lease).map(|lease| &lease.renewed.client);
+            owner == Some(&renewed.client) && waiter.put.at > renewed.sent
         };
         let next = Self::waiters(leased_keys, tenure).find(is_own)?;
         let is_tended =

@@ -1,6 +1,7 @@
-//! What the first fault waits for. A fault that comes too soon meets nothing, and tests nothing.
+//! Decides when the application is ready for the first fault. An earlier fault would affect no
+//! client, and so test nothing.
 
-use super::family;
+use super::key_pattern;
 use super::times::Times;
 use super::work::BUSY_TIMES;
 use crate::lab::fault::Ms;
@@ -12,9 +13,11 @@ use std::collections::{BTreeMap, BTreeSet};
 const QUIET: Ms = 3000;
 /// New watches and new kinds of writes delay the faults only this long after a client's start.
 const GROWTH_MAX: Ms = 10_000;
-/// The faults begin this long after the first call, even if no client has stayed.
+/// The faults begin at the latest this long after the first call, even without a long-running
+/// client.
 const STEADY_WITHIN: Ms = 30_000;
-/// The other instances have this long after the first to become ready. Some never do as standbys.
+/// How long to wait for the other instances once the first is ready. In some applications, standbys
+/// never become ready.
 const ALL_READY_WITHIN: Ms = 60_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,42 +31,47 @@ pub enum Awaited {
 }
 
 impl Awaited {
-    /// The object of "The faults wait for".
+    /// The text that completes the message "The faults wait for ...".
     pub fn describe(self, record: &Record) -> String {
         let latest = |of: fn(&Instance) -> &Answers| {
-            let answer = |(id, one)| {
-                format!("for {}, it {}", record.name_of(id), of(one).wording_at(Ms::MAX))
+            let answer = |(id, instance)| {
+                format!("for {}, it {}", record.name_of(id), of(instance).wording_at(Ms::MAX))
             };
             record.numbered().map(answer).collect::<Vec<_>>().join("; ")
         };
         match self {
-            Self::Ready => format!("--ready: {}", latest(|one| &one.ready)),
+            Self::Ready => format!("--ready: {}", latest(|instance| &instance.ready)),
             Self::Request => "a request to ETCD_ENDPOINTS".to_owned(),
             Self::Instance(id) => {
                 let mut clients = record.clients.values().map(|at| &record.processes[*at]);
-                let stranger = clients.find(|one| one.instance.is_none() && one.ended.is_none());
-                let hint = stranger
-                    .map(|one| format!(": the lab cannot tell which instance {} is", one.name));
+                let unassigned =
+                    clients.find(|process| process.instance.is_none() && process.ended.is_none());
+                let hint = unassigned.map(|process| {
+                    format!(": the lab cannot tell which instance {} is", process.name)
+                });
                 format!("a request of {id}{}", hint.unwrap_or_default())
             }
-            Self::Leader => format!("a leader by --leads: {}", latest(|one| &one.leads)),
+            Self::Leader => format!("a leader by --leads: {}", latest(|instance| &instance.leads)),
             Self::AllReady(id) => format!("--ready of {id}, for at most a minute"),
-            Self::SteadyTraffic => "a client that stays, and has opened its watches".to_owned(),
+            Self::SteadyTraffic => "a long-running client that has opened its watches".to_owned(),
         }
     }
 }
 
-/// None once the application is up, and after the first fault.
+/// The condition that the first fault still waits for. `None` once the application is up or a fault
+/// has begun.
 pub fn awaited(record: &Record, now: Ms) -> Option<Awaited> {
     let course = &record.course;
-    let first_ready = record.instances.iter().filter_map(|one| one.ready.first_yes(0)).min();
-    let has_called = |one: &Instance| one.lives.iter().any(|life| life.served.is_some());
+    let first_ready =
+        record.instances.iter().filter_map(|instance| instance.ready.first_yes(0)).min();
+    let has_called = |instance: &Instance| instance.lives.iter().any(|life| life.served.is_some());
     let is_counted = matches!(record.roster, Roster::Started | Roster::Declared);
-    let absent = record.numbered().find(|(_, one)| is_counted && !has_called(one));
+    let absent = record.numbered().find(|(_, instance)| is_counted && !has_called(instance));
     let may_follow =
         record.instances.len() > 1 && first_ready.is_some_and(|at| now < at + ALL_READY_WITHIN);
-    let late =
-        record.numbered().find(|(_, one)| may_follow && one.ready.latest() != Some(Answer::Yes));
+    let late = record
+        .numbered()
+        .find(|(_, instance)| may_follow && instance.ready.latest() != Some(Answer::Yes));
     if !record.faults.is_empty() {
         None
     } else if course.asks_ready && first_ready.is_none() {
@@ -83,17 +91,19 @@ pub fn awaited(record: &Record, now: Ms) -> Option<Awaited> {
 
 fn is_steady(record: &Record, now: Ms) -> bool {
     let clients: Vec<&Process> = record.clients.values().map(|at| &record.processes[*at]).collect();
-    let first = clients.iter().map(|one| one.began).min().unwrap_or_default();
-    let last_instance = record.instances.iter().filter_map(|one| one.lives.first()?.served).max();
+    let first = clients.iter().map(|process| process.began).min().unwrap_or_default();
+    let last_instance =
+        record.instances.iter().filter_map(|instance| instance.lives.first()?.served).max();
     if now >= last_instance.unwrap_or(first) + STEADY_WITHIN {
         return true;
     }
-    let stays = |one: &&&Process| {
-        one.ended.is_none() && (one.pid.is_some() || one.connections.iter().any(|n| *n > 0))
+    let stays = |process: &&&Process| {
+        process.ended.is_none()
+            && (process.pid.is_some() || process.connections.iter().any(|n| *n > 0))
     };
-    let oldest = clients.iter().filter(stays).map(|one| one.began).min();
-    // A loop of short commands has no process that stays, but its calls go on for longer than those
-    // of a set-up.
+    let oldest = clients.iter().filter(stays).map(|process| process.began).min();
+    // Also accept a loop of short commands. It has no long-running process, but keeps calling for
+    // longer than a setup script does.
     let calls: Times = record.calls.iter().map(|call| call.sent..call.ended + QUIET).collect();
     let looping = calls.spans().find(|span| span.contains(&now) && span.start + 2 * QUIET <= now);
     let since = oldest.filter(|began| began + QUIET <= now).or(looping.map(|span| span.start));
@@ -103,14 +113,15 @@ fn is_steady(record: &Record, now: Ms) -> bool {
     now >= since + GROWTH_MAX || now >= since + QUIET && !is_growing(record, now)
 }
 
-/// Whether a watch of new keys has just begun, or a writer has not yet shown its rhythm.
+/// Whether a watch of new keys has just begun, or a recently written key pattern has too few writes
+/// to count as regular.
 fn is_growing(record: &Record, now: Ms) -> bool {
     let watches = || record.watches.iter().chain(record.open_watches.values());
     let old: BTreeSet<_> =
-        watches().filter(|one| one.requested + QUIET <= now).map(|one| &one.keys).collect();
+        watches().filter(|watch| watch.requested + QUIET <= now).map(|watch| &watch.keys).collect();
     let mut writes: BTreeMap<Vec<u8>, Vec<Ms>> = BTreeMap::new();
     for call in record.calls.iter().filter(|call| call.applied_write().is_some()) {
-        writes.entry(family(&call.key)).or_default().push(call.ended);
+        writes.entry(key_pattern(&call.key)).or_default().push(call.ended);
     }
     let is_young =
         |times: &Vec<Ms>| times.len() < BUSY_TIMES && times[times.len() - 1] + QUIET > now;

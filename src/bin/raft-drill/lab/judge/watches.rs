@@ -1,4 +1,5 @@
-//! Watches that were not resumed, resumed at a wrong revision, or left on a member without news.
+//! Watches that were not resumed, resumed at a wrong revision, or left on a member that delivers no
+//! events.
 
 use super::knowledge::{Knowledge, changes_by_keys};
 use super::refusals::EDGE;
@@ -7,32 +8,33 @@ use crate::lab::fault::{Fault, Kind, Ms, member_name};
 use crate::lab::traffic::{Change, Ending, Keys, Method, Watch, directory};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A client may not have read the confirmation of a watch that broke sooner. Then it does not know
-/// from where to resume.
+/// The time that a client gets to read a watch's creation response. If the watch breaks sooner, the
+/// client may not know the revision to resume from.
 const CONFIRMED_AFTER: Ms = 1000;
-/// The same for an event, which may also wait in the client's queue.
+/// The time that a client gets to consume a delivered event, which may wait in the client's queue.
 const CONSUMED_AFTER: Ms = 2000;
-/// A client that closes a watch sooner after an event has acted on that event, not on a timeout.
+/// A watch that is closed within this time after an event counts as closed because of the event,
+/// not because of a timeout.
 const QUIET: Ms = 300;
 /// The proxy may see the end of a watch this much later than the beginning of the next.
 const CLOSED_WITHIN: Ms = 100;
-/// So many watches for one event each are a loop.
+/// A client with at least this many single-event watches counts as watching in a loop.
 const LOOP: usize = 5;
 
 const NO_CHANGE: &str = "these keys did not change";
 const READ_BY_OTHERS: &str = "another client read the keys, and may have passed them on";
 
-/// All that one run of a client has done to watch the same keys.
+/// All watches of one key range by one client, until that client exits.
 struct Series<'c, 'r> {
     case: &'c Case<'r>,
     knowledge: &'c Knowledge<'r>,
-    /// By the time of their request, refused ones too.
+    /// The watches, including refused attempts, ordered by request time.
     watches: Vec<&'r Watch>,
     changes: &'c [&'r Change],
     /// The revisions that the client has written itself.
     own_writes: &'c BTreeSet<(&'r str, i64)>,
     exit: Ms,
-    /// The client follows the keys by a new watch for each event.
+    /// Whether the client opens a new watch for each event.
     is_loop: bool,
 }
 
@@ -61,13 +63,14 @@ impl Case<'_> {
     }
 }
 
-/// Whether the watch ever ran. A retry that is refused, or names a compacted revision, does not.
+/// Whether the watch was established. An attempt that is refused, or asks for a compacted revision,
+/// is not.
 pub fn has_run(watch: &Watch) -> bool {
     let is_futile = matches!(watch.ending, Ending::Compacted | Ending::Refused | Ending::Denied);
     watch.created.is_some() && !(is_futile && watch.delivered.is_empty())
 }
 
-/// For how long the watch had had no event when it ended.
+/// The time from the watch's last event, or else from its request, to its end.
 fn quiet_for(watch: &Watch) -> Ms {
     watch.ended.saturating_sub(watch.delivered.last().map_or(watch.requested, |(_, at)| *at))
 }
@@ -110,8 +113,8 @@ impl<'r> Series<'_, 'r> {
                 && self.case.is_disturbed(watch.ended)
     }
 
-    /// The changes that `watch` has not delivered, and that its client has not learned of otherwise
-    /// by the time `by`, up to the first change that is not `due`.
+    /// The changes that `watch` did not deliver, and that its client had not received in another
+    /// way by the time `by`. Stops at the first change for which `due` is false.
     fn missed(
         &self,
         watch: &Watch,
@@ -120,11 +123,13 @@ impl<'r> Series<'_, 'r> {
     ) -> impl Iterator<Item = &'r Change> {
         let from = self.changes.partition_point(|change| change.revision < watch.position());
         let due = self.changes[from..].iter().copied().take_while(move |change| due(change));
-        due.filter(move |one| watch.wants(one) && !self.knowledge.knows(&watch.client, one, by))
+        due.filter(move |change| {
+            watch.wants(change) && !self.knowledge.knows(&watch.client, change, by)
+        })
     }
 
-    /// The first of the `missed` changes that nobody has read by the time `by`; or else the first,
-    /// with a doubt.
+    /// Picks the change to report: the first of `missed` that no client had read by the time `by`.
+    /// If all were read, returns the first with a doubt, which makes the finding a warning.
     fn worst(
         &self,
         missed: impl Iterator<Item = &'r Change>,
@@ -146,11 +151,11 @@ impl<'r> Series<'_, 'r> {
 
     fn has_changed_since(&self, watch: &Watch) -> bool {
         let mut later =
-            self.changes.iter().rev().take_while(|one| one.revision >= watch.position());
+            self.changes.iter().rev().take_while(|change| change.revision >= watch.position());
         later.any(|change| watch.wants(change))
     }
 
-    /// Whether the client closed `watch` while a fault kept a change from it.
+    /// Whether the client cancelled `watch` while a fault of its member was delaying an event.
     fn has_timed_out(&self, watch: &Watch) -> bool {
         let is_hit = fault_at(self.case.record, watch.ended)
             .is_some_and(|fault| fault.member == Some(watch.member) && watch.ended <= fault.to);
@@ -166,14 +171,14 @@ impl<'r> Series<'_, 'r> {
         let Self { case, knowledge, .. } = self;
         let watches = || self.watches.iter().copied();
         let last = watches().filter(|watch| has_run(watch)).max_by_key(|watch| watch.ended);
-        // A watch that was refused for its token or its revision was wanted, too.
+        // Also consider a watch that was refused for an invalid token or a compacted revision.
         let refused = watches().find(|watch| {
             watch.ending == Ending::Denied && last.is_none_or(|last| last.ended <= watch.ended)
                 || watch.ending == Ending::Compacted && last.is_none()
         });
         let watch = last.filter(|last| self.is_broken(last)).or(refused).or(last)?;
         let (key, time) = (&watch.keys.key, case.fair.during(watch.ended..self.exit));
-        // A contender watches the key ahead of its own, and may leave the queue.
+        // Exempt a watch of a key in a lock's queue, because a contender may stop waiting.
         let is_queued = watch.keys.end.is_empty() && case.record.queues.contains(directory(key));
         let has_timed_out = self.has_timed_out(watch);
         if !(self.is_broken(watch) || has_timed_out) || time <= case.limit || is_queued {
@@ -181,8 +186,8 @@ impl<'r> Series<'_, 'r> {
         }
         let reads_of = |key| knowledge.reads_since(&watch.client, key, watch.ended);
         let is_old = |change: &Change| case.served.during(change.at..self.exit) > case.limit / 2;
-        // A client that reads the key again and again polls instead.
-        let missed = self.missed(watch, Ms::MAX, is_old).filter(|one| reads_of(&one.key) < 2);
+        // Ignore keys that the client has since read repeatedly: it has switched to polling.
+        let missed = self.missed(watch, Ms::MAX, is_old).filter(|change| reads_of(&change.key) < 2);
         let retry = watches().rfind(|retry| retry.requested >= watch.requested).unwrap_or(watch);
         let how = match (watch.ending, retry.ending) {
             (Ending::Compacted, _) | (_, Ending::Compacted) => "met a compaction",
@@ -192,10 +197,11 @@ impl<'r> Series<'_, 'r> {
         };
         let mut what =
             format!("The watch {how}. In {} of service, no other took its place.", seconds(time));
-        // The client shows that it wants the watch, whoever reads the keys meanwhile.
+        // A client that keeps retrying with an invalid token still needs the watch, even if the
+        // keys are read meanwhile.
         let is_locked_out = retry.ending == Ending::Denied
             && case.served.during(watch.ended..retry.requested) > case.limit / 2;
-        // Reads replace a watch only if they are new.
+        // Polling does not count as a replacement if the client already polled while it watched.
         let is_habit = |change: &&Change| {
             let since = |from| knowledge.reads_since(&watch.client, &change.key, from);
             change.revision >= watch.position()
@@ -205,9 +211,10 @@ impl<'r> Series<'_, 'r> {
             _ if is_locked_out => None,
             Some((change, doubt)) => {
                 what = format!("{what} {}", miss(change));
-                // Only a watch that stayed open after an event is known to be meant to last, and
-                // one of the application's start from which the lab has kept events.
-                let is_early = watches().any(|one| one.requested < case.first_fault());
+                // The watch counts as long-lived if it has delivered an event. It also does if it
+                // predates the first fault under `--change-watched`, which changes no key until
+                // then.
+                let is_early = watches().any(|watch| watch.requested < case.first_fault());
                 let is_lasting = watches().any(|watch| !watch.delivered.is_empty())
                     || is_early && case.record.course.changes_watched;
                 let doubt = doubt.or((!is_lasting).then_some("it may have waited for one event"));
@@ -223,11 +230,11 @@ impl<'r> Series<'_, 'r> {
         Some(finding(Rule::WatchAbandoned, watch, watch.ended, what, doubt))
     }
 
-    /// Each watch that has ended, with the one that continues it. A client may have several watches
-    /// of the same keys at once, so each new watch continues the one that it fits best.
+    /// Pairs each ended watch with the watch that resumes it. A client may have several watches of
+    /// the same keys, so a new watch is paired with the ended watch whose revision fits best.
     fn resumptions(&self) -> Vec<(&'r Watch, &'r Watch)> {
         let running: Vec<&Watch> =
-            self.watches.iter().copied().filter(|one| has_run(one)).collect();
+            self.watches.iter().copied().filter(|watch| has_run(watch)).collect();
         let (mut open, mut ended) = (BTreeSet::new(), BTreeSet::new());
         let mut pairs = Vec::new();
         for (index, next) in running.iter().enumerate() {
@@ -257,20 +264,23 @@ impl<'r> Series<'_, 'r> {
         if !loops && (!knows_position || !is_interrupted && (is_new || was_for_one_event)) {
             return None;
         }
-        // A client may read the keys after it has resumed, and needs the time for that.
+        // Give the client one recovery timeout after resuming to catch up by reading the keys.
         let by = case.served.after(next.requested, case.limit).filter(|by| *by < self.exit)?;
         let is_own = |change: &Change| self.own_writes.contains(&(&*watch.client, change.revision));
-        // One part of an application may list the keys for another that watches them. A client that
-        // reads them all the time meets the revision of the new watch only by chance.
-        let is_handed_over = |key: &[u8]| {
+        // Accept a watch that starts right after the revision of any client's read: one component
+        // may list the keys for another. This does not apply to keys that are polled anyway, where
+        // the revisions match by chance.
+        let was_listed_for_watch = |key: &[u8]| {
             next.names_revision
                 && knowledge.was_read_at(key, next.first - 1, watch.ended)
                 && !knowledge.was_read_during(key, &(watch.requested + 1..watch.ended))
         };
-        let missed = self.missed(watch, by, |change| change.revision < next.first).filter(|one| {
-            // Between two of its own watches, a test may well change the keys.
-            (is_interrupted || is_quiet || !is_own(one)) && !is_handed_over(&one.key)
-        });
+        let missed =
+            self.missed(watch, by, |change| change.revision < next.first).filter(|change| {
+                // Ignore the client's own writes between two uninterrupted watches, as in a test.
+                (is_interrupted || is_quiet || !is_own(change))
+                    && !was_listed_for_watch(&change.key)
+            });
         let (change, doubt) = self.worst(missed, by)?;
         let what = format!("The watch was resumed at revision {}. {}", next.first, miss(change));
         let may_be_other = is_new || !is_interrupted && (!is_quiet || is_own(change));
@@ -282,15 +292,15 @@ impl<'r> Series<'_, 'r> {
 
     /// `events-repeated`: the `next` watch gets events that the client has already consumed.
     fn repeated(&self, watch: &Watch, next: &Watch) -> Option<Finding> {
-        // A client that watches from the very revision of its read has started over, as Patroni
-        // does, and merely hears again what it has just read.
+        // Accept a client that reads the keys again and watches from exactly that revision, as
+        // Patroni does. The repeated event only contains what it has just read.
         if self.knowledge.was_read_at(&watch.keys.key, next.first, watch.ended) {
             return None;
         }
         let (revision, _) = next.delivered.first()?;
-        let from = watch.delivered.partition_point(|(own, _)| own < revision);
+        let from = watch.delivered.partition_point(|(delivered, _)| delivered < revision);
         let is_consumed = |(_, at): &&(i64, Ms)| at + CONSUMED_AFTER <= watch.ended;
-        let is_again = |(own, _): &&(i64, Ms)| *own < next.position();
+        let is_again = |(delivered, _): &&(i64, Ms)| *delivered < next.position();
         let count = watch.delivered[from..].iter().take_while(is_consumed).filter(is_again).count();
         let what = format!(
             "The watch was resumed at revision {}, and got at least {count} of its events again.",
@@ -300,7 +310,8 @@ impl<'r> Series<'_, 'r> {
         (count > 0).then(|| finding(Rule::EventsRepeated, watch, watch.ended, what, doubt))
     }
 
-    /// `watch-stranded`: a watch waits for longer than the patience until its dead member returns.
+    /// `watch-stranded`: a watch waits for longer than the recovery timeout until its dead member
+    /// returns.
     fn waited(&self, watch: &Watch, next: &Watch) -> Option<Finding> {
         let case = self.case;
         let fault = fault_at(case.record, watch.ended).filter(|fault| {
@@ -322,7 +333,7 @@ impl<'r> Series<'_, 'r> {
                 what = format!("{what} {}", miss(change));
                 doubt
             }
-            None if self.changes.iter().any(|one| (watch.ended..by).contains(&one.at)) => {
+            None if self.changes.iter().any(|change| (watch.ended..by).contains(&change.at)) => {
                 return None;
             }
             None if self.knowledge.was_read_during(&watch.keys.key, &(watch.ended..by)) => {
@@ -334,9 +345,11 @@ impl<'r> Series<'_, 'r> {
         Some(finding(Rule::WatchStranded, watch, watch.ended, what, doubt))
     }
 
-    /// `watch-stranded`: a watch stays for longer than the patience on a member that has no news.
+    /// `watch-stranded`: a watch stays on a partitioned or silent member for longer than the
+    /// recovery timeout.
     ///
-    /// Of the watches and attempts during `fault`, those `here` were at its member.
+    /// `here` are the watches and attempts at the faulty member during `fault`, and `elsewhere`
+    /// those at other members.
     fn stranded(&self, fault: &Fault, here: &[&Watch], elsewhere: &[&Watch]) -> Option<Finding> {
         let case = self.case;
         let watch = here.iter().find(|watch| has_run(watch))?;
@@ -346,9 +359,10 @@ impl<'r> Series<'_, 'r> {
         let to = elsewhere.iter().map(|watch| watch.requested).fold(stay.min(fault.to), Ms::min);
         let time = case.served.during(from..to);
         let is_waiting = fault.kind == Kind::Silent && here.len() == 1;
-        // Pings right after the last data only measure the bandwidth.
-        let pings = |own| case.record.pings.range((own, from + 1000)..=(own, fault.to + 1000));
-        let has_pinged = watch.connection.is_some_and(|own| pings(own).next().is_some());
+        // Ignore pings in the first second: gRPC sends them after data to measure bandwidth, not to
+        // check liveness.
+        let pings = |id| case.record.pings.range((id, from + 1000)..=(id, fault.to + 1000));
+        let has_pinged = watch.connection.is_some_and(|id| pings(id).next().is_some());
         if time <= case.limit || fault.kind == Kind::Silent && has_pinged {
             return None;
         }
@@ -359,7 +373,7 @@ impl<'r> Series<'_, 'r> {
             seconds(time)
         );
         let is_old = |change: &Change| case.served.during(change.at..to) > case.limit / 2;
-        // What the watch has delivered after the fault does not count.
+        // Ignore the events that the watch delivered only after it was stranded.
         let early = watch.delivered.iter().copied().take_while(|(_, at)| *at < to).collect();
         let until_then = Watch { delivered: early, ..(*watch).clone() };
         let doubt = match self.worst(self.missed(&until_then, to.saturating_sub(1), is_old), to) {

@@ -1,30 +1,31 @@
-//! Work that was regular before a fault, and is not after it: writes to a family of keys, or a lock
-//! that changes hands.
+//! Detects regular work that stops at a fault. Work means writes to a key pattern, or a lock that
+//! changes hands.
 //!
-//! Work may pass from one instance to another, so only its end in the whole application is proof.
+//! Work may move to another instance, so a finding is proved only if the work stops in the whole
+//! application.
 
 use super::leased_keys::{Lease, LeasedKey, LeasedKeys, NOTICED_WITHIN};
 use super::locks::locks;
-use super::{Case, Finding, Judgement, Rule, family, seconds};
+use super::{Case, Finding, Judgement, Rule, key_pattern, seconds};
 use crate::lab::fault::{Fault, Ms};
 use crate::lab::traffic::{Call, Ending, Method, directory};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// Of a burst, one write counts.
+/// Writes that are closer together than this count as one write.
 const BURST: Ms = 50;
-/// The usual pause is that among the latest so many.
+/// The number of recent pauses from which the usual pause is computed.
 const LATEST_PAUSES: usize = 30;
-/// Work is regular if it was done this often before the first fault, spread over `BUSY_FOR`; or if
-/// it keeps to a timer.
+/// Work counts as regular if it occurred this many times before the first fault, over at least
+/// `BUSY_FOR`. Work at a fixed interval also counts.
 pub const BUSY_TIMES: usize = 4;
 const BUSY_FOR: Ms = 900;
-/// Work that begins later has to be done this often between two faults, because a recovery writes
-/// too.
+/// Work that starts after the first fault counts as regular if it occurs this many times between
+/// two faults. The threshold is higher because recovery also causes writes.
 const LATE_BUSY_TIMES: usize = 10;
 const TIMER_PAUSES: usize = 5;
-/// How long work may wait for an abandoned lock: a default session of etcd's Go client, which an
-/// election prolongs.
+/// How long work may wait for an abandoned lock. This covers the default session TTL of etcd's Go
+/// client, plus its extension by a leader election.
 const ABANDONED_LOCK_MAX: Ms = 90_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,10 +33,11 @@ enum Kind {
     Puts,
     Deletions,
     Lock,
-    /// The attempts of one instance, while others work on the same keys.
+    /// One client's write attempts on a key pattern that several clients write.
     Share,
 }
 
+/// One occurrence of the work: a write, or the acquisition of a lock.
 #[derive(Clone, Copy)]
 struct Beat<'r> {
     at: Ms,
@@ -46,24 +48,25 @@ struct Beat<'r> {
 
 pub struct Work<'r> {
     kind: Kind,
-    /// In order of time.
+    /// The occurrences of the work, ordered by time.
     beats: Vec<Beat<'r>>,
 }
 
-/// A time without the work, which began at a fault.
+/// An interruption of regular work that began at a fault.
 struct Gap<'r> {
     last: Beat<'r>,
     time: Range<Ms>,
-    /// The usual time between two beats.
+    /// The usual interval between two occurrences of the work.
     pause: Ms,
     fault: &'r Fault,
     is_open: bool,
 }
 
 impl<'r> Case<'r> {
-    /// The usual pause after the last of the `beats`, if they are regular.
+    /// The usual interval between the latest `beats`, or `None` if they are not regular.
     fn pause(&self, beats: &[Beat]) -> Option<Ms> {
-        // What a client does whenever a lease is starved has a rhythm too.
+        // Count only the pauses in which the cluster mostly served. A client's reactions to
+        // repeated lease expiries are regular too, but are not its work.
         let is_served =
             |time: &Range<Ms>| 2 * self.served.during(time.clone()) >= time.end - time.start;
         let latest = beats.windows(2).rev().take(LATEST_PAUSES).map(|pair| pair[0].at..pair[1].at);
@@ -90,15 +93,16 @@ impl<'r> Case<'r> {
             let is_regular = self.pause(&work.beats).is_some();
             judgement.tally.regular_work += usize::from(is_regular && work.kind != Kind::Share);
             for gap in self.gaps(work) {
-                // The rules for calls have said it.
-                let is_known = judgement.findings.iter().any(|one| {
-                    let is_same = one.rule == Rule::WorkStopped && one.key == gap.last.key
-                        || matches!(one.rule, Rule::Stalled | Rule::NeverRecovered)
-                            && one.doubt.is_none();
+                // Skip this gap if it is already reported, by this rule or by a rule about failed
+                // calls.
+                let is_known = judgement.findings.iter().any(|finding| {
+                    let is_same = finding.rule == Rule::WorkStopped && finding.key == gap.last.key
+                        || matches!(finding.rule, Rule::Stalled | Rule::NeverRecovered)
+                            && finding.doubt.is_none();
                     is_same
-                        && one.client == gap.last.call.client
+                        && finding.client == gap.last.call.client
                         && (gap.time.start.saturating_sub(self.limit)..gap.time.end)
-                            .contains(&one.at)
+                            .contains(&finding.at)
                 });
                 if !is_known {
                     judgement.findings.extend(self.stoppage(&all, work, &gap, leased_keys));
@@ -116,7 +120,8 @@ impl<'r> Case<'r> {
     }
 
     fn work(&self, leased_keys: &LeasedKeys<'r>) -> Vec<Work<'r>> {
-        // A test suite moves from one kind of work to the next.
+        // Expect no regular work from a command that exits successfully and is rerun. It is
+        // probably a test suite, whose work keeps changing.
         if self.restarts().len() > self.record.course.crashes.len() {
             return Vec::new();
         }
@@ -124,24 +129,28 @@ impl<'r> Case<'r> {
         let mut writers = BTreeMap::<Vec<u8>, BTreeSet<&str>>::new();
         for (client, calls) in &self.calls {
             let queues = |call: &Call| self.record.queues.contains(directory(&call.key));
-            // A contender's work rightly ends when another wins.
-            let contends =
-                calls.iter().any(|one| queues(one) || one.method == Method::Txn && one.lease != 0);
+            // Do not track a lock contender's work individually: it rightly stops when another
+            // contender wins.
+            let contends = calls
+                .iter()
+                .any(|call| queues(call) || call.method == Method::Txn && call.lease != 0);
             for call in calls.iter().filter(|call| !call.method.queues() && !queues(call)) {
                 let beat = Beat { at: call.ended, key: &call.key, call };
                 if let Some(write) = call.applied_write() {
                     let kind = if write.is_delete { Kind::Deletions } else { Kind::Puts };
-                    all.entry((kind, family(&call.key), "")).or_default().push(beat);
-                    writers.entry(family(&call.key)).or_default().insert(client);
+                    all.entry((kind, key_pattern(&call.key), "")).or_default().push(beat);
+                    writers.entry(key_pattern(&call.key)).or_default().insert(client);
                 }
                 let is_attempt = matches!(call.method, Method::Put | Method::Delete | Method::Txn);
                 if is_attempt && !contends && call.ending == Ending::Answered {
-                    all.entry((Kind::Share, family(&call.key), client)).or_default().push(beat);
+                    all.entry((Kind::Share, key_pattern(&call.key), client))
+                        .or_default()
+                        .push(beat);
                 }
             }
         }
-        all.retain(|(kind, family, _), _| {
-            *kind != Kind::Share || writers.get(family).is_some_and(|all| all.len() > 1)
+        all.retain(|(kind, pattern, _), _| {
+            *kind != Kind::Share || writers.get(pattern).is_some_and(|all| all.len() > 1)
         });
         for tenure in locks(self.record, leased_keys).flat_map(|(_, tenures)| tenures) {
             let (key, call) = (&tenure.leased_key.put.key[..], tenure.lease.renewed);
@@ -159,8 +168,8 @@ impl<'r> Case<'r> {
         all.into_iter().filter_map(work).collect()
     }
 
-    /// The gaps that may be too long, up to the first that no fault has caused: that one shows the
-    /// work to have pauses of its own.
+    /// The gaps in `work` that may be too long. Stops at the first gap that no fault caused, which
+    /// shows that the work also pauses by itself.
     fn gaps(&self, work: &Work<'r>) -> Vec<Gap<'r>> {
         let (first_fault, mut gaps) = (self.first_fault(), Vec::new());
         for (index, last) in work.beats.iter().enumerate() {
@@ -189,8 +198,9 @@ impl<'r> Case<'r> {
         self.limit + 2 * gap.pause
     }
 
-    /// The calm part of `time` in which no abandoned lock stood in the way. A correct client that
-    /// cannot release its lock lets the lease expire, and all others have to wait for that.
+    /// The longest stretch of `time`, on the `calm` clock, in which no abandoned lock blocked the
+    /// work. A correct client that cannot release its lock lets the lease expire, and the others
+    /// must wait.
     fn idle_time(&self, time: &Range<Ms>, leased_keys: &LeasedKeys) -> Ms {
         let mut queues = BTreeSet::new();
         let abandonment = |leased_key: &LeasedKey| {
@@ -207,11 +217,11 @@ impl<'r> Case<'r> {
                 && renewed.saturating_add(ttl / 2) > time.end;
             (is_first && !is_kept && time.end == self.record.end).then_some(renewed..time.end)
         };
-        let early = leased_keys.all.iter().take_while(|one| one.put.at <= time.start + self.limit);
-        let locks = early.filter(|one| one.is_queued || one.is_guarded);
+        let early = leased_keys.all.iter().take_while(|key| key.put.at <= time.start + self.limit);
+        let locks = early.filter(|key| key.is_queued || key.is_guarded);
         let mut blocks: Vec<Range<Ms>> = locks.filter_map(abandonment).collect();
         blocks.sort_by_key(|block| block.start);
-        // The longest time between two blocks.
+        // Find the longest span between two waits for an abandoned lock.
         let (mut free_since, mut longest) = (time.start, 0);
         for block in blocks {
             longest = longest.max(self.calm.during(free_since..block.start.min(time.end)));
@@ -222,11 +232,11 @@ impl<'r> Case<'r> {
 
     /// For how long the work's own calls waited at one faulty member, while the cluster served.
     fn stuck_time(&self, gap: &Gap) -> Option<Ms> {
-        let (own, mut stuck) =
-            (family(gap.last.key), self.calls_of(&gap.last.call.client).to_vec());
+        let (pattern, mut stuck) =
+            (key_pattern(gap.last.key), self.calls_of(&gap.last.call.client).to_vec());
         stuck.retain(|call| {
             let is_bad = call.ended - call.sent > self.limit
-                || !call.is_served() && family(&call.key) == own;
+                || !call.is_served() && key_pattern(&call.key) == pattern;
             call.is_unary() && gap.time.contains(&call.sent) && call.sent < gap.fault.to && is_bad
         });
         let end = stuck.iter().map(|call| call.ended).max()?.min(gap.time.end);
@@ -244,7 +254,8 @@ impl<'r> Case<'r> {
             && !latest.iter().any(|beat| self.has_failed(&beat.call.client, &time))
     }
 
-    /// `work-stopped`: regular work ends at a fault, and does not resume within the patience.
+    /// `work-stopped`: regular work stops at a fault, and does not resume within the recovery
+    /// timeout.
     fn stoppage(
         &self,
         all: &[Work],

@@ -1,37 +1,38 @@
 //! Writes that were applied twice.
 
-use super::{Case, Finding, Judgement, Rule, family};
+use super::{Case, Finding, Judgement, Rule, key_pattern};
 use crate::lab::fault::Ms;
 use crate::lab::traffic::{Call, Ending};
 use std::collections::BTreeMap;
 
-/// The equal puts of one run of the command, by their digest and the end of that run.
+/// Groups of identical puts, keyed by their digest and by the exit time of the process that sent
+/// them.
 type Copies<'r> = BTreeMap<(u64, Ms), Vec<&'r Call>>;
 
 impl Case<'_> {
     pub(super) fn judge_writes(&self, judgement: &mut Judgement) {
         for calls in self.calls.values() {
             judgement.tally.replies_lost += calls.iter().filter(|call| is_lost(call)).count();
-            let mut families: BTreeMap<Vec<u8>, Copies> = BTreeMap::new();
+            let mut by_pattern: BTreeMap<Vec<u8>, Copies> = BTreeMap::new();
             for call in calls {
                 let Some(put) = call.plain_write().filter(|write| !write.is_delete) else {
                     continue;
                 };
-                let copies = families.entry(family(&call.key)).or_default();
+                let copies = by_pattern.entry(key_pattern(&call.key)).or_default();
                 copies
                     .entry((put.digest, self.exit_after(&call.client, call.sent)))
                     .or_default()
                     .push(call);
             }
-            for copies in families.values() {
-                // Instances at one address may each make the same put. The puts whose replies
-                // arrived show how many copies are usual.
+            for copies in by_pattern.values() {
+                // Derive the usual number of copies from the puts that lost no response. Several
+                // instances at one address may each send the same put.
                 let whole = copies.values().filter(|puts| !puts.iter().any(|put| is_lost(put)));
                 let mut counts: Vec<usize> = whole.map(Vec::len).collect();
                 counts.sort_unstable();
                 let Some(usual) = counts.get(counts.len() * 9 / 10) else { continue };
-                // Exactly one copy more is a retry. Further copies are a heartbeat, which may
-                // repeat.
+                // Only exactly one extra copy counts as a retry. More copies indicate a heartbeat,
+                // which may repeat.
                 let surplus = copies.values().filter(|puts| puts.len() == usual + 1);
                 judgement.findings.extend(surplus.filter_map(|puts| self.repeat(puts, calls)));
             }
@@ -41,7 +42,7 @@ impl Case<'_> {
     /// `write-repeated`: after a lost reply, a client sends the same put again without a
     /// comparison.
     ///
-    /// `calls` are all those of the client that has made the equal `puts`.
+    /// `puts` are identical puts of one client, and `calls` are all calls of that client.
     fn repeat(&self, puts: &[&Call], calls: &[&Call]) -> Option<Finding> {
         let first = puts.iter().find(|put| is_lost(put))?;
         let second = puts.iter().find(|put| !is_lost(put) && put.sent >= first.ended)?;
@@ -49,7 +50,8 @@ impl Case<'_> {
         let mut between = later.iter().take_while(|call| call.sent <= second.sent);
         let has_looked =
             between.any(|call| call.reads.iter().any(|keys| keys.contains(&first.key)));
-        // A client that has read the key decided anew, and a late put is no retry.
+        // The second put is not a blind retry if it came much later, or if the client read the key
+        // first.
         if second.sent > first.ended + self.limit || has_looked {
             return None;
         }
