@@ -4,10 +4,10 @@ use x509_parser::asn1_rs::{Any, FromDer};
 
 pub(crate) const SEQUENCE: u8 = 0x30;
 
-/// A tag, a length and a content.
+/// A DER element, which consists of a tag, a length and the content.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Element<'a> {
-    /// All three, as they were encoded.
+    /// The whole encoding, including the tag and the length.
     pub(crate) whole: &'a [u8],
     pub(crate) content: &'a [u8],
 }
@@ -18,7 +18,7 @@ impl Element<'_> {
     }
 }
 
-/// The elements that follow each other in `der`. None if anything else is in it.
+/// Splits `der` into consecutive elements. `None` if any part is malformed.
 pub(crate) fn split(mut der: &[u8]) -> Option<Vec<Element<'_>>> {
     let mut elements = Vec::new();
     while !der.is_empty() {
@@ -29,7 +29,7 @@ pub(crate) fn split(mut der: &[u8]) -> Option<Vec<Element<'_>>> {
     Some(elements)
 }
 
-/// The elements of the one sequence in `der`.
+/// Returns the elements inside a sequence. `None` unless `der` is exactly one sequence.
 pub(crate) fn fields(der: &[u8]) -> Option<Vec<Element<'_>>> {
     match split(der)?[..] {
         [sequence] if sequence.has_tag(SEQUENCE) => split(sequence.content),
@@ -37,7 +37,7 @@ pub(crate) fn fields(der: &[u8]) -> Option<Vec<Element<'_>>> {
     }
 }
 
-/// An element whose content is `parts`.
+/// Encodes an element whose content is the concatenation of `parts`.
 pub(crate) fn join(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let content = parts.concat();
     let length = content.len().to_be_bytes();
@@ -48,7 +48,7 @@ pub(crate) fn join(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     }
 }
 
-/// The digits of an integer's content, without leading zeros.
+/// Strips the leading zero bytes from an integer's content.
 pub(crate) fn magnitude(integer: &[u8]) -> &[u8] {
     &integer[integer.iter().take_while(|byte| **byte == 0).count()..]
 }

@@ -1,5 +1,6 @@
-//! The name constraints of a CA (RFC 5280 §4.2.1.10), for the kinds of names that Go enforces.
-//! `webpki` refuses every constrained URI or mail address, and a wildcard such as `*.etcd`.
+//! Checks the name constraints of a CA (RFC 5280 §4.2.1.10), for the name types that Go enforces.
+//! `webpki`'s own check is too strict: it refuses every constrained URI or mail address, and
+//! wildcards such as `*.etcd`.
 
 use std::net::IpAddr;
 
@@ -14,13 +15,13 @@ use super::x509::{self, Extension, X509Certificate};
 const PERMITTED: u8 = 0xa0;
 const EXCLUDED: u8 = 0xa1;
 
-/// How the hosts, mailboxes or addresses of a name lie to a constraint.
+/// Whether a name lies inside or outside a constraint's subtree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Relation {
-    /// The constraint is for another kind of names.
+    /// The constraint applies to another type of name.
     Unrelated,
     Outside,
-    /// A wildcard, some of whose hosts are inside.
+    /// The name is a wildcard, and some of the hosts that it matches are inside.
     Overlapping,
     Inside,
 }
@@ -56,13 +57,13 @@ pub(super) fn check(
     Ok(())
 }
 
-/// The name of each subtree, if it is of a known kind.
+/// Parses the base name of each subtree. An item is `None` if its name type is unknown.
 fn bases(subtrees: &[u8]) -> Option<Vec<Option<Name<'_>>>> {
     let subtrees = der::split(subtrees)?.into_iter();
     subtrees.map(|subtree| Some(Name::new(*der::fields(subtree.whole)?.first()?))).collect()
 }
 
-/// None if either is malformed.
+/// Compares `name` with the constraint `base`. `None` if either is malformed.
 fn relation(name: Name<'_>, base: Name<'_>) -> Option<Relation> {
     let of = |is_inside| Some(if is_inside { Relation::Inside } else { Relation::Outside });
     match (name, base) {
@@ -89,13 +90,15 @@ fn relation(name: Name<'_>, base: Name<'_>) -> Option<Relation> {
     }
 }
 
-/// Quotes and escapes would give one mailbox several spellings.
+/// Returns `bytes` as text if they are printable ASCII. Quotes and backslashes are refused, because
+/// they would give one mailbox several spellings.
 fn text(bytes: &[u8]) -> Option<&str> {
     let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"\\".contains(byte);
     str::from_utf8(bytes).ok().filter(|_| bytes.iter().all(is_plain))
 }
 
-/// A `base` contains its subdomains, and itself unless it begins with a dot.
+/// Compares a domain name with the constraint `base`. Subdomains of `base` are inside. So is `base`
+/// itself, unless it begins with a dot.
 fn domain(name: &str, base: &str) -> Option<Relation> {
     if base.is_empty() {
         return Some(Relation::Inside);

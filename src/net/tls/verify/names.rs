@@ -1,11 +1,11 @@
-//! The subject alternative names of a certificate, and the hosts for which they stand.
+//! Parses the subject alternative names of a certificate, and matches hosts against them.
 
 use std::net::IpAddr;
 
 use super::der::{self, Element};
 use super::x509::{self, Extension, X509Certificate};
 
-/// A name of one of the kinds that Go knows.
+/// A subject alternative name, of one of the types that Go supports.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Name<'a> {
     Mail(&'a [u8]),
@@ -15,7 +15,7 @@ pub(super) enum Name<'a> {
 }
 
 impl<'a> Name<'a> {
-    /// None for another kind of `GeneralName`.
+    /// Parses a `GeneralName`. `None` if its type is not supported.
     pub(super) fn new(element: Element<'a>) -> Option<Self> {
         match element.whole.first()? {
             0x81 => Some(Self::Mail(element.content)),
@@ -27,7 +27,7 @@ impl<'a> Name<'a> {
     }
 }
 
-/// None if they are malformed.
+/// Returns the certificate's subject alternative names, or `None` if they are malformed.
 pub(super) fn of<'a>(certificate: &X509Certificate<'a>) -> Option<Vec<Name<'a>>> {
     let mut names = Vec::new();
     for extension in x509::extensions(certificate, Extension::AlternativeNames) {
@@ -39,7 +39,7 @@ pub(super) fn of<'a>(certificate: &X509Certificate<'a>) -> Option<Vec<Name<'a>>>
 /// Whether `certificate` names a host or an IP address.
 pub(crate) fn has_host(certificate: &X509Certificate<'_>) -> bool {
     of(certificate)
-        .is_none_or(|all| all.iter().any(|one| matches!(one, Name::Dns(_) | Name::Ip(_))))
+        .is_none_or(|all| all.iter().any(|name| matches!(name, Name::Dns(_) | Name::Ip(_))))
 }
 
 /// Whether `certificate` is valid for `host`, a name or an IP address.
@@ -47,8 +47,9 @@ pub(crate) fn is_valid_for(certificate: &X509Certificate<'_>, host: &str) -> boo
     of(certificate).is_some_and(|all| all.into_iter().any(|name| matches_host(name, host)))
 }
 
-/// A wildcard stands for exactly one label. As in Go, and unlike in `webpki`, a single label may
-/// follow it: the pods behind a headless service `etcd` share `*.etcd`.
+/// Whether `name` matches `host`. A wildcard matches exactly one label. As in Go, and unlike in
+/// `webpki`, the domain after the wildcard may be a single label: the pods behind a headless
+/// service `etcd` share `*.etcd`.
 fn matches_host(name: Name<'_>, host: &str) -> bool {
     match (name, host.parse()) {
         (Name::Ip(bytes), Ok(IpAddr::V4(ip))) => bytes == ip.octets(),

@@ -1,5 +1,6 @@
-//! Certificate policies (RFC 5280 §6.1). As in Go, any policy will do, and a chain needs one only
-//! if a certificate requires that. So the last level of the RFC's tree of policies decides alone.
+//! Checks certificate policies (RFC 5280 §6.1). As in Go, any policy is acceptable, and a chain
+//! needs a policy only if one of its certificates requires it. So only the last level of the RFC's
+//! policy tree has to be tracked.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,7 @@ const ANY_POLICY: Oid<'static> = &[0x55, 0x1d, 32, 0];
 const REQUIRE_EXPLICIT_POLICY: u8 = 0x80;
 const INHIBIT_POLICY_MAPPING: u8 = 0x81;
 
-/// `chain` begins with the leaf, and lacks the trusted certificate.
+/// Checks the policies of `chain`, which begins with the leaf and excludes the trust anchor.
 pub(super) fn check(chain: &[X509Certificate<'_>]) -> Result<(), Flaw> {
     let mut state = State {
         valid: BTreeSet::from([ANY_POLICY]),
@@ -28,7 +29,8 @@ pub(super) fn check(chain: &[X509Certificate<'_>]) -> Result<(), Flaw> {
     if state.until_required == 0 && state.valid.is_empty() { Err(Flaw::Policy) } else { Ok(()) }
 }
 
-/// What the certificates so far allow the next one. The numbers count certificates.
+/// The state while the chain is walked down to the leaf. Each `until_` field counts the
+/// certificates that remain before its restriction applies.
 struct State<'a> {
     valid: BTreeSet<Oid<'a>>,
     until_required: usize,
@@ -37,7 +39,7 @@ struct State<'a> {
 }
 
 impl<'a> State<'a> {
-    /// None if an extension is malformed.
+    /// Applies the next certificate to the state. `None` if an extension is malformed.
     fn pass(&mut self, certificate: &X509Certificate<'a>, is_leaf: bool) -> Option<()> {
         let is_counted = is_leaf || certificate.subject() != certificate.issuer();
         let mut next = BTreeSet::new();
@@ -97,7 +99,7 @@ impl<'a> State<'a> {
 
 /// The elements of an extension that is a sequence.
 fn entries<'a>(certificate: &X509Certificate<'a>, kind: Extension) -> Option<Vec<Element<'a>>> {
-    let lists = x509::extensions(certificate, kind).map(|one| der::fields(one.value));
+    let lists = x509::extensions(certificate, kind).map(|extension| der::fields(extension.value));
     Some(lists.collect::<Option<Vec<_>>>()?.concat())
 }
 

@@ -35,8 +35,8 @@ pub(crate) enum ListError {
 pub(crate) struct Revocations(Vec<(PublicKey, HashSet<Vec<u8>>)>);
 
 impl Revocations {
-    /// Reads the lists in `file`, each of which one of `issuers` must have signed. A list that is
-    /// out of date still counts.
+    /// Parses the lists in `file`. Each must be signed by one of `issuers`. An expired list still
+    /// applies.
     pub(crate) fn parse(file: &[u8], issuers: &[PublicKey]) -> Result<Self, ListError> {
         let lists = lists(file).filter(|lists| !lists.is_empty()).ok_or(ListError::Malformed)?;
         let read = |der: &Vec<u8>| {
@@ -59,7 +59,8 @@ impl Revocations {
     pub(super) fn contain(&self, certificate: &X509Certificate<'_>) -> bool {
         let serial = der::magnitude(certificate.raw_serial());
         self.0.iter().any(|(issuer, serials)| {
-            // A root may share its serial number with a certificate that it has issued.
+            // A list never revokes its own CA, because a root may have the same serial number as a
+            // certificate that it has issued.
             serials.contains(serial)
                 && *issuer != x509::key(certificate)
                 && issuer.has_signed(certificate.as_raw())
@@ -69,7 +70,8 @@ impl Revocations {
 
 /// The lists in a file: in DER, in PEM, or in bare base64 as `cfssl gencrl` prints them.
 fn lists(file: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let of_der = |der: &[u8]| Some(der::split(der)?.iter().map(|one| one.whole.to_vec()).collect());
+    let of_der =
+        |der: &[u8]| Some(der::split(der)?.iter().map(|list| list.whole.to_vec()).collect());
     let Ok(text) = std::str::from_utf8(file) else { return of_der(file) };
     if text.contains("-----BEGIN") {
         let lists = CertificateRevocationListDer::pem_slice_iter(file);

@@ -1,9 +1,9 @@
-//! Lets `webpki` verify the certificates that it would refuse for their form alone.
+//! Lets `webpki` verify certificates that it would otherwise refuse only because of their format.
 //!
-//! Go accepts a leaf of X.509 version 1, and one with `CA:TRUE`; `openssl` makes both unless it is
-//! told otherwise. It also knows policies, and more kinds of name constraints. So `webpki` gets
-//! stand-ins: the same fields as version 3, without those extensions. Where it checks the signature
-//! of a stand-in, the bytes that the CA has signed are put back.
+//! Go accepts a leaf of X.509 version 1, and a leaf with `CA:TRUE`; `openssl` creates both by
+//! default. Go also supports policies, and more kinds of name constraints. So `webpki` gets a
+//! *stand-in* for each certificate: a copy that is re-encoded as version 3, without those
+//! extensions. When `webpki` checks a stand-in's signature, the original signed bytes are used.
 
 use rustls::pki_types::{
     AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm,
@@ -19,10 +19,11 @@ const VERSION: u8 = 0xa0;
 const VERSION_3: &[u8] = &[VERSION, 3, 2, 1, 2];
 const EXTENSIONS: u8 = 0xa3;
 
-/// Serial number, algorithm, issuer, validity, subject and key.
+/// The number of mandatory fields: serial number, algorithm, issuer, validity, subject and key.
 const REQUIRED_FIELDS: usize = 6;
 
-/// `name_constraints` and `policies` enforce these on the originals.
+/// The extensions that are removed from every stand-in. `name_constraints` and `policies` enforce
+/// them on the original certificates.
 const CHECKED_ELSEWHERE: [Extension; 5] = [
     Extension::NameConstraints,
     Extension::Policies,
@@ -31,18 +32,19 @@ const CHECKED_ELSEWHERE: [Extension; 5] = [
     Extension::InhibitAnyPolicy,
 ];
 
-/// A certificate as `webpki` gets it.
+/// A copy of a certificate, re-encoded so that `webpki` accepts its format.
 #[derive(Debug)]
 pub(crate) struct StandIn<'a> {
     pub(crate) der: CertificateDer<'static>,
-    /// The part of `der` that seems to be signed.
+    /// The `tbsCertificate` in `der`, which `webpki` takes for the signed bytes.
     seemingly_signed: Vec<u8>,
     signed: &'a [u8],
     original: &'a [u8],
 }
 
 impl<'a> StandIn<'a> {
-    /// It has no `basicConstraints`, so it cannot act as an intermediate certificate.
+    /// Creates the stand-in for a leaf. `basicConstraints` is removed, so the stand-in cannot act
+    /// as an intermediate certificate.
     pub(crate) fn of_leaf(certificate: &'a [u8]) -> Result<Self, Flaw> {
         Self::new(certificate, &[Extension::BasicConstraints])
     }
@@ -56,7 +58,7 @@ impl<'a> StandIn<'a> {
     }
 }
 
-/// The stand-ins of the certificates that the other side has sent, its own first.
+/// The stand-ins for the certificate chain that the other side has sent, leaf first.
 #[derive(Debug)]
 pub(super) struct StandIns<'a>(Vec<StandIn<'a>>);
 
@@ -66,10 +68,11 @@ impl<'a> StandIns<'a> {
         intermediates: &'a [CertificateDer<'_>],
     ) -> Result<Self, Flaw> {
         let mut all = vec![StandIn::of_leaf(leaf)?];
-        for one in intermediates.iter().filter_map(|one| StandIn::new(one, &[]).ok()) {
-            // Otherwise a copy without its constraints could borrow the signature of the original.
-            if all.iter().all(|known| known.seemingly_signed != one.seemingly_signed) {
-                all.push(one);
+        for stand_in in intermediates.iter().filter_map(|sent| StandIn::new(sent, &[]).ok()) {
+            // Skip duplicate stand-ins. Otherwise a forged copy of a certificate, with its
+            // constraints removed, could pass with the signature of the original.
+            if all.iter().all(|known| known.seemingly_signed != stand_in.seemingly_signed) {
+                all.push(stand_in);
             }
         }
         Ok(Self(all))
@@ -80,14 +83,14 @@ impl<'a> StandIns<'a> {
     }
 
     pub(super) fn intermediates(&self) -> Vec<CertificateDer<'_>> {
-        self.0[1..].iter().map(|one| CertificateDer::from(&*one.der)).collect()
+        self.0[1..].iter().map(|stand_in| CertificateDer::from(&*stand_in.der)).collect()
     }
 
     pub(super) fn original(&self, stand_in: &[u8]) -> Option<&'a [u8]> {
-        self.0.iter().find(|one| *one.der == *stand_in).map(|one| one.original)
+        self.0.iter().find(|known| *known.der == *stand_in).map(|known| known.original)
     }
 
-    /// The algorithms with which to verify a chain of these.
+    /// Returns the signature algorithms that `webpki` must use to verify these stand-ins.
     pub(super) fn algorithms(&self) -> Vec<Restoring<'_>> {
         SIGNATURES.all.iter().map(|algorithm| Restoring(&self.0, *algorithm)).collect()
     }
@@ -101,7 +104,7 @@ fn as_version_3(signed: &[u8], left_out: &[Extension]) -> Option<Vec<u8>> {
     for list in optional.iter().filter(|field| field.has_tag(EXTENSIONS)) {
         for extension in der::fields(list.content)? {
             let oid = der::fields(extension.whole)?.first()?.content;
-            if !left_out.iter().chain(&CHECKED_ELSEWHERE).any(|one| one.has_oid(oid)) {
+            if !left_out.iter().chain(&CHECKED_ELSEWHERE).any(|kind| kind.has_oid(oid)) {
                 kept.push(extension.whole);
             }
         }
@@ -111,7 +114,8 @@ fn as_version_3(signed: &[u8], left_out: &[Extension]) -> Option<Vec<u8>> {
     Some(der::join(SEQUENCE, &[VERSION_3, &required.concat(), &extensions]))
 }
 
-/// An algorithm that verifies the signature of a certificate in place of that of its stand-in.
+/// Wraps an algorithm so that it verifies the original certificate's bytes instead of the
+/// stand-in's.
 #[derive(Debug)]
 pub(super) struct Restoring<'a>(&'a [StandIn<'a>], Algorithm);
 
@@ -123,7 +127,7 @@ impl SignatureVerificationAlgorithm for Restoring<'_> {
         signature: &[u8],
     ) -> Result<(), InvalidSignature> {
         let Self(stand_ins, algorithm) = self;
-        let stand_in = stand_ins.iter().find(|one| one.seemingly_signed == message);
+        let stand_in = stand_ins.iter().find(|known| known.seemingly_signed == message);
         algorithm.verify_signature(public_key, stand_in.ok_or(InvalidSignature)?.signed, signature)
     }
 
@@ -156,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn copy_without_constraints_is_no_issuer() {
+    fn stripped_copy_of_an_intermediate_cannot_bypass_name_constraints() {
         let key = || KeyPair::generate().expect("a key");
         let root = CertifiedIssuer::self_signed(ca("root"), key()).expect("a root");
         let (mut params, middle_key) = (ca("middle"), key());
@@ -164,7 +168,8 @@ mod tests {
             permitted_subtrees: vec![GeneralSubtree::DnsName("a.test".to_owned())],
             excluded_subtrees: Vec::new(),
         });
-        // The same fields with another valid signature, which anybody can derive with ECDSA.
+        // `twin` has the same fields as `middle` and another valid signature. With ECDSA, anybody
+        // can derive such a signature.
         let twin = params.signed_by(&middle_key, &root).expect("a certificate");
         let copy = StandIn::new(twin.der(), &[]).expect("well-formed").der;
         let middle = CertifiedIssuer::signed_by(params, middle_key, &root).expect("a certificate");

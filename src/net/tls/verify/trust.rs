@@ -49,21 +49,22 @@ impl Trust {
         let issuers = parsed(&self.certificates).chain(parsed(intermediates)).filter(x509::is_ca);
         let issuers: Vec<_> = issuers.map(|issuer| x509::key(&issuer)).collect();
         self.revocations = Revocations::parse(file, &issuers)?;
-        // A chain ends at its first trust anchor, so it misses revocations above that anchor.
+        // Find the trust anchors that are revoked, directly or through an issuer. A chain ends at
+        // its first anchor, so verification would miss a revocation above that anchor.
         let (mut revoked, mut others): (Vec<_>, Vec<_>) =
-            parsed(&self.certificates).partition(|one| self.revocations.contain(one));
-        while let Some(one) = revoked.pop() {
-            let key = x509::key(&one);
+            parsed(&self.certificates).partition(|cert| self.revocations.contain(cert));
+        while let Some(cert) = revoked.pop() {
+            let key = x509::key(&cert);
             revoked.extend(others.extract_if(.., |other| key.has_signed(other.as_raw())));
-            self.withdrawn.push(one.as_raw().to_vec().into());
+            self.withdrawn.push(cert.as_raw().to_vec().into());
         }
         Ok(())
     }
 
-    /// The issuers by which a client chooses among its certificates.
+    /// The CA names that are sent to a client, to help it choose among its certificates.
     pub(super) fn issuers(&self) -> Vec<DistinguishedName> {
-        let issuer = |one: X509Certificate<'_>| {
-            let name = if x509::is_ca(&one) { one.subject() } else { one.issuer() };
+        let issuer = |cert: X509Certificate<'_>| {
+            let name = if x509::is_ca(&cert) { cert.subject() } else { cert.issuer() };
             DistinguishedName::from(name.as_raw().to_vec())
         };
         parsed(&self.certificates).map(issuer).collect()
@@ -71,10 +72,10 @@ impl Trust {
 
     /// The certificates of the file that are not trusted at `now_s`, each with the reason.
     pub(crate) fn unusable(&self, now_s: i64) -> impl Iterator<Item = String> {
-        parsed(&self.certificates).filter_map(move |one| {
-            let weakness = x509::key(&one).check().map_err(Flaw::Key);
-            let flaw = x509::check_dates(&one, now_s).and(weakness).err()?;
-            Some(format!("the certificate {:?} {flaw}", one.subject().to_string()))
+        parsed(&self.certificates).filter_map(move |cert| {
+            let weakness = x509::key(&cert).check().map_err(Flaw::Key);
+            let flaw = x509::check_dates(&cert, now_s).and(weakness).err()?;
+            Some(format!("the certificate {:?} {flaw}", cert.subject().to_string()))
         })
     }
 
@@ -107,14 +108,16 @@ impl Trust {
         let check_path = |path: &VerifiedPath<'_>| {
             self.check_chain(certificate, path, &stand_ins, usage, now_s).map_err(|why| {
                 refusal.set(Some(why));
-                // The search goes on: the file may also hold the renewed certificate of this CA.
+                // Let `webpki` try other chains: the CA file may also hold a renewed certificate of
+                // this CA.
                 webpki::Error::UnknownIssuer
             })
         };
         let algorithms = stand_ins.algorithms();
         let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
             algorithms.iter().map(|algorithm| algorithm as _).collect();
-        let (anchors, check_path) = (&self.anchors, Some(&check_path as _));
+        let anchors = &self.anchors;
+        let check_path = Some(&check_path as _);
         let sent = stand_ins.intermediates();
         leaf.verify_for_usage(&algorithms, anchors, &sent, now, AnyUsage, None, check_path)
             .map(drop)
@@ -135,7 +138,7 @@ impl Trust {
     ) -> Result<(), Refusal> {
         let place = self.anchors.iter().position(|anchor| std::ptr::eq(anchor, path.anchor()));
         let trusted = place.map(|place| &*self.certificates[place]);
-        let sent = path.intermediate_certificates().map(|one| stand_ins.original(&one.der()));
+        let sent = path.intermediate_certificates().map(|sent| stand_ins.original(&sent.der()));
         let mut chain = vec![x509::parse(leaf)?];
         for issuer in sent.chain([trusted]) {
             let issuer = x509::parse(issuer.ok_or(Flaw::UnknownIssuer)?)?;
@@ -160,12 +163,12 @@ impl Trust {
         usage: Usage,
         now_s: i64,
     ) -> Option<Refusal> {
-        let sent = parsed(intermediates).filter(|one| one.subject() != one.issuer());
-        let sent = sent.map(|one| (x509::check_algorithm(&one), one));
-        let trusted = parsed(&self.certificates).filter(|one| one.subject() == leaf.issuer());
-        sent.chain(trusted.map(|one| (Ok(()), one))).find_map(|(algorithm, one)| {
-            let flaw = algorithm.and(x509::check_issuer(&one, 0, usage, now_s)).err()?;
-            Some(Refusal::Issuer(one.subject().to_string(), flaw))
+        let sent = parsed(intermediates).filter(|cert| cert.subject() != cert.issuer());
+        let sent = sent.map(|cert| (x509::check_algorithm(&cert), cert));
+        let trusted = parsed(&self.certificates).filter(|cert| cert.subject() == leaf.issuer());
+        sent.chain(trusted.map(|cert| (Ok(()), cert))).find_map(|(algorithm, cert)| {
+            let flaw = algorithm.and(x509::check_issuer(&cert, 0, usage, now_s)).err()?;
+            Some(Refusal::Issuer(cert.subject().to_string(), flaw))
         })
     }
 }
@@ -174,7 +177,8 @@ fn parsed<'a>(all: &'a [CertificateDer<'a>]) -> impl Iterator<Item = X509Certifi
     all.iter().filter_map(|der| x509::parse(der).ok())
 }
 
-/// Leaves extended key usages to [`x509::check`], which also knows `anyExtendedKeyUsage`.
+/// Makes `webpki` accept any extended key usage. [`x509::check`] checks usages instead, because it
+/// also supports `anyExtendedKeyUsage`.
 struct AnyUsage;
 
 impl ExtendedKeyUsageValidator for AnyUsage {

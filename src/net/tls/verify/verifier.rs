@@ -24,8 +24,8 @@ pub(crate) struct Clients {
     trust: Arc<Trust>,
     issuers: Vec<DistinguishedName>,
     settings: Settings,
-    /// The member's own certificate, at the client port. It is let in even if it is not meant for
-    /// clients: a host that has its key can do more harm than any client.
+    /// The member's own certificate; set only at the client port. It is accepted even if it is not
+    /// valid for clients, because whoever has its key can already do more harm than any client.
     own: Option<CertificateDer<'static>>,
 }
 
@@ -38,8 +38,8 @@ impl Clients {
         Self { issuers: trust.issuers(), trust, settings: settings.clone(), own }
     }
 
-    /// Whether the common name of an accepted chain is a user. The member's own certificate names
-    /// one only if it would be accepted from any other client.
+    /// Whether the common name of an accepted chain identifies a user. The member's own certificate
+    /// identifies a user only if it also passes the checks for ordinary clients.
     pub(crate) fn names_a_user(&self, chain: &[CertificateDer<'_>]) -> bool {
         let [leaf, intermediates @ ..] = chain else { return false };
         !self.is_own(leaf) || self.verify(leaf, intermediates, UnixTime::now()).is_ok()
@@ -139,8 +139,8 @@ impl ClientCertVerifier for Clients {
 pub(crate) enum Servers {
     /// Servers with a trusted certificate for the dialled name.
     Trusted(Arc<Trust>),
-    /// Those of them that satisfy the rules of the peer port. A member sends its log to whoever
-    /// answers, so the rules for callers alone would protect nothing.
+    /// Trusted servers that also pass the peer port's allow lists. Checking only incoming
+    /// connections would not suffice, because a member sends its log to the server that it dials.
     Members(Arc<Trust>, Box<Settings>),
     /// Any server that holds the key of its certificate.
     Any,

@@ -16,7 +16,7 @@ pub(crate) enum Usage {
     Server,
 }
 
-/// The extensions that are read here byte by byte, each by the last number of its OID `2.5.29.x`.
+/// The extensions that are parsed by hand. Each value is the `x` of the extension's OID `2.5.29.x`.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Extension {
     AlternativeNames = 17,
@@ -34,7 +34,7 @@ impl Extension {
     }
 }
 
-/// Reads `der`, which may contain anything.
+/// Parses a certificate from untrusted bytes.
 pub(crate) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Flaw> {
     match X509Certificate::from_der(der) {
         Ok(([], certificate)) => Ok(certificate),
@@ -58,7 +58,7 @@ pub(crate) fn common_name(certificate: &X509Certificate<'_>) -> Option<String> {
     Some(name).filter(|name| !name.is_empty())
 }
 
-/// The first and the last second in which it is valid, since 1970.
+/// The certificate's validity period, as inclusive Unix times in seconds.
 pub(crate) fn validity(certificate: &X509Certificate<'_>) -> (i64, i64) {
     let validity = certificate.validity();
     (validity.not_before.timestamp(), validity.not_after.timestamp())
@@ -68,7 +68,7 @@ pub(crate) fn key(certificate: &X509Certificate<'_>) -> PublicKey {
     PublicKey::new(certificate.public_key().raw)
 }
 
-/// Its extensions of one kind. A well-formed certificate has at most one.
+/// The certificate's extensions of one kind. A well-formed certificate has at most one.
 pub(super) fn extensions<'c, 'a>(
     certificate: &'c X509Certificate<'a>,
     kind: Extension,
@@ -77,11 +77,11 @@ pub(super) fn extensions<'c, 'a>(
         .tbs_certificate
         .extensions()
         .iter()
-        .filter(move |one| kind.has_oid(one.oid.as_bytes()))
+        .filter(move |extension| kind.has_oid(extension.oid.as_bytes()))
 }
 
-/// Whether it may sign certificates. Version 1 cannot say so, and old roots have that version: as
-/// in OpenSSL, such a certificate is a CA only if it is its own issuer.
+/// Whether the certificate may sign other certificates. Old roots use X.509 version 1, which has no
+/// CA flag. As in OpenSSL, a version 1 certificate is a CA only if it is its own issuer.
 pub(super) fn is_ca(certificate: &X509Certificate<'_>) -> bool {
     if certificate.version() == X509Version::V1 {
         return certificate.subject() == certificate.issuer();
@@ -107,7 +107,7 @@ pub(crate) fn check_algorithm(certificate: &X509Certificate<'_>) -> Result<(), F
     }
 }
 
-/// The checks for every certificate of a chain, the trusted one included.
+/// Runs the checks that apply to every certificate of a chain, including the trust anchor.
 pub(crate) fn check(
     certificate: &X509Certificate<'_>,
     usage: Usage,
