@@ -43,7 +43,8 @@ fn is_healthy(stage: &Stage, member: usize) -> bool {
         && !stage.is_active(Kind::Silent, member)
 }
 
-/// Ends when the clients of `member` are better off at another member.
+/// Completes once `member` has failed `FAILURES_MAX` health checks in a row and another member is
+/// healthy.
 async fn eviction(stage: Arc<Stage>, member: usize) {
     let mut failures = 0;
     while failures < FAILURES_MAX || !(0..stage.size).any(|other| is_healthy(&stage, other)) {

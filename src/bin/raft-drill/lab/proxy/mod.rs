@@ -1,4 +1,4 @@
-//! Carries the connections of clients and of members, under the active faults.
+//! Forwards client and peer connections, and applies the active faults to them.
 
 pub mod balancer;
 pub mod owner;
@@ -21,11 +21,12 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tokio_rustls::TlsAcceptor;
 
 const READ_BYTES: usize = 32 << 10;
-/// With this much under way in one direction, the sender has to wait.
+/// The proxy stops reading from a sender once this many bytes are queued in its direction.
 const QUEUED_BYTES_MAX: usize = 4 << 20;
 /// The pause after `listen` or `accept` fails, as they do without file descriptors.
 const BACKOFF: Duration = Duration::from_millis(10);
-/// Lets a client read what was sent before a reset, since its next write would fail first.
+/// The pause before a reset, in which the client can read the bytes already sent. Otherwise its
+/// next write would fail first.
 const DRAIN: Duration = Duration::from_millis(20);
 
 const HANDSHAKE: &str = "a client's TLS handshake failed: connect with TLS, trust the CA in \
@@ -35,24 +36,26 @@ const HANDSHAKE: &str = "a client's TLS handshake failed: connect with TLS, trus
 #[derive(Clone)]
 pub enum Caller {
     Client(Option<TlsAcceptor>),
-    /// A probe, which no fault hits, because its failure would be held against the application.
+    /// A probe. The proxy applies no faults to it, because the application would be blamed for its
+    /// failure.
     Probe(Option<TlsAcceptor>),
     Member(usize),
     /// Any of etcd's members, which advertise these peer ports.
     Etcd(Arc<[u16]>),
 }
 
-/// The member of etcd that `request` names as its sender. All requests with Raft's messages do.
+/// The index of the etcd member that sent `request`, from the `X-PeerURLs` header. Every request
+/// with Raft messages has this header.
 fn sender(request: &[u8], ports: &[u16]) -> Option<usize> {
     const HEADER: &[u8] = b"\r\nx-peerurls: http://127.0.0.1:";
     let head = &request[..request.len().min(1024)];
     let at = head.windows(HEADER.len()).position(|text| text.eq_ignore_ascii_case(HEADER))?;
     let digits = head[at + HEADER.len()..].split(|byte| !byte.is_ascii_digit()).next()?;
     let port: u16 = str::from_utf8(digits).ok()?.parse().ok()?;
-    ports.iter().position(|own| *own == port)
+    ports.iter().position(|peer_port| *peer_port == port)
 }
 
-/// The way to one of a member's ports.
+/// Who connects to a proxy port, and the member address to which the proxy forwards.
 #[derive(Clone)]
 pub struct Route {
     pub from: Caller,
@@ -87,7 +90,7 @@ async fn until_listening(stage: &Stage, member: usize, wanted: bool) {
     drop(stage.listening.subscribe().wait_for(|listening| listening[member] == wanted).await);
 }
 
-/// The connection is reset once `eviction` ends.
+/// Forwards one connection. Resets it on an error, or when `eviction` completes.
 async fn relay(
     mut caller: TcpStream,
     route: Route,
@@ -135,7 +138,8 @@ async fn connect(caller: &mut TcpStream, route: Route, stage: &Arc<Stage>) -> io
     let passes = |all: &Vec<Fault>| stage.passage(all, Hop::Request(route.to), process).is_some();
     drop(stage.active.subscribe().wait_for(passes).await);
     let mut secured = tls.accept(caller).await.inspect_err(|why| {
-        // Other errors are those of a client that has given up.
+        // Only `InvalidData` indicates wrong TLS settings. Other errors mean that the client gave
+        // up.
         if why.kind() == io::ErrorKind::InvalidData && process.is_some() {
             stage.record().note_mismatch(HANDSHAKE);
         }
@@ -144,7 +148,8 @@ async fn connect(caller: &mut TcpStream, route: Route, stage: &Arc<Stage>) -> io
     secured.shutdown().await
 }
 
-/// `earlier_faults` is the number of faults that began before the connection.
+/// Copies both directions until the connection ends or a fault resets it. `earlier_faults` is the
+/// number of faults that began before the connection.
 async fn carry(
     caller: impl AsyncRead + AsyncWrite,
     mut member: TcpStream,
@@ -153,7 +158,7 @@ async fn carry(
     tap: &Mutex<Tap>,
     earlier_faults: usize,
 ) -> io::Result<()> {
-    // Until one of etcd's members has named itself, only the faults of the dialled member apply.
+    // Until a request identifies the sending etcd member, apply only the faults of the destination.
     let peer = AtomicUsize::new(if let Caller::Member(from) = from { from } else { to });
     let is_client = matches!(from, Caller::Client(_));
     let out = |fresh: &[u8]| {
@@ -174,7 +179,7 @@ async fn carry(
         if lock(tap).has_lost_request() {
             return end;
         }
-        // After any other end of the requests, the member may still have something to say.
+        // Close only the request direction, because the member may still send responses.
         to_member.shutdown().await.ok();
         std::future::pending().await
     };
@@ -184,7 +189,7 @@ async fn carry(
             Kind::Compact => lock(tap).has_watches(),
             _ => false,
         };
-        // A connection that is opened during the fault stays, or no client could recover.
+        // Reset only connections that predate the fault. Otherwise no client could reconnect.
         is_hit && is_client && fault.id >= earlier_faults
     };
     let reset = async {
@@ -208,8 +213,8 @@ async fn send(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()
     to.flush().await
 }
 
-/// Copies one direction until its end, which also waits while the bytes are held back. `hop` says
-/// which direction that is, in view of the bytes that have just come.
+/// Copies one direction of a connection until it closes. A fault that holds bytes back also delays
+/// the close. `hop` determines the direction from the bytes just read.
 ///
 /// The tap sees a request when the client sends it, and a response when the client gets it.
 async fn pump(
@@ -227,7 +232,8 @@ async fn pump(
         let hop = hop(fresh);
         let is_request = matches!(hop, Hop::Request(_));
         active.mark_unchanged();
-        // The tap comes first, because a first request gives its client an instance.
+        // Run the tap before looking up the faults, because a client's first request assigns it to
+        // an instance.
         let fresh = if is_request { lock(tap).request(fresh) } else { fresh.to_vec() };
         if is_request && lock(tap).has_lost_request() {
             return Err(io::ErrorKind::ConnectionReset.into());
@@ -267,7 +273,8 @@ async fn pump(
                 if is_request {
                     lock(tap).hang_up();
                 }
-                // What a sender gave up on is not delivered after the fault.
+                // Discard held-back bytes when their sender closes, so that they do not arrive
+                // after the fault.
                 if delay.is_none() {
                     queue.clear();
                 }
@@ -283,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn member_of_etcd_is_known_by_its_peer_url() {
+    fn etcd_sender_is_identified_by_its_peer_url_header() {
         let of = |header: &str| {
             sender(format!("POST /raft HTTP/1.1\r\n{header}\r\n\r\n").as_bytes(), &[238, 2380])
         };

@@ -1,5 +1,5 @@
-//! Finds the process and the instance at the other end of a connection. Only Linux tells the
-//! process.
+//! Finds the process and the instance at the other end of a connection. The process can be
+//! identified only on Linux.
 
 use crate::lab::application::procfs::{self, Status};
 use crate::lab::instance::{InstanceId, Launch, NUMBER_VARIABLE, Roster};
@@ -9,8 +9,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 
-/// What the search for a caller needs of the record. A thread searches, because that takes time.
-struct Suspects {
+/// A copy of the parts of the record needed to identify a caller. The search is slow, so it runs on
+/// a blocking thread.
+struct Candidates {
     /// The processes that have called before, the youngest first.
     known: Vec<i32>,
     has_found_any: bool,
@@ -25,13 +26,14 @@ enum Owner {
     Application(Status, Option<InstanceId>),
 }
 
-impl Suspects {
+impl Candidates {
     fn new(record: &Record) -> Self {
-        let running = record.processes.iter().rev().filter(|one| one.ended.is_none());
-        let launches = record.numbered().filter_map(|(id, one)| Some((id, one.launch.clone()?)));
+        let running = record.processes.iter().rev().filter(|process| process.ended.is_none());
+        let launches =
+            record.numbered().filter_map(|(id, instance)| Some((id, instance.launch.clone()?)));
         Self {
-            known: running.filter_map(|one| one.pid).collect(),
-            has_found_any: record.processes.iter().any(|one| one.pid.is_some()),
+            known: running.filter_map(|process| process.pid).collect(),
+            has_found_any: record.processes.iter().any(|process| process.pid.is_some()),
             probes: record.probes.clone(),
             roster: record.roster,
             launches: launches.collect(),
@@ -41,13 +43,14 @@ impl Suspects {
     fn search(self, peer: SocketAddr, local: SocketAddr) -> Option<Owner> {
         let Some(found) = inode(peer, local).and_then(|inode| owner(inode, self.known.clone()))
         else {
-            // A socket that is missing has been closed, if this system has shown sockets before.
+            // If lookups have worked on this system before, a missing socket means that the caller
+            // has closed it.
             return (self.has_found_any && inode(peer, local).is_none()).then_some(Owner::Nobody);
         };
         if self.known.contains(&found.pid) {
             return Some(Owner::Application(found, None));
         }
-        let is_probe = found.lineage().any(|one| self.probes.contains(&one.group));
+        let is_probe = found.lineage().any(|ancestor| self.probes.contains(&ancestor.group));
         if is_probe || found.pid.cast_unsigned() == std::process::id() {
             return Some(Owner::Nobody);
         }
@@ -57,10 +60,10 @@ impl Suspects {
                 .launches
                 .iter()
                 .find(|(_, launch)| found.descends_from(launch))
-                .map(|one| one.0),
-            Roster::Declared | Roster::Discovered => {
-                found.lineage().find_map(|one| InstanceId::parse(&one.variable(NUMBER_VARIABLE)?))
-            }
+                .map(|entry| entry.0),
+            Roster::Declared | Roster::Discovered => found
+                .lineage()
+                .find_map(|ancestor| InstanceId::parse(&ancestor.variable(NUMBER_VARIABLE)?)),
         };
         Some(Owner::Application(found, instance))
     }
@@ -71,8 +74,8 @@ impl Suspects {
 pub async fn process(stage: &Stage, peer: SocketAddr, local: SocketAddr) -> Option<usize> {
     let [peer, local] = [peer, local].map(|a| SocketAddr::new(a.ip().to_canonical(), a.port()));
     let found = if peer.ip().is_loopback() || peer.ip() == local.ip() {
-        let suspects = Suspects::new(&stage.record());
-        tokio::task::spawn_blocking(move || suspects.search(peer, local)).await.ok().flatten()
+        let candidates = Candidates::new(&stage.record());
+        tokio::task::spawn_blocking(move || candidates.search(peer, local)).await.ok().flatten()
     } else {
         None
     };
@@ -83,9 +86,9 @@ pub async fn process(stage: &Stage, peer: SocketAddr, local: SocketAddr) -> Opti
         }
         None => (peer.ip().to_string(), String::new(), None, None),
     };
-    // A process may change its name.
-    let is_same = |one: &Process| {
-        one.ended.is_none() && one.pid == pid && (pid.is_some() || one.name == name)
+    // Match a local process by its pid alone, because its name may change.
+    let is_same = |process: &Process| {
+        process.ended.is_none() && process.pid == pid && (pid.is_some() || process.name == name)
     };
     if pid.is_none() && !stage.record().processes.iter().any(is_same) {
         instance = instance_at(&stage.hosts, peer.ip()).await;
@@ -102,13 +105,13 @@ pub async fn process(stage: &Stage, peer: SocketAddr, local: SocketAddr) -> Opti
     })
 }
 
-/// The instance whose host has the address `ip`. The names resolve side by side, because the name
-/// of a container that has not started yet may take seconds to fail.
+/// The instance whose host has the address `ip`. The names are resolved concurrently, because the
+/// lookup of a container that has not started may take seconds to fail.
 async fn instance_at(hosts: &[String], ip: IpAddr) -> Option<InstanceId> {
     let lookups = hosts.iter().enumerate().map(|(index, host)| {
         Box::pin(async move {
             let mut found = tokio::net::lookup_host((host.as_str(), 0)).await.map_err(drop)?;
-            found.any(|one| one.ip() == ip).then(|| InstanceId::from_index(index)).ok_or(())
+            found.any(|address| address.ip() == ip).then(|| InstanceId::from_index(index)).ok_or(())
         })
     });
     if hosts.is_empty() {
@@ -117,9 +120,10 @@ async fn instance_at(hosts: &[String], ip: IpAddr) -> Option<InstanceId> {
     futures_util::future::select_ok(lookups).await.ok().map(|(id, _)| id)
 }
 
-/// The process that has the socket open. It is most likely a `known` one, or else a young one.
+/// The process that has the socket open. Checks the likeliest first: the `known` processes, then
+/// the newest.
 fn owner(inode: u32, mut known: Vec<i32>) -> Option<Status> {
-    // Between its fork and its exec, a child of the lab has the lab's sockets open too.
+    // Check the lab before its children, which share its sockets between fork and exec.
     known.push(std::process::id().cast_signed());
     let socket = format!("socket:[{inode}]");
     let has_socket = |pid: &i32| {
@@ -130,8 +134,8 @@ fn owner(inode: u32, mut known: Vec<i32>) -> Option<Status> {
     Status::read(known.into_iter().chain(all.flatten()).find(has_socket)?)
 }
 
-/// The inode of the socket that is connected `from` one address `to` another, by `sock_diag(7)`.
-/// Reading `/proc/net/tcp` takes 10 ms, and some clients connect for each call.
+/// The inode of the socket that connects `from` to `to`. Uses `sock_diag(7)`, because reading
+/// `/proc/net/tcp` takes 10 ms and some clients connect for each call.
 #[cfg(target_os = "linux")]
 fn inode(from: SocketAddr, to: SocketAddr) -> Option<u32> {
     use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
@@ -140,7 +144,7 @@ fn inode(from: SocketAddr, to: SocketAddr) -> Option<u32> {
     const NLM_F_REQUEST: u16 = 1;
     const IPPROTO_TCP: u8 = 6;
     const REQUEST_BYTES: u32 = 72;
-    /// Of `idiag_inode`, behind the message's header.
+    /// The offset of `idiag_inode` in the response, including the netlink header.
     const INODE_OFFSET: usize = 84;
 
     let family = if from.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
@@ -188,7 +192,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     #[tokio::test]
-    async fn each_caller_is_a_process_but_the_lab_is_none() {
+    async fn connections_are_attributed_to_their_process_except_the_labs_own() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (stage, local) = (Stage::new(3, 0, true), listener.local_addr().unwrap());
         let connect =
@@ -204,11 +208,11 @@ mod tests {
                 streams.push(stream);
             }
         }
-        let own = TcpStream::connect(local).unwrap();
-        let mut heir = std::process::Command::new("sleep");
-        heir.arg("60").stdout(OwnedFd::from(own.try_clone().unwrap()));
-        children.push(launch::Process::spawn(&mut heir).unwrap());
-        assert_eq!(process(&stage, own.local_addr().unwrap(), local).await, None);
+        let lab_stream = TcpStream::connect(local).unwrap();
+        let mut inheritor = std::process::Command::new("sleep");
+        inheritor.arg("60").stdout(OwnedFd::from(lab_stream.try_clone().unwrap()));
+        children.push(launch::Process::spawn(&mut inheritor).unwrap());
+        assert_eq!(process(&stage, lab_stream.local_addr().unwrap(), local).await, None);
         assert_eq!(process(&stage, "192.0.2.7:1".parse().unwrap(), local).await, Some(2));
         let pid = children[1].pid().as_raw_pid();
         assert_eq!(stage.record().processes[1].pid, Some(pid));

@@ -20,7 +20,7 @@ const DAY: Duration = Duration::from_hours(24);
 pub struct Tls {
     pub acceptor: TlsAcceptor,
     pub ca: PathBuf,
-    /// Each a certificate and its key.
+    /// The paths of the server's certificate and key. `client` has the same order.
     pub server: [PathBuf; 2],
     pub client: [PathBuf; 2],
 }
@@ -71,7 +71,8 @@ impl Tls {
             .with_client_cert_verifier(clients.build()?)
             .with_single_cert(vec![cert.der().clone()], key)?;
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        // Without TLS, etcd takes all HTTP/2 for gRPC. A client of gRPC offers nothing else.
+        // Prefer HTTP/1.1 for etcd, which treats all plain-text HTTP/2 as gRPC. A gRPC client
+        // offers only HTTP/2, and so still gets it.
         if system == System::Etcd {
             config.alpn_protocols.reverse();
         }
@@ -79,7 +80,7 @@ impl Tls {
         Ok(Self { acceptor: Arc::new(config).into(), ca, server, client })
     }
 
-    /// For the lab's own load.
+    /// The TLS client settings for the lab's background load.
     pub fn dialling(&self) -> Result<Dialling, String> {
         client_config(&self.ca, None).map(Dialling::Fixed)
     }
