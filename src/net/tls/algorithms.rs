@@ -25,8 +25,9 @@ static P521_SHA256: Ecdsa = Ecdsa(Curve::P521, &SHA256, alg_id::ECDSA_SHA256);
 static P521_SHA384: Ecdsa = Ecdsa(Curve::P521, &SHA384, alg_id::ECDSA_SHA384);
 static P521_SHA512: Ecdsa = Ecdsa(Curve::P521, &SHA512, alg_id::ECDSA_SHA512);
 
-/// The signatures that are accepted. In TLS 1.2 a scheme of ECDSA fixes only the hash. Elsewhere it
-/// also fixes the curve, and only its first algorithm counts.
+/// The accepted signature algorithms. In TLS 1.2 an ECDSA scheme determines only the hash, so
+/// `mapping` lists an algorithm for each curve. Elsewhere the scheme also determines the curve, and
+/// only the first listed algorithm is used.
 pub(super) static SIGNATURES: WebPkiSupportedAlgorithms = WebPkiSupportedAlgorithms {
     all: &[
         of_ring::ECDSA_P256_SHA256,
@@ -74,8 +75,12 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
         let ring = rustls::crypto::ring::default_provider();
         Arc::new(CryptoProvider {
-            cipher_suites: ring.cipher_suites.iter().map(|one| server_name::suite(*one)).collect(),
-            // The default order would prefer P-384, which is by far the slowest.
+            cipher_suites: ring
+                .cipher_suites
+                .iter()
+                .map(|suite| server_name::suite(*suite))
+                .collect(),
+            // Put P-384 last. The default order would prefer it, and it is by far the slowest.
             kx_groups: vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1],
             signature_verification_algorithms: SIGNATURES,
             ..ring
@@ -84,7 +89,8 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::clone(&PROVIDER)
 }
 
-/// The provider with only the suites in `options`. `rustls` offers no version without a suite.
+/// Returns a provider with only the cipher suites in `options`. Removing all suites of a TLS
+/// version disables that version.
 pub(super) fn provider_with(options: &Options) -> Arc<CryptoProvider> {
     let mut provider = CryptoProvider::clone(&provider());
     provider.cipher_suites.retain(|suite| match suite {
@@ -96,13 +102,13 @@ pub(super) fn provider_with(options: &Options) -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
-/// The algorithms by which a certificate or a revocation list may have been signed: none if its
-/// kind of signature is not accepted.
+/// Returns the algorithms that match the signature type of a certificate or revocation list. Empty
+/// if that type is not accepted.
 pub(super) fn of_signed(signed: &[u8]) -> Vec<Algorithm> {
     let fields = der::fields(signed).unwrap_or_default();
     let [_, algorithm, _] = fields[..] else { return Vec::new() };
     let all = SIGNATURES.all.iter().copied();
-    all.filter(|one| *one.signature_alg_id() == *algorithm.content).collect()
+    all.filter(|known| *known.signature_alg_id() == *algorithm.content).collect()
 }
 
 #[derive(Debug)]
@@ -112,7 +118,7 @@ enum Curve {
     P521,
 }
 
-/// ECDSA on a curve, with a hash, and the identifier of that signature.
+/// An ECDSA algorithm: its curve, its hash, and its signature algorithm identifier.
 #[derive(Debug)]
 struct Ecdsa(Curve, &'static digest::Algorithm, AlgorithmIdentifier);
 
@@ -123,8 +129,10 @@ impl SignatureVerificationAlgorithm for Ecdsa {
         message: &[u8],
         signature: &[u8],
     ) -> Result<(), InvalidSignature> {
-        // `ecdsa` refuses a hash much shorter than the curve. Leading zeros keep its value.
-        let (hash, mut padded) = (digest::digest(self.1, message), [0; 64]);
+        // Pad the hash with leading zeros, which keep its value. `ecdsa` refuses a hash that is
+        // much shorter than the curve's size.
+        let hash = digest::digest(self.1, message);
+        let mut padded = [0; 64];
         padded[64 - hash.as_ref().len()..].copy_from_slice(hash.as_ref());
         macro_rules! verify {
             ($curve:ident) => {

@@ -18,7 +18,7 @@ pub fn accepts(ca: &[u8], lists: Option<&[u8]>, chain: &[u8], now_s: u64) -> Res
         trust.revoke(lists, &[]).map_err(|error| error.to_string())?;
     }
     let chain = der::split(chain).unwrap_or_default();
-    let chain: Vec<CertificateDer<'_>> = chain.iter().map(|one| one.whole.into()).collect();
+    let chain: Vec<CertificateDer<'_>> = chain.iter().map(|element| element.whole.into()).collect();
     let (leaf, intermediates) = chain.split_first().ok_or("no certificate")?;
     Certificate::new(leaf).speaks_for(1);
     let now = UnixTime::since_unix_epoch(Duration::from_secs(now_s));
@@ -31,8 +31,8 @@ pub fn keys(pem: &[u8]) -> (bool, bool) {
     (private.is_ok(), PublicKey::from_pem(pem).is_ok())
 }
 
-/// The message in the first `record` of a connection, as it enters the transcript after its server
-/// name was hidden. None if it has no server name.
+/// Hides and then restores the server name in a connection's first `record`. Returns the message as
+/// the handshake transcript gets it, or `None` if it has no server name.
 pub fn transcript(record: &[u8]) -> Option<Vec<u8>> {
     let sent = record.get(5..)?;
     let mut hello = sent.to_vec();

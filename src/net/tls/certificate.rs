@@ -31,7 +31,8 @@ impl Certificate {
         }
     }
 
-    /// The certificate of a caller, at a port with these rules.
+    /// Wraps a caller's certificate. `identity` and `names` are the port's rules for matching
+    /// certificates to members.
     pub(super) fn of_caller(
         der: &CertificateDer<'_>,
         identity: PeerIdentity,
@@ -50,7 +51,7 @@ impl Certificate {
         self.identity
     }
 
-    /// Whether it names at least one host. Client certificates usually do not.
+    /// Whether the certificate names at least one host. Client certificates usually do not.
     pub(super) fn names_a_host(&self) -> bool {
         x509::parse(&self.der).is_ok_and(|fields| names::has_host(&fields))
     }
@@ -60,14 +61,15 @@ impl Certificate {
         self.common_name.as_ref()
     }
 
-    /// Whether it is valid for this host name or IP address.
+    /// Whether the certificate is valid for this host name or IP address.
     pub fn is_valid_for(&self, host: &str) -> bool {
         let host = host.trim_start_matches('[').trim_end_matches(']');
         x509::parse(&self.der).is_ok_and(|fields| names::is_valid_for(&fields, host))
     }
 
-    /// Whether it identifies the member `id`: it is valid for `<id>.raft-node.internal`, or the
-    /// port needs no such name. The wildcard `*.raft-node.internal` matches all members.
+    /// Whether the certificate identifies the member `id`. It does if it is valid for
+    /// `<id>.raft-node.internal`, or if the port requires no such name. The wildcard
+    /// `*.raft-node.internal` matches all members.
     pub fn speaks_for(&self, id: u64) -> bool {
         self.speaks_for_all || self.is_valid_for(&format!("{id}.{MEMBER_DOMAIN}"))
     }

@@ -31,17 +31,19 @@ pub enum Dialling {
 }
 
 impl Dialling {
-    /// For `raft-node health`, which calls the node on this machine. It reads no file, since the
-    /// node may have loaded other files than those now on disk. It accepts any certificate: the
-    /// node's may not name a local address, and the call contains no secret.
+    /// TLS settings for `raft-node health`, which calls the node on this machine.
+    ///
+    /// No file is read, since the files on disk may differ from those that the node has loaded. Any
+    /// server certificate is accepted, since the node's certificate may not name a local address,
+    /// and the call contains no secret.
     pub fn itself(settings: &Settings) -> Self {
         let mut config = config(provider(), settings.min_version, Servers::Any, None);
         config.alpn_protocols.push(PROBE.to_vec());
         Self::Fixed(Arc::new(config))
     }
 
-    /// For a probe of any HTTP server. It accepts any certificate, as a kubelet's probe does, so
-    /// the request must contain no secret.
+    /// TLS settings for probing an HTTP server. Like a kubelet's probe, they accept any
+    /// certificate, so the request must contain no secret.
     pub fn unverified() -> Self {
         let mut config = config(provider(), MinVersion::Tls12, Servers::Any, None);
         config.alpn_protocols.clear();
@@ -69,13 +71,15 @@ impl Dialling {
         };
         let connecting = TlsConnector::from(config).connect(name, stream);
         let secured = connecting.await.map_err(|error| io::Error::other(explain(&error)))?;
-        // The handshake has checked the host.
+        // If members are identified by host, skip the id check: the handshake has already verified
+        // the host.
         let by_host = matches!(self, Self::Members(port) if port.identity() == PeerIdentity::Host);
         if let Some(member) = member.filter(|_| !by_host) {
             let (_, session) = secured.get_ref();
             let shown = session.peer_certificates().and_then(<[_]>::first).map(Certificate::new);
             if !shown.is_some_and(|certificate| certificate.speaks_for(member)) {
-                let why = format!("its certificate is not valid for {member}.{MEMBER_DOMAIN}");
+                let why =
+                    format!("the peer's certificate is not valid for {member}.{MEMBER_DOMAIN}");
                 return Err(io::Error::other(why));
             }
         }
@@ -96,7 +100,7 @@ pub fn client_config(
 /// `SSL_CERT_DIR` name other CAs, and a certificate that cannot be parsed is left out.
 pub(crate) fn system_config(pair: Option<(&Path, &Path)>) -> Result<Arc<ClientConfig>, String> {
     let mut certificates = rustls_native_certs::load_native_certs().certs;
-    certificates.retain(|one| Trust::new(vec![one.clone()]).is_ok());
+    certificates.retain(|certificate| Trust::new(vec![certificate.clone()]).is_ok());
     if certificates.is_empty() {
         return Err("this system trusts no CA: name the members' CA with --cacert".to_owned());
     }
@@ -104,7 +108,7 @@ pub(crate) fn system_config(pair: Option<(&Path, &Path)>) -> Result<Arc<ClientCo
     tool_config(Servers::Trusted(Arc::new(trust)), pair)
 }
 
-/// Like [`client_config`], for any server's certificate.
+/// Like [`client_config`], but accepts any server certificate.
 pub(crate) fn unverified_config(pair: Option<(&Path, &Path)>) -> Result<Arc<ClientConfig>, String> {
     tool_config(Servers::Any, pair)
 }

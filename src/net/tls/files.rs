@@ -39,7 +39,7 @@ impl fmt::Display for Fault {
 pub struct Faults(Vec<Fault>);
 
 impl Faults {
-    /// A single fault `what` in `file`, which `variable` names.
+    /// Creates a single fault: `what` is wrong with `file`, the value of the setting `variable`.
     pub fn of(variable: impl Into<String>, file: &Path, what: impl fmt::Display) -> Self {
         let file = file.display().to_string();
         Self(vec![Fault { variable: variable.into(), file, what: what.to_string() }])
@@ -69,12 +69,12 @@ pub(super) struct Contents {
 /// The parsed content of a port's files.
 pub(super) struct Material {
     pub(super) pair: Arc<CertifiedKey>,
-    /// For outgoing connections.
+    /// The certificate and key for outgoing connections.
     pub(super) client_pair: Arc<CertifiedKey>,
-    /// Has the port's cipher suites.
+    /// The crypto provider, limited to the port's cipher suites.
     pub(super) provider: Arc<CryptoProvider>,
     pub(super) trust: Option<Arc<Trust>>,
-    /// The first and the last second in which both certificates are valid, since 1970.
+    /// The period in which both certificates are valid, as inclusive Unix times in seconds.
     pub(super) validity: (i64, i64),
     /// Warnings: faults that lock out some clients, but leave the port serving.
     pub(super) warnings: Vec<Fault>,
@@ -115,7 +115,7 @@ impl<'a> Reader<'a> {
         self.take(variable, file, fs::read(file).map_err(|why| format!("cannot be read: {why}")))
     }
 
-    /// One of the port's own chains, and the validity of its first certificate.
+    /// Parses one of the port's own certificate chains. Also returns the leaf's validity period.
     fn chain(
         &mut self,
         variable: &str,
@@ -218,8 +218,8 @@ pub(super) fn now_s() -> i64 {
     i64::try_from(now).unwrap_or(i64::MAX)
 }
 
-/// Says when a certificate has expired, if it has. A certificate that is not valid yet is not a
-/// fault: it becomes valid, or the clock of this host is wrong.
+/// Returns an error text if the certificate has expired. A certificate that is not valid yet is not
+/// a fault: either it will become valid, or this host's clock is wrong.
 fn expired(until_s: i64, now_s: i64) -> Option<String> {
     let days = now_s.saturating_sub(until_s) / (24 * 60 * 60);
     (now_s > until_s).then(|| match days {
@@ -234,14 +234,15 @@ pub(super) fn not_valid_yet(settings: &Settings) -> Faults {
     Faults::of(format!("{}CERT_FILE", settings.variables), &settings.cert_file, why)
 }
 
-/// Reads the files of `settings`. `own` replaces the certificate and key files.
+/// Reads the files of `settings`. If `self_signed` is given, it replaces the certificate and key
+/// files.
 pub(super) fn read(
     settings: &Settings,
     options: &Options,
-    own: Option<&SelfSigned>,
+    self_signed: Option<&SelfSigned>,
 ) -> Result<Contents, Faults> {
     let mut reader = Reader::new(settings);
-    let (cert, key) = match own {
+    let (cert, key) = match self_signed {
         Some(SelfSigned { cert, key }) => (Some(cert.clone().into()), Some(key.clone().into())),
         None => (
             reader.bytes("CERT_FILE", &settings.cert_file),

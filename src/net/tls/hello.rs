@@ -1,5 +1,5 @@
-//! The start of a handshake: the client's `ClientHello`, and its second one if the server asks for
-//! another key share. `rustls` gets both without their server name (`server_name`).
+//! Reads the `ClientHello` at the start of a handshake, and the second `ClientHello` if the server
+//! asks for another key share. The server name in both is hidden from `rustls` (see `server_name`).
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 
 use super::server_name;
 
-/// Four times the largest record. Usual messages have less than 2 KiB.
+/// The maximum size of a `ClientHello`: four full TLS records. A typical one is below 2 KiB.
 const HELLO_BYTES_MAX: usize = 64 << 10;
 const FRAGMENT_BYTES_MAX: usize = 16 << 10;
 
@@ -32,7 +32,8 @@ pub(super) async fn read(stream: &mut TcpStream) -> io::Result<Accepted> {
     Err(invalid("the first TLS message is not a ClientHello"))
 }
 
-/// Answers `hello`. The rest of the handshake has no further `ClientHello`.
+/// Responds to `hello`, and reads the second `ClientHello` if one is needed. After that, `rustls`
+/// can read the stream directly.
 pub(super) async fn answer(
     stream: &mut TcpStream,
     hello: Accepted,
@@ -64,7 +65,7 @@ async fn read_records(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
         let length = usize::from(u16::from_be_bytes(length));
         read_bytes += header.len() + length;
         if major_version != 3 || read_bytes > HELLO_BYTES_MAX {
-            return Err(invalid("its ClientHello is malformed or too long"));
+            return Err(invalid("the ClientHello is malformed or too long"));
         }
         let mut fragment = vec![0; length];
         stream.read_exact(&mut fragment).await?;

@@ -17,7 +17,7 @@ use super::verify::der;
 
 const RSA_BITS_MIN: usize = 2048;
 
-/// Why a key cannot be used. The text follows the name of its file.
+/// Why a key cannot be used. Each message is printed after the name of the key file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// There is no private key in the file.
@@ -32,12 +32,12 @@ pub enum KeyError {
     /// The key needs a password.
     #[error("holds an encrypted key: decrypt it with `openssl pkey -in FILE -out NEW_FILE`")]
     Encrypted,
-    /// An RSA key, and its size in bits.
+    /// The RSA key is too short. The value is its size in bits.
     #[error(
         "has an RSA key of {0} bits, which is too weak: issue one of 2048 bits, or ECDSA P-256"
     )]
     Weak(usize),
-    /// Any other kind of key.
+    /// The key's algorithm or size is not supported.
     #[error(
         "has a kind of key that is not supported: issue RSA of 2048, 3072 or 4096 bits, ECDSA with \
          the named curve P-256, P-384 or P-521, or Ed25519"
@@ -45,7 +45,8 @@ pub enum KeyError {
     Unsupported,
 }
 
-/// The first private key in `pem`. As in Go, its content decides its form, and not its label.
+/// Parses the first private key in `pem`. As in Go, the format is detected from the content, not
+/// from the PEM label.
 pub(crate) fn private_key(pem: &[u8]) -> Result<Arc<dyn SigningKey>, KeyError> {
     let Ok(key) = PrivateKeyDer::from_pem_slice(pem) else {
         let is_encrypted = String::from_utf8_lossy(pem).contains("ENCRYPTED");
@@ -55,7 +56,8 @@ pub(crate) fn private_key(pem: &[u8]) -> Result<Arc<dyn SigningKey>, KeyError> {
     if let Ok(key) = p521::SecretKey::from_der(key) {
         return Ok(Arc::new(P521(key.into())));
     }
-    // `ring` needs the public key inside an EC private key, and Java omits it.
+    // Re-encode an EC key so that it includes its public key. `ring` requires the public key, and
+    // Java omits it.
     let p256 = || p256::SecretKey::from_der(key).ok()?.to_pkcs8_der().ok();
     let p384 = || p384::SecretKey::from_der(key).ok()?.to_pkcs8_der().ok();
     let completed = p256().or_else(p384);
@@ -90,10 +92,11 @@ impl PublicKey {
 
     /// The public half of `key`.
     pub(crate) fn of(key: &dyn SigningKey) -> Self {
-        Self::new(&key.public_key().expect("each supported kind of key has one"))
+        Self::new(&key.public_key().expect("every supported key type exposes its public key"))
     }
 
-    /// The key in `pem`: a public key, one of RSA in PKCS#1, or a certificate.
+    /// Parses the key in `pem`, which may hold a public key, a PKCS#1 RSA public key, or a
+    /// certificate.
     pub(crate) fn from_pem(pem: &[u8]) -> Result<Self, KeyError> {
         let relabelled = String::from_utf8_lossy(pem).replace(" RSA PUBLIC KEY-", " PUBLIC KEY-");
         let mut sections = <(SectionKind, Vec<u8>)>::pem_slice_iter(relabelled.as_bytes());
@@ -115,7 +118,7 @@ impl PublicKey {
         key.check().map(|()| key)
     }
 
-    /// Checks that it is of an accepted kind and size.
+    /// Checks that the key's type and size are accepted.
     pub(super) fn check(&self) -> Result<(), KeyError> {
         let fields = der::fields(&self.0).unwrap_or_default();
         let [kind, bits] = fields[..] else { return Err(KeyError::Unsupported) };
@@ -124,11 +127,11 @@ impl PublicKey {
             let modulus = numbers.first().ok_or(KeyError::Unsupported)?;
             return weak(8 * der::magnitude(modulus.content).len()).map_or(Ok(()), Err);
         }
-        let is_known = SIGNATURES.all.iter().any(|one| self.is_for(*one));
+        let is_known = SIGNATURES.all.iter().any(|candidate| self.is_for(*candidate));
         if is_known { Ok(()) } else { Err(KeyError::Unsupported) }
     }
 
-    /// Whether it is the kind of key that `scheme` needs.
+    /// Whether the key has the type that `scheme` needs.
     pub(crate) fn fits(&self, scheme: SignatureScheme) -> bool {
         algorithm(scheme).is_some_and(|algorithm| self.is_for(algorithm))
     }
@@ -138,7 +141,7 @@ impl PublicKey {
         fields.first().is_some_and(|kind| *kind.content == *algorithm.public_key_alg_id())
     }
 
-    /// Whether its owner has signed `message`.
+    /// Whether `signature` is a valid signature of `message` under this key.
     pub(crate) fn verifies(
         &self,
         scheme: SignatureScheme,
@@ -148,13 +151,15 @@ impl PublicKey {
         algorithm(scheme).is_some_and(|algorithm| self.verifies_by(algorithm, message, signature))
     }
 
-    /// Whether its owner has signed this certificate or revocation list.
+    /// Whether the certificate or revocation list `signed` has a valid signature under this key.
     pub(super) fn has_signed(&self, signed: &[u8]) -> bool {
         let fields = der::fields(signed).unwrap_or_default();
         let [message, _, bits] = fields[..] else { return false };
         let [0, signature @ ..] = bits.content else { return false };
         let algorithms = algorithms::of_signed(signed);
-        algorithms.into_iter().any(|one| self.verifies_by(one, message.whole, signature))
+        algorithms
+            .into_iter()
+            .any(|candidate| self.verifies_by(candidate, message.whole, signature))
     }
 
     fn verifies_by(&self, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> bool {
@@ -168,7 +173,7 @@ fn algorithm(scheme: SignatureScheme) -> Option<Algorithm> {
     algorithms.first().copied()
 }
 
-/// A private key on the curve that `ring` lacks.
+/// A private key on the curve P-521, which `ring` does not support.
 #[derive(Clone, Debug)]
 struct P521(p521::ecdsa::SigningKey);
 

@@ -1,5 +1,5 @@
-//! The connection of a request to the peer port, and the check that the caller's certificate
-//! contains the member id that it uses.
+//! The state of a connection to the peer port, and the check that a caller's certificate is valid
+//! for the member id that the caller claims.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -21,7 +21,7 @@ struct Presented {
     is_probe: AtomicBool,
     /// The port does not authenticate by certificate.
     is_anonymous: AtomicBool,
-    /// The client has chosen plain text at an address that serves both.
+    /// The client has chosen plain text at an address that serves both TLS and plain text.
     is_plain: AtomicBool,
 }
 
@@ -80,7 +80,7 @@ pub struct PeerConnection {
     pub certificate: Option<PresentedCertificate>,
     /// Whether this call contains the secret that the members share.
     pub has_secret: bool,
-    /// The streams that members have opened on it.
+    /// The streams that members have opened on this connection.
     pub member_streams: MemberStreams,
 }
 
@@ -90,7 +90,7 @@ pub struct PeerConnection {
 pub struct MemberStreams(Arc<AtomicUsize>);
 
 impl MemberStreams {
-    /// How many there are.
+    /// The number of open streams.
     pub fn count(&self) -> usize {
         self.0.load(Ordering::Relaxed)
     }
@@ -129,7 +129,8 @@ impl PeerConnection {
         self.demanded_certificate().is_some() || self.has_secret
     }
 
-    /// None if the port has no TLS, or a self-signed certificate.
+    /// The presented certificate, if the port requires one. `None` if the port has no TLS or uses a
+    /// self-signed certificate.
     fn demanded_certificate(&self) -> Option<&PresentedCertificate> {
         self.certificate.as_ref().filter(|presented| !presented.is_anonymous())
     }
@@ -146,17 +147,18 @@ impl PeerConnection {
         if is_valid { Ok(()) } else { Err(Impostor { member: id }) }
     }
 
-    /// Checks the member's name in the certificate, or with [`PeerIdentity::Host`], that it is
-    /// valid for the host in the peer address of `id`. A member that was down does not know the
-    /// address of a leader that has joined since, and must follow it: without an address, any host
-    /// will do.
+    /// Like `check_member`, but with [`PeerIdentity::Host`] also accepts a certificate for the host
+    /// in the member's peer `address`.
+    ///
+    /// If the address is unknown, a certificate for any host is accepted. A member that was down
+    /// must be able to follow a leader that has joined since, whose address it does not know.
     pub(crate) fn check_member_at(
         &self,
         id: u64,
         address: impl FnOnce() -> Option<String>,
     ) -> Result<(), Impostor> {
         let certificate = self.certificate.as_ref().and_then(PresentedCertificate::get);
-        let by_host = certificate.filter(|one| one.identity() == PeerIdentity::Host);
+        let by_host = certificate.filter(|presented| presented.identity() == PeerIdentity::Host);
         let is_valid = by_host.is_some_and(|certificate| match address() {
             Some(address) => {
                 address.rsplit_once(':').is_some_and(|(host, _)| certificate.is_valid_for(host))

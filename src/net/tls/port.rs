@@ -51,7 +51,7 @@ impl Loaded {
         let servers = if options.is_self_signed {
             Servers::Any
         } else {
-            // Without a CA file no member can be dialled.
+            // Without a CA file nothing is trusted, so no member can be dialled.
             Servers::Members(material.trust.clone().unwrap_or_default(), settings.clone().into())
         };
         let provider = Arc::clone(&material.provider);
@@ -96,7 +96,8 @@ impl Port {
         Self::open_with(settings, &Options::default(), role, &[])
     }
 
-    /// As [`open`](Self::open). A self-signed certificate is made for `hosts`.
+    /// Like [`open`](Self::open), with `options`. If they ask for a self-signed certificate, it is
+    /// generated for `hosts`.
     pub(crate) fn open_with(
         settings: &Settings,
         options: &Options,
@@ -121,8 +122,8 @@ impl Port {
         Some(self.0.current().material.validity.1)
     }
 
-    /// A fault if the current certificate is not valid yet. Others refuse it until it is valid by
-    /// their own clocks.
+    /// Returns a fault if the current certificate is not valid yet. Clients and peers refuse the
+    /// certificate until it is valid by their own clocks.
     pub fn not_valid_yet(&self) -> Option<Faults> {
         let (from_s, _) = self.0.current().material.validity;
         (files::now_s() < from_s).then(|| files::not_valid_yet(&self.0.settings))
@@ -133,7 +134,8 @@ impl Port {
         Certificate::new(&self.0.current().material.pair.cert[0]).is_valid_for(host)
     }
 
-    /// The certificate with which it dials, as a port with the same settings judges it.
+    /// Returns this port's certificate for outgoing connections, as a peer with the same settings
+    /// would interpret it.
     pub(crate) fn as_caller(&self) -> Certificate {
         let current = self.0.current();
         let der = &current.material.client_pair.cert[0];
@@ -181,7 +183,7 @@ impl Future for Accepting {
 pub struct Watcher {
     port: Weak<Inner>,
     served: Contents,
-    /// The content of the files at the last poll, if it is not in use.
+    /// The result of the last poll, if it differs from the files in use.
     found: Option<Result<Contents, Faults>>,
     /// The faults that were reported last, which are not reported again.
     reported: Option<Faults>,
@@ -218,11 +220,13 @@ impl Watcher {
         let inner = self.port.upgrade()?;
         let found = files::read(&inner.settings, &inner.options, inner.self_signed.as_ref());
         if found.as_ref().is_ok_and(|found| *found == self.served) {
-            (self.found, self.reported) = (None, None);
+            self.found = None;
+            self.reported = None;
             return None;
         }
         if self.found.as_ref() != Some(&found) {
-            (self.found, self.reported) = (Some(found), None);
+            self.found = Some(found);
+            self.reported = None;
             return None;
         }
         let loaded = found.and_then(|contents| Ok((inner.load_new(&contents, now_s)?, contents)));
@@ -230,7 +234,8 @@ impl Watcher {
             Ok((loaded, contents)) => {
                 *inner.current.write_locked() = Arc::new(loaded);
                 self.served = contents;
-                (self.found, self.reported) = (None, None);
+                self.found = None;
+                self.reported = None;
                 Some(Ok(()))
             }
             Err(faults) if self.reported.as_ref() == Some(&faults) => None,

@@ -1,4 +1,4 @@
-//! Why a certificate is refused or a handshake fails, in the operator's words.
+//! Messages for the operator that explain a refused certificate or a failed handshake.
 
 use std::io;
 use std::sync::Arc;
@@ -15,10 +15,11 @@ pub(super) enum Refusal {
     /// A flaw of the certificate itself.
     #[error("the certificate {0}")]
     Leaf(Flaw),
-    /// A flaw of a certificate above it, which has this subject.
+    /// A flaw of an issuer in the chain. The string is the issuer's subject.
     #[error("the certificate's issuer {0:?} {1}")]
     Issuer(String, Flaw),
-    /// The variable whose rule excludes it, and its common name.
+    /// The allow list in the setting `variable` excludes the certificate with the common name
+    /// `name`.
     #[error("the certificate of {name} is excluded by {variable}")]
     Excluded { name: String, variable: String },
 }
@@ -44,9 +45,9 @@ pub(super) enum Flaw {
     NameConstraint,
     #[error("lacks a certificate policy, which its CA requires")]
     Policy,
-    #[error("lacks the extended key usage {0}: issue it with that")]
+    #[error("lacks the extended key usage {0}: reissue it with that usage")]
     Usage(&'static str),
-    #[error("has a critical extension that is not known here: issue it without")]
+    #[error("has a critical extension that is not known here: reissue it without the extension")]
     CriticalExtension,
     #[error(
         "is signed with SHA-1 or another algorithm that is not accepted: sign it with SHA-256, \
@@ -92,7 +93,7 @@ impl From<Refusal> for Error {
     }
 }
 
-/// Explains to the operator why a handshake failed. "It" is the other side.
+/// Explains to the operator why a handshake failed.
 pub fn explain(error: &io::Error) -> String {
     let Some(tls) = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) else {
         return error.to_string();
@@ -107,16 +108,22 @@ pub fn explain(error: &io::Error) -> String {
                 "the certificate is not valid for {}: add that to its subject alternative names",
                 expected.to_str()
             ),
-            _ => "its signature does not match the key of its certificate".to_owned(),
+            _ => "the handshake signature does not match the certificate's key".to_owned(),
         },
-        Error::NoCertificatesPresented => "it shows no certificate".to_owned(),
+        Error::NoCertificatesPresented => {
+            "the other side must authenticate, but it shows no certificate".to_owned()
+        }
         Error::AlertReceived(alert) => of_alert(*alert),
-        Error::InvalidMessage(InvalidMessage::InvalidContentType) => "it speaks no TLS".to_owned(),
-        Error::PeerIncompatible(_) => "it shares no version of TLS, cipher or kind of signature \
-                                       with this member: allow TLS 1.3, or 1.2 with ECDHE and GCM"
-            .to_owned(),
+        Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
+            "the other side speaks no TLS".to_owned()
+        }
+        Error::PeerIncompatible(_) => {
+            "the other side has no TLS version, cipher or signature scheme in common with this \
+             member: allow TLS 1.3, or 1.2 with ECDHE and GCM"
+                .to_owned()
+        }
         Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName) => {
-            "its server name (SNI) is no DNS name: let it send one, or none".to_owned()
+            "the server name (SNI) is invalid: make the client send a DNS name, or none".to_owned()
         }
         other => other.to_string(),
     }
@@ -125,14 +132,19 @@ pub fn explain(error: &io::Error) -> String {
 fn of_alert(alert: Alert) -> String {
     let why = match alert {
         Alert::UnknownCA => "it does not trust the CA",
-        Alert::CertificateExpired => "that has expired, or is not valid yet",
-        Alert::CertificateRevoked => "that is revoked",
-        Alert::CertificateRequired => "it needs one, and got none",
+        Alert::CertificateExpired => "the certificate has expired, or is not valid yet",
+        Alert::CertificateRevoked => "the certificate is revoked",
+        Alert::CertificateRequired => "a certificate is required, but none was sent",
         Alert::BadCertificate
         | Alert::CertificateUnknown
         | Alert::UnsupportedCertificate
-        | Alert::DecryptError => "its log says why",
-        other => return format!("it ends the handshake with TLS alert {}", u8::from(other)),
+        | Alert::DecryptError => "see its log for the reason",
+        other => {
+            return format!(
+                "the other side ended the handshake with TLS alert {}",
+                u8::from(other)
+            );
+        }
     };
-    format!("it refuses the certificate: {why}")
+    format!("the other side refuses the certificate: {why}")
 }

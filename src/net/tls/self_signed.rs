@@ -6,7 +6,7 @@ use std::time::Duration;
 use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair};
 use time::OffsetDateTime;
 
-/// Allows for clients whose clocks are behind.
+/// How far the certificate is backdated, for clients whose clocks are behind.
 const BACKDATED: Duration = Duration::from_hours(24);
 const VALIDITY: Duration = Duration::from_hours(10 * 365 * 24);
 
@@ -17,13 +17,14 @@ pub(super) struct SelfSigned {
 }
 
 impl SelfSigned {
-    /// `hosts` are names and IP addresses.
+    /// Generates a certificate for `hosts`, which are DNS names or IP addresses.
     pub(super) fn generate(hosts: &[String], now_s: i64) -> Result<Self, rcgen::Error> {
         let now = OffsetDateTime::from_unix_timestamp(now_s).map_err(|_| rcgen::Error::Time)?;
         let mut params = CertificateParams::new(hosts)?;
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::OrganizationName, "raft-node");
-        (params.not_before, params.not_after) = (now - BACKDATED, now + VALIDITY);
+        params.not_before = now - BACKDATED;
+        params.not_after = now + VALIDITY;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         let key = KeyPair::generate()?;
         Ok(Self { cert: params.self_signed(&key)?.pem(), key: key.serialize_pem() })

@@ -34,7 +34,8 @@ pub(super) fn versions(min: MinVersion) -> &'static [&'static SupportedProtocolV
 /// Performs a port's handshakes with one version of its files.
 pub(super) struct Server {
     config: Arc<ServerConfig>,
-    /// Asks for no certificate. None at the peer port.
+    /// The configuration for health probes, which requests no client certificate. `None` at the
+    /// peer port.
     for_probes: Option<Arc<ServerConfig>>,
     verifier: Option<Arc<Clients>>,
     identity: PeerIdentity,
@@ -55,14 +56,15 @@ impl Server {
                 .with_client_cert_verifier(verifier)
                 .with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&material.pair))));
             config.alpn_protocols = role.protocols();
-            // A resumed session would skip the check of the client's certificate.
+            // Disable resumption: a resumed session would skip the check of the client's
+            // certificate.
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;
             Arc::new(config)
         };
-        let own = material.pair.cert.first().filter(|_| role == Role::Clients).cloned();
+        let own_certificate = material.pair.cert.first().filter(|_| role == Role::Clients).cloned();
         let trust = material.trust.clone().filter(|_| settings.client_auth != ClientAuth::None);
-        let verifier = trust.map(|trust| Arc::new(Clients::new(trust, settings, own)));
+        let verifier = trust.map(|trust| Arc::new(Clients::new(trust, settings, own_certificate)));
         let open = config(Arc::new(NoClientAuth));
         Self {
             config: verifier.clone().map_or_else(|| Arc::clone(&open), |clients| config(clients)),
@@ -103,6 +105,6 @@ impl Server {
 
 /// Whether the peer is on this host: a local connection has equal source and destination addresses.
 fn is_local(stream: &TcpStream) -> bool {
-    let (Ok(own), Ok(other)) = (stream.local_addr(), stream.peer_addr()) else { return false };
-    other.ip() == own.ip() || other.ip().to_canonical().is_loopback()
+    let (Ok(local), Ok(remote)) = (stream.local_addr(), stream.peer_addr()) else { return false };
+    remote.ip() == local.ip() || remote.ip().to_canonical().is_loopback()
 }

@@ -1,9 +1,9 @@
 //! Keeps an invalid server name (SNI) from failing a handshake.
 //!
-//! Clients send `host:2379`, `[::1]` or `etcd.0` there. A member does not use the name, and Go
-//! accepts any, but `rustls` refuses these and has no setting for it. So in each `ClientHello` the
-//! extension gets a type that means nothing. Both sides must hash and sign the same bytes, so the
-//! type is put back wherever the message enters the transcript.
+//! Clients send server names such as `host:2379`, `[::1]` or `etcd.0`. A member does not use the
+//! name, and Go accepts any, but `rustls` always refuses these. So the SNI extension of each
+//! `ClientHello` is changed to an unknown type, which `rustls` ignores. Both sides must hash and
+//! sign the same bytes, so the type is restored wherever the message enters the transcript.
 
 use std::borrow::Cow;
 
@@ -12,12 +12,12 @@ use rustls::{CipherSuiteCommon, SupportedCipherSuite, Tls12CipherSuite, Tls13Cip
 
 const CLIENT_HELLO: u8 = 1;
 
-/// The type and length of the message, the version, and the random number.
+/// The size of a `ClientHello`'s fixed fields: type, length, version and random number.
 const FIXED_BYTES: usize = 38;
 
 const SERVER_NAME: [u8; 2] = [0, 0];
 
-/// From the range for private use.
+/// The extension type that replaces `SERVER_NAME`. It is from the range for private use.
 const HIDDEN: [u8; 2] = [0xff, 0xd7];
 
 pub(super) fn hide(hello: &mut [u8]) {
@@ -26,7 +26,7 @@ pub(super) fn hide(hello: &mut [u8]) {
     }
 }
 
-/// Handshake messages as the client has sent them.
+/// Undoes [`hide`]: returns the handshake messages as the client sent them.
 pub(super) fn restored(messages: &[u8]) -> Cow<'_, [u8]> {
     let mut restored = Cow::Borrowed(messages);
     if let Some(at) = find(messages, HIDDEN) {
@@ -57,7 +57,8 @@ fn find(messages: &[u8], extension: [u8; 2]) -> Option<usize> {
     None
 }
 
-/// `suite` with a transcript of the [`restored`] messages. Call it once: the result is never freed.
+/// Wraps `suite` so that its transcript hashes the [`restored`] messages. Call it only once per
+/// suite, because the result is leaked.
 pub(super) fn suite(suite: SupportedCipherSuite) -> SupportedCipherSuite {
     let common = |common: &CipherSuiteCommon| CipherSuiteCommon {
         hash_provider: Box::leak(Box::new(Restoring(common.hash_provider))),

@@ -15,11 +15,11 @@ pub enum MinVersion {
 /// Whether clients have to present a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientAuth {
-    /// They are not asked for a certificate.
+    /// Clients are not asked for a certificate.
     None,
-    /// They may present one. A client with an invalid one is refused.
+    /// Clients may present a certificate. An invalid certificate is refused.
     Optional,
-    /// They must present one.
+    /// Clients must present a certificate.
     Required,
 }
 
@@ -29,15 +29,15 @@ pub enum PeerIdentity {
     /// `<id>.raft-node.internal`.
     #[default]
     Id,
-    /// That name, or the host of the member's peer address.
+    /// `<id>.raft-node.internal`, or the host of the member's peer address.
     Host,
 }
 
-/// Whether the certificate of a caller must name the member that it speaks for.
+/// Whether a caller's certificate must name the member that the caller claims to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CallerNames {
     Required,
-    /// Only if it names any host.
+    /// The certificate must name the member only if it names any host at all.
     Optional,
     Ignored,
 }
@@ -113,7 +113,8 @@ pub struct Options {
     /// The certificate and the key for outgoing connections, if not the port's own.
     pub(crate) client_files: Option<(PathBuf, PathBuf)>,
     pub(crate) caller_names: CallerNames,
-    /// The TLS of a client port whose TCP addresses are all plain: for metrics and Unix sockets.
+    /// The TLS settings for metrics and Unix sockets, if all TCP addresses of the client port use
+    /// plain text.
     pub(crate) elsewhere: Option<Settings>,
 }
 

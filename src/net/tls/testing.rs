@@ -12,7 +12,7 @@ use rcgen::{
 /// A certificate authority (CA).
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    /// Its own certificate, in PEM.
+    /// The CA's certificate, in PEM.
     pub pem: String,
 }
 
@@ -37,7 +37,7 @@ impl Authority {
         Self { issuer: Issuer::new(params, key), pem }
     }
 
-    /// A certificate of `name`, valid for these host names and addresses.
+    /// Issues a certificate with the common name `name`, valid for these host names and addresses.
     pub fn issue(&self, name: &str, hosts: &[&str]) -> Pair {
         self.issue_until(name, hosts, 2100)
     }
@@ -85,7 +85,8 @@ impl Authority {
 }
 
 impl Pair {
-    /// Writes both into `folder`, as `<name>.pem` and `<name>-key.pem`. Returns their paths.
+    /// Writes the certificate and the key into `folder`, as `<name>.pem` and `<name>-key.pem`.
+    /// Returns their paths.
     pub fn write(&self, folder: &Path, name: &str) -> (PathBuf, PathBuf) {
         let cert = write(folder, &format!("{name}.pem"), &self.cert);
         (cert, write(folder, &format!("{name}-key.pem"), &self.key))

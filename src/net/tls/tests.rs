@@ -71,7 +71,7 @@ impl Fixture {
 }
 
 /// Performs a handshake. Returns the client's identity at the port, or the reason for a refusal.
-async fn meet(
+async fn handshake(
     port: &Port,
     client: &Dialling,
     member: Option<u64>,
@@ -107,7 +107,7 @@ async fn a_client_is_known_by_its_certificate() {
     let fixture = Fixture::new();
     let (port, _watcher) = fixture.open(Role::Clients);
     let alice = fixture.client(Some(&fixture.authority.issue("alice", &[])));
-    let presented = meet(&port, &alice, None).await.expect("a connection");
+    let presented = handshake(&port, &alice, None).await.expect("a connection");
     assert_eq!(name(&presented).as_deref(), Some("alice"));
 }
 
@@ -121,33 +121,33 @@ async fn only_valid_and_allowed_certificates_are_accepted() {
     fixture.settings.allowed_hostnames = vec!["client".to_owned()];
     let (port, _watcher) = fixture.open(Role::Clients);
     let other = Authority::new("authority").issue("alice", &["client"]);
-    let of = &fixture.authority;
+    let ca = &fixture.authority;
     for (pair, why) in [
         (None, "shows no certificate"),
         (Some(revoked), "revoked"),
         (Some(other), "not signed by a CA"),
-        (Some(of.issue_until("alice", &["client"], 2001)), "expired"),
-        (Some(of.issue("mallory", &["client"])), "RAFT_TLS_ALLOWED_CN"),
-        (Some(of.issue("alice", &["elsewhere"])), "RAFT_TLS_ALLOWED_HOSTNAMES"),
+        (Some(ca.issue_until("alice", &["client"], 2001)), "expired"),
+        (Some(ca.issue("mallory", &["client"])), "RAFT_TLS_ALLOWED_CN"),
+        (Some(ca.issue("alice", &["elsewhere"])), "RAFT_TLS_ALLOWED_HOSTNAMES"),
     ] {
-        let refused = meet(&port, &fixture.client(pair.as_ref()), None).await;
-        let told = refused.map(drop).expect_err(why);
-        assert!(told.to_lowercase().contains(&why.to_lowercase()), "{why}: {told}");
+        let refused = handshake(&port, &fixture.client(pair.as_ref()), None).await;
+        let reason = refused.map(drop).expect_err(why);
+        assert!(reason.to_lowercase().contains(&why.to_lowercase()), "{why}: {reason}");
     }
     let alice = fixture.client(Some(&fixture.authority.issue("alice", &["client"])));
-    assert!(meet(&port, &alice, None).await.is_ok());
+    assert!(handshake(&port, &alice, None).await.is_ok());
 }
 
 #[tokio::test]
-async fn the_probe_needs_no_file_and_is_marked() {
+async fn health_probe_connects_without_a_certificate_only_to_the_client_port() {
     let fixture = Fixture::new();
     let (port, _watcher) = fixture.open(Role::Clients);
     let (peers, _watcher) = fixture.open(Role::Peers);
     fs::write(&fixture.settings.key_file, "broken").expect("write");
     let itself = Dialling::itself(&fixture.settings);
-    let presented = meet(&port, &itself, None).await.expect("a connection");
+    let presented = handshake(&port, &itself, None).await.expect("a connection");
     assert!(presented.is_probe() && presented.get().is_none());
-    assert!(meet(&peers, &itself, None).await.is_err());
+    assert!(handshake(&peers, &itself, None).await.is_err());
 }
 
 #[tokio::test]
@@ -157,7 +157,9 @@ async fn own_certificate_identifies_a_user_only_if_valid_for_clients() {
     pair.write(fixture.path(), "own");
     let own = fixture.client(Some(&pair));
     let user = async |fixture: &Fixture| {
-        meet(&fixture.open(Role::Clients).0, &own, None).await.map(|presented| name(&presented))
+        handshake(&fixture.open(Role::Clients).0, &own, None)
+            .await
+            .map(|presented| name(&presented))
     };
     assert_eq!(user(&fixture).await, Ok(Some("root".into())));
     fixture.settings.allowed_cn = vec!["alice".to_owned()];
@@ -176,7 +178,10 @@ async fn host_name_identifies_a_member_only_if_configured() {
     for (identity, by_host) in [(PeerIdentity::Id, false), (PeerIdentity::Host, true)] {
         fixture.settings.identity = identity;
         let (port, _watcher) = fixture.open(Role::Peers);
-        assert_eq!(meet(&port, &Dialling::Members(port.clone()), Some(2)).await.is_ok(), by_host);
+        assert_eq!(
+            handshake(&port, &Dialling::Members(port.clone()), Some(2)).await.is_ok(),
+            by_host
+        );
         for (pair, address, is_its_host) in [
             (&of_host, Some("a.example:2380"), true),
             (&of_host, Some("[::1]:2380"), true),
@@ -184,7 +189,8 @@ async fn host_name_identifies_a_member_only_if_configured() {
             (&of_host, None, true),
             (&of_client, None, false),
         ] {
-            let presented = meet(&port, &fixture.client(Some(pair)), None).await.expect("trusted");
+            let presented =
+                handshake(&port, &fixture.client(Some(pair)), None).await.expect("trusted");
             let connection = PeerConnection { certificate: Some(presented), ..Default::default() };
             let checked = connection.check_member_at(2, || address.map(str::to_owned));
             assert_eq!(checked.is_ok(), by_host && is_its_host, "{identity:?} {address:?}");
@@ -210,7 +216,7 @@ async fn dialled_member_needs_an_allowed_certificate() {
 }
 
 #[tokio::test]
-async fn wildcard_before_a_single_label_is_valid_for_a_dialled_host() {
+async fn dial_accepts_a_wildcard_certificate_for_a_single_label_domain() {
     let fixture = Fixture::new();
     fixture.authority.issue("own", &["*.etcd"]).write(fixture.path(), "own");
     let (port, _watcher) = fixture.open(Role::Peers);
@@ -233,7 +239,7 @@ async fn dial(port: &Port, client: &Dialling, host: &str) -> Result<(), String> 
 }
 
 #[tokio::test]
-async fn client_certificate_speaks_for_a_member_as_far_as_its_names_allow() {
+async fn caller_names_setting_decides_which_certificates_identify_a_member() {
     let mut fixture = Fixture::new();
     fixture.settings.identity = PeerIdentity::Host;
     for (caller_names, hosts, is_member) in [
@@ -247,7 +253,8 @@ async fn client_certificate_speaks_for_a_member_as_far_as_its_names_allow() {
         let options = Options { client_files: Some(files), caller_names, ..Options::default() };
         let opened = Port::open_with(&fixture.settings, &options, Role::Peers, &[]);
         let (port, _watcher) = opened.unwrap_or_else(|faults| panic!("{faults}"));
-        let presented = meet(&port, &Dialling::Members(port.clone()), None).await.expect("trusted");
+        let presented =
+            handshake(&port, &Dialling::Members(port.clone()), None).await.expect("trusted");
         assert_eq!(name(&presented).as_deref(), Some("caller"));
         let connection = PeerConnection { certificate: Some(presented), ..Default::default() };
         let checked = connection.check_member_at(2, || Some("a.test:2380".to_owned()));
@@ -264,8 +271,8 @@ async fn handshake_succeeds_with_any_server_name() {
     let (cert, key) = fixture.authority.issue("alice", &[]).write(fixture.path(), "alice");
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let addr = listener.local_addr().expect("an address").to_string();
-    // Long protocol names make the message span records of 512 bytes. The port has no X448, so it
-    // asks for a second message.
+    // Long ALPN names make the `ClientHello` span several 512-byte records. Offering X448, which
+    // the port lacks, forces a second `ClientHello`.
     let alpn = format!("{0}a,{0}b,{0}c,h2", "x".repeat(200));
     let fragmented = format!("-max_send_frag 512 -alpn {alpn}");
     let versions = ["-tls1_2", "-tls1_3", "-tls1_3 -groups X448:P-256"];
@@ -295,11 +302,11 @@ async fn certificate_identifies_the_member() {
     let fixture = Fixture::new();
     let (port, _watcher) = fixture.open(Role::Peers);
     let members = Dialling::Members(port.clone());
-    let presented = meet(&port, &members, Some(1)).await.expect("member 1");
+    let presented = handshake(&port, &members, Some(1)).await.expect("member 1");
     let connection = PeerConnection { certificate: Some(presented), ..PeerConnection::default() };
     assert_eq!(connection.check_member(1), Ok(()));
     assert_eq!(connection.check_member(3), Err(Impostor { member: 3 }));
-    let other = meet(&port, &members, Some(3)).await.expect_err("it is not member 3");
+    let other = handshake(&port, &members, Some(3)).await.expect_err("it is not member 3");
     assert!(other.contains("3.raft-node.internal"), "{other}");
     // Before the end of the handshake there is no identity.
     let early = PeerConnection {
@@ -315,15 +322,18 @@ async fn optional_client_auth_refuses_only_invalid_certificates() {
     let mut fixture = Fixture::new();
     fixture.settings.client_auth = ClientAuth::Optional;
     let (port, _watcher) = fixture.open(Role::Clients);
-    let presented = meet(&port, &fixture.client(None), None).await.expect("a connection");
+    let presented = handshake(&port, &fixture.client(None), None).await.expect("a connection");
     assert!(presented.get().is_none());
     let alice = fixture.client(Some(&fixture.authority.issue("alice", &[])));
-    assert_eq!(name(&meet(&port, &alice, None).await.expect("hers")).as_deref(), Some("alice"));
+    assert_eq!(
+        name(&handshake(&port, &alice, None).await.expect("accepted")).as_deref(),
+        Some("alice")
+    );
     let other = fixture.client(Some(&Authority::new("authority").issue("alice", &[])));
-    assert!(meet(&port, &other, None).await.is_err());
+    assert!(handshake(&port, &other, None).await.is_err());
 }
 
-/// A certificate of `name`.
+/// Issues a certificate with the common name `name`, valid for `hosts`.
 pub(super) fn certificate(name: &str, hosts: &[&str]) -> Certificate {
     let pair = Authority::new("authority").issue(name, hosts);
     let der = CertificateDer::from_pem_slice(pair.cert.as_bytes());
@@ -335,8 +345,8 @@ fn wildcard_certificate_identifies_all_members() {
     let certificate = |hosts: &[&str]| certificate("x", hosts);
     let all = certificate(&["*.raft-node.internal"]);
     assert!(all.speaks_for(1) && all.speaks_for(u64::MAX));
-    let one = certificate(&["node1", "1.raft-node.internal"]);
-    assert!(one.speaks_for(1) && !one.speaks_for(11) && !one.speaks_for(2));
+    let single = certificate(&["node1", "1.raft-node.internal"]);
+    assert!(single.speaks_for(1) && !single.speaks_for(11) && !single.speaks_for(2));
     assert!(!certificate(&["node1", "*.internal"]).speaks_for(1));
 }
 
@@ -357,7 +367,8 @@ fn each_file_fault_gets_one_line() {
     let mut fixture = Fixture::new();
     let expired = fixture.authority.issue_until("own", &["127.0.0.1"], 2001);
     let (cert_file, key_file) = expired.write(fixture.path(), "expired");
-    (fixture.settings.cert_file, fixture.settings.key_file) = (cert_file, key_file);
+    fixture.settings.cert_file = cert_file;
+    fixture.settings.key_file = key_file;
     assert!(fixture.faults().contains("the certificate expired"), "{}", fixture.faults());
 
     let mut fixture = Fixture::new();
@@ -372,18 +383,18 @@ fn each_file_fault_gets_one_line() {
 }
 
 #[tokio::test]
-async fn new_files_are_served_and_broken_ones_are_not() {
+async fn reload_uses_valid_new_files_and_rejects_broken_ones() {
     let fixture = Fixture::new();
     let (port, mut watcher) = fixture.open(Role::Clients);
     assert!(watcher.look().is_none(), "nothing is new");
 
     fs::write(&fixture.settings.cert_file, "broken").expect("write");
-    assert!(watcher.look().is_none(), "it may still be written");
-    let faults = watcher.look().expect("news").expect_err("it is broken").to_string();
+    assert!(watcher.look().is_none(), "a changed file is not loaded before the second poll");
+    let faults = watcher.look().expect("a report").expect_err("the file is broken").to_string();
     assert!(faults.contains("holds no certificate"), "{faults}");
-    assert!(watcher.look().is_none(), "told once");
+    assert!(watcher.look().is_none(), "a fault is reported only once");
     let alice = fixture.client(Some(&fixture.authority.issue("alice", &[])));
-    assert!(meet(&port, &alice, None).await.is_ok(), "the old one stays");
+    assert!(handshake(&port, &alice, None).await.is_ok(), "the old certificate stays in use");
 
     // After a change of CA, clients of the old one are refused.
     let authority = Authority::new("another");
@@ -391,9 +402,9 @@ async fn new_files_are_served_and_broken_ones_are_not() {
     write(fixture.path(), "ca.pem", &authority.pem);
     assert!(watcher.look().is_none());
     assert_eq!(watcher.look(), Some(Ok(())));
-    assert!(meet(&port, &alice, None).await.is_err());
+    assert!(handshake(&port, &alice, None).await.is_err());
     let bob = fixture.client(Some(&authority.issue("bob", &[])));
-    assert!(meet(&port, &bob, None).await.is_ok());
+    assert!(handshake(&port, &bob, None).await.is_ok());
     drop(port);
     assert!(!watcher.is_needed());
 }
@@ -405,10 +416,10 @@ fn a_renewed_certificate_is_served_as_soon_as_it_is_valid() {
     let (port, mut watcher) = fixture.open(Role::Clients);
     let old = port.expires_s();
     fixture.authority.issue_between("own", &["127.0.0.1"], 2090, 2099).write(fixture.path(), "own");
-    assert!(watcher.look().is_none(), "it may still be written");
-    let faults = watcher.look().expect("news").expect_err("it is not valid yet").to_string();
+    assert!(watcher.look().is_none(), "a changed file is not loaded before the second poll");
+    let faults = watcher.look().expect("a report").expect_err("not valid yet").to_string();
     assert!(faults.starts_with("RAFT_TLS_CERT_FILE=") && faults.contains("not valid yet"));
-    assert!(watcher.look().is_none(), "told once");
+    assert!(watcher.look().is_none(), "a fault is reported only once");
     assert_eq!(port.expires_s(), old);
     assert_eq!(watcher.look_at(IN_2096_S), Some(Ok(())));
     assert_ne!(port.expires_s(), old);
@@ -423,7 +434,7 @@ async fn a_start_does_not_fail_for_a_certificate_that_is_not_valid_yet() {
     let (port, mut watcher) = fixture.open(Role::Clients);
     assert!(port.not_valid_yet().is_some());
     let alice = fixture.client(Some(&fixture.authority.issue("alice", &[])));
-    assert!(meet(&port, &alice, None).await.is_err(), "clients decide by their own clocks");
+    assert!(handshake(&port, &alice, None).await.is_err(), "clients decide by their own clocks");
     // A certificate that is not valid yet may replace another that is not valid yet.
     early(2099).write(fixture.path(), "own");
     assert!(watcher.look().is_none());
