@@ -18,7 +18,7 @@ use raft_node::proto::v3lockpb::LockRequest;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// The path in gRPC, and the end of the path in JSON.
+/// Each recorded method, with its gRPC path and the suffix of its JSON gateway path.
 const METHODS: [(Method, &str, &str); 12] = [
     (Method::Range, grpc::RANGE, "/kv/range"),
     (Method::RangeStream, "/etcdserverpb.KV/RangeStream", "/kv/range"),
@@ -38,10 +38,11 @@ const UNDECODED: &str = "a message was compressed, or could not be decoded";
 pub const LOGIN: &str = "a client turned authentication on, which locks the lab out: leave that to \
                          the lab's --login";
 
-/// A request without a response. Its call, and its watch if it creates one, are open in the record.
+/// A request in flight. `serial` is its key in the record's `open_calls`, and in `open_watches` if
+/// it creates a watch.
 struct Pending {
     serial: u64,
-    /// If the request is for keys.
+    /// The decoded request, if it is a range, put, delete or transaction.
     request: Option<Request>,
 }
 
@@ -53,17 +54,18 @@ pub struct Exchange {
     method: Method,
     requests: Messages,
     responses: Messages,
-    /// Oldest first. Members answer a stream in that order.
+    /// The requests in flight, oldest first. Members answer a stream in that order.
     pending: VecDeque<Pending>,
-    /// The serial number in the record, by the id on the wire.
+    /// For each watch id on the wire, the watch's serial number in the record.
     watches: BTreeMap<i64, u64>,
     /// The leases that this stream has kept alive.
     leases: BTreeSet<i64>,
-    /// How whatever is open ends when this is dropped.
+    /// The ending to record for the calls and watches that are still open when the exchange is
+    /// dropped.
     ending: Ending,
 }
 
-/// What follows from a piece of the response.
+/// The state of an exchange after a piece of its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
     Continues,
@@ -73,7 +75,8 @@ pub enum Progress {
 }
 
 impl Exchange {
-    /// None for a method that the lab does not follow.
+    /// Starts tracking a request from its headers. Returns `None` for a method that the lab does
+    /// not record.
     pub fn open(
         stage: &Arc<Stage>,
         head: &Headers,
@@ -106,7 +109,7 @@ impl Exchange {
         })
     }
 
-    /// The client has given up.
+    /// Records the open calls and watches as cancelled by the client.
     pub fn cancel(mut self) {
         self.ending = Ending::Cancelled;
     }
@@ -133,8 +136,8 @@ impl Exchange {
         let Some((write, instance)) = write.zip(record.instance_of(&self.client)) else {
             return false;
         };
-        let mut own = record.faults.iter().filter(|fault| fault.instance == Some(instance));
-        let fault = own.find(|fault| fault.kind == Kind::LoseRequest && !fault.ended);
+        let mut faults = record.faults.iter().filter(|fault| fault.instance == Some(instance));
+        let fault = faults.find(|fault| fault.kind == Kind::LoseRequest && !fault.ended);
         let id = fault.map(|fault| fault.id);
         id.is_some_and(|id| record.lost_requests.entry(id).or_default().insert(write.digest))
     }
@@ -142,7 +145,8 @@ impl Exchange {
     pub fn request(&mut self, bytes: &[u8]) {
         for payload in self.requests.read(bytes) {
             self.stage.record().requests[self.member] += 1;
-            // The member refuses a malformed request. If it answers, `response` notices.
+            // Ignore a request that cannot be decoded, since the member should reject it. If the
+            // member answers it, `response` marks the record as incomplete.
             let _: Option<()> = self.begin(&payload);
         }
     }
@@ -164,7 +168,7 @@ impl Exchange {
         let (mut call, mut request, mut watch) = (self.call(), None, None);
         match self.method {
             Method::Lock | Method::Campaign => {
-                // A campaign begins with the same fields.
+                // A `CampaignRequest` starts with the same fields as a `LockRequest`.
                 let LockRequest { name, lease } = payload.decode("v3lockpb.LockRequest")?;
                 self.note_queue([&name[..], b"/"].concat());
                 call.key = [&name[..], format!("/{lease:x}").as_bytes()].concat();
@@ -182,7 +186,7 @@ impl Exchange {
             Method::Txn => request = Some(Request::RequestTxn(payload.decode("TxnRequest")?)),
             Method::Grant | Method::Authenticate => {}
             Method::Revoke | Method::KeepAlive => {
-                // Both requests are only an id.
+                // Both requests contain only the lease id, so one type decodes both.
                 call.lease = payload.decode::<pb::LeaseRevokeRequest>("LeaseRevokeRequest")?.id;
                 call.is_streamed = !self.leases.is_empty();
             }
@@ -223,8 +227,8 @@ impl Exchange {
             connection: self.connection,
             member: self.member,
             keys,
-            omits_puts: create.filters().any(|one| one == FilterType::Noput),
-            omits_deletes: create.filters().any(|one| one == FilterType::Nodelete),
+            omits_puts: create.filters().any(|filter| filter == FilterType::Noput),
+            omits_deletes: create.filters().any(|filter| filter == FilterType::Nodelete),
             names_revision: create.start_revision != 0,
             first: create.start_revision,
             requested,
@@ -270,13 +274,13 @@ impl Exchange {
         Progress::Ends
     }
 
-    /// None if the response, or its request, could not be decoded.
+    /// Records one response message. Returns `None` if it or its request could not be decoded.
     fn answer(&mut self, payload: &Payload) -> Option<Progress> {
         let (method, mut lease, mut response) = (self.method, None, None);
         let head = match method {
             Method::Watch => return self.answer_watch(&payload.decode("WatchResponse")?),
             Method::Grant | Method::KeepAlive => {
-                // The response to a keep-alive has the same fields.
+                // A keep-alive response has the same fields as a grant response.
                 let granted: pb::LeaseGrantResponse = payload.decode("LeaseGrantResponse")?;
                 lease = Some((granted.id, granted.ttl));
                 granted.header
@@ -289,7 +293,7 @@ impl Exchange {
             }
             Method::RangeStream => {
                 let part: pb::RangeStreamResponse = payload.decode("RangeStreamResponse")?;
-                // One of the parts has the header.
+                // Only one message of the stream has the header. Skip the others.
                 let Some(found) = part.range_response.filter(|part| part.header.is_some()) else {
                     return Some(Progress::Continues);
                 };
@@ -311,7 +315,8 @@ impl Exchange {
                 }
                 login.header
             }
-            // Its only field is the header, with which every response begins.
+            // Any response decodes as a `CompactionResponse`, whose only field is the common
+            // header.
             _ => payload.decode::<pb::CompactionResponse>("CompactionResponse")?.header,
         };
         let Pending { serial, request } = self.pending.pop_front()?;
@@ -321,11 +326,12 @@ impl Exchange {
             call.write = None;
         }
         if let Some((id, ttl_s)) = lease {
-            (call.lease, call.ttl_s) = (id, ttl_s);
+            call.lease = id;
+            call.ttl_s = ttl_s;
             self.stage.record().ttls_s.extend((ttl_s > 0).then_some((id, ttl_s)));
         }
         if method == Method::Revoke {
-            // The monitor may never see so short a lease.
+            // Remove the TTL here, because the monitor's polling may miss a short-lived lease.
             self.stage.record().ttls_s.remove(&call.lease);
         }
         // Only the first reply to a write is lost, so that the client's retry gets through.
@@ -395,7 +401,7 @@ impl Exchange {
     }
 }
 
-/// However a connection ends, its open calls and watches end in the record.
+/// Records the end of all open calls and watches, however the connection ended.
 impl Drop for Exchange {
     fn drop(&mut self) {
         for Pending { serial, .. } in std::mem::take(&mut self.pending) {
@@ -416,17 +422,17 @@ impl Drop for Exchange {
     }
 }
 
-/// Names the part of a process that sends `agent`.
+/// Registers the client with user agent `agent` in `process`, and returns its name for reports.
 fn client(record: &mut Record, agent: &str, process: usize, now: Ms) -> Arc<str> {
-    // Libraries append their own names and versions to the application's.
+    // Keep only the start of the user agent, because libraries append their own names and versions.
     let mut words = agent.split_whitespace();
     let first = words.next().unwrap_or("unnamed");
     let further = words.take_while(|word| !first.contains('/') && !word.contains('/'));
     let agent = [first].into_iter().chain(further).collect::<Vec<_>>().join(" ");
     record.enrol(process, now);
-    let own = &record.processes[process];
-    let instance = own.instance.map(|id| format!("{id}, ")).unwrap_or_default();
-    let name = format!("{} ({instance}{})", agent.as_bytes().escape_ascii(), own.name);
+    let caller = &record.processes[process];
+    let instance = caller.instance.map(|id| format!("{id}, ")).unwrap_or_default();
+    let name = format!("{} ({instance}{})", agent.as_bytes().escape_ascii(), caller.name);
     if let Some((known, _)) = record.clients.get_key_value(&*name) {
         return known.clone();
     }
@@ -437,7 +443,8 @@ fn client(record: &mut Record, agent: &str, process: usize, now: Ms) -> Arc<str>
     name
 }
 
-/// Whether a watch was cancelled for its token. Older releases of etcd name a permission.
+/// Whether a watch's cancel `reason` means an invalid token. Older etcd releases report that as
+/// "permission denied".
 fn is_denial(reason: &str) -> bool {
     ["auth", "permission denied", "user name is empty"].iter().any(|text| reason.contains(text))
 }

@@ -28,7 +28,8 @@ impl Reader {
     /// Takes the next piece out of `buffer`, if it is there.
     pub fn next(&mut self, buffer: &mut BytesMut) -> Result<Option<Piece>, Unreadable> {
         let length = match self.state {
-            // Another protocol would otherwise wait here for the end of a head.
+            // Reject other protocols at the first byte, instead of waiting for headers that never
+            // end.
             State::Head if buffer.first().is_some_and(|first| !first.is_ascii_alphabetic()) => {
                 return Err(Unreadable);
             }
@@ -90,7 +91,7 @@ impl Reader {
             Some(Ok(0)) => State::Head,
             Some(Ok(length)) => State::Body(length),
             Some(Err(_)) => return Err(Unreadable),
-            // Such a response ends with its connection.
+            // A response without a length lasts until the connection closes.
             None if status.is_some() => State::Body(usize::MAX),
             None => State::Head,
         })

@@ -22,11 +22,12 @@ const PRIORITY: u8 = 0x20;
 
 pub struct Reader {
     awaits_preface: bool,
-    /// Must see every header block of its direction, also those of calls that the lab ignores,
-    /// because HPACK's table is shared by all streams.
+    /// The HPACK decoder. It must see every header block of its direction, even of ignored calls,
+    /// because all streams share its table.
     decoder: Box<Decoder<'static>>,
-    /// The headers that a further frame continues, and whether they end their stream.
+    /// The incomplete header block, which `CONTINUATION` frames extend.
     block: Vec<u8>,
+    /// Whether the header block ends its stream.
     block_is_last: bool,
 }
 

@@ -20,7 +20,8 @@ pub enum Payload {
 }
 
 impl Payload {
-    /// The message as the type `name`, by default of `etcdserverpb`. Unknown fields are ignored.
+    /// Decodes the payload as the protobuf type `name`, whose package defaults to `etcdserverpb`.
+    /// Unknown fields are ignored.
     pub fn decode<M: Message + Default>(&self, name: &str) -> Option<M> {
         match self {
             Self::Protobuf(bytes) => M::decode(bytes.clone()).ok(),
@@ -36,16 +37,17 @@ impl Payload {
         }
     }
 
-    /// The gRPC code, if this is the line with which a stream in JSON fails.
+    /// The gRPC status code, if this payload is the error message of a JSON stream.
     pub fn error_code(&self) -> Option<u64> {
         let Self::Json(value) = self else { return None };
         let error = value.get("error")?;
-        // The second name is that of etcd before 3.6.
+        // etcd before 3.6 calls the field `grpc_code`.
         error.get("code").or(error.get("grpc_code"))?.as_u64()
     }
 }
 
-/// One direction of a call. The member's limits bound the buffer, since it ends the call.
+/// Splits one direction of a call into messages. The buffer needs no limit, because the member
+/// aborts a call with an oversized message.
 pub struct Messages {
     is_json: bool,
     buffer: BytesMut,
@@ -56,13 +58,14 @@ impl Messages {
         Self { is_json, buffer: BytesMut::new() }
     }
 
-    /// The messages that `bytes` complete.
+    /// Appends `bytes` to the buffer, and returns the messages that are now complete.
     pub fn read(&mut self, bytes: &[u8]) -> Vec<Payload> {
         self.buffer.extend_from_slice(bytes);
         if !self.is_json {
             return std::iter::from_fn(|| self.frame()).collect();
         }
-        // Spares parsing a large message again for each of its pieces.
+        // Parse only if a message may have ended, to avoid reparsing a large message for each
+        // piece.
         if !bytes.trim_ascii_end().ends_with(b"}") && !bytes.contains(&b'\n') {
             return Vec::new();
         }

@@ -1,8 +1,8 @@
 //! Reads a client's connection as its bytes pass the proxy.
 //!
-//! The proxy is no HTTP server: it passes bytes on unchanged, so pings, flow control, chunks and
-//! `GOAWAY` are the member's own. The [`Tap`] only looks at them, holds the requests of single
-//! calls back, and says when to break the connection.
+//! The proxy is not an HTTP server: it forwards bytes unchanged, so pings, flow control, chunks and
+//! `GOAWAY` come from the member. The [`Tap`] only parses the bytes, withholds individual requests,
+//! and decides when to reset the connection.
 
 mod exchange;
 mod http1;
@@ -24,8 +24,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const TLS: &str = "a client spoke TLS: give the lab --tls, or turn TLS off";
-const NO_HTTP: &str = "a connection carried something else than HTTP";
-/// The first byte of a handshake.
+const NO_HTTP: &str = "a connection carried a protocol other than HTTP";
+/// The first byte of a TLS handshake.
 const TLS_RECORD: u8 = 0x16;
 
 enum Protocol {
@@ -37,7 +37,7 @@ enum Protocol {
 
 pub struct Tap {
     stage: Arc<Stage>,
-    /// None for a member, and for the lab itself.
+    /// The caller's index in `Record::processes`. `None` for a member, and for the lab itself.
     process: Option<usize>,
     member: usize,
     protocol: Protocol,
@@ -53,9 +53,9 @@ pub struct Tap {
 impl Tap {
     pub fn new(stage: Arc<Stage>, process: Option<usize>, member: usize) -> Self {
         if let Some(at) = process {
-            let own = &mut stage.record().processes[at];
-            own.connections[member] += 1;
-            own.connections_peak = own.connections_peak.max(own.connections.iter().sum());
+            let caller = &mut stage.record().processes[at];
+            caller.connections[member] += 1;
+            caller.connections_peak = caller.connections_peak.max(caller.connections.iter().sum());
         }
         Self {
             stage,
@@ -84,8 +84,8 @@ impl Tap {
         self.has_lost_request
     }
 
-    /// Takes `bytes` from the client, and returns what the member may get now. With no bytes, that
-    /// is what a fault has withheld until its end.
+    /// Takes `bytes` from the client, and returns the bytes to forward to the member now. Call it
+    /// with no bytes to release those that an ended fault had withheld.
     pub fn request(&mut self, bytes: &[u8]) -> Vec<u8> {
         let is_free = |stream: &u32, _: &mut Vec<u8>| {
             !self.exchanges.get(stream).is_some_and(Exchange::is_withheld)
@@ -122,7 +122,8 @@ impl Tap {
             Protocol::Undecided => {
                 self.protocol = if self.requests.starts_with(&http2::PREFACE[..3]) {
                     self.connection = Some(self.stage.record().next_serial());
-                    let [requests, responses] = [true, false].map(http2::Reader::new);
+                    let requests = http2::Reader::new(true);
+                    let responses = http2::Reader::new(false);
                     Protocol::Http2 { requests, responses }
                 } else {
                     let (requests, responses) = Default::default();
@@ -144,7 +145,7 @@ impl Tap {
         }
     }
 
-    /// Follows a piece of a request, and says whether it must wait.
+    /// Records a piece of a request, and returns whether to withhold it from the member.
     fn withholds(&mut self, piece: &Piece) -> bool {
         match &piece.part {
             Part::Head(head) => {
@@ -167,21 +168,23 @@ impl Tap {
             Part::Ping if self.stage.is_active(Kind::Silent, self.member) => {
                 let mut record = self.stage.record();
                 if record.admits(size_of::<Connection>() * 4) {
-                    record.pings.extend(self.connection.map(|own| (own, self.stage.now())));
+                    record.pings.extend(self.connection.map(|id| (id, self.stage.now())));
                 }
             }
             Part::Ping | Part::Framing => {}
         }
         let is_withheld = self.exchanges.get(&piece.stream).is_some_and(Exchange::is_withheld);
-        // HTTP/2 compresses headers with those before them, so only data may be overtaken.
+        // In HTTP/2, withhold only data frames. Headers must stay in order, because HPACK is
+        // stateful.
         match self.protocol {
             Protocol::Http2 { .. } => is_withheld && matches!(piece.part, Part::Body(_)),
             _ => is_withheld || !self.withheld.is_empty(),
         }
     }
 
-    /// Takes `bytes` from the member. If the connection must break, returns how many of them the
-    /// client gets before that: all that belong to other calls, which count as delivered.
+    /// Takes `bytes` from the member. If a response must be lost, returns how many bytes to forward
+    /// before resetting the connection. Those bytes belong to other calls, which are recorded as
+    /// answered.
     pub fn response(&mut self, bytes: &[u8]) -> Option<usize> {
         self.responses.extend_from_slice(bytes);
         // The stream of the latest pieces, and where in `bytes` they begin.
@@ -202,7 +205,8 @@ impl Tap {
                 run = (Some(stream), offset);
             }
             offset = bytes.len().saturating_sub(self.responses.len());
-            match self.exchanges.get_mut(&stream).map(|one| one.response(&part, is_last)) {
+            match self.exchanges.get_mut(&stream).map(|exchange| exchange.response(&part, is_last))
+            {
                 None | Some(Progress::Continues) => {}
                 Some(Progress::Ends) => drop(self.exchanges.remove(&stream)),
                 Some(Progress::LosesReply) => return Some(run.1),
@@ -210,13 +214,14 @@ impl Tap {
         }
     }
 
-    /// The client has closed the connection.
+    /// Cancels all open calls, because the client has closed the connection.
     pub fn hang_up(&mut self) {
         self.withheld.clear();
         std::mem::take(&mut self.exchanges).into_values().for_each(Exchange::cancel);
     }
 
-    /// The bytes still pass, so the application goes on. But the run can no longer pass.
+    /// Stops parsing the connection, and marks the run as inconclusive unless it was already
+    /// unreadable. Bytes are still forwarded, so the application keeps working.
     fn give_up(&mut self) {
         if !matches!(self.protocol, Protocol::Unreadable) {
             self.stage.record().go_blind(NO_HTTP);

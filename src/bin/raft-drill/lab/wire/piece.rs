@@ -1,4 +1,4 @@
-//! What both versions of HTTP are read into.
+//! The output types that the HTTP/1 and HTTP/2 readers share.
 
 use bytes::Bytes;
 
@@ -6,14 +6,14 @@ use bytes::Bytes;
 #[derive(Debug, PartialEq, Eq)]
 pub struct Unreadable;
 
-/// Names in lower case, with `:method`, `:path` and `:status` as in HTTP/2.
+/// HTTP headers with lower-case names, including `:method`, `:path` and `:status` as in HTTP/2.
 pub type Headers = Vec<(String, String)>;
 
 pub fn header<'h>(headers: &'h [(String, String)], name: &str) -> Option<&'h str> {
-    headers.iter().find(|(own, _)| own == name).map(|(_, value)| value.as_str())
+    headers.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
 }
 
-/// Some bytes of a connection. All pieces in their order are the connection's bytes.
+/// A parsed segment of a connection. Concatenating `raw` of all pieces yields the original bytes.
 #[derive(Debug)]
 pub struct Piece {
     /// The stream of HTTP/2, or the number of the message in HTTP/1.

@@ -1,4 +1,4 @@
-//! What a request for keys reads and writes, in the terms of the record.
+//! Extracts the reads and writes of a KV request into a recorded `Call`.
 
 use crate::lab::traffic::{Call, Keys, Write};
 use prost::Message;
@@ -14,8 +14,8 @@ pub fn hash(bytes: &[u8]) -> u64 {
     hasher.finish()
 }
 
-/// Notes in `call` the key and the write of `request`, and returns the prefixes that it reads as a
-/// queue: by the age of their keys.
+/// Stores the key and the write of `request` in `call`. Returns the prefixes that the request sorts
+/// by creation revision, which marks them as lock queues.
 pub fn describe(request: &Request, call: &mut Call) -> Vec<Vec<u8>> {
     let mut queues = Vec::new();
     visit(request, false, call, &mut queues);
@@ -47,23 +47,25 @@ fn visit(request: &Request, is_guarded: bool, call: &mut Call, queues: &mut Vec<
         Request::RequestPut(put) => (&put.key, Some(&put.value[..]), put.lease),
         Request::RequestDeleteRange(delete) => (&delete.key, None, 0),
     };
-    // Of several writes, the first put stands for the request.
+    // Record one write per request: the first put, or else the first delete.
     if call.write.is_none_or(|write| write.is_delete && value.is_some()) {
         let text = key.iter().chain(value.unwrap_or_default().iter().take(256));
         let shape = hash(&text.copied().filter(|byte| !byte.is_ascii_digit()).collect::<Vec<_>>());
         call.write = Some(Write { digest: 0, shape, is_guarded, is_delete: value.is_none() });
-        (call.key, call.lease) = (key.to_vec(), lease);
+        call.key = key.to_vec();
+        call.lease = lease;
     }
 }
 
-/// Notes in `call` what `response` has told the client. True if the request has written.
+/// Stores the key ranges that `response` returned in `call`. Returns whether the request performed
+/// a write.
 pub fn conclude(request: &Request, response: &Response, call: &mut Call) -> bool {
     match (request, response) {
         (Request::RequestRange(range), Response::ResponseRange(found)) => {
             let mut keys = Keys::new(&range.key, &range.range_end);
             let is_page =
                 range.sort_target() == SortTarget::Key && range.sort_order() != SortOrder::Descend;
-            // A page says nothing about the keys after its last.
+            // A paginated response covers the range only up to its last key.
             if let Some(last) = found.kvs.last().filter(|_| found.more && is_page) {
                 keys.end = [&last.key[..], &[0]].concat();
             }

@@ -36,7 +36,7 @@ fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
     [&[0, 0, payload.len() as u8, kind, flags, 0, 0, 0, stream][..], payload].concat()
 }
 
-/// `:path` as a literal, in a padded frame that a second one continues.
+/// Encodes a literal `:path` header as a padded `HEADERS` frame and a `CONTINUATION` frame.
 fn headers(stream: u8, path: &str) -> Vec<u8> {
     let first = frame(1, 0x8, stream, &[2, 0x04, path.len() as u8, 0, 0]);
     [first, frame(9, 0x4, stream, path.as_bytes())].concat()
@@ -89,16 +89,16 @@ fn only_the_first_reply_to_an_applied_write_is_lost() {
 #[test]
 fn only_the_first_attempt_at_a_write_of_the_target_is_lost() {
     let (stage, _) = tap(None);
-    let [own, other] = [0, 1].map(|index| Some(InstanceId::from_index(index)));
+    let [caller, other] = [0, 1].map(|index| Some(InstanceId::from_index(index)));
     stage.record().instances = vec![Instance::default(); 2];
-    stage.record().processes[0].instance = own;
+    stage.record().processes[0].instance = caller;
     for (case, instance, ended, path, is_lost) in [
-        ("a read", own, false, "/v3/kv/range", false),
+        ("a read", caller, false, "/v3/kv/range", false),
         ("another instance's fault", other, false, "/v3/kv/put", false),
-        ("a fault that has ended", own, true, "/v3/kv/put", false),
-        ("a write", own, false, "/v3/kv/put", true),
-        ("the retry", own, false, "/v3/kv/put", false),
-        ("another write", own, false, "/v3/kv/deleterange", true),
+        ("a fault that has ended", caller, true, "/v3/kv/put", false),
+        ("a write", caller, false, "/v3/kv/put", true),
+        ("the retry", caller, false, "/v3/kv/put", false),
+        ("another write", caller, false, "/v3/kv/deleterange", true),
     ] {
         let fault = Fault { instance, ended, ..Fault::sample(Kind::LoseRequest, None, 0, 1) };
         stage.record().faults = vec![fault];
@@ -122,7 +122,7 @@ fn replies_before_a_lost_one_are_delivered() {
 }
 
 #[test]
-fn token_is_a_secret_and_its_refusal_is_no_service() {
+fn token_is_redacted_and_its_rejection_is_recorded_as_denied() {
     let (stage, mut tap) = tap(None);
     tap.request(&post("/v3/auth/authenticate", r#"{"name":"app","password":"x"}"#));
     tap.response(&ok(r#"{"token":"abcdefgh.7"}"#));
@@ -161,7 +161,7 @@ fn withheld_keep_alive_is_overtaken_and_then_released() {
 }
 
 #[test]
-fn unreadable_bytes_pass_and_void_the_record() {
+fn unreadable_bytes_are_forwarded_and_mark_the_record_incomplete() {
     let preface = super::http2::PREFACE;
     for bytes in [
         vec![0x16, 3, 1, 0, 0],
@@ -177,7 +177,7 @@ fn unreadable_bytes_pass_and_void_the_record() {
 }
 
 #[test]
-fn handshake_beside_readable_calls_is_only_noted() {
+fn unexpected_tls_handshake_after_readable_calls_is_only_a_warning() {
     let (stage, mut tap) = tap(None);
     stage.record().calls.push(crate::lab::traffic::Call::default());
     tap.request(&[0x16, 3, 1, 0, 0]);
@@ -187,7 +187,7 @@ fn handshake_beside_readable_calls_is_only_noted() {
 }
 
 #[test]
-fn read_covers_what_its_response_tells() {
+fn read_is_recorded_with_the_range_and_revision_that_it_returned() {
     let (stage, mut tap) = tap(None);
     let mut read = |path: &str, request: &str, response: &str| {
         tap.request(&post(path, request));
@@ -208,7 +208,7 @@ fn read_covers_what_its_response_tells() {
 }
 
 #[test]
-fn queues_and_a_login_are_noticed() {
+fn lock_queues_and_auth_enable_are_detected() {
     let (stage, mut tap) = tap(None);
     tap.request(&post("/v3/lock/lock", r#"{"name":"YQ==","lease":5}"#));
     tap.request(&post("/v3/kv/range", r#"{"key":"Yi8=","range_end":"YjA=","sort_target":2}"#));
