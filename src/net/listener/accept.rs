@@ -1,4 +1,4 @@
-//! Accepts connections, and pauses when that is not possible or there are too many.
+//! Accepts connections, with a rate limit and a backoff after system errors.
 //!
 //! A listener never ends, and never retries without a pause. A connection that ended before it was
 //! accepted is skipped. When the system has no descriptor or memory left, accepting pauses. It also
@@ -34,17 +34,17 @@ use super::socket::{Encryption, Registered, Socket};
 use super::timers::{PINGED_AFTER, PingLimit};
 use super::tls_stream::{LazyTlsStream, TlsAcceptor};
 
-/// Connections that the kernel holds until they are accepted: thousands of clients may reconnect at
-/// the same moment. The system's own limit may be lower.
+/// The length of the listen backlog. It is large because thousands of clients may reconnect at the
+/// same moment. The system's own limit may be lower.
 const BACKLOG: i32 = 4096;
 
 /// The backoff after `accept` fails for lack of system resources.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The least time that a client has for the reply to a ping.
+/// The minimum timeout for a client's reply to a ping.
 const PING_TIMEOUT_MIN: Duration = Duration::from_secs(20);
 
-/// Pauses of the listener are logged this often.
+/// The minimum time between two log lines about a paused listener.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Binds a listener to `addr`. As in Go, `0.0.0.0` and `[::]` both stand for all addresses of IPv4
@@ -52,7 +52,7 @@ const LOG_INTERVAL: Duration = Duration::from_mins(1);
 pub fn listen(addr: SocketAddr) -> io::Result<StdListener> {
     let dual_stack = addr.ip().is_unspecified().then(|| bind_dual_stack(addr.port()));
     let listener = dual_stack.and_then(Result::ok).map_or_else(|| StdListener::bind(addr), Ok)?;
-    // Listening again changes only the length of the queue.
+    // Raise the backlog. On a socket that already listens, `listen` changes nothing else.
     rustix::net::listen(&listener, BACKLOG)?;
     listener.set_nonblocking(true)?;
     Ok(listener)
@@ -66,7 +66,8 @@ fn bind_dual_stack(port: u16) -> io::Result<StdListener> {
     Ok(socket.as_fd().try_clone_to_owned()?.into())
 }
 
-/// The address of the other side. A dual-stack socket reports one of IPv4 as `::ffff:a.b.c.d`.
+/// Returns the remote address in canonical form. A dual-stack socket reports an IPv4 address as
+/// `::ffff:a.b.c.d`.
 pub fn remote_addr(stream: &TcpStream) -> Option<SocketAddr> {
     let mut addr = stream.peer_addr().ok()?;
     addr.set_ip(addr.ip().to_canonical());
@@ -78,14 +79,14 @@ pub fn remote_addr(stream: &TcpStream) -> Option<SocketAddr> {
 pub struct IntakeLimits {
     /// The limit for new connections.
     rate: Rate,
-    /// The price of a request in `frame_filter`.
+    /// The credit that `frame_filter` charges for each request.
     request_price: i64,
     timeouts: Timeouts,
 }
 
 impl IntakeLimits {
-    /// The limits of the client port: a burst of one listen backlog, then the configured rate of
-    /// connections. Any response earns back the cost of its request.
+    /// The limits of the client port. It accepts a burst of one listen backlog, and then
+    /// `connections_per_s`. A request costs less credit than the smallest response earns.
     pub fn of_clients(connections_per_s: u32, opening: Duration, unread: Duration) -> Self {
         let ping = PingLimit { sent_after: PINGED_AFTER, reply: unread.max(PING_TIMEOUT_MIN) };
         let timeouts = Timeouts { opening, unread, ping };
@@ -93,8 +94,8 @@ impl IntakeLimits {
         Self { rate, request_price: 16, timeouts }
     }
 
-    /// The limits of the peer port. Members are few and use few streams, and the thread of this
-    /// port also runs consensus.
+    /// The limits of the peer port. They are strict, because there are few members with few
+    /// streams, and because this port's thread also runs consensus.
     pub const PEERS: Self = Self {
         rate: Rate { burst: 64, per_s: 100 },
         request_price: 256,
@@ -108,12 +109,12 @@ type DescribeConnection<I> = fn(&TcpStream, &ConnectionSlot, Option<PresentedCer
 
 /// The stream of connections to one port. `I` is the connection info for requests.
 pub struct Incoming<I> {
-    /// In round-robin order.
+    /// The listening sockets, which are polled in round-robin order.
     listeners: Vec<(Registered, Encryption)>,
     connections: Arc<Connections>,
     describe: DescribeConnection<I>,
     tls: Option<Arc<TlsAcceptor>>,
-    /// Accepted, and without a slot yet.
+    /// An accepted connection that still waits for a slot.
     unadmitted: Option<(TcpStream, Encryption)>,
     pause: Option<Pin<Box<Sleep>>>,
     limits: IntakeLimits,
@@ -203,9 +204,9 @@ impl<I> Incoming<I> {
         if let Some((local, remote)) = local.zip(stream.peer_addr().ok()) {
             slot.traffic().set_ends(local, remote);
         }
-        // A host that dials one of its own addresses sends from that address. A Unix socket has
-        // neither address.
-        let is_local = local.map(|own| own.ip().to_canonical()) == sender;
+        // The client is local if both addresses are equal: a host that dials one of its own
+        // addresses sends from that address. For a Unix socket, both are `None`.
+        let is_local = local.map(|addr| addr.ip().to_canonical()) == sender;
         let IntakeLimits { request_price, timeouts, .. } = self.limits;
         let tls = self.tls.as_ref().filter(|_| encryption != Encryption::Plain);
         let certificate = tls.map(|_| PresentedCertificate::default());
@@ -227,7 +228,7 @@ impl<I> Incoming<I> {
         }
         self.connections.counts().held_back.inc();
         if self.logged.admit((), Instant::now()).is_some() {
-            warn!(per_s = self.limits.rate.per_s, "connection rate limit hit: new ones wait");
+            warn!(per_s = self.limits.rate.per_s, "rate limit hit: delaying new connections");
         }
         self.pause = Some(Box::pin(tokio::time::sleep(wait)));
     }
@@ -257,7 +258,7 @@ impl<I> Incoming<I> {
                     self.limit_rate();
                     return Poll::Ready(accepted);
                 }
-                Err(error) if is_of_the_connection(&error) => {}
+                Err(error) if is_connection_error(&error) => {}
                 Err(error) => {
                     self.connections.counts().failed.inc();
                     if self.logged.admit((), Instant::now()).is_some() {
@@ -283,7 +284,7 @@ impl Incoming<ClientConnection> {
 }
 
 /// Whether `error` concerns only the connection being accepted, not the system.
-fn is_of_the_connection(error: &io::Error) -> bool {
+fn is_connection_error(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionReset, Interrupted, PermissionDenied};
     matches!(error.kind(), ConnectionAborted | ConnectionReset | Interrupted | PermissionDenied)
 }
@@ -322,7 +323,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn unspecified_address_accepts_both_families() {
+    async fn unspecified_address_accepts_ipv4_and_ipv6() {
         let has_ipv6 = StdListener::bind("[::1]:0").is_ok();
         let (bound, dialled): (&[&str], &[&str]) = if has_ipv6 {
             (&["0.0.0.0:0", "[::]:0"], &["127.0.0.1", "::1"])
@@ -334,18 +335,18 @@ mod tests {
             let listener = TcpListener::from_std(listener).expect("a runtime");
             let port = listener.local_addr().expect("its address").port();
             for host in dialled {
-                let client = Client::connect((*host, port)).expect("it listens there");
+                let client = Client::connect((*host, port)).expect("the listener is reachable");
                 let (stream, _) = listener.accept().await.expect("a connection");
                 assert_eq!(remote_addr(&stream), client.local_addr().ok());
             }
-            let taken = listen(SocketAddr::from(([0, 0, 0, 0], port))).expect_err("it is taken");
+            let taken = listen(SocketAddr::from(([0, 0, 0, 0], port))).expect_err("port in use");
             assert_eq!(taken.kind(), io::ErrorKind::AddrInUse);
         }
     }
 
     #[test]
     fn only_system_errors_pause_the_listener() {
-        let of_connection = |errno: Errno| is_of_the_connection(&errno.into());
+        let of_connection = |errno: Errno| is_connection_error(&errno.into());
         for errno in [Errno::CONNABORTED, Errno::INTR, Errno::PERM] {
             assert!(of_connection(errno), "{errno}");
         }

@@ -1,24 +1,27 @@
 //! Removes from header blocks (HPACK, RFC 7541) an `:authority` that h2 would reject.
 //!
 //! gRPC clients put their target there: `http://a:2379`, `a:2379,b:2379`, `#initially=[a:2379]`.
-//! Go's server accepts any text. h2 resets the stream, but serves one without the header.
+//! Go's server accepts any text. h2 resets such a stream, but serves a stream that has no
+//! `:authority` at all.
 //!
 //! The client may have added the field to its dynamic table. h2's table then lacks that entry, so
-//! references to the entry are removed too, and the indexes of older entries are lowered. A table
-//! with fewer entries evicts later, so it has all others that the client can refer to.
+//! references to the entry are removed too, and the indexes of older entries are lowered. h2's
+//! table is emptier and so evicts later than the client's. It therefore still holds every other
+//! entry that the client can refer to.
 
 use http::uri::Authority;
 
 const NAME: &[u8] = b":authority";
 
-/// The index of that name in the static table.
+/// The index of `:authority` in HPACK's static table.
 const STATIC_INDEX: usize = 1;
 
 /// The index of the newest entry of the dynamic table.
 const NEWEST_INDEX: usize = 62;
 
-/// The symbols with the shortest Huffman codes, by the length of their codes from 5 bits on. The
-/// codes are consecutive numbers, so this defines them. No host name has any other symbol.
+/// The symbols with the shortest Huffman codes. Row `n` lists the symbols whose codes have `5 + n`
+/// bits. The codes are consecutive numbers, so the order of the symbols determines them. Host names
+/// use no other symbols.
 const SYMBOLS: [&[u8]; 9] = [
     b"012aceiost",
     b" %-./3456789=A_bdfghlmnpru",
@@ -34,8 +37,8 @@ const CODE_BITS_MIN: usize = 5;
 
 /// Filters the header blocks of one connection.
 ///
-/// Each set has a bit for each entry of the client's dynamic table, the lowest for the newest. The
-/// table has 4096 bytes, and an entry takes at least 32.
+/// Both fields are bit sets over the client's dynamic table, with bit 0 for the newest entry. 128
+/// bits suffice: the table has 4096 bytes, and an entry takes at least 32.
 #[derive(Debug, Default)]
 pub(super) struct AuthorityFilter {
     /// The entries whose name is `:authority`.
@@ -54,7 +57,7 @@ impl AuthorityFilter {
         out.extend_from_slice(block);
     }
 
-    /// Filters the first field of `block`, if that is complete, and returns what follows it.
+    /// Filters the first field of `block` and returns the rest. `None` if the field is incomplete.
     fn filter_field<'b>(&mut self, block: &'b [u8], out: &mut Vec<u8>) -> Option<&'b [u8]> {
         let first = *block.first()?;
         let mask = match first {
@@ -110,7 +113,7 @@ fn bit(index: usize) -> u128 {
     age.and_then(|age| 1_u128.checked_shl(age)).unwrap_or(0)
 }
 
-/// A string as it is encoded.
+/// An HPACK string literal, still encoded.
 struct Literal<'b> {
     bytes: &'b [u8],
     is_huffman: bool,
@@ -124,7 +127,8 @@ impl<'b> Literal<'b> {
         Some((Self { bytes, is_huffman: block[0] & 0x80 != 0 }, rest))
     }
 
-    /// Whether its text passes `test`. One with a symbol that is not in [`SYMBOLS`] does not.
+    /// Whether the decoded text passes `test`. False if the literal is Huffman-coded and has a
+    /// symbol that is not in [`SYMBOLS`].
     fn is(&self, test: impl FnOnce(&[u8]) -> bool) -> bool {
         if self.is_huffman {
             decode_huffman(self.bytes).is_some_and(|text| test(&text))
@@ -136,15 +140,18 @@ impl<'b> Literal<'b> {
 
 fn decode_huffman(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::new();
-    // The bits of the present code, less the first code of their length.
+    // `bits` counts the bits read of the current code. `offset` is their value minus the first code
+    // of that length.
     let (mut offset, mut bits) = (0, 0_usize);
     for bit in bytes.iter().flat_map(|byte| (0..8).rev().map(move |at| byte >> at & 1)) {
-        (offset, bits) = (offset << 1 | usize::from(bit), bits + 1);
+        offset = offset << 1 | usize::from(bit);
+        bits += 1;
         let Some(row) = bits.checked_sub(CODE_BITS_MIN) else { continue };
         let symbols = SYMBOLS.get(row)?;
         if let Some(symbol) = symbols.get(offset) {
             text.push(*symbol);
-            (offset, bits) = (0, 0);
+            offset = 0;
+            bits = 0;
         } else {
             offset -= symbols.len();
         }
@@ -153,7 +160,8 @@ fn decode_huffman(bytes: &[u8]) -> Option<Vec<u8>> {
     (bits < 8).then_some(text)
 }
 
-/// The integer that begins in the bits `mask` of the first byte, and what follows it.
+/// Reads an HPACK integer, and returns it with the rest of `block`. `mask` selects the integer's
+/// prefix bits in the first byte.
 fn read_integer(block: &[u8], mask: u8) -> Option<(usize, &[u8])> {
     let (first, mut rest) = block.split_first()?;
     let mut value = usize::from(first & mask);
@@ -170,7 +178,8 @@ fn read_integer(block: &[u8], mask: u8) -> Option<(usize, &[u8])> {
     None
 }
 
-/// Writes an integer that begins in the bits `mask` of a byte, whose other bits are of `first`.
+/// Writes an HPACK integer. `mask` selects its prefix bits in the first byte. The other bits of
+/// that byte are copied from `first`.
 fn write_integer(first: u8, mask: u8, value: usize, out: &mut Vec<u8>) {
     let Some(mut rest) = value.checked_sub(usize::from(mask)) else {
         return out.push(first & !mask | value as u8);
@@ -192,10 +201,10 @@ mod tests {
     /// `www.example.com` in the Huffman code (RFC 7541, C.4.1).
     const EXAMPLE: &[u8] = b"\xf1\xe3\xc2\xe5\xf2\x3a\x6b\xa0\xab\x90\xf4\xff";
 
-    /// `https://www.example.com` (C.6.1).
+    /// `https://www.example.com` in the Huffman code (RFC 7541, C.6.1).
     const URL: &[u8] = b"\x9d\x29\xad\x17\x18\x63\xc7\x8f\x0b\x97\xc8\xe9\xae\x82\xae\x43\xd3";
 
-    /// `:authority`.
+    /// `:authority` in the Huffman code.
     const HUFFMAN_NAME: &[u8] = b"\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
 
     fn plain(text: &[u8]) -> Vec<u8> {
@@ -218,7 +227,7 @@ mod tests {
         assert_eq!(decode_huffman(URL).expect("text"), b"https://www.example.com");
         assert_eq!(decode_huffman(HUFFMAN_NAME).expect("text"), NAME);
         assert_eq!(decode_huffman(b"\xff\xdd\xcb\x81\xff\xe7").expect("text"), b"[::1]");
-        assert_eq!(decode_huffman(b"\xff\xfd"), None, "the code of a brace is longer");
+        assert_eq!(decode_huffman(b"\xff\xfd"), None, "a brace is not in SYMBOLS");
     }
 
     #[test]
@@ -245,11 +254,15 @@ mod tests {
         let filter = &mut AuthorityFilter::default();
         let (path, kind) = (&b"\x44\x02/p"[..], &b"\x5f\x01t"[..]);
         assert_eq!(filtered(filter, &[path, b"\x41\x01#", kind].concat()), [path, kind].concat());
-        assert_eq!(filtered(filter, b"\xc0\xbf\xbe"), b"\xbf\xbe", "whole entries");
-        assert_eq!(filtered(filter, b"\x0f\x31\x02/q"), b"\x0f\x30\x02/q", "a name");
-        assert_eq!(filtered(filter, b"\x0f\x30\x01?"), b"", "the name of the removed entry");
-        assert_eq!(filtered(filter, b"\x7f\x00\x01h"), b"\x41\x01h", "the same, with a host");
-        assert_eq!(filtered(filter, b"\x7e\x01?"), b"", "the name of that one");
+        assert_eq!(filtered(filter, b"\xc0\xbf\xbe"), b"\xbf\xbe", "indexed fields");
+        assert_eq!(filtered(filter, b"\x0f\x31\x02/q"), b"\x0f\x30\x02/q", "indexed name");
+        assert_eq!(filtered(filter, b"\x0f\x30\x01?"), b"", "removed entry's name, invalid host");
+        assert_eq!(
+            filtered(filter, b"\x7f\x00\x01h"),
+            b"\x41\x01h",
+            "removed entry's name, valid host"
+        );
+        assert_eq!(filtered(filter, b"\x7e\x01?"), b"", "kept entry's name, invalid host");
         assert_eq!(filtered(filter, b"\xc2\xc1\xc0\xbf\xbe"), b"\xc0\xbf\xbe");
     }
 

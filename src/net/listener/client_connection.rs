@@ -1,4 +1,4 @@
-//! The connection of a request, as the code that serves the request sees it.
+//! The state of a client's connection that request handlers can access.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,9 +15,11 @@ use super::traffic::Traffic;
 /// How much a client may send on one stream before its handler reads it.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 
-/// The connection window is large, so that a stalled stream blocks no other. h2 also closes a
-/// connection whose unread frames, at 256 bytes each, exceed half of this. A stream's window runs
-/// out before that, even if each frame is an empty message of 5 bytes.
+/// The HTTP/2 connection window. It is large so that a stalled stream does not block other streams.
+///
+/// h2 counts 256 bytes for each unread frame, and closes the connection if the sum exceeds half of
+/// this window. The assertion below checks that a stream's window runs out first, even if each
+/// frame is an empty message of 5 bytes.
 pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 32 << 20;
 const _: () = assert!(STREAM_WINDOW_BYTES / 5 * 256 < CONNECTION_WINDOW_BYTES / 2);
 
@@ -26,7 +28,7 @@ const _: () = assert!(STREAM_WINDOW_BYTES / 5 * 256 < CONNECTION_WINDOW_BYTES / 
 pub struct ClientConnection {
     requests: Arc<AtomicUsize>,
     requests_max: u32,
-    /// Its shares of the memory for single requests and for streams.
+    /// This connection's shares of the memory budgets for unary calls and for streams.
     pub(crate) calls: Arc<Share>,
     pub(crate) streams: Arc<Share>,
     pub(crate) traffic: Traffic,
@@ -80,7 +82,7 @@ impl ClientConnection {
         Self { certificate, ..self }
     }
 
-    /// This tunnel, as the connection of `client`.
+    /// Makes this tunnel connection report the address and identity of the forwarded `client`.
     pub(crate) fn on_behalf_of(self, client: ForwardedClient) -> Self {
         Self { address: client.address, forwarded: Some(Arc::new(client)), ..self }
     }
@@ -89,7 +91,7 @@ impl ClientConnection {
         self.forwarded.as_deref()
     }
 
-    /// The same connection, on which no certificate identifies a user.
+    /// Removes the certificate and the forwarded client, so that the connection identifies no user.
     pub(crate) fn anonymous(self) -> Self {
         Self { certificate: None, forwarded: None, ..self }
     }
@@ -113,12 +115,12 @@ impl ClientConnection {
         self.certificate.as_ref().is_some_and(|presented| !presented.is_plain())
     }
 
-    /// Whether it belongs to `raft-node health`, which was let in without a certificate.
+    /// Whether the client is `raft-node health`, which is admitted without a certificate.
     pub(crate) fn is_probe(&self) -> bool {
         self.certificate.as_ref().is_some_and(PresentedCertificate::is_probe)
     }
 
-    /// A number that no other open connection has.
+    /// An id that is unique among the open connections.
     pub(crate) fn id(&self) -> usize {
         Arc::as_ptr(&self.requests).addr()
     }
@@ -128,7 +130,7 @@ impl ClientConnection {
         self.requests.load(Ordering::Relaxed)
     }
 
-    /// The memory of its requests, and of what they have not read yet.
+    /// The memory held by this connection's requests, including unread request bodies.
     pub(super) fn held_bytes(&self) -> u64 {
         let windows_bytes = self.requests() as u64 * u64::from(STREAM_WINDOW_BYTES);
         let unread_bytes_max = windows_bytes.min(CONNECTION_WINDOW_BYTES.into());
@@ -172,7 +174,7 @@ mod tests {
     fn watch_streams_cannot_starve_calls() {
         let connection = ClientConnection::new(100);
         let streams: Vec<RequestGuard> = (0..75).map(|_| connection.begin_request()).collect();
-        assert!(connection.has_room_for_watches(), "the last one counts already");
+        assert!(connection.has_room_for_watches(), "the count includes the newest request");
         let one_more = connection.begin_request();
         assert!(!connection.has_room_for_watches());
         drop((streams, one_more));

@@ -1,7 +1,8 @@
-//! How many connections each port may have, by the limit of file descriptors.
+//! Derives each port's connection limit from the file descriptor limit.
 //!
-//! Only connections from outside can use any number of descriptors, so their number is limited. The
-//! descriptors that are left are enough for the disk, the connections to peers and the runtimes.
+//! Only incoming connections could use an unbounded number of descriptors, so only they are
+//! limited. The remaining descriptors suffice for files, outgoing peer connections and the
+//! runtimes.
 
 use std::io::stderr;
 
@@ -11,12 +12,13 @@ use tracing::warn;
 
 use crate::telemetry::log_detail::detail;
 
-/// Descriptors that are not for clients, as in etcd.
+/// The number of descriptors that client connections may not use. etcd reserves the same number.
 const RESERVE: u64 = 150;
 /// The part of the reserve for incoming connections of peers.
 const PEERS: u64 = 64;
-/// From this limit on, the reserve is [`AMPLE_FACTOR`] times as large. Every member opens four
-/// connections to every other, and a cluster with all its replicas has more than twenty.
+/// With a descriptor limit of at least this, the reserve is multiplied by [`AMPLE_FACTOR`]. Large
+/// clusters need that: each member opens four connections to every other member, and with replicas
+/// there can be more than twenty members.
 const AMPLE_LIMIT: u64 = 4096;
 const AMPLE_FACTOR: u64 = 3;
 
@@ -44,7 +46,8 @@ impl ConnectionLimits {
         Self { clients: self.clients.min(max as usize), ..self }
     }
 
-    /// The limits for a given limit of file descriptors. If it is low, clients get half of it.
+    /// Computes the connection limits for `limit` file descriptors. Clients get at least half of
+    /// the descriptors.
     fn of(limit: u64) -> Self {
         let reserve =
             if limit >= AMPLE_LIMIT { AMPLE_FACTOR * RESERVE } else { RESERVE.min(limit / 2) };
@@ -54,9 +57,9 @@ impl ConnectionLimits {
     }
 }
 
-/// Raises the soft limit of file descriptors to the hard limit; it is lower only for old programs
-/// that cannot use more than 1024. Logs the resulting connection limits, with the client port
-/// capped at `clients_max`.
+/// Raises the soft file descriptor limit to the hard limit. The soft limit is lower only for the
+/// sake of old programs that cannot use more than 1024. Logs the resulting connection limits, with
+/// the client port capped at `clients_max`.
 pub fn raise_descriptor_limit(clients_max: u32) {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current != maximum
@@ -76,9 +79,9 @@ pub fn raise_descriptor_limit(clients_max: u32) {
     );
 }
 
-/// Grows the table of file descriptors now, at 8 bytes each. Linux doubles the table of a process
-/// when it is full, and the thread that accepts the connection then waits for 10 to 30 ms (a grace
-/// period of RCU), with all its clients.
+/// Grows the file descriptor table in advance, at a cost of 8 bytes per descriptor. Otherwise Linux
+/// doubles the table when it is full, which blocks the accepting thread and all its clients for 10
+/// to 30 ms (an RCU grace period).
 fn grow_descriptor_table(descriptors: usize) {
     let highest = i32::try_from(descriptors).unwrap_or(i32::MAX).min(PREPARED_MAX);
     // If this fails, the table grows when it is needed.
@@ -106,9 +109,9 @@ mod tests {
     }
 
     #[test]
-    fn clients_get_no_more_than_the_operator_allows() {
+    fn client_connections_are_capped_by_the_configured_maximum() {
         let clients = |limit, max| ConnectionLimits::of(limit).with_clients_max(max).clients;
         assert_eq!((clients(u64::MAX, 65_536), clients(1024, 500)), (65_536, 500));
-        assert_eq!(clients(1024, 65_536), 874, "more would find no descriptor");
+        assert_eq!(clients(1024, 65_536), 874, "the descriptor limit still applies");
     }
 }

@@ -1,8 +1,8 @@
 //! Defences against abuse of HTTP/2, for connections that `frame_filter` has singled out.
 //!
-//! - A connection whose frames cost more than its responses earn is paused until the port's token
-//!   bucket covers the difference. No request is refused.
-//! - An unfinished header block takes up to 1 MiB, so their number and duration are limited.
+//! - A client's frames cost credit, and responses earn it back. A connection that runs out of
+//!   credit is paused until the port's token bucket covers the debt. No request is refused.
+//! - Unfinished header blocks are limited in number and duration, because each takes up to 1 MiB.
 
 use std::io;
 use std::pin::Pin;
@@ -41,7 +41,10 @@ impl FloodControl {
     pub(super) fn pause(&mut self, wait: Duration) -> io::Result<()> {
         let left = FLOOD_TIMEOUT.saturating_sub(self.paused_for);
         if left.is_zero() {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "a flood of frames does not end"));
+            return Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "the client keeps sending too many HTTP/2 frames",
+            ));
         }
         self.paused_for += wait;
         self.is_answered = false;
@@ -67,7 +70,8 @@ impl FloodControl {
         }
     }
 
-    /// An error if the headers of the `unfinished` stream are overdue, or get no `permit`.
+    /// Enforces the limits on an unfinished header block. `unfinished` is its stream id, if there
+    /// is such a block. Fails if the block has timed out, or if `permit` returns `None`.
     pub(super) fn check_headers(
         &mut self,
         cx: &mut Context<'_>,
@@ -114,8 +118,12 @@ mod tests {
         assert_eq!(waiting.len(), 64);
         let cx = &mut Context::from_waker(Waker::noop());
         tokio::time::advance(2 * HEADERS_TIMEOUT).await;
-        waiting[0].check_headers(cx, None, || panic!("none is needed")).expect("they have ended");
-        waiting[1].check_headers(cx, Some(1), || panic!("it has one")).expect_err("too late");
+        waiting[0]
+            .check_headers(cx, None, || panic!("no permit is needed"))
+            .expect("finished headers do not time out");
+        waiting[1]
+            .check_headers(cx, Some(1), || panic!("the permit is already held"))
+            .expect_err("unfinished headers time out");
         assert!(begin().is_some(), "a permit is free again");
     }
 

@@ -3,14 +3,14 @@
 //! It rewrites frames that Go's gRPC server accepts and h2 does not. No payload changes, so flow
 //! control is not affected.
 //!
-//! - A header block loses an invalid `:authority` (`authority`).
-//! - h2 closes a connection on which too many small DATA frames are unread, and clients send one
-//!   for each message. So frames of a stream that arrive together become one.
+//! - An invalid `:authority` is removed from header blocks (see `authority`).
+//! - DATA frames of a stream that arrive together are merged. Clients send one frame per message,
+//!   and h2 closes a connection that has too many small unread frames.
 //! - h2 also closes a connection at its 101st empty DATA frame. Those are dropped.
 //!
-//! It also charges for frames that are cheap to send, such as pings and resets. The unit is
-//! response bytes, and an ordinary client's responses cover its frames; `flood_control` handles any
-//! excess.
+//! The filter also limits frames that are cheap to send, such as pings and resets. Each such frame
+//! costs *credit*, and each response byte earns one unit back. An ordinary client never runs out.
+//! `flood_control` throttles a client that does.
 
 use std::io;
 use std::mem;
@@ -31,14 +31,15 @@ const CONTINUATION: u8 = 9;
 /// The maximum credit of a connection: 500 pings or 60 cancelled requests.
 const CREDIT: i64 = 16 << 10;
 
-/// Longer trailers close the connection. Decoded, they take up to 72 times their size, and wait in
-/// h2 uncounted until the request is read up to them. No client of etcd sends any.
+/// The maximum size of request trailers. Longer trailers close the connection: decoded, they grow
+/// up to 72 times, and h2 buffers them outside any budget until the request body is read. No etcd
+/// client sends trailers.
 const TRAILER_BYTES_MAX: usize = 64;
 
 /// The frame size that every HTTP/2 endpoint must accept.
 const FRAME_BYTES_MAX: usize = 16 << 10;
 
-/// A longer header block closes the connection.
+/// The maximum size of a header block. A longer block closes the connection.
 const BLOCK_BYTES_MAX: usize = 1 << 20;
 
 const END_STREAM: u8 = 0x1;
@@ -71,17 +72,18 @@ impl Head {
         u32::from_be_bytes(self.stream) & (u32::MAX >> 1)
     }
 
-    /// The price on a connection with `requests` in progress. A response has at least 60 bytes.
+    /// The credit that this frame costs on a connection with `requests` in progress. For
+    /// comparison, a response earns at least 60.
     fn price(self, request_price: i64, requests: usize) -> i64 {
         match self.kind {
             DATA if self.length > 0 || self.flags != 0 => 0,
             HEADERS => request_price,
-            // Only headers of more than 32 KiB need three frames.
+            // A non-final CONTINUATION is expensive, because only headers above 32 KiB need one.
             CONTINUATION if self.flags & END_HEADERS == 0 => CREDIT / 2,
             RESET => (4 * request_price).max(256),
-            // h2 adjusts the window of each stream.
+            // SETTINGS cost more with more open streams, because h2 adjusts each stream's window.
             SETTINGS => 1024 + 16 * requests.cast_signed() as i64,
-            // The acknowledgement earns 17.
+            // A ping costs 16 net, because its acknowledgement earns 17 back.
             PING => 33,
             _ => 16,
         }
@@ -91,9 +93,9 @@ impl Head {
 /// Filters what the client of one connection sends.
 #[derive(Debug)]
 pub(super) struct FrameFilter {
-    /// The part of the next head that has arrived.
+    /// The bytes received so far of the next frame head.
     head: Vec<u8>,
-    /// How many bytes come before that head.
+    /// The number of payload bytes that remain before the next frame head.
     payload_bytes: usize,
     /// While a header block arrives: the heads of its first and its latest frame.
     headers: Option<(Head, Head)>,
@@ -107,7 +109,7 @@ pub(super) struct FrameFilter {
 }
 
 impl FrameFilter {
-    /// For a connection from its first byte on.
+    /// Creates a filter, which must see the connection from its first byte.
     pub(super) fn new(request_price: i64) -> Self {
         Self {
             head: Vec::with_capacity(FRAME_HEAD_BYTES),
@@ -127,7 +129,7 @@ impl FrameFilter {
         self.credit = (self.credit + bytes.cast_signed() as i64).min(CREDIT);
     }
 
-    /// Restores the credit if it is used up, and returns the amount.
+    /// Refills the credit if it is overdrawn, and returns the amount that was added.
     pub(super) fn take_debt(&mut self) -> Option<u32> {
         let debt = (self.credit < 0).then(|| CREDIT - mem::replace(&mut self.credit, CREDIT))?;
         Some(debt.try_into().unwrap_or(u32::MAX))
@@ -138,7 +140,8 @@ impl FrameFilter {
         self.headers.map(|(first, _)| first.stream_id())
     }
 
-    /// Skips the next `bytes` if all are of one payload that does not change. That saves a copy.
+    /// Lets the next `bytes` bypass the filter if they lie within one payload that needs no
+    /// rewriting, which saves a copy. Returns whether they do.
     pub(super) fn skip(&mut self, bytes: usize) -> bool {
         let skips = self.headers.is_none() && bytes <= self.payload_bytes;
         if skips {
@@ -238,8 +241,8 @@ impl FrameFilter {
     }
 }
 
-/// Writes `head` to `out`, unless its payload can extend the `open` frame there. Returns the frame
-/// that is open then.
+/// Writes `head` to `out`, or merges the frame into `open`, the last DATA frame in `out`. Returns
+/// the frame that the next one may be merged into, with its position.
 fn pass_head(head: Head, open: Option<(usize, Head)>, out: &mut Vec<u8>) -> Option<(usize, Head)> {
     let is_plain_data = head.kind == DATA && head.flags == 0 && head.stream != [0; 4];
     if is_plain_data && head.length == 0 {
@@ -266,7 +269,7 @@ fn fragment(mut payload: &[u8], flags: u8) -> Option<&[u8]> {
     payload.get(start..payload.len().checked_sub(padding)?)
 }
 
-/// Removes and returns the first of `bytes`, at most `count`.
+/// Removes and returns up to `count` bytes from the front of `bytes`.
 fn take<'b>(bytes: &mut &'b [u8], count: usize) -> &'b [u8] {
     let (taken, rest) = bytes.split_at(count.min(bytes.len()));
     *bytes = rest;
@@ -408,8 +411,8 @@ mod tests {
             let frames = [headers(END_HEADERS, 1, 16_000), headers(END_HEADERS, 3, 300), trailers];
             unlimited(&mut after_preface(), &frames.concat()).map(drop)
         };
-        with(headers(END_HEADERS, 1, TRAILER_BYTES_MAX)).expect("short ones");
-        with(headers(END_HEADERS, 1, TRAILER_BYTES_MAX + 1)).expect_err("long ones");
-        with(headers(0, 3, 1)).expect_err("they may become long");
+        with(headers(END_HEADERS, 1, TRAILER_BYTES_MAX)).expect("short trailers");
+        with(headers(END_HEADERS, 1, TRAILER_BYTES_MAX + 1)).expect_err("long trailers");
+        with(headers(0, 3, 1)).expect_err("unfinished trailers may become long");
     }
 }

@@ -1,11 +1,11 @@
-//! Takes a connection out of its client's rotation, with an HTTP/2 `GOAWAY` (RFC 9113, §6.8).
+//! Makes a client stop using a connection, with an HTTP/2 `GOAWAY` (RFC 9113, §6.8).
 //!
 //! The frame names the last stream that may have had an effect, and gRPC's libraries send all
 //! later calls again on another connection. hyper can only name the last stream that has arrived,
 //! so the [`Connection`](super::Connection) writes this frame itself.
 //!
-//! A client repeats writes on the frame's word. So every call must pass [`GoAway::accept`] before
-//! it has an effect.
+//! Every call must pass [`GoAway::accept`] before it has an effect. Otherwise the client could
+//! retry a write that has already been executed.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -18,7 +18,8 @@ use tokio::sync::watch;
 const FRAME_TYPE: u8 = 7;
 const NO_ERROR: u32 = 0;
 
-/// A stream's id has 31 bits. With this bit, `last_accepted` is above all ids, and so final.
+/// The bit that freezes `last_accepted`. Stream ids have 31 bits, so once this bit is set,
+/// `fetch_max` cannot change the value.
 const FINAL: u32 = 1 << 31;
 
 /// An upper bound of a call's stream id, which hyper does not reveal.
@@ -44,24 +45,24 @@ struct Frame {
 impl std::panic::RefUnwindSafe for GoAway {}
 
 impl GoAway {
-    /// To be called before hyper reads the stream's headers.
+    /// Records the id of the newest stream. Must be called before hyper reads the stream's headers.
     pub(super) fn set_newest_stream(&self, id: u32) {
         self.newest_stream.store(id, Ordering::Release);
     }
 
-    /// The bound for all calls that have arrived so far.
+    /// Returns an upper bound on the stream ids of all calls that have arrived so far.
     pub(crate) fn arrival(&self) -> Arrival {
         Arrival(self.newest_stream.load(Ordering::Acquire))
     }
 
-    /// Whether the call may run. False if the frame may tell the client to repeat the call.
+    /// Whether the call may run. False if the `GOAWAY` may cause the client to retry the call.
     pub(crate) fn accept(&self, Arrival(stream): Arrival) -> bool {
         let last = self.last_accepted.fetch_max(stream, Ordering::AcqRel);
         last < FINAL || stream <= last - FINAL
     }
 
-    /// Sends the frame, unless another call has. Waits until the frame is written, because a client
-    /// that reads a call's status first does not repeat that call.
+    /// Sends the `GOAWAY`, at most once per connection, and waits until it is written. The frame
+    /// must precede the call's status, or the client will not retry the call.
     pub(crate) async fn send(&self, reason: &str) {
         let last_stream = self.last_accepted.fetch_or(FINAL, Ordering::AcqRel) & !FINAL;
         let frame = self.frame.get_or_init(|| Frame {
@@ -78,7 +79,7 @@ impl GoAway {
         self.writer.register(cx.waker());
     }
 
-    /// The part of the frame that is not written yet, if there is such a part.
+    /// The bytes of the `GOAWAY` that remain to be written, if any.
     pub(super) fn unwritten(&self) -> Option<&[u8]> {
         let frame = self.frame.get()?;
         Some(&frame.bytes[*frame.written_bytes.borrow()..]).filter(|rest| !rest.is_empty())
@@ -111,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_call_above_the_last_stream_runs() {
+    fn goaway_refuses_calls_above_its_last_stream_id() {
         let goaway = GoAway::default();
         assert!(goaway.accept(Arrival(5)));
         let mut sending = pin!(goaway.send("why"));

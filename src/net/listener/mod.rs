@@ -1,14 +1,14 @@
-//! A listening port, and the life of a connection to it.
+//! A listening port. An incoming connection passes through these modules:
 //!
-//! 1. `accept` takes it from a `socket`, at a limited rate.
-//! 2. `connections` gives it a slot. In a full port it takes that of the idlest connection.
-//!    `descriptors` derives the number of slots from the limit of file descriptors.
-//! 3. `tls_stream` makes the handshake, if the port has TLS.
-//! 4. hyper reads and writes it as a `connection`, which adds timeouts. HTTP/2 passes the
-//!    `frame_filter`, and `flood_control` slows a connection that the filter finds abusive.
-//! 5. The `timers` follow its `traffic`, and spare a client that is merely slow.
+//! 1. `accept` accepts the connection from a `socket`, at a limited rate.
+//! 2. `connections` assigns it a slot. A full port evicts its idlest connection to free a slot.
+//!    `descriptors` derives the number of slots from the file descriptor limit.
+//! 3. `tls_stream` performs the handshake, if the port has TLS.
+//! 4. `connection` wraps the stream for hyper and adds timeouts. HTTP/2 passes through
+//!    `frame_filter`, and `flood_control` throttles a connection that the filter finds abusive.
+//! 5. `timers` restart whenever `traffic` shows progress, so a slow client does not time out.
 //! 6. If memory runs out, `shedding` closes the connections that hold the most.
-//! 7. A member that cannot serve sends its client to another member with a `goaway`.
+//! 7. If this member cannot serve, `goaway` makes the client switch to another member.
 
 mod accept;
 mod authority;

@@ -13,7 +13,7 @@ use crate::telemetry::metrics::PortMetrics;
 /// The minimum time between two log lines about a full port, or about one sender.
 pub(super) const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
-/// An action, its reason, and the sender that it concerns.
+/// The key by which log lines are rate-limited: the message, the reason, and the client's address.
 type Line = (&'static str, Option<String>, Option<IpAddr>);
 
 #[derive(Debug)]

@@ -1,7 +1,7 @@
 //! Closes the connections that hold the most memory, when the process is about to run out of it.
 //!
-//! No budget covers the buffers of a socket, or the bytes that wait unread in HTTP/2. A fixed limit
-//! that is safe with thousands of connections would slow every one of them down (ADR 43).
+//! Shedding is needed because no budget covers socket buffers or unread HTTP/2 data. A fixed limit
+//! that is safe with thousands of connections would slow every connection down (ADR 43).
 
 use std::cmp::Reverse;
 
@@ -12,17 +12,17 @@ use super::connections::Connections;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shortage {
     pub(crate) missing_bytes: u64,
-    /// What all connections together may hold in any case. If they hold less, they are not the
-    /// cause, and closing them would not help.
+    /// The total memory that connections may always keep. If they hold less, they are not the cause
+    /// of the shortage, and closing them would not help.
     pub(crate) granted_bytes: u64,
-    /// Whether socket buffers count against the limit. If they do not, closing a connection for
-    /// its full socket would free nothing, and spare the connections that cause the shortage.
+    /// Whether socket buffers count against the memory limit. If not, they are ignored when
+    /// choosing connections to close, because freeing them would not ease the shortage.
     pub(crate) counts_sockets: bool,
 }
 
 impl Connections {
-    /// Closes connections to end the `shortage`. `more_bytes` gives the memory of a connection that
-    /// the port does not know. False if none had to close.
+    /// Closes connections to end the `shortage`, and returns whether any was closed. `more_bytes`
+    /// returns the memory of a connection that the port does not track itself.
     pub(crate) fn shed(
         &self,
         shortage: Shortage,
@@ -43,7 +43,7 @@ impl Connections {
     }
 }
 
-/// The largest holders, and no more than necessary.
+/// Chooses the holders to close, largest first, until enough memory would be freed.
 fn choose<T>(mut holders: Vec<(T, u64)>, shortage: Shortage) -> Vec<T> {
     let held_bytes: u64 = holders.iter().map(|(_, bytes)| bytes).sum();
     let mut due_bytes =

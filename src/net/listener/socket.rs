@@ -10,12 +10,12 @@ use std::{fs, io, net};
 
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 
-/// Which connections of a socket have the port's TLS.
+/// Whether the connections of a socket use TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Encryption {
     Plain,
     Tls,
-    /// Those that begin with a handshake.
+    /// A connection uses TLS if it begins with a TLS handshake.
     Optional,
 }
 
@@ -32,20 +32,20 @@ pub(crate) enum Socket {
     Unix(Arc<SocketFile>, unix::UnixListener),
 }
 
-/// Removes the file when it is dropped. That has to precede the closing of the socket, after which
-/// the path may be another process's.
+/// Removes a Unix socket's file on drop. It must be dropped before the socket closes, because
+/// another process may then take the path.
 #[derive(Debug)]
 pub(crate) struct SocketFile(PathBuf);
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        // The next start replaces a file that is left.
+        // Ignore a failure: the next start replaces a leftover file.
         let _ = fs::remove_file(&self.0);
     }
 }
 
 impl Socket {
-    /// Replaces the socket of a process that has ended, but no other file.
+    /// Listens on a Unix socket at `path`. Replaces a stale socket file, but no other file.
     pub(crate) fn unix(path: &Path) -> io::Result<Self> {
         let is_socket = fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
         let is_refusal = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
@@ -57,7 +57,7 @@ impl Socket {
         Ok(Self::Unix(Arc::new(SocketFile(path.to_owned())), listener))
     }
 
-    /// Another descriptor of the same socket, which listens until both are closed.
+    /// Duplicates the descriptor. The socket listens until both descriptors are closed.
     pub(crate) fn try_clone(&self) -> io::Result<Self> {
         Ok(match self {
             Self::Tcp(listener) => Self::Tcp(listener.try_clone()?),
@@ -65,7 +65,8 @@ impl Socket {
         })
     }
 
-    /// Its address for the log, with the port that the system has chosen for a port 0.
+    /// The bound address, for the log. If port 0 was requested, it shows the port that the system
+    /// chose.
     pub(crate) fn address(&self) -> String {
         match self {
             Self::Tcp(tcp) => tcp.local_addr().map(|addr| addr.to_string()).unwrap_or_default(),
@@ -73,7 +74,7 @@ impl Socket {
         }
     }
 
-    /// Registers it with the current runtime.
+    /// Registers the socket with the current runtime.
     pub(super) fn register(self) -> io::Result<Registered> {
         Ok(match self {
             Self::Tcp(listener) => Registered::Tcp(TcpListener::from_std(listener)?),
@@ -90,8 +91,9 @@ pub(super) enum Registered {
 }
 
 impl Registered {
-    /// A Unix connection is a `TcpStream` too, whose addresses and options of TCP return errors.
-    /// The system calls for data are the same, so TLS and all limits serve both kinds.
+    /// Accepts a connection. A Unix connection is also returned as a `TcpStream`, so that TLS and
+    /// all limits work for both kinds. Reads and writes use the same system calls; only the address
+    /// getters and TCP options return errors.
     pub(super) fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<io::Result<TcpStream>> {
         match self {
             Self::Tcp(listener) => listener.poll_accept(cx).map_ok(|(stream, _)| stream),
@@ -112,11 +114,12 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("socket");
         let socket = Socket::unix(&path).expect("the path is free");
-        Socket::unix(&path).expect_err("it is in use");
+        Socket::unix(&path).expect_err("the socket is in use");
         drop(socket);
         assert!(!path.exists());
 
-        // It never listens, so no child process of another test can keep it alive.
+        // Simulate a stale socket by binding without listening. A listening socket could be kept
+        // alive by another test's child process.
         let kind = (rustix::net::AddressFamily::UNIX, rustix::net::SocketType::STREAM);
         let abandoned = rustix::net::socket(kind.0, kind.1, None).expect("a socket");
         let address = rustix::net::SocketAddrUnix::new(&*path).expect("a short path");
@@ -124,7 +127,7 @@ mod tests {
         drop(Socket::unix(&path).expect("nothing listens there"));
 
         fs::write(&path, "data").expect("written");
-        Socket::unix(&path).expect_err("it is a plain file");
-        assert_eq!(fs::read(&path).expect("it is kept"), b"data");
+        Socket::unix(&path).expect_err("a regular file is not replaced");
+        assert_eq!(fs::read(&path).expect("the file is kept"), b"data");
     }
 }

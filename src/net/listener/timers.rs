@@ -1,4 +1,4 @@
-//! Time limits that begin again whenever bytes move.
+//! Timeouts that restart whenever bytes are transferred.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -11,21 +11,22 @@ use super::traffic::{Direction, Progress, Traffic};
 /// The time without a request or a reply after which hyper pings a client.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The silence after which that ping is certainly on its way.
+/// The idle time after which hyper has certainly sent a ping.
 pub(super) const PINGED_AFTER: Duration = PING_INTERVAL.saturating_add(Duration::from_secs(5));
 
-/// The same two times for the peer port. Members call each other every 5 s, so the port pings only
-/// connections that nobody uses.
+/// The peer port's equivalents of `PING_INTERVAL` and `PINGED_AFTER`. Members call each other every
+/// 5 s, so the port pings only unused connections.
 pub(crate) const PEER_PING_INTERVAL: Duration = Duration::from_secs(6);
 pub(super) const PEER_PINGED_AFTER: Duration = Duration::from_secs(7);
 
 /// How many times a timer looks for progress within its timeout.
 const STEPS: u32 = 10;
 
-/// Expires when no bytes have moved for a timeout, or for one step longer.
+/// Expires when no bytes were transferred for a timeout. It checks in steps, so it may expire up to
+/// one step late.
 ///
-/// It counts steps instead of reading the clock, so a pause of this process costs a client one
-/// step.
+/// It counts steps instead of reading the clock, so a pause of this process uses up only one step
+/// of the client's timeout.
 #[derive(Debug)]
 pub(crate) struct StallTimer {
     progress: Progress,
@@ -54,18 +55,18 @@ impl StallTimer {
 /// How long a client of HTTP/2 may leave a ping unanswered.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PingLimit {
-    /// The silence after which the server has certainly sent a ping.
+    /// The idle time after which the server has certainly sent a ping.
     pub(super) sent_after: Duration,
     pub(super) reply: Duration,
 }
 
-/// Expires when a client neither replies to a ping nor reads. It replaces hyper's timeout, which
-/// also runs while the ping waits behind a response.
+/// Expires when a client neither replies to a ping nor reads any data. It replaces hyper's ping
+/// timeout, which keeps running while the ping is queued behind a response.
 #[derive(Debug)]
 pub(super) struct PingTimer {
     limit: PingLimit,
     /// When the client last sent anything.
-    heard: Instant,
+    last_read: Instant,
     silence: Pin<Box<Sleep>>,
     reply: Option<StallTimer>,
 }
@@ -73,20 +74,21 @@ pub(super) struct PingTimer {
 impl PingTimer {
     pub(super) fn new(limit: PingLimit) -> Self {
         let silence = Box::pin(sleep(limit.sent_after));
-        Self { limit, heard: Instant::now(), silence, reply: None }
+        Self { limit, last_read: Instant::now(), silence, reply: None }
     }
 
     pub(super) fn on_read(&mut self) {
-        (self.heard, self.reply) = (Instant::now(), None);
+        self.last_read = Instant::now();
+        self.reply = None;
     }
 
     pub(super) fn poll_expired(&mut self, cx: &mut Context<'_>, traffic: &Traffic) -> Poll<()> {
         while self.reply.is_none() {
             ready!(self.silence.as_mut().poll(cx));
-            if self.heard.elapsed() >= self.limit.sent_after {
+            if self.last_read.elapsed() >= self.limit.sent_after {
                 break;
             }
-            self.silence.as_mut().reset(self.heard + self.limit.sent_after);
+            self.silence.as_mut().reset(self.last_read + self.limit.sent_after);
         }
         let begin = || StallTimer::new(traffic.progress(Direction::ToClient), self.limit.reply);
         self.reply.get_or_insert_with(begin).poll_expired(cx)

@@ -27,7 +27,7 @@ use crate::telemetry::log_limit::LogLimit;
 use super::connection::ByteStream;
 use super::socket::Encryption;
 
-/// The first byte of a TLS connection: the type of a record of its handshake.
+/// The TLS record type for handshakes, which is the first byte of a TLS connection.
 const HANDSHAKE: u8 = 22;
 
 /// How much of a request in plain text is read before it is answered.
@@ -36,7 +36,7 @@ const PLAIN_BYTES: usize = 4096;
 const PLAIN_ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\n\
     content-length: 35\r\nconnection: close\r\n\r\nThis port speaks TLS: use https://\n";
 
-/// Failures of one sender for one reason are logged this often.
+/// The minimum time between two log lines with the same sender and failure reason.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Accepts the TLS connections of one port.
@@ -75,7 +75,7 @@ impl TlsAcceptor {
         drop(failures);
         let sender = sender.map(|sender| sender.to_string());
         let suppressed = (suppressed > 0).then_some(suppressed);
-        warn!(port = self.port, sender, why, suppressed, "no TLS connection");
+        warn!(port = self.port, sender, why, suppressed, "no TLS connection: handshake failed");
     }
 }
 
@@ -90,16 +90,16 @@ pub(super) struct LazyTlsStream {
 
 /// The state of a TLS connection.
 enum State {
-    /// No byte has come yet. The stream is taken for the handshake when one has.
+    /// No byte has arrived yet. When the first byte arrives, the handshake takes the stream.
     Silent(Option<TcpStream>),
-    /// Holds one task, which ends if this is dropped.
+    /// The handshake runs in a task, which is aborted if the set is dropped.
     Handshake(JoinSet<io::Result<TlsStream<TcpStream>>>),
     Open(Box<dyn ByteStream>),
     Failed,
 }
 
 impl LazyTlsStream {
-    /// TLS on `stream`. The handshake puts the certificate of the other side into `certificate`.
+    /// Wraps `stream` in TLS. The handshake stores the client's certificate in `certificate`.
     pub(super) fn new(
         stream: TcpStream,
         acceptor: &Arc<TlsAcceptor>,
@@ -107,7 +107,8 @@ impl LazyTlsStream {
         certificate: PresentedCertificate,
     ) -> Self {
         let sender = stream.peer_addr().ok().map(|sender| sender.ip().to_canonical());
-        let (state, acceptor) = (State::Silent(Some(stream)), Arc::clone(acceptor));
+        let state = State::Silent(Some(stream));
+        let acceptor = Arc::clone(acceptor);
         Self { state, encryption, certificate, sender, acceptor }
     }
 
@@ -141,7 +142,7 @@ impl LazyTlsStream {
                     }
                     _ => {
                         answer_plain(stream);
-                        let why = "it speaks plain text, and this port TLS";
+                        let why = "the client must use TLS on this port, but it speaks plain text";
                         self.acceptor.log_failure(self.sender, why);
                         return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, why)));
                     }
@@ -171,7 +172,8 @@ impl LazyTlsStream {
     /// Logs that the handshake failed with `error`.
     fn log_handshake(&self, error: &io::Error) {
         let why = tls::explain(error);
-        // Probes disconnect in the middle of a handshake, and so do clients that give up.
+        // Warn only about TLS errors. A disconnect during the handshake is normal for probes and
+        // for clients that give up.
         if error.kind() == io::ErrorKind::InvalidData {
             self.acceptor.log_failure(self.sender, &why);
         } else {

@@ -1,5 +1,6 @@
-//! The bytes that move on a connection. Time limits count only while there are none, so that a slow
-//! client is not taken for one that has stopped. Whatever a limit ends is reported here.
+//! Tracks the bytes transferred on a connection. Timeouts run only while nothing is transferred, so
+//! that a slow client is not mistaken for a stalled one. This module also counts and logs the
+//! connections and calls that a limit has ended.
 
 use std::error::Error;
 use std::fmt::Display;
@@ -27,10 +28,10 @@ struct Shared {
     sender: Option<IpAddr>,
     /// The local and the remote address, as the socket reports them.
     ends: OnceLock<(SocketAddr, SocketAddr)>,
-    /// These stand in for the kernel's counts where the system has none.
+    /// Bytes written and read by this process. Used where the kernel provides no counts.
     written_bytes: AtomicU64,
     read_bytes: AtomicU64,
-    /// The bytes of request bodies that have arrived by HTTP/2, and that their requests have read.
+    /// Request body bytes that have arrived over HTTP/2, and how many of them handlers have read.
     body_arrived_bytes: AtomicU64,
     body_taken_bytes: AtomicU64,
     /// Whether bytes were read since the last write.
@@ -66,7 +67,7 @@ impl Traffic {
         })))
     }
 
-    /// Takes the counts from the kernel's socket with these addresses.
+    /// Sets the socket's addresses, by which the kernel's byte counts are looked up.
     pub(super) fn set_ends(&self, local: SocketAddr, remote: SocketAddr) {
         if let Some(shared) = &self.0 {
             shared.ends.get_or_init(|| (local, remote));
@@ -92,8 +93,8 @@ impl Traffic {
         shared.body_taken_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// The bytes that wait for their requests, up to `bytes_max`. That bound is needed because the
-    /// body of a refused request is never read.
+    /// The request body bytes that no handler has read yet, capped at `bytes_max`. The cap is
+    /// needed because the body of a refused request is never read.
     pub(super) fn unread_bytes(&self, bytes_max: u64) -> u64 {
         let Some(shared) = &self.0 else { return 0 };
         let arrived_bytes = shared.body_arrived_bytes.load(Ordering::Relaxed);
@@ -138,8 +139,8 @@ impl Traffic {
         }
     }
 
-    /// Reports that HTTP/1 has waited too long for the headers of a request. If none have begun,
-    /// that is the ordinary end of a connection, which deserves no warning.
+    /// Reports an HTTP/1 timeout while waiting for request headers. If no request has begun, the
+    /// connection was just idle, so no warning is logged.
     fn report_missing_request(&self) {
         let Some(shared) = &self.0 else { return };
         if shared.is_unanswered.load(Ordering::Relaxed) {
@@ -179,7 +180,7 @@ impl Shared {
     }
 }
 
-/// Follows one direction of a connection.
+/// Detects progress in one direction of a connection.
 #[derive(Debug)]
 pub(crate) struct Progress {
     traffic: Traffic,
@@ -188,8 +189,8 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Whether bytes have moved since this last returned true, or since the connection began. Takes
-    /// a few system calls, so it is for waits that have lasted already.
+    /// Whether bytes were transferred since this last returned true, or since the connection began.
+    /// It costs a few system calls, so call it only once a wait has become long.
     pub(crate) fn has_advanced(&mut self) -> bool {
         let Some(shared) = &self.traffic.0 else { return false };
         let bytes = shared.bytes(self.direction);

@@ -27,7 +27,7 @@ use super::traffic::{Close, Direction, Traffic};
 
 /// Plain TCP, TLS, or another member's tunnel.
 pub(super) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {
-    /// None until a TLS handshake is over.
+    /// The underlying socket. `None` for a tunnel, and until a TLS handshake has finished.
     fn socket(&self) -> Option<&TcpStream>;
 }
 
@@ -58,7 +58,7 @@ impl Timeouts {
     pub(crate) const PEERS: Self = Self {
         opening: Duration::from_secs(10),
         unread: Duration::from_secs(30),
-        // The reply may take a few retransmissions.
+        // The reply timeout leaves time for a few TCP retransmissions.
         ping: PingLimit { sent_after: PEER_PINGED_AFTER, reply: Duration::from_secs(10) },
     };
 }
@@ -76,9 +76,9 @@ const KEEPALIVE_PROBES: u32 = 3;
 #[allow(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Connection<I> {
     stream: Box<dyn ByteStream>,
-    /// Until the protocol is known.
+    /// Detects the protocol. `None` once the protocol is known.
     opening: Option<ProtocolDetection>,
-    /// None for HTTP/1.
+    /// The HTTP/2 frame filter. `None` for HTTP/1.
     filter: Option<FrameFilter>,
     /// Output of the filter that hyper has not read yet.
     filtered: Bytes,
@@ -91,18 +91,18 @@ pub struct Connection<I> {
     unread: Option<StallTimer>,
     /// Whether a flush waits for the socket, which happens only with TLS.
     is_flushing: bool,
-    /// Whether a `GOAWAY` is begun, so that nothing else may be written.
+    /// Whether a `GOAWAY` is partly written. Nothing else may be written until it is complete.
     is_within_goaway: bool,
     /// Delays the first write of HTTP/2.
     handshake_pause: Option<Pin<Box<Sleep>>>,
     ping: Option<PingTimer>,
     timeouts: Timeouts,
-    /// Whether its failure was counted.
+    /// Whether a failure of this connection was already reported.
     has_failed: bool,
     /// Whether a write may take several slices: see `is_write_vectored`.
     writes_vectored: bool,
     sender: Option<IpAddr>,
-    /// Whether it comes from this host.
+    /// Whether the client runs on this host.
     is_local: bool,
     info: I,
     slot: ConnectionSlot,
@@ -135,7 +135,7 @@ impl ProtocolDetection {
 /// The protocol of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Protocol {
-    /// hyper has a timeout for its headers.
+    /// HTTP/1, for which hyper enforces the header timeout itself.
     Http1,
     Http2,
 }
@@ -179,8 +179,8 @@ impl<I> Connection<I> {
         self
     }
 
-    /// Completes no HTTP/2 handshake before `time`, so that gRPC's libraries send no call until
-    /// then. HTTP/1 does not wait.
+    /// Delays the HTTP/2 handshake until `time`, so that gRPC clients send no calls before then.
+    /// HTTP/1 is not delayed.
     pub(crate) fn with_handshake_after(mut self, time: Option<Instant>) -> Self {
         self.handshake_pause = time.map(sleep_until).map(Box::pin);
         self
@@ -253,8 +253,8 @@ impl<I> Connection<I> {
         Poll::Ready(Ok(()))
     }
 
-    /// Reads a little, with a pause in between. At full speed, all connections would take their
-    /// turns before the tasks that refuse requests and free memory.
+    /// Reads in small pieces with pauses, for backpressure. At full speed, every connection would
+    /// be read before the tasks that refuse requests and free memory get to run.
     fn poll_slowly(
         &mut self,
         cx: &mut Context<'_>,
@@ -298,14 +298,14 @@ impl<I> Connection<I> {
         if error.kind() == io::ErrorKind::TimedOut { self.fail(error) } else { error }
     }
 
-    /// Returns an error if the connection must close while its socket is pending. Registers the
-    /// task to be woken for that.
+    /// Returns an error if the connection must close. Otherwise registers the task to be woken when
+    /// it must. Called while the socket is pending.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         self.slot.check_and_wait(cx)?;
         self.check_client(cx).map_err(|error| self.fail(error))
     }
 
-    /// An error once the client has exceeded a limit.
+    /// Returns an error if the client has exceeded a timeout or a header limit.
     fn check_client(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         let unfinished = self.filter.as_ref().and_then(FrameFilter::unfinished_stream);
         self.flood_control.check_headers(cx, unfinished, || self.slot.wait_for_headers())?;
@@ -318,7 +318,10 @@ impl<I> Connection<I> {
         if let Some(ping) = &mut self.ping
             && ping.poll_expired(cx, self.slot.traffic()).is_ready()
         {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "the client replies to no ping"));
+            return Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "timed out waiting for a ping reply",
+            ));
         }
         let Some(opening) = &mut self.opening else { return Ok(()) };
         if opening.limit.as_mut().poll(cx).is_pending() {
@@ -409,7 +412,7 @@ impl<I> Connection<I> {
             StallTimer::new(self.slot.traffic().progress(Direction::ToClient), self.timeouts.unread)
         };
         self.unread.get_or_insert_with(begin);
-        // A full port must not take a slow reader for its idlest connection.
+        // Mark a slow reader as active, so that a full port does not evict it as idle.
         if self.opening.is_none() {
             self.slot.set_active();
         }
@@ -428,7 +431,8 @@ pub(super) fn set_options(stream: &TcpStream) {
 
 impl<I> Drop for Connection<I> {
     fn drop(&mut self) {
-        // After an orderly close, the kernel would keep the unsent bytes for minutes.
+        // Reset a connection that was shed to free memory. After an orderly close, the kernel would
+        // keep the unsent bytes for minutes.
         if let Some(socket) = self.stream.socket().filter(|_| self.slot.is_shed()) {
             let _ = sockopt::set_socket_linger(socket, Some(Duration::ZERO));
         }
@@ -472,15 +476,19 @@ impl<I: Unpin> AsyncWrite for Connection<I> {
         self.written(polled, cx)
     }
 
-    /// False before the first write of HTTP/2, so that h2 copies payloads below 1 KiB to its buffer
-    /// instead of those below 256 bytes: a larger one takes two extra writes. For HTTP/1, hyper
-    /// would copy all payloads, and keep the buffer as long as the connection.
+    /// Returns false before the first HTTP/2 write, which is when h2 asks. h2 then copies payloads
+    /// of up to 1 KiB into its buffer, instead of up to 256 bytes. A payload that is not copied
+    /// costs two extra writes.
+    ///
+    /// HTTP/1 uses vectored writes from the start. Otherwise hyper would copy all payloads, and
+    /// keep the buffer for the life of the connection.
     fn is_write_vectored(&self) -> bool {
         self.writes_vectored && self.stream.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // h2 flushes whenever its task runs, and only after whole frames.
+        // Write a pending `GOAWAY` here, because h2 flushes whenever its task runs, and only
+        // between frames.
         self.slot.client_connection().goaway.register_writer(cx);
         ready!(self.poll_goaway(cx))?;
         let polled = Pin::new(&mut self.stream).poll_flush(cx);

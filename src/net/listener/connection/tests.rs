@@ -43,7 +43,7 @@ fn assert_timed_out(
 ) {
     let took = start.elapsed();
     assert_eq!(error.kind(), io::ErrorKind::TimedOut);
-    assert!((timeout..2 * timeout).contains(&took), "after {took:?}, and not {timeout:?}");
+    assert!((timeout..2 * timeout).contains(&took), "took {took:?}, expected {timeout:?}");
     assert_eq!(connection.slot.counts().timed_out.get(), 1);
 }
 
@@ -51,7 +51,7 @@ fn assert_timed_out(
 async fn silent_client_times_out() {
     let (mut connection, _client) = connected().await;
     let start = Instant::now();
-    let error = connection.read_u8().await.expect_err("nothing comes");
+    let error = connection.read_u8().await.expect_err("the client sends nothing");
     assert_timed_out(&connection, &error, start, TIMEOUTS.opening);
 }
 
@@ -63,7 +63,7 @@ async fn unfinished_headers_time_out() {
     client.write_all(&[PREFACE, &HEADERS].concat()).await.expect("written");
     connection.read_exact(&mut [0; PREFACE.len()]).await.expect("read");
     let start = Instant::now();
-    let error = connection.read_u8().await.expect_err("no more comes");
+    let error = connection.read_u8().await.expect_err("the headers never finish");
     assert_timed_out(&connection, &error, start, HEADERS_TIMEOUT);
 }
 
@@ -79,14 +79,14 @@ async fn client_that_does_not_read_times_out() {
         }
     };
     assert_timed_out(&connection, &error, start, TIMEOUTS.unread);
-    connection.write_u8(0).await.expect_err("it is over");
-    assert_eq!(connection.slot.counts().timed_out.get(), 1, "it is counted once");
+    connection.write_u8(0).await.expect_err("the connection has timed out");
+    assert_eq!(connection.slot.counts().timed_out.get(), 1, "the timeout is counted once");
 }
 
 #[tokio::test(start_paused = true)]
 async fn flush_to_a_client_that_does_not_read_times_out() {
     let (mut connection, _client) = connected().await;
-    // Like TLS, this takes bytes that the socket has no room for.
+    // Like TLS, a `BufWriter` accepts bytes that the socket has no room for.
     let (near, mut far) = tokio::io::duplex(8);
     connection.stream = Box::new(tokio::io::BufWriter::new(near));
     far.write_all(b"GET").await.expect("written");
@@ -99,8 +99,8 @@ async fn flush_to_a_client_that_does_not_read_times_out() {
 
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A connection of HTTP/2 on a port that pings. The client's socket blocks, so that paused time
-/// does not pass while it waits.
+/// Returns an HTTP/2 connection with a ping timer, and its client. The client's socket is blocking,
+/// so that tokio's paused clock does not advance while the client waits.
 async fn pinged() -> (Connection<()>, std::net::TcpStream) {
     let (mut connection, mut client) = connected().await;
     client.write_all(PREFACE).await.expect("written");
@@ -111,12 +111,12 @@ async fn pinged() -> (Connection<()>, std::net::TcpStream) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn client_stays_only_while_it_replies_to_pings() {
+async fn connection_times_out_when_ping_replies_stop() {
     const REPLY: [u8; 17] = [0, 0, 8, 6, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     let (mut connection, mut client) = pinged().await;
     for _ in 0..10 {
         let late = PING_INTERVAL + PING_TIMEOUT / 2;
-        tokio::time::timeout(late, connection.read_u8()).await.expect_err("it stays open");
+        tokio::time::timeout(late, connection.read_u8()).await.expect_err("connection stays open");
         io::Write::write_all(&mut client, &REPLY).expect("written");
         connection.read_exact(&mut [0; REPLY.len()]).await.expect("read");
     }
@@ -125,10 +125,10 @@ async fn client_stays_only_while_it_replies_to_pings() {
     assert_timed_out(&connection, &error, start, PINGED_AFTER + PING_TIMEOUT);
 }
 
-/// No write succeeds meanwhile, so only the kernel sees that the client reads.
+/// The server writes nothing while the client reads, so only the kernel's counts show the progress.
 #[cfg(target_os = "linux")]
 #[tokio::test(start_paused = true)]
-async fn ping_may_wait_behind_bytes_that_the_client_reads() {
+async fn ping_does_not_time_out_while_the_client_reads_queued_data() {
     const STEP_BYTES: usize = 256 << 10;
     let (mut connection, mut client) = pinged().await;
     sockopt::set_socket_recv_buffer_size(&client, STEP_BYTES / 4).expect("a socket");
@@ -143,7 +143,7 @@ async fn ping_may_wait_behind_bytes_that_the_client_reads() {
         queued_bytes = queued_bytes.checked_sub(STEP_BYTES).expect("the kernel holds enough");
         io::Read::read_exact(&mut client, &mut vec![0; STEP_BYTES]).expect("read");
         let pause = PING_TIMEOUT * 3 / 4;
-        tokio::time::timeout(pause, connection.read_u8()).await.expect_err("it stays open");
+        tokio::time::timeout(pause, connection.read_u8()).await.expect_err("connection stays open");
     }
     let error = connection.read_u8().await.expect_err("the client has stopped reading");
     assert_eq!(error.kind(), io::ErrorKind::TimedOut);
@@ -162,7 +162,7 @@ async fn burst_of_resets_is_read_whole_and_a_flood_is_paused() {
         connection.read_exact(&mut received).await.expect("read");
         assert_eq!(received, sent);
         bursts += 1;
-        assert!(bursts < 10_000, "it is never paused");
+        assert!(bursts < 10_000, "the flood was never paused");
     }
     assert!(bursts > 1, "the first burst was paused");
 }
@@ -176,9 +176,9 @@ async fn sockets_have_tcp_keepalive() {
 }
 
 #[tokio::test]
-async fn writes_are_vectored_after_the_first_of_http2() {
+async fn http2_writes_are_vectored_only_after_the_first_write() {
     let (mut connection, _client) = connected().await;
-    assert!(!connection.is_write_vectored(), "it asks this before the first write");
+    assert!(!connection.is_write_vectored(), "h2 must see false before the first write");
     connection.write_all(b"settings").await.expect("written");
     assert!(connection.is_write_vectored(), "large payloads are not copied");
 }
@@ -188,7 +188,7 @@ async fn writes_of_http1_are_vectored() {
     let (mut connection, mut client) = connected().await;
     client.write_all(b"GET").await.expect("written");
     connection.read_exact(&mut [0; 3]).await.expect("read");
-    assert!(connection.is_write_vectored(), "it asks this before the first write");
+    assert!(connection.is_write_vectored(), "hyper must see true before the first write");
 }
 
 #[tokio::test]
@@ -201,9 +201,9 @@ async fn the_protocol_is_known_from_the_first_bytes() {
     assert_eq!(with_more.protocol(&[PREFACE, b"more"].concat()), Some(Protocol::Http2));
     let mut http1 = ProtocolDetection::new(TIMEOUTS.opening);
     assert_eq!(http1.protocol(b"GET / HTTP/1.1\r\n"), Some(Protocol::Http1));
-    let mut like_it = ProtocolDetection::new(TIMEOUTS.opening);
-    assert_eq!(like_it.protocol(b"P"), None);
-    assert_eq!(like_it.protocol(b"OST / HTTP/1.1\r\n"), Some(Protocol::Http1));
+    let mut same_first_byte = ProtocolDetection::new(TIMEOUTS.opening);
+    assert_eq!(same_first_byte.protocol(b"P"), None);
+    assert_eq!(same_first_byte.protocol(b"OST / HTTP/1.1\r\n"), Some(Protocol::Http1));
 }
 
 impl ByteStream for tokio::io::BufWriter<tokio::io::DuplexStream> {
@@ -225,6 +225,6 @@ async fn backpressure_paces_reads_and_loses_no_byte() {
     let slow_bytes = buffer.filled().len();
     assert!(slow_bytes <= 3 * SLOW_READ_BYTES && start.elapsed() >= 2 * SLOW_READ_PAUSE);
     let fast_bytes = connection.read(&mut bytes[slow_bytes..]).await.expect("read");
-    assert!(fast_bytes > SLOW_READ_BYTES, "there is no shortage");
+    assert!(fast_bytes > SLOW_READ_BYTES, "reads without backpressure are not limited");
     assert_eq!(bytes[..slow_bytes + fast_bytes], sent[..slow_bytes + fast_bytes]);
 }

@@ -1,13 +1,14 @@
 //! The connection table of one port: its limits, and eviction when it is full.
 //!
 //! A port has a limited number of slots, and each connection takes one. When all are taken, a new
-//! connection takes the slot of the idlest. Connections whose protocol is not known yet go first,
-//! then those without a request in progress. If every connection has a request in progress, the new
-//! one is closed. At the peer port only the streams of members count as requests.
+//! connection evicts the idlest connection. Connections whose protocol is not known yet are evicted
+//! first, then those without a request in progress. If every connection has a request in progress,
+//! the new connection is closed. At the peer port only the streams of members count as requests.
 //!
-//! A full client port has a few spare slots, so that probes and Prometheus are served. A new
-//! connection evicts the oldest of these, even a busy one. A remote one that begins HTTP/2 is
-//! closed without a response, so that a gRPC client fails over to another member.
+//! A full client port has a few spare slots, so that probes and Prometheus are served. When these
+//! are taken too, a new connection evicts the oldest connection in a spare slot, even if it is
+//! busy. A remote HTTP/2 connection in a spare slot is closed without a response, so that a gRPC
+//! client fails over to another member.
 //!
 //! The client port also has a limit per address, so that one host cannot hold all slots by keeping
 //! a request open on each.
@@ -41,18 +42,19 @@ const SPARE_SLOTS: usize = 8;
 /// Maximum number of connections with unfinished headers. Each may take 1 MiB.
 const UNFINISHED_HEADERS_MAX: usize = 64;
 
-/// The token bucket for frames that responses do not offset, in the cost units of `frame_filter`:
-/// 60,000 pings or 4000 cancelled requests a second. The thread of the peer port also runs
-/// consensus, so its burst is small.
+/// The rate of the peer port's token bucket, which refills connections that run out of
+/// `frame_filter` credit. It allows 60,000 pings or 4000 cancelled requests a second. The burst is
+/// small because this port's thread also runs consensus.
 const PEER_FRAMES: Rate = Rate { burst: 1 << 18, per_s: 1 << 20 };
-/// A client may cancel thousands of requests at once. If the resets were read slowly, it would get
-/// responses to cancelled requests, for which some libraries close the connection.
+/// The client port's rate has a larger burst, because a client may cancel thousands of requests at
+/// once. If its resets were read slowly, the client would get responses to cancelled requests,
+/// which makes some libraries close the connection.
 const CLIENT_FRAMES: Rate = Rate { burst: 4 << 20, ..PEER_FRAMES };
 
 /// How long the slot limit stays lowered after the system ran out of file descriptors.
 const SHRUNK_FOR: Duration = Duration::from_mins(1);
 
-/// How long connections are read slowly after a shortage of memory has grown.
+/// How long reads stay throttled each time a memory shortage gets worse.
 const BACKPRESSURE_MS: u64 = 50;
 
 /// The connections of a port.
@@ -99,25 +101,25 @@ struct Table {
 /// The state of one connection.
 #[derive(Debug)]
 pub(super) struct ConnectionState {
-    /// The address for which it counts.
+    /// The address under which the connection counts towards the per-address limit.
     address: Option<IpAddr>,
-    /// Whether it has a spare slot.
+    /// Whether the connection is in a spare slot.
     is_spare: bool,
     pub(super) client: ClientConnection,
     member_streams: MemberStreams,
     protocol_known: AtomicBool,
-    /// When bytes last went either way, in milliseconds since the port was made.
+    /// The time of the last read or write, in milliseconds since the port was created.
     active_ms: AtomicU64,
-    /// Whether it is being evicted.
+    /// Whether the connection is being evicted.
     closing: AtomicBool,
-    /// Whether that is to free its memory.
+    /// Whether the connection is being closed to free its memory.
     is_shed: AtomicBool,
-    /// The task that reads and writes it.
+    /// Wakes the task that reads and writes the connection.
     task: Mutex<Option<Waker>>,
 }
 
 impl Connections {
-    /// A port with `max` slots, which the log calls `port`.
+    /// Creates a table with `max` slots. `port` is the port's name in the log.
     pub fn new(port: &'static str, max: usize, counts: PortMetrics) -> Self {
         Self {
             log: Arc::new(PortLog::new(port, counts)),
@@ -164,7 +166,7 @@ impl Connections {
         self.lock().slots.iter().flatten().cloned().collect()
     }
 
-    /// Has all connections read slowly for a moment.
+    /// Throttles reads on all connections for `BACKPRESSURE_MS`.
     pub(crate) fn begin_backpressure(&self) {
         self.backpressure_until_ms.store(self.now_ms() + BACKPRESSURE_MS, Ordering::Relaxed);
     }
@@ -190,7 +192,8 @@ impl Connections {
         if table.slots_of(address) >= self.per_address_max {
             drop(table);
             self.log.counts.refused_per_address.inc();
-            let why = "closed: its address has RAFT_CLIENT_CONNECTIONS_PER_ADDRESS connections";
+            let why = "connection refused: the sender's address has reached \
+                       RAFT_CLIENT_CONNECTIONS_PER_ADDRESS";
             self.log.warn(sender, why, None);
             return Poll::Ready(None);
         }
@@ -255,7 +258,7 @@ impl Connections {
         }
     }
 
-    /// How many slots there are at present.
+    /// The current slot limit, which is lower for a while after `shrink`.
     fn max_now(&self, table: &mut Table) -> usize {
         table.shrunk = table.shrunk.filter(|(_, since)| since.elapsed() < SHRUNK_FOR);
         table.shrunk.map_or(self.max, |(max, _)| max.min(self.max))
@@ -267,8 +270,9 @@ impl Connections {
         table.window().any(is_closing) || self.close_idlest(table)
     }
 
-    /// Whether a new connection gets a spare slot. If all are taken, the oldest has to close. The
-    /// listener does not wait for that: a connection may notice it only when its request ends.
+    /// Makes room in the spare slots, and returns whether a new connection gets one. If all are
+    /// taken, the oldest connection is told to close. The new connection does not wait for this,
+    /// because the old one may not close before its request ends.
     fn make_spare_slot(&self, table: &Table) -> bool {
         if table.spare.len() >= 2 * self.spare_max {
             return false;
@@ -288,7 +292,7 @@ impl Connections {
         state.close();
     }
 
-    /// Makes the idlest of the compared connections close; false if none is idle.
+    /// Evicts the idlest connection of the current sample. Returns false if none is idle.
     fn close_idlest(&self, table: &mut Table) -> bool {
         let is_idle = |state: &&Arc<ConnectionState>| {
             let used = state.client.requests() > 0 || state.member_streams.count() > 0;
@@ -322,8 +326,8 @@ impl Connections {
     }
 }
 
-/// The address for which a connection from `sender` counts. With IPv6 a host can take any address
-/// of its network of 64 bits, so the whole network counts as one.
+/// Maps `sender` to its key for the per-address limit. All addresses of an IPv6 /64 network share
+/// one key, because a host can use any of them.
 fn counted_address(sender: IpAddr) -> IpAddr {
     match sender.to_canonical() {
         IpAddr::V4(address) => IpAddr::V4(address),
@@ -388,7 +392,7 @@ impl ConnectionSlot {
         &self.state.client
     }
 
-    /// The count of the connection's streams of members, at the peer port.
+    /// Counts the streams that members have open on this connection. Used at the peer port.
     pub fn member_streams(&self) -> &MemberStreams {
         &self.state.member_streams
     }
@@ -412,8 +416,8 @@ impl ConnectionSlot {
         self.state.protocol_known.store(true, Ordering::Relaxed);
     }
 
-    /// Notes that the connection speaks HTTP/2. In a spare slot, it has to close unless it comes
-    /// from this host, as those of `raft-node health` do.
+    /// Records that the connection uses HTTP/2. If it is remote and in a spare slot, it is closed.
+    /// Local connections stay open, so that `raft-node health` works.
     pub(super) fn set_http2(&self, is_local: bool) {
         if self.state.is_spare && !is_local {
             self.connections.refuse(&self.state);
@@ -425,13 +429,12 @@ impl ConnectionSlot {
         let wait = self.connections.frames.locked().take(debt, Instant::now());
         (!wait.is_zero()).then(|| {
             self.counts().paused.inc();
-            self.connections.log.warn(sender, "a flood of frames is slowed down", None);
+            self.connections.log.warn(sender, "throttling a flood of HTTP/2 frames", None);
             wait
         })
     }
 
-    /// Counts this connection among those that wait for the rest of headers. `None` if there are
-    /// too many.
+    /// Takes a permit for an unfinished header block. `None` if too many connections hold one.
     pub(super) fn wait_for_headers(&self) -> Option<UnfinishedHeaders> {
         let before = self.connections.unfinished_headers.fetch_add(1, Ordering::Relaxed);
         let counted = UnfinishedHeaders(Arc::clone(&self.connections));
@@ -447,7 +450,7 @@ impl ConnectionSlot {
         until_ms > 0 && self.connections.now_ms() < until_ms
     }
 
-    /// An error if this connection has to close.
+    /// Returns an error if this connection has to close.
     pub(super) fn check(&self) -> io::Result<()> {
         if self.state.closing.load(Ordering::Relaxed) {
             let why = "closed because the port or the memory is full";
@@ -475,7 +478,7 @@ impl Drop for ConnectionSlot {
     }
 }
 
-/// Counts a connection that waits for the rest of headers while this exists.
+/// A connection's permit to have an unfinished header block. Released on drop.
 #[derive(Debug)]
 pub(super) struct UnfinishedHeaders(Arc<Connections>);
 

@@ -29,7 +29,7 @@ fn silent_connections_are_evicted_before_idle_ones() {
     let silent = free_slot(&port);
     assert!(slot(&port).is_pending());
     assert!(silent.check().is_err() && idle.check().is_ok());
-    assert!(slot(&port).is_pending(), "one at a time has to close");
+    assert!(slot(&port).is_pending(), "only one connection is evicted at a time");
     assert!(idle.check().is_ok());
     drop(silent);
     let _third = free_slot(&port);
@@ -42,7 +42,7 @@ fn busy_connection_is_not_evicted() {
     let port = port(1);
     let served = free_slot(&port);
     let request = served.client_connection().begin_request();
-    assert!(matches!(slot(&port), Poll::Ready(None)), "the new one is closed");
+    assert!(matches!(slot(&port), Poll::Ready(None)), "the new connection is refused");
     assert_eq!(port.counts().refused.get(), 1);
     drop(request);
     let member = served.member_streams().begin();
@@ -63,15 +63,18 @@ fn spare_slots_serve_probes_and_evict_the_oldest() {
     let grpc = free_slot(&port);
     assert!(oldest.check().is_err() && newer.check().is_ok());
     newer.set_http2(true);
-    assert!(newer.check().is_ok(), "it comes from this host");
+    assert!(newer.check().is_ok(), "a local HTTP/2 connection keeps its spare slot");
     served.set_http2(false);
     grpc.set_http2(false);
     assert!(grpc.check().is_err() && served.check().is_ok());
     assert_eq!(port.counts().refused.get(), 2);
     let _last = free_slot(&port);
-    assert!(matches!(slot(&port), Poll::Ready(None)), "those that do not close are bounded");
+    assert!(
+        matches!(slot(&port), Poll::Ready(None)),
+        "too many evicted connections are still open"
+    );
     drop(served);
-    assert!(!free_slot(&port).state.is_spare, "spare slots take no others away");
+    assert!(!free_slot(&port).state.is_spare, "spare slots do not count against the limit");
 }
 
 #[test]
@@ -104,5 +107,5 @@ fn longest_idle_connection_is_evicted() {
     assert!(all[1].check().is_err() && all[0].check().is_ok() && all[2].check().is_ok());
     drop(all);
     let _two = [free_slot(&port), free_slot(&port)];
-    assert!(slot(&port).is_pending(), "the system does not bear three");
+    assert!(slot(&port).is_pending(), "shrinking lowered the limit to two slots");
 }
