@@ -17,12 +17,13 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 const EXIT_WITHIN: Duration = Duration::from_secs(5);
-/// A process that has left its group may keep the output open for ever.
+/// The timeout for draining a command's output. A process that has left the group may keep the pipe
+/// open for ever.
 const DRAIN_WITHIN: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A longer line is passed on in parts.
+/// Output lines longer than this are split.
 const LINE_BYTES_MAX: u64 = 1 << 20;
-/// What the record keeps of the output.
+/// The maximum number of output lines that the record keeps.
 const LINES_MAX: usize = 200_000;
 const COLUMNS_MAX: usize = 200;
 
@@ -38,7 +39,8 @@ pub struct Launcher {
 }
 
 impl Launcher {
-    /// The command's output goes into the record. As an `instance`, the command begins a life.
+    /// Starts a command, and records its output. If `instance` is given, marks that instance as
+    /// running.
     pub fn start(
         &self,
         words: &[impl AsRef<OsStr>],
@@ -48,7 +50,7 @@ impl Launcher {
         let ((output, to_output), (errors, to_errors)) = (pipe()?, pipe()?);
         let mut command = Command::new(&words[0]);
         command.args(&words[1..]).stdout(to_output).stderr(to_errors);
-        // Python would hold its lines back, because a pipe is no terminal.
+        // Python buffers its output by default when it writes to a pipe.
         command.env("PYTHONUNBUFFERED", "1");
         let token = format!("{:032x}", rand::random::<u128>());
         if let Some(id) = instance {
@@ -57,9 +59,9 @@ impl Launcher {
         let mut application = self.spawn(&mut command)?;
         if let Some(id) = instance {
             let launch = Launch { group: application.group(), token };
-            let own = &mut self.stage.record().instances[id.index()];
-            own.begin_life(self.stage.now());
-            own.launch = Some(launch.clone());
+            let recorded = &mut self.stage.record().instances[id.index()];
+            recorded.begin_life(self.stage.now());
+            recorded.launch = Some(launch.clone());
             application.role = Role::Instance(id, launch);
         }
         application.readers = vec![
@@ -69,7 +71,7 @@ impl Launcher {
         Ok(application)
     }
 
-    /// Runs the `script` of a probe, whose output and calls are not the application's.
+    /// Runs a probe's `script`. Its output is discarded, and its calls are not recorded.
     pub async fn probe(&self, script: &str, id: InstanceId) -> Result<ExitStatus, String> {
         let mut command = Command::new("sh");
         command.args(["-c", script]).env(NUMBER_VARIABLE, id.number());
@@ -125,17 +127,17 @@ fn printable(line: &str) -> String {
     let first = parts.next();
     let rest = parts.filter_map(|part| Some(part.split_once(|c: char| c.is_ascii_alphabetic())?.1));
     let all = first.into_iter().chain(rest).flat_map(str::chars);
-    all.map(|one| if one.is_control() { ' ' } else { one }).take(COLUMNS_MAX).collect()
+    all.map(|c| if c.is_control() { ' ' } else { c }).take(COLUMNS_MAX).collect()
 }
 
 enum Role {
-    /// Its daemons end with it, as in a container.
+    /// An instance of the application. Its daemons are killed when it exits, as in a container.
     Instance(InstanceId, Launch),
     Probe,
     Other,
 }
 
-/// A command, in a process group that ends with this.
+/// A running command. Dropping this value kills the command's process group.
 pub struct Application {
     stage: Arc<Stage>,
     process: Process,
@@ -149,7 +151,8 @@ impl Application {
         self.process.pid().as_raw_pid()
     }
 
-    /// Leaves the process unreaped, so that its id still names its group and no other.
+    /// Waits for the process to exit without reaping it, so that its process group id cannot be
+    /// reused.
     pub async fn exited(&self) {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         while matches!(waitid(WaitId::Pid(self.process.pid()), options), Ok(None)) {
@@ -163,7 +166,8 @@ impl Application {
         failure(self.end().await).map_or(Ok(()), Err)
     }
 
-    /// Gives the whole group its time, since a shell ends before the instances that it has started.
+    /// Sends SIGTERM to the process group, and SIGKILL after `EXIT_WITHIN`. Waits for the whole
+    /// group, because a shell exits before its children do.
     pub async fn end(mut self) -> Option<ExitStatus> {
         let group = self.process.pid();
         if let Role::Instance(id, _) = &self.role {

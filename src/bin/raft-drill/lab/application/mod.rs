@@ -1,4 +1,4 @@
-//! The user's application: what the user says about it, its `command`, and each `probe` of it.
+//! The application under test: its command-line options, its `command`, and each `probe` of it.
 
 pub mod command;
 pub mod probe;
@@ -28,8 +28,9 @@ pub struct ApplicationArgs {
     pub leads: Option<Probe>,
     /// How long a client may take to recover; the long faults last 5 s more
     #[arg(long, default_value_t = Standard::TIMEOUT_S, value_name = "SECONDS")]
+    #[arg(visible_alias = "patience-s")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=600))]
-    patience_s: u64,
+    recovery_timeout_s: u64,
     /// Let warnings fail the run
     #[arg(long)]
     strict: bool,
@@ -41,14 +42,19 @@ pub struct ApplicationArgs {
 impl ApplicationArgs {
     pub fn standard(&self) -> Standard {
         let (tolerated, is_strict) = (self.tolerate.clone(), self.strict);
-        Standard { tolerated, is_strict, ..Standard::with_recovery_timeout(self.patience_s) }
+        Standard {
+            tolerated,
+            is_strict,
+            ..Standard::with_recovery_timeout(self.recovery_timeout_s)
+        }
     }
 
     pub fn has_probes(&self) -> bool {
         self.ready.is_some() || self.leads.is_some()
     }
 
-    /// One URL for all instances would show two leaders in any application.
+    /// Rejects a `--leads` URL that is the same for all instances, which would always show two
+    /// leaders.
     pub fn check(&self) -> Result<(), String> {
         if self.instances > Some(1) && self.leads.as_ref().is_some_and(Probe::is_one_url) {
             return Err(format!(
@@ -64,5 +70,25 @@ impl ApplicationArgs {
         let ids = || (0..self.instances.unwrap_or_default()).map(InstanceId::from_index);
         let hosts = |probe: &Probe| ids().map(|id| probe.own_host(id)).collect();
         self.leads.iter().chain(&self.ready).find_map(hosts).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Parser;
+
+    #[derive(Parser)]
+    struct Cli {
+        #[command(flatten)]
+        application: ApplicationArgs,
+    }
+
+    #[test]
+    fn recovery_timeout_is_set_by_its_flag_and_by_the_alias() {
+        for flag in ["--recovery-timeout-s", "--patience-s"] {
+            let cli = Cli::try_parse_from(["lab", flag, "7"]).unwrap();
+            assert_eq!(cli.application.recovery_timeout_s, 7, "{flag}");
+        }
     }
 }

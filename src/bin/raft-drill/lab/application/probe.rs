@@ -11,11 +11,12 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
 
 const INTERVAL: Duration = Duration::from_millis(200);
-/// Keeps a slow probe from taking a whole core.
+/// The minimum pause between probes, which keeps a slow probe from using a whole core.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// The time for an answer, beyond twice its usual time.
+/// A probe times out after twice its usual duration plus this margin.
 const ANSWER_WITHIN: Ms = 5000;
-/// A script for `--ready` may be a whole test, whose usual time is unknown until it has passed.
+/// The timeout of a `--ready` script until its first success. The script may be a whole test of
+/// unknown duration.
 const FIRST_PASS_WITHIN: Ms = 300_000;
 /// The exit codes with which curl (7, 28, 52, 56), `timeout` (124) and the shell (126, 127) say
 /// that they got no answer.
@@ -23,9 +24,9 @@ const SILENT_CODES: [i32; 7] = [7, 28, 52, 56, 124, 126, 127];
 
 #[derive(Clone, Debug)]
 pub enum Probe {
-    /// Says yes with a status of 2xx. The text may name `LAB_INSTANCE` as a shell does.
+    /// A URL, for which a 2xx status means yes. `$LAB_INSTANCE` in it is expanded as in a shell.
     Url(String),
-    /// Says yes with the exit code 0.
+    /// A shell script, for which exit code 0 means yes.
     Script(String),
 }
 
@@ -66,10 +67,10 @@ impl Probe {
     /// The host in the URL of `id`, if each instance has its own.
     pub fn own_host(&self, id: InstanceId) -> Option<String> {
         let host = |id| Some(self.url(id)?.host()?.trim_matches(['[', ']']).to_owned());
-        host(id).filter(|own| host(InstanceId::from_index(id.index() + 1)).as_ref() != Some(own))
+        host(id).filter(|name| host(InstanceId::from_index(id.index() + 1)).as_ref() != Some(name))
     }
 
-    /// Asks once. Returns the answer and its wording.
+    /// Runs the probe once. Returns the answer, and its description for reports.
     async fn ask(&self, launcher: &Launcher, id: InstanceId, within: Ms) -> (Answer, String) {
         let within = Duration::from_millis(within);
         let asking = async {
@@ -117,22 +118,23 @@ fn of_exit(status: ExitStatus) -> (Answer, String) {
 fn of_status(status: StatusCode) -> (Answer, String) {
     let answer = match status {
         _ if status.is_success() => Answer::Yes,
-        // A proxy gives these in place of the instance's answer.
+        // These statuses come from a proxy that got no response from the instance.
         StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT => Answer::Silence,
         _ => Answer::No,
     };
     (answer, format!("answered with the status {}", status.as_u16()))
 }
 
-/// The status of the response.
+/// Sends a GET request to `url`, and returns the response's status.
 async fn get(url: &Uri, within: Duration) -> Result<StatusCode, String> {
     let (dialer, port) = match url.scheme_str() {
-        // An application under test usually signs its own certificate.
+        // Skip verification, because an application under test usually has a self-signed
+        // certificate.
         Some("https") => (Dialer::secured(Dialling::unverified()), 443),
         _ => (Dialer::plain(), 80),
     };
     let address = format!("{}:{}", url.host().unwrap_or_default(), url.port_u16().unwrap_or(port));
-    let address = address.parse().map_err(|_| format!("{address} is no address"))?;
+    let address = address.parse().map_err(|_| format!("{address} is not a valid address"))?;
     let query = url.query().map(|query| format!("?{query}")).unwrap_or_default();
     let path = format!("{}{query}", url.path());
     dialer.status(&address, &path, within).await.map_err(|error| describe(&error))
@@ -201,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn url_names_the_instance_as_a_shell_does() {
+    fn instance_variable_is_expanded_in_a_probe_url() {
         for (text, is_one_url, host) in [
             ("http://127.0.0.1:8001/", true, None),
             ("http://127.0.0.1:800$LAB_INSTANCE/", false, None),

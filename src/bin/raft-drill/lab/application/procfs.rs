@@ -1,12 +1,12 @@
-//! What `/proc` says of processes. Other systems than Linux say nothing.
+//! Reads process information from `/proc`. Finds no processes on systems other than Linux.
 
 use crate::lab::instance::Launch;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use std::fs;
 
-/// Holds the token of a [`Launch`].
+/// The environment variable that holds the token of a [`Launch`].
 pub const TOKEN_VARIABLE: &str = "LAB_INSTANCE_TOKEN";
-/// Bounds a walk through parents, whose ids the kernel may reuse meanwhile.
+/// The maximum number of ancestors to visit. Reused process ids could otherwise cause a cycle.
 const GENERATIONS_MAX: usize = 64;
 
 #[derive(Clone)]
@@ -46,11 +46,12 @@ impl Status {
         environment.split(|byte| *byte == 0).find_map(value)
     }
 
-    /// Ancestors count, because a program may clear or overwrite its environment.
+    /// Whether this process or an ancestor has the group or token of `launch`. Ancestors are
+    /// checked because a program may clear or overwrite its environment.
     pub fn descends_from(&self, launch: &Launch) -> bool {
-        self.lineage().any(|one| {
-            one.group == launch.group
-                || one.variable(TOKEN_VARIABLE).as_ref() == Some(&launch.token)
+        self.lineage().any(|process| {
+            process.group == launch.group
+                || process.variable(TOKEN_VARIABLE).as_ref() == Some(&launch.token)
         })
     }
 }
@@ -65,10 +66,10 @@ pub fn pids() -> Vec<i32> {
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
 
-/// The processes that `launch` has led to, and that still run.
+/// The running processes that descend from `launch`.
 pub fn descendants(launch: &Launch) -> Vec<Status> {
     let all = pids().into_iter().filter_map(Status::read);
-    all.filter(|one| !one.is_zombie && one.descends_from(launch)).collect()
+    all.filter(|process| !process.is_zombie && process.descends_from(launch)).collect()
 }
 
 pub fn signal_group(group: i32, signal: Signal) {
@@ -77,12 +78,12 @@ pub fn signal_group(group: i32, signal: Signal) {
     }
 }
 
-/// Kills all that `launch` has led to, as the loss of a machine does.
+/// Kills all processes that descend from `launch`, to simulate the loss of a machine.
 pub fn kill_descendants(launch: &Launch) {
-    // The search comes first, because the death of a parent hides its children's descent.
+    // List the descendants before killing any, because orphans lose the link to their parent.
     let found = descendants(launch);
     signal_group(launch.group, Signal::KILL);
-    for pid in found.iter().filter_map(|one| Pid::from_raw(one.pid)) {
+    for pid in found.iter().filter_map(|process| Pid::from_raw(process.pid)) {
         kill_process(pid, Signal::KILL).ok();
     }
 }
