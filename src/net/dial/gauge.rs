@@ -1,4 +1,5 @@
-//! Shows whether a dialled connection moves. hyper owns the socket, so the count is the kernel's.
+//! Counts the bytes transferred on an outgoing connection. The counts come from the kernel, because
+//! hyper owns the socket.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -12,12 +13,13 @@ use crate::os::tcp::tcp_bytes;
 /// `TCP_USER_TIMEOUT`: the kernel ends a connection whose bytes stay unacknowledged for so long.
 pub(super) const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(20);
 
-/// TCP keepalive applies that limit to an idle connection. It sends nothing on a working one, which
-/// the peer port pings sooner.
+/// The idle time before TCP keepalive probes begin. They apply `UNACKNOWLEDGED_MAX` to an idle
+/// connection. A healthy connection is never probed, because the peer port pings it sooner.
 pub(super) const PROBE_AFTER: Duration = Duration::from_secs(10);
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Follows the latest connection that was dialled with it. Clones share that.
+/// Measures the traffic of the latest connection that was dialled with this gauge. Clones measure
+/// the same connection.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Gauge(Arc<Mutex<Option<(SocketAddr, SocketAddr)>>>);
 

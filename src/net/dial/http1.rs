@@ -1,4 +1,4 @@
-//! Single requests in HTTP/1.1, by hyper, for pages and probes.
+//! Sends single HTTP/1.1 requests with hyper, to fetch pages and to run probes.
 
 use std::io;
 use std::time::Duration;
@@ -16,19 +16,26 @@ use super::Dialer;
 
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
+/// Whether to wait for the body of a response.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ResponseBody {
+    Read,
+    Skip,
+}
+
 /// A method, a path and a body.
 type Call<'a> = (Method, &'a str, Bytes);
 
 impl Dialer {
     /// Sends a request on a connection of its own, and returns the response, whatever its status.
-    /// `patience` limits the dial, and the caller limits the rest.
+    /// `timeout` covers only the dial. The caller must limit the wait for the response.
     pub async fn fetch(
         &self,
         addr: &HostPort,
         call: Call<'_>,
-        patience: Duration,
+        timeout: Duration,
     ) -> io::Result<Response<Bytes>> {
-        self.exchange(addr, call, patience, true).await
+        self.exchange(addr, call, timeout, ResponseBody::Read).await
     }
 
     /// Like [`fetch`](Self::fetch), without waiting for the body, which may never end.
@@ -36,37 +43,38 @@ impl Dialer {
         &self,
         addr: &HostPort,
         path: &str,
-        patience: Duration,
+        timeout: Duration,
     ) -> io::Result<StatusCode> {
-        Ok(self.exchange(addr, (Method::GET, path, Bytes::new()), patience, false).await?.status())
+        let request = (Method::GET, path, Bytes::new());
+        Ok(self.exchange(addr, request, timeout, ResponseBody::Skip).await?.status())
     }
 
-    /// Fetches a page within `patience`.
+    /// Fetches a page within `timeout`.
     pub(crate) async fn get(
         &self,
         addr: &HostPort,
         path: &str,
-        patience: Duration,
+        timeout: Duration,
     ) -> io::Result<Response<Bytes>> {
         let request = (Method::GET, path, Bytes::new());
-        tokio::time::timeout(patience, self.fetch(addr, request, patience)).await?
+        tokio::time::timeout(timeout, self.fetch(addr, request, timeout)).await?
     }
 
     async fn exchange(
         &self,
         addr: &HostPort,
         (method, path, body): Call<'_>,
-        patience: Duration,
-        reads_body: bool,
+        timeout: Duration,
+        response_body: ResponseBody,
     ) -> io::Result<Response<Bytes>> {
         let request = Request::builder().method(method).uri(path);
         let request = request.header(header::HOST, addr.as_str()).body(Full::new(body));
         let request = request.map_err(io::Error::other)?;
-        let uri = self.endpoint(addr, patience).uri().clone();
+        let uri = self.endpoint(addr, timeout).uri().clone();
         let response = match &self.tls {
-            None => send(self.in_plain(patience).oneshot(uri).await, request, reads_body).await,
+            None => send(self.in_plain(timeout).oneshot(uri).await, request, response_body).await,
             Some(tls) => {
-                send(self.over_tls(tls, patience).oneshot(uri).await, request, reads_body).await
+                send(self.over_tls(tls, timeout).oneshot(uri).await, request, response_body).await
             }
         };
         response.map_err(io::Error::other)
@@ -76,18 +84,19 @@ impl Dialer {
 async fn send(
     stream: Result<impl Read + Write + Unpin, tonic::ConnectError>,
     request: Request<Full<Bytes>>,
-    reads_body: bool,
+    response_body: ResponseBody,
 ) -> Result<Response<Bytes>, BoxError> {
     let (mut sender, connection) = handshake(stream?).await?;
     let response = async {
         let (head, body) = sender.send_request(request).await?.into_parts();
-        if !reads_body {
+        if response_body == ResponseBody::Skip {
             return Ok(Response::from_parts(head, Bytes::new()));
         }
         let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await?;
         Ok(Response::from_parts(head, body.to_bytes()))
     };
-    // A connection that fails also fails the response, unless that has arrived.
+    // Drive the connection, but ignore its result. If it fails before the response is complete,
+    // `response` fails too.
     let driven = async {
         drop(connection.await);
         std::future::pending().await

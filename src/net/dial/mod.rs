@@ -1,8 +1,8 @@
 //! Outgoing connections: this process opens all of them here.
 //!
-//! A name is looked up at each dial, since a restarted container can have another address; `names`
-//! does it for connections of every kind. The caller sets the options of the protocol (windows,
-//! keepalives, time limits) on the [`Endpoint`].
+//! The `names` module looks up the host name at each dial, since a restarted container can have
+//! another address. The caller sets the protocol options (windows, keepalives, timeouts) on the
+//! [`Endpoint`].
 
 mod error;
 mod gauge;
@@ -46,7 +46,7 @@ pub struct Dialer {
 }
 
 impl Dialer {
-    /// Connections in plain text.
+    /// Creates a dialer that connects without TLS.
     pub fn plain() -> Self {
         Self::default()
     }
@@ -60,44 +60,47 @@ impl Dialer {
         Self { names: Names::new(lookup), ..Self::plain() }
     }
 
-    /// Connections over TLS.
+    /// Creates a dialer that connects over TLS.
     pub fn secured(tls: Dialling) -> Self {
         Self { tls: Some(tls), ..Self::default() }
     }
 
-    /// Dials the member `id`: over TLS, the certificate must name it.
+    /// Returns a dialer for the member `id`. With TLS, the server's certificate must be valid for
+    /// that member.
     #[must_use]
     pub fn to_member(&self, id: u64) -> Self {
         Self { member: Some(id), ..self.clone() }
     }
 
-    /// For a connection that is judged by its progress, and not by pings.
+    /// Attaches `gauge` to new connections. Use it where liveness is judged by transferred bytes
+    /// instead of pings.
     pub(crate) fn with_gauge(self, gauge: Gauge) -> Self {
         Self { gauge: Some(gauge), ..self }
     }
 
-    /// The endpoint for `addr`, with `patience` as its connect timeout.
-    pub fn endpoint(&self, addr: &HostPort, patience: Duration) -> Endpoint {
+    /// The endpoint for `addr`, with `timeout` as its connect timeout.
+    pub fn endpoint(&self, addr: &HostPort, timeout: Duration) -> Endpoint {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
         let endpoint = Endpoint::from_shared(format!("{scheme}://{addr}"));
-        endpoint.expect("a host and a port make a URI").connect_timeout(patience)
+        endpoint.expect("a host and a port make a URI").connect_timeout(timeout)
     }
 
-    /// Connects within `patience`. The DNS lookup before that has the same timeout. A slower lookup
-    /// continues, and the next dial waits for it.
+    /// Connects within `timeout`. The preceding DNS lookup has a separate timeout of the same
+    /// length. A lookup that times out keeps running, and the next dial waits for its result.
     ///
     /// # Errors
     ///
-    /// [`DialError`] if there is no connection by then.
+    /// [`DialError`] if the lookup or the connection fails or times out.
     pub async fn connect(
         &self,
         endpoint: &Endpoint,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Channel, DialError> {
-        // `Endpoint::connect_with_connector` would count the lookup as part of the connection.
+        // Avoid `Endpoint::connect_with_connector`, which would count the DNS lookup against the
+        // connect timeout.
         let connected = match &self.tls {
-            None => Channel::connect(self.in_plain(patience), endpoint.clone()).await,
-            Some(tls) => Channel::connect(self.over_tls(tls, patience), endpoint.clone()).await,
+            None => Channel::connect(self.in_plain(timeout), endpoint.clone()).await,
+            Some(tls) => Channel::connect(self.over_tls(tls, timeout), endpoint.clone()).await,
         };
         connected.map_err(DialError)
     }
@@ -105,10 +108,10 @@ impl Dialer {
     /// A channel that connects on first use and reconnects after a failure, each time like
     /// [`connect`](Self::connect), with the timeout of `endpoint`.
     pub fn connect_lazily(&self, endpoint: &Endpoint) -> Channel {
-        let patience = endpoint.get_connect_timeout().unwrap_or(Duration::MAX);
+        let timeout = endpoint.get_connect_timeout().unwrap_or(Duration::MAX);
         match &self.tls {
-            None => Channel::new(self.in_plain(patience), endpoint.clone()),
-            Some(tls) => Channel::new(self.over_tls(tls, patience), endpoint.clone()),
+            None => Channel::new(self.in_plain(timeout), endpoint.clone()),
+            Some(tls) => Channel::new(self.over_tls(tls, timeout), endpoint.clone()),
         }
     }
 
@@ -118,31 +121,31 @@ impl Dialer {
         self.names.settle(addr.host()).await;
     }
 
-    /// The current addresses of the host in `addr`. A lookup that exceeds `patience` continues, and
+    /// The current addresses of the host in `addr`. A lookup that exceeds `timeout` continues, and
     /// the next caller or dial waits for it. So any number of cancelled callers leave at most one
     /// blocked thread per name.
     ///
     /// # Errors
     ///
     /// No address is found in time.
-    pub async fn resolve(&self, addr: &HostPort, patience: Duration) -> io::Result<Vec<IpAddr>> {
-        let found = self.names.resolve(addr.host(), patience).await?;
+    pub async fn resolve(&self, addr: &HostPort, timeout: Duration) -> io::Result<Vec<IpAddr>> {
+        let found = self.names.resolve(addr.host(), timeout).await?;
         Ok(found.into_iter().map(|found| found.ip()).collect())
     }
 
-    fn in_plain(&self, patience: Duration) -> Connector<TcpStream> {
+    fn in_plain(&self, timeout: Duration) -> Connector<TcpStream> {
         let gauge = self.gauge.clone();
-        connector(self.names.clone(), patience, move |uri, found| {
-            tcp(uri, found, patience, gauge.clone())
+        connector(self.names.clone(), timeout, move |uri, found| {
+            tcp(uri, found, timeout, gauge.clone())
         })
     }
 
-    fn over_tls(&self, tls: &Dialling, patience: Duration) -> Connector<TlsStream<TcpStream>> {
+    fn over_tls(&self, tls: &Dialling, timeout: Duration) -> Connector<TlsStream<TcpStream>> {
         let (tls, member, gauge) = (tls.clone(), self.member, self.gauge.clone());
-        connector(self.names.clone(), patience, move |uri, found| {
+        connector(self.names.clone(), timeout, move |uri, found| {
             let (tls, gauge) = (tls.clone(), gauge.clone());
             async move {
-                let stream = tcp(uri.clone(), found, patience, gauge).await?;
+                let stream = tcp(uri.clone(), found, timeout, gauge).await?;
                 tls.secure(uri.host().unwrap_or_default(), member, stream).await
             }
         })
@@ -155,7 +158,7 @@ type Connector<S> = BoxService<Uri, TokioIo<S>, ConnectError>;
 /// Builds a connector from `connect`, which receives the addresses of the host.
 fn connector<S, F>(
     names: Names,
-    patience: Duration,
+    timeout: Duration,
     connect: impl Fn(Uri, Addresses) -> F + Clone + Send + Sync + 'static,
 ) -> Connector<S>
 where
@@ -166,7 +169,7 @@ where
         let (names, connect) = (names.clone(), connect.clone());
         async move {
             let host = uri.host().unwrap_or_default().to_owned();
-            let reached = names.reach(&host, patience, move |found| connect(uri.clone(), found));
+            let reached = names.reach(&host, timeout, move |found| connect(uri.clone(), found));
             reached.await.map(TokioIo::new).map_err(|error| ConnectError(error.into()))
         }
     }))
@@ -176,7 +179,7 @@ where
 async fn tcp(
     uri: Uri,
     found: Addresses,
-    patience: Duration,
+    timeout: Duration,
     gauge: Option<Gauge>,
 ) -> io::Result<TcpStream> {
     let resolver =
@@ -188,8 +191,9 @@ async fn tcp(
     connector.set_tcp_user_timeout(gauge.is_some().then_some(gauge::UNACKNOWLEDGED_MAX));
     connector.set_keepalive(gauge.is_some().then_some(gauge::PROBE_AFTER));
     connector.set_keepalive_interval(gauge.is_some().then_some(gauge::PROBE_INTERVAL));
-    // Divided among the addresses, so that a dead one leaves time for the others.
-    connector.set_connect_timeout(Some(patience));
+    // hyper divides this timeout among the addresses, so an unreachable address leaves time for the
+    // others.
+    connector.set_connect_timeout(Some(timeout));
     let stream = connector.call(uri).await.map_err(io::Error::other)?.into_inner();
     if let Some(gauge) = gauge {
         gauge.follow(&stream);
@@ -219,20 +223,21 @@ mod tests {
         let short = Duration::from_millis(1);
         let peer = format!("peer:{}", addr.port()).parse().expect("a name and a port");
         let endpoint = dialer.endpoint(&peer, short);
-        let early = dialer.connect(&endpoint, short).await.expect_err("its name is not known");
-        assert!(early.to_string().contains("the lookup of its name"), "{early}");
+        let early =
+            dialer.connect(&endpoint, short).await.expect_err("the lookup is still pending");
+        assert!(early.to_string().contains("the DNS lookup timed out"), "{early}");
         answer.send_replace(true);
-        let patience = Duration::from_mins(1);
-        dialer.connect(&endpoint, patience).await.expect("a connection");
+        let timeout = Duration::from_mins(1);
+        dialer.connect(&endpoint, timeout).await.expect("a connection");
     }
 
     #[tokio::test]
     async fn a_failed_dial_names_its_cause() {
         let nowhere = "127.0.0.1:9".parse().expect("an address");
-        let patience = Duration::from_mins(1);
+        let timeout = Duration::from_mins(1);
         let dialer = Dialer::plain();
-        let endpoint = dialer.endpoint(&nowhere, patience);
-        let failure = dialer.connect(&endpoint, patience).await.expect_err("nobody listens there");
+        let endpoint = dialer.endpoint(&nowhere, timeout);
+        let failure = dialer.connect(&endpoint, timeout).await.expect_err("nobody listens there");
         assert!(failure.to_string().contains("Connection refused"), "{failure}");
     }
 }

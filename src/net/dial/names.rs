@@ -1,10 +1,10 @@
 //! Resolves host names, and caches the last addresses of each as a fallback for slow or failed
 //! lookups.
 //!
-//! A lookup continues after the dial that started it. If the name server does not respond, it takes
-//! seconds, so the next dial waits for the same lookup, and tries the last addresses in the
-//! meantime. A new result always replaces them, since a restarted container can have another
-//! address.
+//! A lookup keeps running after the dial that started it has ended. If the name server does not
+//! respond, a lookup takes seconds. The next dial then waits for the same lookup, and tries the
+//! cached addresses in the meantime. A new result always replaces the cached addresses, since a
+//! restarted container can have another address.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -35,9 +35,9 @@ pub type Addresses = Vec<SocketAddr>;
 type Answer = Result<Addresses, String>;
 type Resolver = dyn Fn(String) -> BoxFuture<'static, Answer> + Send + Sync;
 
-/// A lookup shared by any number of dials. All of them poll it, since any one may stop: a lazy
-/// connection's dial is polled only while a request waits. The system resolver runs on a thread, so
-/// it progresses even when nothing polls it.
+/// A DNS lookup shared by any number of dials. Every dial polls it, because any single dial may
+/// stop being polled: a lazy connection's dial is polled only while a request waits. The system
+/// resolver runs on its own thread, so it progresses without polling.
 type Lookup = Shared<BoxFuture<'static, Answer>>;
 
 /// A DNS resolver with one lookup per name at a time. Clones share the cache.
@@ -48,7 +48,7 @@ pub struct Names {
 }
 
 struct Name {
-    /// The last lookup. Its answer, if it has one, is not in `known` yet.
+    /// The latest lookup. Its result has not been copied to `known` yet.
     lookup: Lookup,
     /// The last addresses that were found.
     known: Addresses,
@@ -87,28 +87,28 @@ impl Names {
         Self { resolver: Arc::new(resolver), table: Arc::default() }
     }
 
-    /// Connects to `host` with `connect`, which gets its addresses. Both the lookup and a
-    /// connection may take as long as `patience`.
+    /// Resolves `host` and calls `connect` with its addresses. `time_limit` applies separately to
+    /// the lookup and to each connection attempt.
     ///
     /// # Errors
     ///
-    /// No address is known in time, or the last error of `connect`.
+    /// Fails if no address is found in time, or if the last call of `connect` fails.
     pub async fn reach<T, F>(
         &self,
         host: &str,
-        patience: Duration,
+        time_limit: Duration,
         connect: impl Fn(Addresses) -> F,
     ) -> io::Result<T>
     where
         F: Future<Output = io::Result<T>>,
     {
         if let Some(address) = literal(host) {
-            return within(patience, connect(vec![address])).await;
+            return within(time_limit, connect(vec![address])).await;
         }
         let (known, lookup) = self.look_up(host);
-        let wait = if known.is_empty() { patience } else { patience.min(ANSWER_TIMEOUT) };
+        let wait = if known.is_empty() { time_limit } else { time_limit.min(ANSWER_TIMEOUT) };
         let why = match answer(lookup.clone(), wait).await {
-            Ok(found) => return within(patience, connect(found)).await,
+            Ok(found) => return within(time_limit, connect(found)).await,
             Err(why) => why,
         };
         if known.is_empty() {
@@ -116,32 +116,31 @@ impl Names {
         }
         let found = tokio::select! {
             biased;
-            connected = within(patience, connect(known)) => {
+            connected = within(time_limit, connect(known)) => {
                 return connected.map_err(|error| {
                     let error = describe(&error);
-                    io::Error::other(format!("{why}; at its last address: {error}"))
+                    io::Error::other(format!("{why}; the cached address failed too: {error}"))
                 });
             }
             found = self.found(host, lookup) => found,
         };
-        within(patience, connect(found)).await
+        within(time_limit, connect(found)).await
     }
 
     /// The current addresses of `host`, never cached ones.
     ///
     /// # Errors
     ///
-    /// No address is found within `patience`.
-    pub async fn resolve(&self, host: &str, patience: Duration) -> io::Result<Addresses> {
+    /// No address is found within `time_limit`.
+    pub async fn resolve(&self, host: &str, time_limit: Duration) -> io::Result<Addresses> {
         if let Some(address) = literal(host) {
             return Ok(vec![address]);
         }
         let (_, lookup) = self.look_up(host);
-        answer(lookup, patience).await.map_err(io::Error::other)
+        answer(lookup, time_limit).await.map_err(io::Error::other)
     }
 
-    /// Waits for the end of a lookup of `host`, however long it takes. The next dial has its
-    /// answer.
+    /// Waits without a timeout until a lookup of `host` finishes. The next dial can use the result.
     pub async fn settle(&self, host: &str) {
         if literal(host).is_none() {
             let (_, lookup) = self.look_up(host);
@@ -149,31 +148,34 @@ impl Names {
         }
     }
 
-    /// The addresses of `host`, once `lookup` or one after it finds any.
+    /// Waits for `lookup`, and retries failed lookups until `host` resolves.
     async fn found(&self, host: &str, mut lookup: Lookup) -> Addresses {
         loop {
             if let Ok(found) = lookup.await {
                 return found;
             }
             sleep(RETRY_PAUSE).await;
-            (_, lookup) = self.look_up(host);
+            let (_, retry) = self.look_up(host);
+            lookup = retry;
         }
     }
 
-    /// The last addresses of `host`, if any are known, and the lookup under way, or a new one.
+    /// Returns the cached addresses of `host` (possibly none) and its in-flight lookup. Starts a
+    /// lookup if none is in flight.
     fn look_up(&self, host: &str) -> (Addresses, Lookup) {
         let mut table = self.table.locked();
-        let (mut known, mut under_way) = (Addresses::new(), None);
+        let (mut known, mut in_flight) = (Addresses::new(), None);
         if let Some(name) = table.remove(host) {
             known = name.known;
-            // A result that no dial awaited may be stale: it is cached, and a new lookup starts.
+            // If the previous lookup has finished, cache its result but start a new lookup, because
+            // the result may be stale.
             match name.lookup.clone().now_or_never() {
-                None => under_way = Some(name.lookup),
+                None => in_flight = Some(name.lookup),
                 Some(Ok(found)) => known = found,
                 Some(Err(_)) => {}
             }
         }
-        let lookup = under_way.unwrap_or_else(|| (self.resolver)(host.to_owned()).shared());
+        let lookup = in_flight.unwrap_or_else(|| (self.resolver)(host.to_owned()).shared());
         if table.len() >= NAMES_MAX {
             let oldest = table.iter().min_by_key(|(_, name)| name.dialled);
             let oldest = oldest.map(|(host, _)| host.clone());
@@ -189,7 +191,7 @@ impl Names {
 
 /// The result of `lookup`, with `wait` as the timeout.
 async fn answer(lookup: Lookup, wait: Duration) -> Answer {
-    let late = |_| Err(format!("the lookup of its name takes longer than {wait:?}"));
+    let late = |_| Err(format!("the DNS lookup timed out after {wait:?}"));
     timeout(wait, lookup).await.unwrap_or_else(late)
 }
 
@@ -204,11 +206,11 @@ fn literal(host: &str) -> Option<SocketAddr> {
 }
 
 async fn within<T>(
-    patience: Duration,
+    time_limit: Duration,
     connecting: impl Future<Output = io::Result<T>>,
 ) -> io::Result<T> {
-    timeout(patience, connecting).await.unwrap_or_else(|_| {
-        let why = format!("no connection within {patience:?}");
+    timeout(time_limit, connecting).await.unwrap_or_else(|_| {
+        let why = format!("no connection within {time_limit:?}");
         Err(io::Error::new(io::ErrorKind::TimedOut, why))
     })
 }
@@ -239,7 +241,7 @@ mod tests {
         })
     }
 
-    /// A host that takes connections at any address.
+    /// A fake `connect` that succeeds at any address.
     fn connect(found: Addresses) -> Ready<io::Result<Addresses>> {
         ready(Ok(found))
     }
@@ -271,12 +273,12 @@ mod tests {
     async fn concurrent_dials_share_a_lookup() {
         let names = names(&[(500, Some(1))]);
         let dial = || names.reach("peer", TIMEOUT, connect);
-        let (one, other) = tokio::join!(dial(), dial());
-        assert_eq!((one.unwrap(), other.unwrap()), (address(1), address(1)));
+        let (first, second) = tokio::join!(dial(), dial());
+        assert_eq!((first.unwrap(), second.unwrap()), (address(1), address(1)));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_dial_that_is_not_polled_blocks_no_other() {
+    async fn unpolled_dial_does_not_block_other_dials() {
         let names = names(&[(500, Some(1))]);
         let mut parked = Box::pin(names.reach("peer", TIMEOUT, connect));
         assert!(parked.as_mut().now_or_never().is_none());
@@ -309,7 +311,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_dial_after_a_settled_lookup_has_its_answer() {
+    async fn dial_after_settle_uses_the_finished_lookup() {
         let names = names(&[(30_000, Some(1)), (30_000, Some(2))]);
         names.settle("peer").await;
         assert_eq!(names.reach("peer", TIMEOUT, connect).await.unwrap(), address(1));
@@ -328,7 +330,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn addresses_are_not_looked_up() {
+    async fn ip_addresses_need_no_dns_lookup() {
         let names = names(&[]);
         for (host, ip) in [("10.0.0.1", "10.0.0.1"), ("[::1]", "::1")] {
             let reached = names.reach(host, TIMEOUT, connect).await.unwrap();
