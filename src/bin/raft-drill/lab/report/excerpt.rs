@@ -8,9 +8,15 @@ use crate::lab::record::Record;
 use crate::lab::traffic::{Call, Ending, Method, Watch};
 use std::collections::BTreeSet;
 
-/// The time, and the number of calls and of lines of output, before and after a finding.
-const BEFORE: (Ms, usize) = (10_000, 4);
-const AFTER: (Ms, usize) = (15_000, 6);
+/// How far an excerpt extends to one side of a finding.
+struct Extent {
+    time: Ms,
+    /// The maximum number of lines from each source, such as calls or output.
+    lines: usize,
+}
+
+const BEFORE: Extent = Extent { time: 10_000, lines: 4 };
+const AFTER: Extent = Extent { time: 15_000, lines: 6 };
 
 pub type Line = (Ms, String);
 
@@ -57,22 +63,23 @@ fn of_watch(watch: &Watch, end: Ms) -> impl Iterator<Item = Line> {
 
 /// The lines that are nearest to `at`. Equal lines in a row count as one.
 fn around(at: Ms, lines: impl Iterator<Item = Line>) -> Vec<Line> {
-    let time = at.saturating_sub(BEFORE.0)..at + AFTER.0;
+    let time = at.saturating_sub(BEFORE.time)..at + AFTER.time;
     let mut lines: Vec<Line> = lines.filter(|(when, _)| time.contains(when)).collect();
     lines.sort_by_key(|(when, _)| *when);
     let (before, after) = lines.split_at(lines.partition_point(|(when, _)| *when < at));
-    let is_same = |one: &Line, next: &Line| one.1 == next.1;
+    let is_same = |line: &Line, next: &Line| line.1 == next.1;
     let counted = |(when, text): &Line, count: usize| {
         (*when, if count > 1 { format!("{text} ({count} times)") } else { text.clone() })
     };
-    let before = before.chunk_by(is_same).rev().take(BEFORE.1);
+    let before = before.chunk_by(is_same).rev().take(BEFORE.lines);
     let mut shown: Vec<Line> = before.map(|run| counted(&run[run.len() - 1], run.len())).collect();
     shown.reverse();
-    shown.extend(after.chunk_by(is_same).take(AFTER.1).map(|run| counted(&run[0], run.len())));
+    shown.extend(after.chunk_by(is_same).take(AFTER.lines).map(|run| counted(&run[0], run.len())));
     shown
 }
 
-/// What explains a finding of a probe: the changes of answers and of leased keys, and failed calls.
+/// The excerpt for a finding from a probe: changed answers, changes of leased keys, and failed
+/// calls.
 fn of_instances(record: &Record, at: Ms) -> Vec<Line> {
     let mut answers = Vec::new();
     for (id, instance) in record.numbered() {
@@ -85,7 +92,8 @@ fn of_instances(record: &Record, at: Ms) -> Vec<Line> {
                     Answer::No => "says no",
                     Answer::Silence => "gives no answer",
                 };
-                // A silence begins with its question, and an answer may come much later.
+                // Show an unanswered probe at its start, and an answer at its arrival, which may be
+                // much later.
                 let at = if period.answer == Answer::Silence {
                     period.first.start
                 } else {
@@ -95,8 +103,12 @@ fn of_instances(record: &Record, at: Ms) -> Vec<Line> {
             }));
         }
     }
-    let leased: BTreeSet<_> =
-        record.changes.iter().filter(|one| one.lease != 0).map(|one| &one.key).collect();
+    let leased: BTreeSet<_> = record
+        .changes
+        .iter()
+        .filter(|change| change.lease != 0)
+        .map(|change| &change.key)
+        .collect();
     let changes =
         record.changes.iter().filter(|change| leased.contains(&change.key)).map(|change| {
             let how = if change.is_delete {
@@ -121,7 +133,7 @@ fn of_instances(record: &Record, at: Ms) -> Vec<Line> {
 fn of_client(record: &Record, finding: &Finding) -> Vec<Line> {
     let is_anyone = record.process_of(&finding.client).is_none();
     let is_own = |client: &str| is_anyone || *client == *finding.client;
-    let is_near = |at: Ms| at + BEFORE.0 >= finding.at && at < finding.at + AFTER.0;
+    let is_near = |at: Ms| at + BEFORE.time >= finding.at && at < finding.at + AFTER.time;
     let concerns = |call: &Call| match (finding.method, call.method) {
         (_, Method::Watch) => false,
         (_, Method::Authenticate) => true,
@@ -136,16 +148,17 @@ fn of_client(record: &Record, finding: &Finding) -> Vec<Line> {
         Some(Method::Watch) => watch.keys.key == finding.key,
         method => method != Some(Method::KeepAlive),
     });
-    around(finding.at, calls.chain(watches.flat_map(|one| of_watch(one, record.end))))
+    around(finding.at, calls.chain(watches.flat_map(|watch| of_watch(watch, record.end))))
 }
 
-/// In order of time.
+/// The lines of the excerpt for `finding`, ordered by time.
 pub fn lines(record: &Record, finding: &Finding) -> Vec<Line> {
     let is_asked = finding.method.is_none() && finding.rule != Rule::RetryStorm;
     let mut all =
         if is_asked { of_instances(record, finding.at) } else { of_client(record, finding) };
     let output = record.output.iter().filter(|(at, line)| {
-        (finding.at.saturating_sub(BEFORE.0)..record.end.min(finding.at + AFTER.0)).contains(at)
+        (finding.at.saturating_sub(BEFORE.time)..record.end.min(finding.at + AFTER.time))
+            .contains(at)
             && !line.is_empty()
     });
     all.extend(around(finding.at, output.map(|(at, line)| (*at, format!("| {line}")))));
@@ -155,13 +168,13 @@ pub fn lines(record: &Record, finding: &Finding) -> Vec<Line> {
     let faults = record.faults.iter().filter(|fault| shown.contains(&fault.from));
     all.splice(
         ..0,
-        faults.map(|one| (one.from, format!("-- fault {}: {}", one.id + 1, one.title()))),
+        faults.map(|fault| (fault.from, format!("-- fault {}: {}", fault.id + 1, fault.title()))),
     );
     let returns = record
         .faults
         .iter()
-        .filter(|one| one.instance.is_some() && one.ended && shown.contains(&one.to));
-    all.extend(returns.map(|one| (one.to, format!("-- fault {} ends", one.id + 1))));
+        .filter(|fault| fault.instance.is_some() && fault.ended && shown.contains(&fault.to));
+    all.extend(returns.map(|fault| (fault.to, format!("-- fault {} ends", fault.id + 1))));
     all.sort_by_key(|(at, _)| *at);
     all
 }

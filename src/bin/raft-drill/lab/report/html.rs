@@ -9,7 +9,7 @@ use crate::shared::html::{PAGE, STYLE};
 use std::fmt::{self, Write as _};
 use std::ops::Range;
 
-/// Has the colours of the lab's page.
+/// The report's style sheet, with the same colours as the lab's page.
 const OWN_STYLE: &str = include_str!("report.css");
 /// The time axis has at most this many labels, which fit on a phone.
 const TICKS_MAX: Ms = 5;
@@ -106,7 +106,8 @@ impl Report<'_> {
         )
     }
 
-    /// Positions are percentages, so the timeline stretches while its text keeps its size.
+    /// Writes the timeline. Positions are percentages, so that it stretches while its text keeps
+    /// its size.
     fn write_timeline(&self, out: &mut String) -> fmt::Result {
         let (record, end) = (self.record, self.record.end.max(1));
         let member = |at: usize| {
@@ -169,7 +170,7 @@ fn write_lanes(out: &mut String, lanes: &[Lane], end: Ms) -> fmt::Result {
     write!(out, "</div>")
 }
 
-/// Names the paints that the `lanes` use.
+/// Writes a legend of the states that occur in `lanes`.
 fn write_legend(out: &mut String, name: &str, lanes: &[Lane]) -> fmt::Result {
     let mut used: Vec<Paint> = Vec::new();
     for (paint, _) in lanes.iter().flat_map(|(_, periods)| periods) {
@@ -190,16 +191,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn colours_are_those_of_the_page() {
+    fn report_colours_match_the_console() {
         let page = include_str!("../../../../api/admin/console/console.css");
         let parts = OWN_STYLE.split(['{', ';']).map(str::trim);
         let colours: Vec<_> =
-            parts.filter(|one| one.starts_with("--") && one.contains('#')).collect();
+            parts.filter(|part| part.starts_with("--") && part.contains('#')).collect();
         assert!(colours.len() >= 8 && colours.iter().all(|colour| page.contains(colour)));
     }
 
     #[test]
-    fn every_state_has_a_paint_here_and_on_the_page() {
+    fn every_state_has_a_css_class_in_the_report_and_on_the_page() {
         for class in State::ALL.map(|state| format!(".{}", state.name())) {
             assert!(OWN_STYLE.contains(&class), "{class}");
             assert!(include_str!("../page/lab.css").contains(&class), "{class}");

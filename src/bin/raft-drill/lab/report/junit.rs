@@ -7,7 +7,7 @@ use clap::ValueEnum as _;
 use std::fmt::{self, Write as _};
 
 impl Report<'_> {
-    /// A test case for each rule, and one for the user's commands.
+    /// Writes one test case for each rule, and one for the user's commands.
     pub(super) fn write_junit(&self, out: &mut String) -> fmt::Result {
         let Verdict { outcome, reason, charges, untested, .. } = self.verdict;
         let texts = |rule: Rule, fails: bool| {
@@ -27,7 +27,7 @@ impl Report<'_> {
         let command = result(reason.clone().unwrap_or_default(), None);
         cases.push(("command".to_owned(), command, self.coverage().join("\n")));
         let [failures, errors, skipped] = ["failure", "error", "skipped"].map(|tag| {
-            cases.iter().filter_map(|case| case.1.as_ref()).filter(|(own, _)| *own == tag).count()
+            cases.iter().filter_map(|case| case.1.as_ref()).filter(|(name, _)| *name == tag).count()
         });
         writeln!(
             out,

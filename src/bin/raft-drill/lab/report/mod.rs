@@ -20,7 +20,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-const WAIT: &str = "The wait is the longest of any client for a success, while the cluster served.";
+const WAIT: &str =
+    "The wait is the longest time that any client waited for a success, while the cluster served.";
 const DOWN: &str = "Down is the time in which no instance was ready, while the cluster served. The \
                     time in which the cluster could not serve either is in brackets.";
 const TAKEOVER: &str = "A takeover lasts from the beginning of the fault until an instance leads. \
@@ -33,16 +34,16 @@ pub struct Report<'r> {
     pub verdict: &'r Verdict,
     /// The command, the scenario and the seed.
     pub title: String,
-    /// Where the manual's pages are.
+    /// The base URL of the manual.
     pub manual: Option<&'r str>,
-    /// For each charge, a sentence and the command that repeats it. Both are empty without a fault.
+    /// For each of the verdict's charges, an introductory sentence and a command that reproduces
+    /// it. Both are empty if no fault was injected.
     pub repeats: Vec<(String, String)>,
 }
 
-/// Also replaces the characters that XML has no way to write.
+/// Escapes `text` for HTML and XML, and replaces the characters that XML cannot represent.
 fn escaped(text: &str) -> String {
-    let is_illegal =
-        |one: char| one.is_control() && one != '\n' || matches!(one, '\u{fffe}' | '\u{ffff}');
+    let is_illegal = |c: char| c.is_control() && c != '\n' || matches!(c, '\u{fffe}' | '\u{ffff}');
     crate::shared::html::escaped(&text.replace(is_illegal, "\u{fffd}"))
 }
 
@@ -70,7 +71,7 @@ impl<'r> Report<'r> {
 
     fn render(&self, write: fn(&Self, &mut String) -> fmt::Result) -> String {
         let mut text = String::new();
-        write(self, &mut text).expect("a string takes any text");
+        write(self, &mut text).expect("writing to a String cannot fail");
         self.record.secrets.redact(&text)
     }
 
@@ -94,10 +95,12 @@ impl<'r> Report<'r> {
             };
             all["downtime_ms"] = json!(downtime.map(|downtime| downtime.own));
             all["downtime_with_cluster_ms"] = json!(downtime.map(|downtime| downtime.with_cluster));
-            (all["successor"], all["takeover_ms"]) = match takeover {
+            let (successor, takeover_ms) = match takeover {
                 Some(Takeover::By(id, ms)) => (json!(id), json!(ms)),
                 _ => (Value::Null, Value::Null),
             };
+            all["successor"] = successor;
+            all["takeover_ms"] = takeover_ms;
             all
         };
         self.record.faults.iter().map(fault).collect()
@@ -143,14 +146,17 @@ impl<'r> Report<'r> {
         let (faults, warnings) = (self.record.faults.len(), charges.len() - failures);
         let counts = format!("faults: {faults}, findings: {failures}, warnings: {warnings}");
         match (outcome, reason) {
-            (Outcome::Inconclusive, why) => format!("Void: {}", why.as_deref().unwrap_or_default()),
+            // Keep the prefix "Void:", by which scripts find this line.
+            (Outcome::Inconclusive, why) => {
+                format!("Void: {} (inconclusive)", why.as_deref().unwrap_or_default())
+            }
             (Outcome::Failed, Some(why)) => format!("Failed: {why} ({counts})"),
             (Outcome::Failed, None) => format!("Failed ({counts})"),
             (Outcome::Passed, _) => format!("Passed ({counts})"),
         }
     }
 
-    /// What was put to the test, and what was not.
+    /// The report's "Tested" and "Not tested" lines, and the run's notes.
     fn coverage(&self) -> Vec<String> {
         let (tally, course) = (&self.verdict.tally, &self.record.course);
         if self.record.blind_spot.is_some() || self.record.faults.is_empty() {
@@ -191,7 +197,8 @@ impl<'r> Report<'r> {
                 course.crashes.len().min(restarts)
             ));
         }
-        let is_unnamed = |one: &Process| one.pid.is_none() && one.name.starts_with("127.");
+        let is_unnamed =
+            |process: &Process| process.pid.is_none() && process.name.starts_with("127.");
         if !self.record.processes.is_empty() && self.record.processes.iter().all(is_unnamed) {
             lines.push("The lab could not tell the processes of this host apart.".to_owned());
         }
@@ -199,7 +206,7 @@ impl<'r> Report<'r> {
         lines
     }
 
-    /// The heading, the place, what happened, and the remedy.
+    /// The four texts of a finding: its heading, its time and call, what happened, and the remedy.
     fn wording(&self, Charge { finding, count, fails }: &Charge) -> [String; 4] {
         let fault = judge::fault_at(self.record, finding.at).map_or_else(
             || "before the first fault".to_owned(),
@@ -266,7 +273,7 @@ impl<'r> Report<'r> {
             Some((Recovery::After(ms), client)) => (format!("{ms} ms"), &**client),
             Some((Recovery::Never, client)) => ("never".to_owned(), &**client),
         };
-        // An instance's number says enough, and keeps the table narrow.
+        // Show the instance instead of the client's full name, to keep the table narrow.
         let instance = self.record.instance_of(client).map(|id| id.to_string());
         let down = match downtime {
             Some(Downtime { own, with_cluster: ..100 }) => seconds(own),
@@ -322,7 +329,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn finding_stands_by_itself_and_idle_rules_are_skipped() {
+    fn inconclusive_run_keeps_the_word_void_for_scripts() {
+        let mut record = record(Kind::Reset);
+        record.course.obstacle = Some("interrupted".into());
+        let (record, verdict) = (&record, &decide(&record, &Standard::default()));
+        let report =
+            Report { record, verdict, title: String::new(), manual: None, repeats: Vec::new() };
+        assert_eq!(report.conclusion(), "Void: interrupted (inconclusive)");
+        let json: Value = serde_json::from_str(&report.json()).unwrap();
+        assert_eq!(json["outcome"], "void");
+    }
+
+    #[test]
+    fn reports_show_a_finding_with_context_and_skip_untested_rules() {
         let failed =
             Call { key: b"<a>".to_vec(), ..call(Method::Put, 10_250, 10_251, Ending::Failed) };
         let calls = (0..10).map(|s| read(s * 1000)).chain([failed]).collect();
