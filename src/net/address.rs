@@ -3,8 +3,8 @@
 //! The host is a name, an IPv4 address, or an IPv6 address in brackets. Names are resolved at each
 //! dial, not here, since a restarted container can have another address.
 //!
-//! The log contains addresses as text, because `raft` does not depend on this module. They are
-//! validated when a request contains them.
+//! The Raft log stores addresses as plain text, because `raft` does not depend on this module. An
+//! address is validated when it arrives in a request.
 
 use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -21,10 +21,10 @@ pub struct HostPort(String);
 /// Why a text is not a valid [`HostPort`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotHostPort {
-    /// Longer than any name with a port.
+    /// The text exceeds [`HostPort::BYTES_MAX`].
     #[error("exceeds {} bytes", HostPort::BYTES_MAX)]
     TooLong,
-    /// No colon.
+    /// The text has no colon.
     #[error("has no port: expected host:port")]
     WithoutPort,
     /// The part after the colon is not a port.
@@ -39,23 +39,24 @@ impl HostPort {
     /// The longest address, in bytes.
     pub const BYTES_MAX: usize = 260;
 
-    /// As it was written.
+    /// The address as it was written.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The host; an IPv6 address in brackets.
+    /// The host part. An IPv6 address keeps its brackets.
     pub fn host(&self) -> &str {
-        let (host, _) = self.0.rsplit_once(':').expect("checked when it was made");
+        let (host, _) = self.0.rsplit_once(':').expect("a parsed address has a colon");
         host
     }
 
     /// The port.
     pub fn port(&self) -> u16 {
-        self.0[self.host().len() + 1..].parse().expect("checked when it was made")
+        self.0[self.host().len() + 1..].parse().expect("a parsed address has a valid port")
     }
 
-    /// The same host. Port 0 is for a listener whose port the system has yet to choose.
+    /// Returns the address with its port replaced. `port` may be 0, for a listener whose port the
+    /// system has yet to choose.
     pub(crate) fn with_port(&self, port: u16) -> Self {
         Self(format!("{}:{port}", self.host()))
     }
@@ -90,19 +91,21 @@ impl PartialEq<HostPort> for String {
     }
 }
 
-/// Templates put an address in brackets whatever its family, and Go has accepted that.
+/// Removes the brackets around an IPv4 address. Configuration templates put both IPv4 and IPv6
+/// addresses in brackets, and Go has accepted that.
 pub(crate) fn without_needless_brackets(host: &str) -> &str {
     let inside = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     inside.filter(|inside| inside.parse::<Ipv4Addr>().is_ok()).unwrap_or(host)
 }
 
-/// Whether `host` is a name or an address that can be dialled: letters, digits, `-`, `_` and `.`,
-/// with no empty label but the root's.
+/// Whether `host` is a DNS name or an IP address that can be dialled. A name consists of letters,
+/// digits, `-`, `_` and `.`. Its labels must not be empty, but it may end with a dot.
 pub fn is_host(host: &str) -> bool {
     if let Some(ip) = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
         return ip.parse::<Ipv6Addr>().is_ok_and(|ip| !ip.is_unspecified());
     }
-    // An invalid IPv4 address would otherwise be looked up as a name at every dial.
+    // A host of only digits and dots must be a valid IPv4 address. Otherwise a mistyped address
+    // would be looked up as a name at every dial.
     if host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
         return host.parse::<Ipv4Addr>().is_ok_and(|ip| !ip.is_unspecified());
     }
@@ -118,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_host_and_port() {
+    fn address_parses_only_with_a_valid_host_and_port() {
         for good in ["node1:5001", "127.0.0.1:1", "[::1]:65535", "a.b-c.d_e:80", "rooted.:80"] {
             let parsed: HostPort = good.parse().unwrap_or_else(|why| panic!("{good:?} {why}"));
             assert_eq!(parsed.to_string(), good);

@@ -18,7 +18,8 @@ impl Backoff {
         self.next = self.min;
     }
 
-    /// The next delay: the present step, give or take a half. The step doubles up to the maximum.
+    /// Returns the next delay: the current step with a jitter of 50%. Each call doubles the step,
+    /// up to the maximum.
     pub(crate) fn wait(&mut self) -> Duration {
         let step = self.next;
         self.next = (step * 2).min(self.max);

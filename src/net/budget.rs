@@ -1,8 +1,11 @@
 //! A memory budget that connections share fairly.
 //!
-//! Any connection may use the common part. When that is used up, each may use an equal share of the
-//! other part, so a new connection always gets memory. Shares do not shrink when more connections
-//! arrive: `n` connections that fill theirs in sequence hold `1 + ln n` times that part.
+//! The budget has two parts. Any connection may use `common_bytes`. When those are used up, each
+//! connection may still use an equal share of `shared_bytes`, so a new connection always gets
+//! memory.
+//!
+//! Memory that is already taken is not reclaimed when more connections arrive. So `n` connections
+//! that fill their shares one after another hold `1 + ln n` times `shared_bytes`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,7 +24,7 @@ pub(crate) struct FairBudget {
     connections: AtomicUsize,
 }
 
-/// The part of one budget that one connection uses.
+/// The memory that one connection currently holds from a budget.
 #[derive(Debug, Default)]
 pub(crate) struct Share {
     bytes: AtomicUsize,
@@ -61,7 +64,8 @@ impl FairBudget {
             || share.bytes.load(Relaxed) + bytes <= equal_share()
     }
 
-    /// Concurrent callers may overshoot the budget by the amounts that they take.
+    /// Takes `bytes` for a connection if there is room. The check is not atomic, so concurrent
+    /// callers may overshoot the budget by the amounts that they take.
     pub(crate) fn take(&self, share: &Share, bytes: usize) -> Result<(), Exhausted> {
         if !self.has_room(share, bytes) {
             self.refused.inc();

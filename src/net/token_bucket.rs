@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-/// The longest wait. Without it, callers that do not wait could overdraw the bucket without bound.
+/// The cap on a wait. Without a cap, callers that do not wait could overdraw the bucket without
+/// bound.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug)]

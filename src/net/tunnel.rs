@@ -8,20 +8,22 @@ use tokio::io::{DuplexStream, Join, duplex, join};
 use tokio_stream::{Stream, StreamExt};
 use tokio_util::io::{ReaderStream, StreamReader};
 
-/// The most bytes that wait to be sent, and so the largest message.
+/// The size of the send buffer, which is also the size of the largest message.
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// One end of the connection.
 pub(crate) type Tunnel =
     Join<StreamReader<BoxStream<'static, io::Result<Bytes>>, Bytes>, DuplexStream>;
 
-/// The writing half of an end, and the messages that carry what is written to that half.
+/// Creates the sending half of a tunnel: a writer, and a stream that yields the written bytes as
+/// messages.
 pub(crate) fn outbound() -> (DuplexStream, impl Stream<Item = Bytes>) {
     let (writer, reader) = duplex(BUFFER_BYTES);
     (writer, ReaderStream::with_capacity(reader, BUFFER_BYTES).map_while(Result::ok))
 }
 
-/// The end that reads the messages of `inbound`, and writes to the `writer` of [`outbound`].
+/// Builds one end of a tunnel, which reads from `inbound` and writes to `writer`. The writer comes
+/// from [`outbound`].
 pub(crate) fn end(inbound: BoxStream<'static, io::Result<Bytes>>, writer: DuplexStream) -> Tunnel {
     join(StreamReader::new(inbound), writer)
 }
