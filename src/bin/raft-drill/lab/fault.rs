@@ -12,10 +12,10 @@ use std::time::Duration;
 /// The durations that a fault may have.
 pub const DURATIONS: std::ops::RangeInclusive<Ms> = 100..=3_600_000;
 
-/// Begins the note of a fault that the lab could not play to its end.
+/// The prefix of a fault's note if the lab could not complete the fault.
 pub const FAILED: &str = "failed: ";
 
-/// A kind of fault. The comments are the help of the command line and of the page.
+/// A kind of fault. The variants' doc comments are shown in `--help` and on the lab's web page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
@@ -29,8 +29,10 @@ pub enum Kind {
     Freeze,
     /// The member crashes, and starts again with an empty disk
     LoseDisk,
-    /// The member hands leadership over, or gets it if it is a follower
-    HandOver,
+    /// The member transfers leadership, or gets it if a follower (alias: transfer-leadership)
+    #[value(name = "hand-over", alias = "transfer-leadership")]
+    #[serde(rename = "hand-over", alias = "transfer-leadership")]
+    TransferLeadership,
     /// All members crash, and start again after a long time
     Outage,
     /// The member is cut off from the others; clients still reach it
@@ -100,7 +102,7 @@ impl Kind {
             | Self::Kill
             | Self::Freeze
             | Self::LoseDisk
-            | Self::HandOver
+            | Self::TransferLeadership
             | Self::Outage => Group::Members,
             Self::Partition | Self::OneWay | Self::Bridge | Self::PeerDelay | Self::LoseQuorum => {
                 Group::Network
@@ -167,7 +169,7 @@ impl Kind {
 
     /// Whether the fault makes sense only for a member that votes.
     pub fn needs_voter(self) -> bool {
-        matches!(self, Self::LoseDisk | Self::HandOver | Self::Bridge)
+        matches!(self, Self::LoseDisk | Self::TransferLeadership | Self::Bridge)
     }
 
     pub fn default_target(self) -> &'static str {
@@ -181,8 +183,8 @@ impl Kind {
 
     pub fn default_duration(self) -> Ms {
         match self {
-            Self::HandOver | Self::Reset | Self::ExpireTokens | Self::ForgetTokens => 100,
-            // Outlasts the usual budgets for retries.
+            Self::TransferLeadership | Self::Reset | Self::ExpireTokens | Self::ForgetTokens => 100,
+            // Longer than clients usually keep retrying.
             Self::Outage => 25_000,
             Self::WithholdKeepAlives | Self::KillInstance | Self::FreezeInstance | Self::CutOff => {
                 120_000
@@ -228,7 +230,7 @@ fn name_or_number<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, 
 /// A fault that has begun.
 #[derive(Clone, Debug)]
 pub struct Fault {
-    /// Its position among all faults.
+    /// The fault's index in `Record::faults`.
     pub id: usize,
     pub kind: Kind,
     /// The index of the member; none for all members, and for a fault of an instance.
@@ -240,10 +242,10 @@ pub struct Fault {
     /// The duration, if the user has given one.
     pub duration: Option<Ms>,
     pub from: Ms,
-    /// The planned end, until the fault has ended.
+    /// The planned end while the fault is active, and the actual end afterwards.
     pub to: Ms,
     pub ended: bool,
-    /// Some processes of a frozen instance go on.
+    /// Whether some processes of the frozen instance keep running.
     pub has_survivors: bool,
     /// What the fault achieved, or why it failed.
     pub note: String,
@@ -259,7 +261,7 @@ pub enum Hop {
 
 impl Fault {
     pub fn concerns(&self, member: usize) -> bool {
-        !self.kind.has_goal() && self.member.is_none_or(|own| own == member)
+        !self.kind.has_goal() && self.member.is_none_or(|target| target == member)
     }
 
     /// The target, as a request names it.
@@ -364,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_of_the_drills_have_the_same_names() {
+    fn fault_names_of_the_other_drills_are_accepted() {
         let shared = control::Fault::value_variants().iter();
         for fault in shared.filter(|fault| **fault != control::Fault::SlowDisk) {
             for name in fault.to_possible_value().unwrap().get_name_and_aliases() {
@@ -379,6 +381,17 @@ mod tests {
     }
 
     #[test]
+    fn leadership_transfer_accepts_both_names_and_is_output_as_hand_over() {
+        for name in ["hand-over", "transfer-leadership"] {
+            assert_eq!(Kind::from_str(name, false), Ok(Kind::TransferLeadership));
+            let request: Request = serde_json::from_value(json!({"kind": name})).unwrap();
+            assert_eq!(request.kind, Kind::TransferLeadership);
+        }
+        assert_eq!(Kind::TransferLeadership.name(), "hand-over");
+        assert_eq!(json!(Kind::TransferLeadership), "hand-over");
+    }
+
+    #[test]
     fn target_in_json_is_a_name_or_a_number() {
         let target = |json| serde_json::from_value::<Request>(json).unwrap().target;
         assert_eq!(target(json!({"kind": "cut-off", "target": 2})).as_deref(), Some("2"));
@@ -388,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn delays_add_up_and_silence_wins() {
+    fn delays_add_up_and_a_silent_member_passes_no_bytes() {
         let late = Fault::sample(Kind::ClientDelay, None, 0, 1);
         let active = [late.clone(), late, Fault::sample(Kind::Silent, Some(1), 0, 1)];
         assert_eq!(passage(&active, Hop::Request(0), 3), Some(Duration::from_millis(200)));

@@ -5,7 +5,7 @@ use super::traffic::{Call, Method};
 use clap::ValueEnum;
 use std::sync::Arc;
 
-/// So many faults prove `watches-piled-up`.
+/// `watches-piled-up` is proved once a client's watch count has risen after this many faults.
 pub const RISES_PROVED: usize = 3;
 
 #[derive(Clone, Debug)]
@@ -13,12 +13,12 @@ pub struct Finding {
     pub rule: Rule,
     pub client: Arc<str>,
     pub at: Ms,
-    /// None if no call is concerned.
+    /// The method of the offending call, or `None` if the finding is not about a call.
     pub method: Option<Method>,
-    /// Empty for a lease without keys.
+    /// The affected key. Empty if there is none, as for a lease without keys.
     pub key: Vec<u8>,
     pub what: String,
-    /// Why this may be no mistake. Such a finding is a warning.
+    /// Why the behaviour may be correct after all. If set, the finding is only a warning.
     pub doubt: Option<&'static str>,
 }
 
@@ -28,7 +28,7 @@ impl Finding {
         Self { rule, client, at: call.sent, method: Some(call.method), key, what, doubt }
     }
 
-    /// A finding that no single call shows.
+    /// Creates a finding that is not tied to a particular call.
     pub fn without_call(rule: Rule, client: &str, at: Ms, what: String) -> Self {
         Self { rule, client: client.into(), at, method: None, key: Vec::new(), what, doubt: None }
     }
@@ -124,7 +124,8 @@ impl Rule {
                  revision than an earlier one."
             }
             Self::NotReady => {
-                "Find what the application waits for. If it is only slow, raise --patience-s."
+                "Find what the application waits for. If it is only slow, raise \
+                 --recovery-timeout-s."
             }
             Self::WorkStopped => {
                 "Give each step of the work a deadline, and after an error release the lock or end \
@@ -152,12 +153,12 @@ impl Rule {
             Self::NoLeader => {
                 "After any error, and when the lease has ended, revoke the lease and campaign \
                  again under a new one, without a limit on the attempts. If a takeover is only \
-                 slow, raise --patience-s."
+                 slow, raise --recovery-timeout-s."
             }
         }
     }
 
-    /// The place in the manual.
+    /// The page and anchor in the manual that explain the remedy.
     pub fn page(self) -> &'static str {
         match self {
             Self::Stalled | Self::ReadWentBack => "clients.md#connect",

@@ -7,10 +7,10 @@ use std::ops::Range;
 /// Milliseconds since the start of the lab.
 pub type Ms = u64;
 
-/// Holds an instance's number, for the instance and for its probes.
+/// The environment variable that passes an instance's number to the instance and its probes.
 pub const NUMBER_VARIABLE: &str = "LAB_INSTANCE";
 
-/// A yes is late if it takes this much longer than twice its usual time.
+/// A successful probe counts as late if it takes more than twice its usual time plus this margin.
 const LATE_BY: Ms = 1000;
 
 /// The number of an instance, from 1.
@@ -52,15 +52,17 @@ pub enum Roster {
     Whole,
     /// The lab starts the instances, and so knows their descendants.
     Started,
-    /// The user starts a known number of instances. A local process names its own number.
+    /// The user starts a known number of instances. A local process has its number in
+    /// `LAB_INSTANCE`.
     Declared,
-    /// A client that names no number gets the lowest number that is free.
+    /// Instances are discovered as they call. A client without `LAB_INSTANCE` gets the lowest free
+    /// number.
     Discovered,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct Instance {
-    /// In order of time. Only the last life may lack its end.
+    /// Each run of the instance, oldest first. Only the last run may still be in progress.
     pub lives: Vec<Life>,
     /// The command that runs, if the lab has started it.
     pub launch: Option<Launch>,
@@ -72,12 +74,12 @@ pub struct Instance {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Life {
     pub began: Ms,
-    /// When the cluster first served a call of this life.
+    /// When the cluster first served a call of the instance after this start.
     pub served: Option<Ms>,
     pub ended: Option<Ms>,
 }
 
-/// What the processes of a started command have in common.
+/// Identifies the processes that descend from a command that the lab has started.
 #[derive(Clone, Debug)]
 pub struct Launch {
     pub group: i32,
@@ -133,15 +135,16 @@ pub enum Answer {
     Silence,
 }
 
-/// Equal answers in a row.
+/// A sequence of consecutive probes that got the same answer.
 #[derive(Clone, Debug)]
 pub struct Period {
     pub answer: Answer,
-    /// From the first question to its answer.
+    /// When the first probe started and finished.
     pub first: Range<Ms>,
-    /// From the last question to its answer.
+    /// When the last probe started and finished.
     pub last: Range<Ms>,
-    /// The last answer in words, which follow the option's name in a sentence.
+    /// The last answer as text for reports, such as "gave no answer". It is printed after `--ready`
+    /// or `--leads`.
     pub wording: String,
 }
 
@@ -149,25 +152,29 @@ pub struct Period {
 #[derive(Clone, Debug, Default)]
 pub struct Answers {
     pub periods: Vec<Period>,
-    /// The time that a yes has taken shortly before the faults.
+    /// How long a successful probe took shortly before the first fault.
     pub usual_time: Option<Ms>,
 }
 
 impl Answers {
     pub fn add(&mut self, time: Range<Ms>, answer: Answer, wording: String) {
         match self.periods.last_mut().filter(|period| period.answer == answer) {
-            Some(period) => (period.last, period.wording) = (time, wording),
+            Some(period) => {
+                period.last = time;
+                period.wording = wording;
+            }
             None => self.periods.push(Period { answer, first: time.clone(), last: time, wording }),
         }
     }
 
-    /// Learns from a yes that `took` this long. Earlier times fade, because the first yes may have
-    /// waited for the application's start.
+    /// Updates `usual_time` with the duration of a successful probe. Older samples decay, because
+    /// the first probe may have waited for the application to start.
     pub fn learn_time(&mut self, took: Ms) {
         self.usual_time = Some(took.max(self.usual_time.unwrap_or_default() / 2));
     }
 
-    /// The part of `time` in which a late yes has waited for the application.
+    /// If a successful probe that ran during `time` was late, returns the part of `time` that
+    /// exceeds its usual duration.
     pub fn delay(&self, time: &Range<Ms>) -> Option<Range<Ms>> {
         let usual = self.usual_time?;
         (time.end > time.start + 2 * usual + LATE_BY).then(|| time.start..time.end - usual)
@@ -188,10 +195,12 @@ impl Answers {
         self.periods.iter().find(is_yes).map(|period| period.first.end.max(since))
     }
 
-    /// The times of `answer`. An answer holds until the question that gets another, or until `end`.
+    /// The spans in which `answer` applied. Each lasts until the start of the first probe with a
+    /// different answer, or until `end`.
     pub fn times(&self, answer: Answer, end: Ms) -> impl Iterator<Item = Range<Ms>> {
         let ends = self.periods.iter().skip(1).map(|next| next.first.start).chain([end]);
-        let own = self.periods.iter().zip(ends).filter(move |(one, _)| one.answer == answer);
-        own.map(move |(period, until)| period.first.start..until.min(end))
+        let matching =
+            self.periods.iter().zip(ends).filter(move |(period, _)| period.answer == answer);
+        matching.map(move |(period, until)| period.first.start..until.min(end))
     }
 }

@@ -11,14 +11,15 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// A fault polls for its goal, because the record announces no change.
+/// How often `reach_goal` polls the record, which has no change notification.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// A fault goes on for this long after its goal, which is enough to prove two leaders.
+/// How long a fault continues after the takeover or lease expiry. This is long enough to prove
+/// `two-leaders`.
 const AFTER_GOAL: Ms = probes::OVERLAP_MAX + 2000;
-/// A kill ends sooner after its goal, because a dead instance cannot be a second leader.
+/// Replaces `AFTER_GOAL` for a killed instance, which cannot be a second leader.
 const AFTER_GOAL_IF_DEAD: Ms = 500;
 
-/// Why a lab with this `roster` cannot play `kind`, if that is so.
+/// The reason why a lab with this `roster` cannot inject `kind`, or `None` if it can.
 pub fn obstacle(kind: Kind, roster: Roster) -> Option<&'static str> {
     let is_played_by_proxy = matches!(kind, Kind::CutOff | Kind::LoseRequest);
     match roster {
@@ -36,17 +37,21 @@ pub async fn resolve(stage: &Stage, target: &str, limit: Ms) -> Result<InstanceI
     choose(&stage.record(), target, &queue, stage.is_scheduled)
 }
 
-/// A schedule `may_guess`, so that a run goes on without a leader.
+/// Resolves `target` to a running instance. If no leader is known and `may_guess` is set, the first
+/// running instance counts as the leader, so that a scheduled run can continue.
 fn choose(
     record: &Record,
     target: &str,
     queue: &LockQueue,
     may_guess: bool,
 ) -> Result<InstanceId, String> {
-    let running = || record.numbered().filter(|(_, one)| one.is_running());
-    // Of two leaders, the newer one holds the lock.
-    let term = |one: &Instance| one.leads.periods.last().map(|period| period.first.start);
-    let asked = running().filter(|(_, one)| one.leads_now()).max_by_key(|(_, one)| term(one));
+    let running = || record.numbered().filter(|(_, instance)| instance.is_running());
+    // If two instances claim to lead, pick the more recent claim: that instance holds the lock.
+    let leading_since =
+        |instance: &Instance| instance.leads.periods.last().map(|period| period.first.start);
+    let asked = running()
+        .filter(|(_, instance)| instance.leads_now())
+        .max_by_key(|(_, instance)| leading_since(instance));
     let leader = if record.course.asks_leads { asked.map(|(id, _)| id) } else { queue.holder };
     let leader = leader.or(running().map(|(id, _)| id).next().filter(|_| may_guess));
     let advice = if record.course.asks_leads { "" } else { "give the lab --leads, or " };
@@ -55,8 +60,10 @@ fn choose(
         "leader" => leader.ok_or_else(unknown),
         "standby" => {
             let leader = leader.ok_or_else(unknown)?;
-            // The standby is the next in line, because its fault also tests the waiter behind it.
-            let place = |id: &InstanceId| queue.waiters.iter().take_while(|one| *one != id).count();
+            // Pick the first waiter in the lock's queue, because a fault there also tests the
+            // waiter behind it.
+            let place =
+                |id: &InstanceId| queue.waiters.iter().take_while(|waiter| *waiter != id).count();
             let standby = running().map(|(id, _)| id).filter(|id| *id != leader).min_by_key(place);
             standby.ok_or_else(|| format!("only {leader} runs, so there is no standby"))
         }
@@ -81,22 +88,24 @@ pub struct Strike<'s> {
     leases: BTreeSet<i64>,
     awaits_successor: bool,
     frozen_groups: BTreeSet<i32>,
-    /// The programs of the instance that go on while it is frozen.
+    /// The names of the instance's programs that keep running while it is frozen.
     survivors: BTreeSet<String>,
 }
 
 impl<'s> Strike<'s> {
-    /// `mortal` are the leases of all clients that could expire during `fault`. The proxy cuts an
-    /// instance off, and the supervisor starts a killed instance again.
-    pub fn begin(stage: &'s Stage, fault: &Fault, mortal: &BTreeSet<i64>) -> Option<Self> {
+    /// Kills or freezes the instance of `fault`, as its kind requires. Cutting an instance off is
+    /// left to the proxy, and restarting it to the supervisor.
+    ///
+    /// `expiring` are the leases of all clients that could expire during `fault`.
+    pub fn begin(stage: &'s Stage, fault: &Fault, expiring: &BTreeSet<i64>) -> Option<Self> {
         let (id, record) = (fault.instance?, stage.record());
-        let own = record.calls.iter().filter(|call| mortal.contains(&call.lease));
-        let own = own.filter(|call| record.instance_of(&call.client) == Some(id));
-        let leases = own.map(|call| call.lease).collect();
+        let calls = record.calls.iter().filter(|call| expiring.contains(&call.lease));
+        let calls = calls.filter(|call| record.instance_of(&call.client) == Some(id));
+        let leases = calls.map(|call| call.lease).collect();
         let instance = &record.instances[id.index()];
         let awaits_successor = instance.leads_now() && record.instances.len() > 1;
-        let callers = record.processes.iter().filter(|one| one.ended.is_none());
-        let callers: BTreeSet<i32> = callers.filter_map(|one| one.pid).collect();
+        let callers = record.processes.iter().filter(|process| process.ended.is_none());
+        let callers: BTreeSet<i32> = callers.filter_map(|process| process.pid).collect();
         let launch = instance.launch.clone();
         drop(record);
         let (kind, frozen_groups, survivors) = (fault.kind, BTreeSet::new(), BTreeSet::new());
@@ -116,25 +125,25 @@ impl<'s> Strike<'s> {
         Some(strike)
     }
 
-    /// Stops the process groups of the command and of its `callers`. A daemon that the instance
-    /// manages goes on, as a database does when its manager hangs.
+    /// Sends SIGSTOP to the process groups of the command and of its descendants among `callers`. A
+    /// daemon in another group keeps running, as a database does when its manager hangs.
     fn freeze(&mut self, launch: &Launch, callers: &BTreeSet<i32>) {
         let all = procfs::descendants(launch);
-        let calling = all.iter().filter(|one| callers.contains(&one.pid));
-        self.frozen_groups = calling.map(|one| one.group).chain([launch.group]).collect();
+        let calling = all.iter().filter(|process| callers.contains(&process.pid));
+        self.frozen_groups = calling.map(|process| process.group).chain([launch.group]).collect();
         for group in &self.frozen_groups {
             procfs::signal_group(*group, Signal::STOP);
         }
-        let goes_on = |one: &Status| !self.frozen_groups.contains(&one.group);
-        self.survivors = all.into_iter().filter(goes_on).map(|one| one.program).collect();
+        let goes_on = |process: &Status| !self.frozen_groups.contains(&process.group);
+        self.survivors = all.into_iter().filter(goes_on).map(|process| process.program).collect();
     }
 
-    /// Waits until the instance has lost what it held: until a successor leads, or has had its time
-    /// `limit` for that; or else until the instance's leases have expired.
+    /// Waits until the instance's leases have expired. If the instance was the leader, waits
+    /// instead until a successor leads, for at most the recovery timeout `limit` after the expiry.
     pub async fn reach_goal(&self, limit: Ms) {
         let (stage, began) = (self.stage, self.stage.now());
         let unseen_lease = if self.awaits_successor { probes::UNSEEN_LEASE } else { AFTER_GOAL };
-        // The successor may still sleep after an earlier fault.
+        // Extend the deadline while the successor may still be in backoff from an earlier fault.
         let backoffs = {
             let record = stage.record();
             let earlier = record.faults.iter().filter(|fault| fault.ended);
@@ -189,7 +198,7 @@ mod tests {
     #[test]
     fn target_is_the_leader_a_standby_or_a_number() {
         let mut record = Record { instances: vec![Instance::default(); 3], ..Record::default() };
-        record.instances[..2].iter_mut().for_each(|one| one.begin_life(0));
+        record.instances[..2].iter_mut().for_each(|instance| instance.begin_life(0));
         let second = Some(InstanceId::from_index(1));
         let chosen = |record: &Record, holder, may_guess| {
             let queue = LockQueue { holder, waiters: Vec::new() };
@@ -228,7 +237,7 @@ mod tests {
     #[test]
     fn standby_is_the_next_running_instance_in_line() {
         let mut record = Record { instances: vec![Instance::default(); 4], ..Record::default() };
-        record.instances[..3].iter_mut().for_each(|one| one.begin_life(0));
+        record.instances[..3].iter_mut().for_each(|instance| instance.begin_life(0));
         let [leader, second, third, dead] = [0, 1, 2, 3].map(InstanceId::from_index);
         for (waiters, standby) in [
             (vec![third, second], third),

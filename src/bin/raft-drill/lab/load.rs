@@ -15,9 +15,10 @@ use tokio::task::JoinSet;
 const KEY: &str = "raft-drill/load";
 const INTERVAL: Duration = Duration::from_millis(20);
 const DEADLINE: Duration = Duration::from_millis(500);
-/// Keeps refused connections from using a whole core, and adds little to a measured wait.
+/// The pause before a retry. It keeps refused connections from using a whole core, and adds little
+/// to the measured latency.
 const BACKOFF: Duration = Duration::from_millis(2);
-/// Shorter waits for a write are not worth showing.
+/// The page shows only the writes that take at least this long.
 const PAUSE_MIN: Ms = 25;
 const PAUSES_MAX: usize = 500;
 

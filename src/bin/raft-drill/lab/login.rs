@@ -35,7 +35,8 @@ impl Passwords {
         })
     }
 
-    /// Setting a password, even the same one, invalidates the user's tokens.
+    /// A request that invalidates the application's tokens by setting its password again,
+    /// unchanged.
     pub fn renewal(&self) -> pb::AuthUserChangePasswordRequest {
         let (name, password) = (USER.to_owned(), self.user.clone());
         pb::AuthUserChangePasswordRequest { name, password, ..Default::default() }

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 
 const START_WITHIN: Duration = Duration::from_mins(1);
-/// A process does not signal that it listens.
+/// How often to check whether a starting member listens yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 pub struct Members {
@@ -35,7 +35,8 @@ impl Members {
             System::Etcd => connect_etcds(stage, &mut processes)?,
         }
         for member in &mut processes.members {
-            (member.with_parent, member.replicas) = (true, stage.size - stage.voters);
+            member.with_parent = true;
+            member.replicas = stage.size - stage.voters;
         }
         Ok(Self { stage: stage.clone(), processes: Arc::new(processes) })
     }
@@ -60,7 +61,7 @@ impl Members {
         Ok(())
     }
 
-    /// Returns once the fault is in effect.
+    /// Applies `fault` to the member's process, and returns once it is in effect.
     pub async fn inject(&self, member: usize, fault: Fault) -> Result<(), String> {
         let close = || self.stage.listening.send_modify(|listening| listening[member] = false);
         if fault == Fault::Kill {
@@ -74,9 +75,9 @@ impl Members {
         injection.map_err(|stopped| stopped.to_string())?
     }
 
-    /// Returns once the member listens.
+    /// Restarts or resumes the member after `fault`, and returns once it listens.
     pub async fn heal(&self, member: usize, fault: Fault) -> Result<(), String> {
-        // Not on another thread, because a member ends with the thread that has started it.
+        // Do not use `spawn_blocking`: a member is killed when the thread that started it exits.
         self.processes.heal(member, fault)?;
         let deadline = Instant::now() + START_WITHIN;
         while TcpStream::connect(self.address(member)).await.is_err() {
@@ -121,15 +122,18 @@ fn connect_nodes(stage: &Arc<Stage>, processes: &mut Processes) -> Result<(), St
     Ok(())
 }
 
-/// All of etcd's members dial a member at the same address, which is therefore the proxy's.
+/// Gives each etcd member one proxy port as its advertised peer address. A port per pair is not
+/// possible, because all peers dial a member at the same address.
 fn connect_etcds(stage: &Arc<Stage>, processes: &mut Processes) -> Result<(), String> {
     let fronts = Port::free(stage.size)?;
     let numbers: Vec<u16> = fronts.iter().map(Port::number).collect();
     for (member, front) in processes.members.iter_mut().zip(fronts) {
-        let (to, own) = (member.index, member.peer_ports[member.index]);
-        let route = Route { from: Caller::Etcd(numbers[..].into()), to, target: loopback(own) };
+        let (to, peer_port) = (member.index, member.peer_ports[member.index]);
+        let route =
+            Route { from: Caller::Etcd(numbers[..].into()), to, target: loopback(peer_port) };
         tokio::spawn(proxy::serve(front, route, stage.clone()));
-        (member.peer_listen_port, member.peer_ports) = (Some(own), numbers.clone());
+        member.peer_listen_port = Some(peer_port);
+        member.peer_ports = numbers.clone();
     }
     Ok(())
 }

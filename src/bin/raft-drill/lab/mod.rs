@@ -41,7 +41,7 @@ use verdict::Outcome;
 
 const USUAL_URL: &str = "http://127.0.0.1:2378";
 
-/// The program's flags for TLS, which the lab refuses, and so leaves out of its help.
+/// The program's global TLS flags, hidden from the help because the lab rejects them.
 fn hidden_flags() -> Vec<Arg> {
     let flags = TlsFlags::augment_args(clap::Command::new("tls"));
     flags.get_arguments().map(|flag| flag.clone().hide(true)).collect()
@@ -96,7 +96,7 @@ enum Command {
 }
 
 impl LabArgs {
-    /// Finds the mistakes in the command line that need more than one option to show.
+    /// Rejects invalid combinations of options.
     pub fn check(&self) -> Result<(), String> {
         match &self.command {
             Some(Command::Run { setup, .. }) => setup.application.check(),
@@ -110,7 +110,7 @@ pub fn main(LabArgs { command, setup, load }: LabArgs) -> ExitCode {
         None => serve(&setup, load).map(|()| Outcome::Passed),
         Some(Command::Run { setup, run }) => Ok(run.run(&setup)),
         Some(Command::Fault { request, lab }) => {
-            let body = serde_json::to_string(&request).expect("plain fields");
+            let body = serde_json::to_string(&request).expect("a request always serializes");
             server::call(&lab.url(), http::Method::POST, body).map(|fault| {
                 let target = fault["target"].as_str().unwrap_or_default();
                 output::line(&format!("{} {target}", request.kind.name()));
@@ -132,7 +132,8 @@ pub fn main(LabArgs { command, setup, load }: LabArgs) -> ExitCode {
     }
 }
 
-/// Ends with the verdict, which does not change the exit code.
+/// Runs an interactive lab until it is interrupted, then prints the verdict. The verdict does not
+/// affect the exit code.
 fn serve(setup: &Setup, has_load: bool) -> Result<(), String> {
     let (stage, standard) = (setup.stage(Mode::ByHand), setup.application.standard());
     let record = runtime::runtime().block_on(async {
@@ -153,7 +154,7 @@ fn serve(setup: &Setup, has_load: bool) -> Result<(), String> {
     Ok(())
 }
 
-/// Ends with the first signal that asks the lab to stop.
+/// Returns a future that completes on the first SIGINT, SIGTERM or SIGHUP.
 fn interruption() -> Result<impl Future<Output = ()>, String> {
     let listen = |kind| signal(kind).map_err(|why| why.to_string());
     let mut interrupt = listen(SignalKind::interrupt())?;

@@ -1,4 +1,4 @@
-//! Records what the cluster really does, by connections that no fault touches.
+//! Records the cluster's actual state, over connections that bypass the proxy and its faults.
 
 use super::application::procfs;
 use super::fault::{Ms, member_name};
@@ -25,8 +25,8 @@ const LEASES_INTERVAL: Duration = Duration::from_millis(200);
 const DEADLINE: Duration = Duration::from_secs(1);
 /// A member on a busy CI runner may take this long to answer.
 pub const BUSY_DEADLINE: Duration = Duration::from_secs(5);
-/// The time between two probes that succeed further apart does not count as service. So a host that
-/// stalls is not held against a client.
+/// The cluster counts as serving between two successful reads only if they are at most this far
+/// apart. This avoids blaming a client for a stall of the host.
 const PROBE_GAP_MAX: Ms = 600;
 
 /// The id of the leader and the term, as each member reports them.
@@ -48,7 +48,7 @@ async fn follow_processes(stage: Arc<Stage>) {
         sleep(LEASES_INTERVAL).await;
         let (now, record) = (stage.now(), &mut *stage.record());
         let mut present = BTreeSet::new();
-        for process in record.processes.iter_mut().filter(|one| one.ended.is_none()) {
+        for process in record.processes.iter_mut().filter(|process| process.ended.is_none()) {
             process.ended = process.pid.filter(|pid| !procfs::runs(*pid)).map(|_| now);
             present.extend(process.instance.filter(|_| process.ended.is_none()));
         }
@@ -76,7 +76,7 @@ async fn follow_role(stage: Arc<Stage>, link: Arc<Link>, member: usize, views: V
             views[member] = view;
             note_role(&mut stage.record(), &views, stage.voters, member, asked);
         }
-        // Only the page needs to see an election in detail.
+        // Poll less often in `lab run`: only the interactive page shows elections in detail.
         let interval = if stage.is_scheduled { 3 * STATUS_INTERVAL } else { STATUS_INTERVAL };
         sleep(interval).await;
     }
@@ -103,7 +103,8 @@ fn note_role(
     // A deposed leader may still claim the role, so a claim counts only with a quorum.
     let has_quorum =
         |claim| 2 * views[..voters].iter().filter(|view| **view == claim).count() > voters;
-    let leader = (0..views.len()).find(|one| claims(*one).is_some() && has_quorum(claims(*one)));
+    let leader =
+        (0..views.len()).find(|index| claims(*index).is_some() && has_quorum(claims(*index)));
     record.leader = leader;
     if let Some((leader, (_, term))) = leader.zip(leader.and_then(claims))
         && record.elections.last().is_none_or(|last| last.term < term)
@@ -122,7 +123,7 @@ pub async fn read(link: &Link, deadline: Duration) -> Result<RangeResponse, Call
     link.unary(grpc::RANGE, &read, deadline).await
 }
 
-/// Notes when the cluster serves: between two reads that succeed in a row, and in one term.
+/// Records when the cluster serves: between two consecutive successful reads in the same term.
 async fn probe(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
     let mut previous = None;
     loop {
@@ -159,7 +160,8 @@ async fn follow_leases(stage: Arc<Stage>, links: Vec<Arc<Link>>) {
                 record.lease_ends.insert(id, now);
             }
         }
-        // A leader that has just started may not have applied every grant yet.
+        // Forget the recorded end of a lease that reappears. A leader that had just started may not
+        // have applied its grant yet.
         for id in leases.difference(&record.leases) {
             record.lease_ends.remove(id);
         }
@@ -197,7 +199,7 @@ async fn read_changes(stage: &Stage, link: &Link, next: &mut i64) -> Option<()> 
     loop {
         let response = WatchResponse::decode(stream.next().await.ok()??).ok()?;
         if response.compact_revision != 0 {
-            // A change that the lab does not know is held against no client.
+            // Skip the compacted changes. No client is blamed for missing an unrecorded change.
             *next = response.compact_revision;
             return None;
         }

@@ -1,4 +1,5 @@
-//! What the lab has seen: of the cluster by its own connections, and of clients on the wire.
+//! The record of a run: the cluster's state from the monitor, and the clients' traffic from the
+//! proxy.
 
 use super::fault::{Fault, Kind, Ms};
 use super::finding::Finding;
@@ -11,7 +12,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-/// Bounds the calls, watches, events and changes of a run.
+/// The memory limit for the recorded calls, watches, events and changes of a run.
 const BYTES_MAX: usize = 512 << 20;
 
 const TOO_MUCH: &str = "the traffic outgrew the lab's record of 512 MiB: lower the load";
@@ -23,7 +24,7 @@ pub const LAB: &str = "the lab";
 pub struct Record {
     /// The wall clock at the time 0.
     pub began: Option<SystemTime>,
-    /// In the order of their beginnings. A fault's id is its index.
+    /// All faults, ordered by start time. A fault's id is its index.
     pub faults: Vec<Fault>,
     pub course: Course,
 
@@ -47,7 +48,7 @@ pub struct Record {
     /// For each member, the requests since the last fault.
     pub requests: Vec<u64>,
     pub processes: Vec<Process>,
-    /// The process of each client. A client is the part of a process with one user agent.
+    /// For each client, its index in `processes`. A client is one user agent within one process.
     pub clients: BTreeMap<Arc<str>, usize>,
     /// The process groups of the probes that run.
     pub probes: BTreeSet<i32>,
@@ -56,7 +57,7 @@ pub struct Record {
     pub open_calls: BTreeMap<u64, Call>,
     pub open_watches: BTreeMap<u64, Watch>,
     pub serial: u64,
-    /// In the order of their ends.
+    /// The finished calls, ordered by end time.
     pub calls: Vec<Call>,
     pub watches: Vec<Watch>,
     /// The connections that the proxy accepted while no member could serve them, by process.
@@ -64,7 +65,7 @@ pub struct Record {
     /// The latest lines of the application's output.
     pub output: VecDeque<(Ms, Arc<str>)>,
     pub secrets: Secrets,
-    /// The time to live of each lease that a client has been told of, until the lease ends.
+    /// The TTL of each live lease, as last returned to a client.
     pub ttls_s: BTreeMap<i64, i64>,
     /// The prefixes under which clients queue for a lock or an election.
     pub queues: BTreeSet<Vec<u8>>,
@@ -72,18 +73,18 @@ pub struct Record {
     pub watched: BTreeSet<Keys>,
     /// When the client of a silent connection sent a ping.
     pub pings: BTreeSet<(Connection, Ms)>,
-    /// The writes whose replies the present fault has dropped.
+    /// The digests of the writes whose responses the active `lose-reply` fault has dropped.
     pub lost_replies: BTreeSet<u64>,
     /// The digests of the writes that never reached a member, by the id of their fault.
     pub lost_requests: BTreeMap<usize, BTreeSet<u64>>,
-    /// Why the record is incomplete, and so proves nothing.
+    /// Why the record is incomplete, if it is. The run is then inconclusive.
     pub blind_spot: Option<&'static str>,
     pub bytes: usize,
     /// When the faults were over, or the run was cut short; 0 until then.
     pub end: Ms,
 }
 
-/// What became of the command and the schedule of a run.
+/// The options of a run, and the outcome of its command and schedule.
 #[derive(Clone, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent options")]
 pub struct Course {
@@ -94,7 +95,8 @@ pub struct Course {
     pub needs_login: bool,
     pub asks_ready: bool,
     pub asks_leads: bool,
-    /// The lab changes the watched keys, and has held that back until the first fault.
+    /// Whether `--change-watched` is set. The lab then changes watched keys from the first fault
+    /// on.
     pub changes_watched: bool,
     /// The first key that the lab has created, because it found no watched key to write again.
     pub invented_key: Option<Vec<u8>>,
@@ -102,7 +104,8 @@ pub struct Course {
     pub restarts: Vec<Ms>,
     /// When the command exited by itself with a failure.
     pub crashes: Vec<Ms>,
-    /// What was proved before the next fault began, which may have healed it.
+    /// Findings that were proved between faults. They are saved because the next fault may hide
+    /// them.
     pub findings: Vec<Finding>,
     /// How the command, `--ready` or `--verify` failed.
     pub failure: Option<String>,
@@ -111,7 +114,7 @@ pub struct Course {
     pub notes: Vec<String>,
 }
 
-/// A process of the application, or all that call from one other host.
+/// A local process of the application. All callers on one remote host count as one process.
 #[derive(Clone, Debug, Default)]
 pub struct Process {
     /// The program and its process id, or the address.
@@ -129,7 +132,7 @@ pub struct Process {
 }
 
 impl Record {
-    /// Whether something of this size is to be kept. If so, it counts towards the bound.
+    /// Adds `bytes` to the record's size, and returns whether the item still fits under the limit.
     pub fn admits(&mut self, bytes: usize) -> bool {
         self.bytes += bytes;
         if self.bytes > BYTES_MAX {
@@ -152,7 +155,10 @@ impl Record {
     }
 
     pub fn numbered(&self) -> impl Iterator<Item = (InstanceId, &Instance)> {
-        self.instances.iter().enumerate().map(|(index, one)| (InstanceId::from_index(index), one))
+        self.instances
+            .iter()
+            .enumerate()
+            .map(|(index, instance)| (InstanceId::from_index(index), instance))
     }
 
     /// The instance's name in reports.
@@ -160,11 +166,12 @@ impl Record {
         if self.roster == Roster::Whole { "the application".to_owned() } else { id.to_string() }
     }
 
-    /// Notes that the process at `index` is a client. An instance that the lab has not started
-    /// begins its life with that, because a mere health check must not take a number.
+    /// Assigns the process at `index` to an instance and marks that instance as running, unless the
+    /// lab starts the instances itself. Called for a request and not for a connection, so that a
+    /// health check takes no instance number.
     pub fn enrol(&mut self, index: usize, now: Ms) {
         let Process { pid, instance: claimed, .. } = self.processes[index];
-        let vacant = self.instances.iter().position(|one| !one.is_running());
+        let vacant = self.instances.iter().position(|instance| !instance.is_running());
         let id = match self.roster {
             Roster::Whole | Roster::Started => return,
             Roster::Declared => {
@@ -184,7 +191,8 @@ impl Record {
         }
     }
 
-    /// A late yes of `--ready` is downtime until its answer.
+    /// Records a probe's answer. If `--ready` succeeds unusually late, the delay counts as
+    /// downtime.
     pub fn add_answer(
         &mut self,
         id: InstanceId,
@@ -227,15 +235,17 @@ impl Record {
         }
     }
 
-    /// What happens after the end of a run is not judged, and so hides nothing.
+    /// Marks the record as incomplete. Does nothing after the end of the run, since later traffic
+    /// is not judged.
     pub fn go_blind(&mut self, why: &'static str) {
         if self.end == 0 {
             self.blind_spot.get_or_insert(why);
         }
     }
 
-    /// A connection with the wrong choice of TLS carries nothing. Some clients try one after an
-    /// error, so only an application that has no other has to be mended.
+    /// Reports a connection whose TLS settings do not match the lab's. The run is inconclusive if
+    /// no call has been recorded yet. Otherwise this is only a warning, because some clients try
+    /// such a connection after an error.
     pub fn note_mismatch(&mut self, why: &'static str) {
         let note = format!("Warning: {why}.");
         if self.calls.is_empty() {
@@ -294,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn client_gets_the_number_that_it_names_or_a_free_one() {
+    fn client_gets_its_declared_instance_number_or_a_free_one() {
         let numbers = |roster, declared: usize| {
             let instances = vec![Instance::default(); declared];
             let mut record = Record { roster, instances, ..Record::default() };
@@ -312,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn late_yes_is_downtime_and_a_usually_slow_yes_is_not() {
+    fn ready_probe_counts_as_downtime_only_if_slower_than_usual() {
         let downtime = |usual: Ms, question| {
             let mut record = Record { instances: vec![Instance::default()], ..Record::default() };
             let ask = |record: &mut Record, time| {
@@ -330,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn record_stops_at_its_bound() {
+    fn record_drops_calls_beyond_its_size_limit() {
         let mut record = Record { bytes: BYTES_MAX - 1000, ..Record::default() };
         record.add_call(Call::default());
         assert_eq!((record.calls.len(), record.blind_spot), (1, None));

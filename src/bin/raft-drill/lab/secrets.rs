@@ -3,13 +3,14 @@
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-/// A shorter text would match ordinary words.
+/// Shorter secrets are not redacted, because they would match ordinary words.
 const BYTES_MIN: usize = 8;
 
 #[derive(Clone, Default)]
 pub struct Secrets {
     all: HashSet<Arc<str>>,
-    /// A run may have many thousands of tokens, but they have few lengths.
+    /// The distinct lengths of the secrets. `redact` tries these few lengths instead of thousands
+    /// of tokens.
     lengths: BTreeSet<usize>,
 }
 
@@ -42,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_go_and_other_text_stays() {
+    fn only_secrets_are_redacted() {
         let mut secrets = Secrets::default();
         for secret in ["token.12", "token.123", "a"] {
             secrets.add(secret);

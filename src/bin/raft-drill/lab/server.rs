@@ -25,14 +25,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
-/// The state has only the latest faults, elections and roles.
+/// The maximum number of faults, elections and role changes in a response. The latest are kept.
 const SHOWN_MAX: usize = 200;
-/// A view of the application is served for this many times as long as it took to make, so that the
-/// page of a long run leaves the CPU to the application.
+/// The response of `/api/application` is cached for this multiple of the time it took to compute,
+/// so that the page of a long run leaves the CPU to the application.
 const VIEW_LIFETIME: u32 = 10;
 
-const SCHEDULED: &str = "this run follows its schedule alone: to cause faults and to ask for the \
-                         verdict yourself, give it --scenario none";
+const SCHEDULED: &str = "this run injects only its scheduled faults: to cause faults and to ask \
+    for the verdict yourself, give it --scenario none";
 
 const POLICY: &str = "default-src 'self'; require-trusted-types-for 'script'; base-uri 'none'; \
                       frame-ancestors 'none'";
@@ -49,8 +49,9 @@ macro_rules! files {
     };
 }
 
-/// The page imports the console's modules by their place in the source tree, so that the type
-/// checker finds them. A browser ends that path's `..` at the root.
+/// The URL path and content of each static file. The page imports the console's modules by their
+/// relative paths in the source tree, so that the type checker finds them. A browser drops any `..`
+/// above the root, which yields these URL paths.
 const FILES: &[(&str, &str)] = files![
     "index.html", "lab.css", "lab.js", "application.js", "timeline.js";
     "console.css", "icon.svg", "cluster/axis.js", "cluster/lanes.js", "lib/dom.js",
@@ -64,10 +65,10 @@ pub struct Site {
     pub endpoints: Vec<String>,
     /// The advertised host name.
     pub host: String,
-    /// A schedule causes the faults, and no user.
+    /// Whether a schedule injects the faults. If so, the API is read-only.
     pub has_schedule: bool,
     pub standard: Standard,
-    /// The latest view of the application, and until when it is served.
+    /// The cached response of `/api/application`, and when it expires.
     pub application: Arc<Mutex<Option<(String, Instant)>>>,
 }
 
@@ -113,9 +114,9 @@ async fn guard(State(site): State<Site>, request: axum::extract::Request, next: 
     next.run(request).await
 }
 
-/// Keeps other sites' pages out. A browser names the calling page in `Origin`, and a page that has
-/// pointed its own name at this machine (DNS rebinding) shows in `Host`.
-fn check_origin(headers: &HeaderMap, own: &str) -> Result<(), &'static str> {
+/// Rejects requests from other websites. `Origin` reveals a cross-site request, and `Host` reveals
+/// DNS rebinding.
+fn check_origin(headers: &HeaderMap, advertised: &str) -> Result<(), &'static str> {
     let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
     let host = text(header::HOST).unwrap_or("localhost");
     let is_private = host.parse::<Authority>().is_ok_and(|host| {
@@ -123,7 +124,7 @@ fn check_origin(headers: &HeaderMap, own: &str) -> Result<(), &'static str> {
         let ends = [".localhost", ".local", ".internal", ".svc"];
         !name.contains('.')
             || name.parse::<IpAddr>().is_ok()
-            || name.eq_ignore_ascii_case(own)
+            || name.eq_ignore_ascii_case(advertised)
             || ends.iter().any(|end| name.ends_with(end))
     });
     if !is_private {
@@ -226,7 +227,8 @@ async fn junit(State(site): State<Site>) -> Response {
     conclude(&site, Format::JUnit).await
 }
 
-/// Answers once the application has had its time, because an earlier pass would prove nothing.
+/// Responds with the verdict after the recovery timeout has elapsed. An earlier pass would prove
+/// nothing.
 async fn conclude(site: &Site, format: Format) -> Response {
     let (stage, standard) = (&site.testbed.stage, site.standard.clone());
     if site.has_schedule {
@@ -282,16 +284,16 @@ async fn set_load(State(site): State<Site>, body: Bytes) -> Response {
 /// Calls `/api/faults` of the lab at `url`.
 pub fn call(url: &str, method: Method, body: String) -> Result<Value, String> {
     let address = url.trim_start_matches("http://").trim_end_matches('/');
-    let patience = Duration::from_secs(90);
+    let timeout = Duration::from_secs(90);
     let absent = |why: &str| format!("no lab at {address} ({why}): start one, or give its --url");
     let parsed = address.parse().map_err(|_| absent("expected HOST:PORT"))?;
     let (dialer, request) = (Dialer::plain(), (method, "/api/faults", body.into()));
     let fetch =
-        async { tokio::time::timeout(patience, dialer.fetch(&parsed, request, patience)).await? };
+        async { tokio::time::timeout(timeout, dialer.fetch(&parsed, request, timeout)).await? };
     let response =
         crate::shared::runtime::runtime().block_on(fetch).map_err(|why| absent(&describe(&why)))?;
     let answer: Value =
-        serde_json::from_slice(response.body()).map_err(|_| absent("the answer is no JSON"))?;
+        serde_json::from_slice(response.body()).map_err(|_| absent("the response is not JSON"))?;
     match answer["error"].as_str() {
         Some(why) => Err(why.to_owned()),
         None => Ok(answer),
@@ -303,7 +305,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_own_pages_and_programs_may_call() {
+    fn requests_with_a_foreign_host_or_origin_are_refused() {
         for (host, origin, is_allowed) in [
             ("127.0.0.1:2378", None, true),
             ("[::1]:2378", None, true),

@@ -24,10 +24,10 @@ use std::sync::Arc;
 
 /// The page's port, and the members' client ports as in the compose file.
 const USUAL_PORTS: [u16; 6] = [2378, 2379, 22379, 32379, 42379, 52379];
-/// As for etcd's gateway.
+/// The load balancer's port, which is also the default port of etcd's gateway.
 const BALANCER_PORT: u16 = 23790;
 
-/// Holds the address of the lab's API.
+/// The environment variable with the URL of the lab's API.
 pub const URL_VARIABLE: &str = "LAB_URL";
 
 /// How a lab is used.
@@ -134,7 +134,7 @@ impl Setup {
             let missing = || format!("--etcd {}: there is no such program", etcd.display());
             return found.and_then(|file| std::path::absolute(file).ok()).ok_or_else(missing);
         }
-        let beside = || std::env::current_exe().map(|own| own.with_file_name("raft-node"));
+        let beside = || std::env::current_exe().map(|exe| exe.with_file_name("raft-node"));
         let binary = self.binary.clone().map_or_else(beside, Ok).map_err(|why| why.to_string())?;
         if !binary.is_file() {
             return Err(format!("{} is missing: build it, or give --binary", binary.display()));
@@ -148,7 +148,7 @@ impl Setup {
             let port = |usual: u16| {
                 Port::reserve((self.listen, if ports == Ports::Usual { usual } else { 0 }).into())
             };
-            // Beyond the usual ports, any will do.
+            // Members beyond `USUAL_PORTS` get any free port.
             let members = USUAL_PORTS.into_iter().skip(1).chain(std::iter::repeat(0));
             let members = members.take(stage.size).map(port).collect::<Result<_, _>>()?;
             Ok((port(USUAL_PORTS[0])?, members, port(BALANCER_PORT).or_else(|_| port(0))?))
@@ -184,23 +184,29 @@ impl Setup {
         Tls::create(dir, hosts, self.system()).map_err(|why| format!("--tls: {why}"))
     }
 
-    /// The user's variables come last, and so override the lab's.
+    /// Sets a member's environment. The user's `--set` variables come last, and so override the
+    /// lab's.
     fn configure(&self, member: &mut Member, stage: &Stage, tls: Option<&Tls>) {
         let mut set = |name: &str, value: &str| member.variables.push((name.into(), value.into()));
-        let is_own = self.system() == System::RaftNode;
+        let is_raft_node = self.system() == System::RaftNode;
         let is_timed =
             |name: &str| name.starts_with("RAFT_ELECTION_") || name.contains("HEARTBEAT");
-        // etcd's timeouts, which a busy CI runner can keep, and whose elections users know.
-        if is_own && stage.is_scheduled && !self.variables.iter().any(|(name, _)| is_timed(name)) {
+        // Default to etcd's timeouts: a busy CI runner can meet them, and elections take as long as
+        // users expect.
+        if is_raft_node
+            && stage.is_scheduled
+            && !self.variables.iter().any(|(name, _)| is_timed(name))
+        {
             set("RAFT_HEARTBEAT_INTERVAL_MS", "100");
             set("RAFT_ELECTION_TIMEOUT_MIN_MS", "1000");
         }
         if self.login {
-            // Logins must not starve a small host.
-            set(if is_own { "RAFT_BCRYPT_COST" } else { "ETCD_BCRYPT_COST" }, "4");
+            // Use the lowest bcrypt cost, so that logins do not exhaust a small host's CPU.
+            set(if is_raft_node { "RAFT_BCRYPT_COST" } else { "ETCD_BCRYPT_COST" }, "4");
         }
-        // A member advertises https:// only if it serves TLS, although the proxy uses none.
-        if let Some(Tls { server: [cert, key], .. }) = tls.filter(|_| is_own) {
+        // Enable TLS on the member so that it advertises https:// URLs. The proxy still connects to
+        // it in plain text.
+        if let Some(Tls { server: [cert, key], .. }) = tls.filter(|_| is_raft_node) {
             let address = format!("127.0.0.1:{}", member.client_port);
             set("RAFT_CLIENT_LISTEN", &format!("http://{address},https://{address}"));
             set("RAFT_TLS_CERT_FILE", &cert.to_string_lossy());
@@ -209,7 +215,7 @@ impl Setup {
         member.variables.extend(self.variables.iter().cloned());
     }
 
-    /// Starts the probes, with a balancer of their own that no fault of clients hits.
+    /// Starts the probes. They get a separate load balancer, which client faults do not affect.
     fn probe(
         &self,
         stage: &Arc<Stage>,

@@ -8,20 +8,21 @@ pub fn own_words() -> Vec<String> {
 }
 
 pub fn quoted(word: &str) -> String {
-    let is_plain = |one: char| one.is_ascii_alphanumeric() || "_-+=.,:/@%".contains(one);
+    let is_plain =
+        |character: char| character.is_ascii_alphanumeric() || "_-+=.,:/@%".contains(character);
     if !word.is_empty() && word.chars().all(is_plain) {
         return word.to_owned();
     }
     let mut quoted = String::from("'");
-    for one in word.chars() {
-        match one {
+    for character in word.chars() {
+        match character {
             '\'' => quoted.push_str(r"'\''"),
-            // A terminal would obey it.
-            _ if one.is_control() && one != '\n' => {
-                write!(quoted, r"'$'{}''", one.to_string().as_bytes().escape_ascii())
-                    .expect("a string takes any text");
+            // Escape control characters, which a terminal would interpret.
+            _ if character.is_control() && character != '\n' => {
+                write!(quoted, r"'$'{}''", character.to_string().as_bytes().escape_ascii())
+                    .expect("writing to a String cannot fail");
             }
-            _ => quoted.push(one),
+            _ => quoted.push(character),
         }
     }
     quoted + "'"
@@ -32,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shell_reads_the_word_back() {
+    fn bash_parses_a_quoted_word_to_the_original() {
         assert_eq!(quoted("--set=A=/b,c:1"), "--set=A=/b,c:1");
         for word in ["", "a b", "it's $HOME `id` \\", "two\nlines", "\u{1b}[2J\t", "ä*"] {
             let script = format!("printf %s {}", quoted(word));

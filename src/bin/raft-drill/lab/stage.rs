@@ -10,9 +10,10 @@ pub struct Stage {
     began: Instant,
     /// The number of members.
     pub size: usize,
-    /// The number of those that vote. They come first, and the others are replicas.
+    /// The number of voting members. They have the lowest indexes, and the rest are replicas.
     pub voters: usize,
-    /// The lab belongs to `lab run`, which may be on a busy CI runner, and has no user to wait.
+    /// Whether this is `lab run`. It uses longer timeouts, because it runs unattended and possibly
+    /// on a busy CI runner.
     pub is_scheduled: bool,
     /// Each instance's host name, if the probes name one for each.
     pub hosts: Vec<String>,
@@ -65,8 +66,8 @@ impl Stage {
         fault::passage(active, hop, self.voters).filter(|_| !active.iter().any(cuts_off))
     }
 
-    /// Applies `judge` to the record as if the run ended now. A thread does that, because the proxy
-    /// must not wait.
+    /// Applies `judge` to a copy of the record, as if the run ended now. Runs on a blocking thread,
+    /// so that the proxy is not delayed.
     pub async fn review<T: Send + 'static>(
         &self,
         judge: impl FnOnce(&Record) -> T + Send + 'static,

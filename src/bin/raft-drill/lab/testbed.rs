@@ -30,13 +30,14 @@ const DELAY_MAX: Ms = 60_000;
 const RECENT: Ms = 10_000;
 const SETTLE_WITHIN: Duration = Duration::from_mins(1);
 const DEADLINE: Duration = Duration::from_secs(5);
-/// For a request of the lab, with its retries.
+/// The total timeout for one of the lab's own requests, including retries.
 const ASK_WITHIN: Duration = Duration::from_secs(20);
 /// For this long at the end of an outage, the proxy accepts connections and closes them, as a load
 /// balancer does. A refused connection leaves no trace, and so would hide a retry storm.
 const TURNING_AWAY: Ms = 2000;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Is put and deleted before a compaction, so that even the watch of an idle key falls behind it.
+/// A key that the lab puts and deletes before it compacts, so that the compacted revision is ahead
+/// of every watch, even of an idle key.
 const COMPACTION_KEY: &str = "raft-drill/compact";
 
 pub struct Testbed {
@@ -84,7 +85,7 @@ impl Testbed {
         self.members.system()
     }
 
-    /// Why this lab cannot play `kind`, if that is so.
+    /// The reason why this lab cannot inject `kind`, or `None` if it can.
     pub fn obstacle(&self, kind: Kind) -> Option<&'static str> {
         if kind == Kind::LoseDisk && self.system() == System::Etcd {
             return Some("a member of etcd does not start without its log");
@@ -101,7 +102,8 @@ impl Testbed {
         if !is_etcd && !survey::is_serving_within(link, "ready", BUSY_DEADLINE).await.ok()? {
             return None;
         }
-        // Without `--login`, a user may have turned authentication on.
+        // Skip the read on raft-node without `--login`: it would fail if the user has enabled
+        // authentication.
         if is_etcd || self.passwords.is_some() {
             monitor::read(link, BUSY_DEADLINE).await.ok()?;
         }
@@ -129,12 +131,13 @@ impl Testbed {
         timeout(SETTLE_WITHIN, settled).await.map_err(late)?
     }
 
-    /// How long to wait for members. A user may have stopped them, and then wants a prompt error.
-    fn patience(&self) -> Duration {
+    /// How long to wait for members. The timeout is short in an interactive lab, where the user may
+    /// have stopped them and wants a prompt error.
+    fn member_timeout(&self) -> Duration {
         if self.stage.is_scheduled { ASK_WITHIN } else { DEADLINE }
     }
 
-    /// The leader, after an election that may be under way.
+    /// Returns the leader, waiting for an election if necessary.
     async fn leader(&self) -> Result<usize, String> {
         let known = async {
             loop {
@@ -145,7 +148,7 @@ impl Testbed {
                 }
             }
         };
-        timeout(self.patience(), known).await.map_err(|_| "no member leads now".to_owned())
+        timeout(self.member_timeout(), known).await.map_err(|_| "no member leads now".to_owned())
     }
 
     /// The member that `target` names; none for all.
@@ -204,7 +207,8 @@ impl Testbed {
         if member.is_some() && kind.is_global() {
             return Err(format!("{name} concerns all members, and takes no target"));
         }
-        // The disk may hold one of the last copies of a write.
+        // Wipe a disk only while all members are ready. Otherwise it may hold one of the last
+        // copies of a write.
         if kind == Kind::LoseDisk && !self.is_settled().await {
             return Err(format!("{name} could lose data now: wait until all members are ready"));
         }
@@ -236,7 +240,8 @@ impl Testbed {
         };
         record.faults.push(fault.clone());
         record.requests.fill(0);
-        // A client that logs in for each connection must not get a token that is about to end.
+        // `begin` activates a token fault later, once the tokens are invalid. Otherwise a client
+        // that reconnects and logs in could get a token that is about to be invalidated.
         if !kind.ends_tokens() {
             self.activate(&fault);
         }
@@ -247,7 +252,8 @@ impl Testbed {
         self.stage.active.send_modify(|active| active.push(fault.clone()));
     }
 
-    /// Returns once the fault is in effect. The task ends with the fault.
+    /// Starts a fault, and returns once it is in effect. The returned task completes when the fault
+    /// ends.
     pub async fn inject(
         self: &Arc<Self>,
         request: &Request,
@@ -265,25 +271,27 @@ impl Testbed {
     }
 
     async fn play(self: Arc<Self>, fault: Fault, begun: oneshot::Sender<Result<(), String>>) {
-        let leases = self.mortal_leases(&fault);
+        let leases = self.expiring_leases(&fault);
         let beginning = self.begin(&fault).await;
         let strike = Strike::begin(&self.stage, &fault, &leases);
         begun.send(beginning.clone()).ok();
         if beginning.is_ok() {
             let healed = async {
                 let mut active = self.stage.active.subscribe();
-                drop(active.wait_for(|all| all.iter().all(|one| one.id != fault.id)).await);
+                drop(active.wait_for(|all| all.iter().all(|other| other.id != fault.id)).await);
             };
             let goal = async {
                 match strike.as_ref().filter(|_| fault.kind.has_goal() && fault.duration.is_none())
                 {
                     Some(strike) => strike.reach_goal(self.limit).await,
-                    None if fault.kind == Kind::WithholdKeepAlives => self.starve(&leases).await,
+                    None if fault.kind == Kind::WithholdKeepAlives => {
+                        self.await_expiry(&leases).await;
+                    }
                     None => std::future::pending().await,
                 }
             };
             tokio::select! {
-                () = self.last(&fault) => {}
+                () = self.await_planned_end(&fault) => {}
                 () = healed => {}
                 () = goal => {}
             }
@@ -291,13 +299,15 @@ impl Testbed {
         let of_strike = strike.map(|strike| strike.note()).unwrap_or_default();
         let outcome = self.finish(&fault, &leases).await.map(|note| note + &of_strike);
         let note = beginning.and(outcome).unwrap_or_else(|why| format!("{FAILED}{why}"));
-        self.stage.active.send_modify(|active| active.retain(|one| one.id != fault.id));
+        self.stage.active.send_modify(|active| active.retain(|other| other.id != fault.id));
         let recorded = &mut self.stage.record().faults[fault.id];
-        (recorded.to, recorded.ended, recorded.note) = (self.stage.now(), true, note);
+        recorded.to = self.stage.now();
+        recorded.ended = true;
+        recorded.note = note;
     }
 
     /// Waits for the planned end of `fault`.
-    async fn last(&self, fault: &Fault) {
+    async fn await_planned_end(&self, fault: &Fault) {
         let until = |at: Ms| sleep(Duration::from_millis(at.saturating_sub(self.stage.now())));
         if fault.kind == Kind::Outage {
             until(fault.to.saturating_sub(TURNING_AWAY)).await;
@@ -316,10 +326,10 @@ impl Testbed {
         }
         match (fault.kind, fault.member, &self.passwords) {
             (Kind::LoseDisk, Some(member), _) => self.members.wipe(member)?,
-            (Kind::HandOver, Some(member), _) => {
+            (Kind::TransferLeadership, Some(member), _) => {
                 let is_leader = self.leader().await? == member;
-                let heir = (member + usize::from(is_leader)) % self.stage.voters;
-                let request = MoveLeaderRequest { target_id: self.stage.record().ids[heir] };
+                let transferee = (member + usize::from(is_leader)) % self.stage.voters;
+                let request = MoveLeaderRequest { target_id: self.stage.record().ids[transferee] };
                 self.ask("/etcdserverpb.Maintenance/MoveLeader", &request).await?;
             }
             (kind, _, Some(passwords)) if kind.ends_tokens() => {
@@ -332,8 +342,8 @@ impl Testbed {
         Ok(())
     }
 
-    /// Waits until the members have applied what the leader has. In a lab without a schedule,
-    /// another fault may keep a member from that.
+    /// Waits until the running members reach the leader's applied index. A timeout is ignored,
+    /// because in an interactive lab another fault may block a member.
     async fn await_followers(&self) {
         let applied = async |member: usize| {
             let status = monitor::status(&self.links[member], BUSY_DEADLINE).await;
@@ -352,26 +362,27 @@ impl Testbed {
                 }
             }
         };
-        timeout(self.patience(), all).await.ok();
+        timeout(self.member_timeout(), all).await.ok();
     }
 
     /// The clients' leases that end during `fault`, if nobody renews them.
-    fn mortal_leases(&self, fault: &Fault) -> BTreeSet<i64> {
+    fn expiring_leases(&self, fault: &Fault) -> BTreeSet<i64> {
         let duration_s = ((fault.to - fault.from) / 1000).cast_signed();
         let record = self.stage.record();
         record.ttls_s.iter().filter(|(_, ttl_s)| **ttl_s < duration_s).map(|(id, _)| *id).collect()
     }
 
     /// Waits until `leases` have ended.
-    async fn starve(&self, leases: &BTreeSet<i64>) {
-        // The monitor may not know the newest lease yet.
+    async fn await_expiry(&self, leases: &BTreeSet<i64>) {
+        // Give the monitor time to see the newest lease.
         sleep(Duration::from_millis(500)).await;
         while !self.stage.record().leases.is_disjoint(leases) {
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Returns the fault's note. `leases` are those that were mortal at its beginning.
+    /// Ends `fault`, and returns its note. `leases` is the result of `expiring_leases` at its
+    /// start.
     async fn finish(&self, fault: &Fault, leases: &BTreeSet<i64>) -> Result<String, String> {
         if let Some(how) = fault.kind.of_process() {
             try_join_all(self.members_of(fault).map(|at| self.members.heal(at, how))).await?;
@@ -407,16 +418,17 @@ impl Testbed {
         Ok(format!("compacted at revision {revision}"))
     }
 
-    /// Calls the leader, and returns the revision of its response. A busy host or an election can
-    /// spoil an attempt.
+    /// Sends `request` to the leader, and returns the response's revision. Retries, because a busy
+    /// host or an election can make an attempt fail.
     pub async fn ask(&self, path: &'static str, request: &impl Message) -> Result<i64, String> {
         let deadline = Instant::now() + ASK_WITHIN;
         loop {
             let link = &self.links[self.leader().await?];
-            // Its only field is the header, with which every response begins.
+            // Any response decodes as a `CompactionResponse`, whose only field is the common
+            // header.
             match link.unary::<CompactionResponse>(path, request, DEADLINE).await {
                 Ok(response) => return Ok(response.header.map_or(0, |header| header.revision)),
-                // An earlier attempt has been applied.
+                // These errors mean that an earlier attempt was applied.
                 Err(CallError::Status { message, .. })
                     if message.ends_with("already exists") || message.ends_with("compacted") =>
                 {
@@ -436,7 +448,7 @@ fn pinned_calls(record: &Record, now: Ms) -> Vec<u64> {
         clients.entry(&call.client).or_default().push(call);
     }
     let mut counts = vec![0; record.requests.len()];
-    // A client that has made only a few calls may have been lucky.
+    // Ignore clients with few calls, which may have all gone to one member by chance.
     for calls in clients.values().filter(|calls| calls.len() >= 10) {
         if calls.iter().all(|call| call.member == calls[0].member) {
             let recent = calls.iter().filter(|call| call.ended + RECENT > now);
@@ -451,7 +463,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pinned_client_still_calls_its_only_member() {
+    fn pinned_calls_count_only_recent_calls_of_single_member_clients() {
         let calls = |client: &'static str, members: [usize; 2], ended: Ms| {
             (0..10).map(move |n| Call {
                 client: client.into(),

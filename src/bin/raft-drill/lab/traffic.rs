@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 #[derive(Clone, Debug, Default)]
 pub struct Change {
-    /// When the lab learned of it.
+    /// When the lab's own watch received the change.
     pub at: Ms,
     pub revision: i64,
     pub key: Vec<u8>,
@@ -14,7 +14,8 @@ pub struct Change {
     pub lease: i64,
 }
 
-/// The number of an HTTP/2 connection. In HTTP/1, a connection says little about who calls.
+/// The serial number of an HTTP/2 connection. HTTP/1 connections get none, because they do not
+/// identify a caller.
 pub type Connection = u64;
 
 /// A key, or a range as etcd's requests give it.
@@ -66,7 +67,7 @@ pub enum Method {
 }
 
 impl Method {
-    /// As in etcd's API.
+    /// The method's name in etcd's API.
     pub fn name(self) -> &'static str {
         match self {
             Self::Range => "Range",
@@ -94,22 +95,23 @@ impl Method {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Ending {
     Answered,
-    /// By an error that a healthy cluster gives too.
+    /// Rejected with an error that a healthy cluster also returns.
     Refused,
     /// The token was missing, or no longer valid.
     Denied,
-    /// By an error of an unhealthy member, or a broken connection.
+    /// Failed because of an unhealthy member or a broken connection.
     #[default]
     Failed,
-    /// By the client, or by its deadline.
+    /// Cancelled by the client, or its deadline expired.
     Cancelled,
     /// The write was applied, and the lab dropped the reply.
     ReplyLost,
-    /// The history that the watch needs is gone.
+    /// The revision that the watch needs has been compacted.
     Compacted,
 }
 
-/// A request and its response. A stream has one for each keep-alive, and each creation of a watch.
+/// A request and its response. On a stream, each keep-alive and each watch creation is a separate
+/// call.
 #[derive(Clone, Debug, Default)]
 pub struct Call {
     /// The user agent and the instance.
@@ -122,9 +124,9 @@ pub struct Call {
     pub sent: Ms,
     pub ended: Ms,
     pub ending: Ending,
-    /// That of the response, or the earlier one at which the keys were read.
+    /// The revision in the response header, or the older revision that a read asked for.
     pub revision: i64,
-    /// The keys whose state the response has told the client.
+    /// The key ranges whose state the response returned.
     pub reads: Vec<Keys>,
     /// The request lets the member answer from its own state.
     pub is_serializable: bool,
@@ -133,7 +135,7 @@ pub struct Call {
     pub write: Option<Write>,
     pub lease: i64,
     pub ttl_s: i64,
-    /// The stream of this keep-alive has carried an earlier one.
+    /// Whether this keep-alive reuses the stream of an earlier keep-alive.
     pub is_streamed: bool,
 }
 

@@ -20,7 +20,7 @@ const UNRECOVERED: &str =
 const NO_FAULT: &str = "no fault was played";
 const NO_LOGIN: &str = "the application never logged in: give it ETCDCTL_USER and ETCDCTL_PASSWORD";
 const CRASH_LOOP: &str = "the command still failed again and again after the faults";
-/// So many failures in the last patience of a run are a crash loop.
+/// This many crashes within one recovery timeout before the end of a run count as a crash loop.
 const CRASHES_MAX: usize = 3;
 
 /// Whether the application passed.
@@ -32,10 +32,10 @@ pub enum Outcome {
     Inconclusive,
 }
 
-/// What the user holds the application to.
+/// The user's criteria for passing a run.
 #[derive(Clone)]
 pub struct Standard {
-    /// The time that a client may take to recover.
+    /// The recovery timeout: how long a client may take to recover.
     pub limit: Ms,
     pub tolerated: Vec<Rule>,
     pub is_strict: bool,
@@ -44,7 +44,8 @@ pub struct Standard {
 impl Standard {
     pub const TIMEOUT_S: u64 = 10;
 
-    /// A margin is added to the patience, so that a client whose timeout equals it is in time.
+    /// Creates the default criteria for this recovery timeout. Adds a margin of 1 s, so that a
+    /// client whose own timeout is equally long still passes.
     pub fn with_recovery_timeout(seconds: u64) -> Self {
         Self { limit: seconds * 1000 + 1000, tolerated: Vec::new(), is_strict: false }
     }
@@ -56,19 +57,19 @@ impl Default for Standard {
     }
 }
 
-/// The first of a client's like findings.
+/// A group of findings with the same rule, client and doubt, represented by the first of them.
 pub struct Charge {
     pub finding: Finding,
     pub count: usize,
-    /// False for a warning.
+    /// Whether the findings fail the run. If not, they are warnings.
     pub fails: bool,
 }
 
 pub struct Verdict {
     pub outcome: Outcome,
-    /// Why the run is void, or how the user's commands have failed.
+    /// Why the run is inconclusive, or how the user's commands have failed.
     pub reason: Option<String>,
-    /// Those that fail the run come first.
+    /// The grouped findings, with failures before warnings.
     pub charges: Vec<Charge>,
     pub tally: Tally,
     /// The rules that had nothing to judge, and why.
@@ -77,14 +78,18 @@ pub struct Verdict {
     pub slowest: Vec<Option<(Recovery, Arc<str>)>>,
     pub downtimes: Vec<Option<Downtime>>,
     pub takeovers: Vec<Option<Takeover>>,
-    /// What else the run has left untested or unknown.
+    /// Notes for the report on anything else that remained untested or unknown.
     pub notes: Vec<String>,
 }
 
 impl Verdict {
     /// The clients and instances whose findings fail the run.
     pub fn culprits(&self) -> BTreeSet<&str> {
-        self.charges.iter().filter(|one| one.fails).map(|one| &*one.finding.client).collect()
+        self.charges
+            .iter()
+            .filter(|charge| charge.fails)
+            .map(|charge| &*charge.finding.client)
+            .collect()
     }
 }
 
@@ -95,32 +100,32 @@ pub fn decide(record: &Record, standard: &Standard) -> Verdict {
     let is_proved = |charge: &Charge| charge.fails && charge.finding.doubt.is_none();
     let course = &record.course;
     let is_late = |at: &&Ms| **at + standard.limit > record.end;
-    let void = |why: &str| (Outcome::Inconclusive, Some(why.to_owned()));
+    let inconclusive = |why: &str| (Outcome::Inconclusive, Some(why.to_owned()));
     let (outcome, reason) = if let Some(why) = record.blind_spot.or(course.obstacle.as_deref()) {
-        void(why)
+        inconclusive(why)
     } else if let Some(why) = harm_by_counter(record, &charges) {
-        void(&why)
+        inconclusive(&why)
     } else if let Some(why) = &course.failure {
         (Outcome::Failed, Some(why.clone()))
     } else if record.calls.is_empty() {
         (Outcome::Failed, Some(SILENT_COMMAND.to_owned()))
     } else if course.needs_login && !record.calls.iter().any(judge::is_login) {
-        void(NO_LOGIN)
+        inconclusive(NO_LOGIN)
     } else if course.crashes.iter().filter(is_late).count() >= CRASHES_MAX {
         (Outcome::Failed, Some(CRASH_LOOP.to_owned()))
     } else if charges.iter().any(is_proved) {
         (Outcome::Failed, None)
     } else if judge::is_starved(record) {
-        void(STARVED)
+        inconclusive(STARVED)
     } else if charges.iter().any(|charge| charge.fails) {
         (Outcome::Failed, None)
     } else if let Some(why) = shortfall(record) {
-        void(&why)
+        inconclusive(&why)
     } else if let Some(why) = unsettled {
-        void(why)
+        inconclusive(why)
     } else if is_idle(record) {
         let is_trying = record.calls.iter().any(|call| !call.is_served() && is_late(&&call.sent));
-        void(if is_trying { UNRECOVERED } else { IDLE })
+        inconclusive(if is_trying { UNRECOVERED } else { IDLE })
     } else {
         (Outcome::Passed, None)
     };
@@ -131,29 +136,31 @@ pub fn decide(record: &Record, standard: &Standard) -> Verdict {
 }
 
 fn charges(findings: Vec<Finding>, standard: &Standard) -> Vec<Charge> {
-    let mut like = BTreeMap::new();
+    let mut grouped = BTreeMap::new();
     for mut finding in findings {
         let is_tolerated = standard.tolerated.contains(&finding.rule);
         let fails = !is_tolerated && (standard.is_strict || finding.doubt.is_none());
         finding.doubt = finding.doubt.or(is_tolerated.then_some("see --tolerate"));
         let kind = (finding.rule, finding.client.clone(), finding.doubt);
-        like.entry(kind).or_insert(Charge { finding, count: 0, fails }).count += 1;
+        grouped.entry(kind).or_insert(Charge { finding, count: 0, fails }).count += 1;
     }
-    let mut charges: Vec<Charge> = like.into_values().collect();
+    let mut charges: Vec<Charge> = grouped.into_values().collect();
     charges.sort_by_key(|charge| (!charge.fails, charge.finding.at));
     charges
 }
 
-/// The lab's own trouble is no failure: an application that crashes or becomes unready as the lab's
-/// counter appears may be unable to decode it. A mistake that the traffic proves still counts.
+/// Returns a reason to call the run inconclusive if the application crashed or became unready just
+/// when `--change-watched` created its counter key. The application may be unable to decode that
+/// key. Returns `None` if another mistake is proved.
 fn harm_by_counter(record: &Record, charges: &[Charge]) -> Option<String> {
     let key = judge::quoted(record.course.invented_key.as_ref()?);
     let is_early = |at: Ms| judge::fault_at(record, at).is_some_and(|fault| fault.id == 0);
-    let failures = || charges.iter().filter(|one| one.fails).map(|one| &one.finding);
+    let failures = || charges.iter().filter(|charge| charge.fails).map(|charge| &charge.finding);
     let has_crashed = record.course.crashes.first().is_some_and(|at| is_early(*at));
     let is_suspect = has_crashed && record.course.failure.is_some()
-        || failures().any(|one| one.rule == Rule::NotReady && is_early(one.at));
-    let is_only_evidence = failures().all(|one| one.rule == Rule::NotReady || one.doubt.is_some());
+        || failures().any(|finding| finding.rule == Rule::NotReady && is_early(finding.at));
+    let is_only_evidence =
+        failures().all(|finding| finding.rule == Rule::NotReady || finding.doubt.is_some());
     let why = format!(
         "the application failed when --change-watched created {key}, which it may be unable to \
          decode: put a key of your own there first, which the lab then writes again unchanged"
@@ -161,7 +168,7 @@ fn harm_by_counter(record: &Record, charges: &[Charge]) -> Option<String> {
     (is_suspect && is_only_evidence).then_some(why)
 }
 
-/// What is missing of the schedule.
+/// Describes why the schedule was not completed, or returns `None` if it was.
 fn shortfall(record: &Record) -> Option<String> {
     if let Some(fault) = record.faults.iter().find(|fault| fault.note.starts_with(FAILED)) {
         return Some(format!("the fault {} {}", fault.title(), fault.note));
@@ -170,12 +177,12 @@ fn shortfall(record: &Record) -> Option<String> {
         return Some(NO_FAULT.to_owned());
     }
     let (played, planned) =
-        (record.faults.iter().filter(|one| one.ended).count(), record.course.planned);
+        (record.faults.iter().filter(|fault| fault.ended).count(), record.course.planned);
     (played < planned).then(|| format!("only {played} of {planned} faults were played"))
 }
 
-/// Whether the application got nothing from the cluster since the first fault, or wanted nothing
-/// from it in the second half of that time.
+/// Whether the application received no response or event since the first fault, or in the second
+/// half of that time received none and had no open watch.
 fn is_idle(record: &Record) -> bool {
     let begin = record.faults.first().map_or(record.end, |fault| fault.from);
     let middle = begin.midpoint(record.end);
@@ -213,10 +220,26 @@ mod tests {
         record.watches.push(watch(1, 59, 10_500, 60_000, Ending::Cancelled));
     }
 
+    /// A label, an edit to a passing record, the expected outcomes without and with `--strict`,
+    /// and a part of the expected reason.
+    type Row = (&'static str, fn(&mut Record), [Outcome; 2], &'static str);
+
+    fn check_outcomes(rows: &[Row]) {
+        for &(name, change, outcomes, reason) in rows {
+            let mut record = busy();
+            change(&mut record);
+            for (is_strict, outcome) in [false, true].into_iter().zip(outcomes) {
+                let verdict = decide(&record, &Standard { is_strict, ..Standard::default() });
+                assert_eq!(verdict.outcome, outcome, "{name}, strict: {is_strict}");
+                assert_eq!(verdict.reason.is_none(), reason.is_empty(), "{name}");
+                assert!(verdict.reason.unwrap_or_default().contains(reason), "{name}");
+            }
+        }
+    }
+
     #[test]
-    fn outcome_follows_from_the_record() {
-        type Row = (&'static str, fn(&mut Record), [Outcome; 2], &'static str);
-        let rows: [Row; 21] = [
+    fn outcome_follows_from_the_applications_behaviour() {
+        check_outcomes(&[
             ("a busy client", |_| {}, [Passed; 2], ""),
             ("a restarted command", |r| r.course.restarts = vec![20_000], [Passed; 2], ""),
             ("two late crashes", |r| r.course.crashes = vec![9, 57_000, 58_000], [Passed; 2], ""),
@@ -254,6 +277,12 @@ mod tests {
                 "idle",
             ),
             ("no call", |r| r.calls.clear(), [Failed; 2], "no request"),
+        ]);
+    }
+
+    #[test]
+    fn outcome_accounts_for_an_incomplete_run_or_a_busy_host() {
+        check_outcomes(&[
             ("a short schedule", |r| r.course.planned = 2, [Inconclusive; 2], "1 of 2 faults"),
             (
                 "a failed fault",
@@ -270,46 +299,43 @@ mod tests {
             ),
             (
                 "a command that fails for lack of TLS",
-                |r| (r.blind_spot, r.course.failure) = (Some("TLS"), Some("exit".into())),
+                |r| {
+                    r.blind_spot = Some("TLS");
+                    r.course.failure = Some("exit".into());
+                },
                 [Inconclusive; 2],
                 "TLS",
             ),
-            ("half of the service", |r| r.serving[0].end = 36_000, [Passed; 2], ""),
-            ("less service", |r| r.serving[0].end = 34_000, [Inconclusive; 2], "too busy"),
+            ("served half of the time", |r| r.serving[0].end = 36_000, [Passed; 2], ""),
+            ("served less than half", |r| r.serving[0].end = 34_000, [Inconclusive; 2], "too busy"),
             (
-                "less service, by plan",
-                |r| (r.serving[0].end, r.faults[0].kind) = (34_000, Kind::Outage),
+                "served less than half, with a planned outage",
+                |r| {
+                    r.serving[0].end = 34_000;
+                    r.faults[0].kind = Kind::Outage;
+                },
                 [Passed; 2],
                 "",
             ),
-        ];
-        for (name, change, outcomes, reason) in rows {
-            let mut record = busy();
-            change(&mut record);
-            for (is_strict, outcome) in [false, true].into_iter().zip(outcomes) {
-                let verdict = decide(&record, &Standard { is_strict, ..Standard::default() });
-                assert_eq!(verdict.outcome, outcome, "{name}, strict: {is_strict}");
-                assert_eq!(verdict.reason.is_none(), reason.is_empty(), "{name}");
-                assert!(verdict.reason.unwrap_or_default().contains(reason), "{name}");
-            }
-        }
+        ]);
     }
 
     #[test]
-    fn crash_at_the_labs_counter_is_void() {
+    fn crash_just_after_the_lab_creates_a_key_is_inconclusive() {
         for (invented, crash, outcome) in
             [(true, 10_500, Inconclusive), (true, 40_500, Failed), (false, 10_500, Failed)]
         {
             let mut record = busy();
             record.faults.push(Fault { id: 1, ..Fault::sample(Kind::Reset, None, 40_000, 40_100) });
             record.course.invented_key = invented.then(|| b"a/raft-drill-lab".to_vec());
-            (record.course.crashes, record.course.failure) = (vec![crash], Some("exit".into()));
+            record.course.crashes = vec![crash];
+            record.course.failure = Some("exit".into());
             assert_eq!(decide(&record, &Standard::default()).outcome, outcome, "{crash}");
         }
     }
 
     #[test]
-    fn early_end_of_a_failing_client_is_not_called_idle() {
+    fn short_run_with_a_failing_client_is_reported_as_unrecovered() {
         let mut record = Record { end: 14_000, ..busy() };
         die(&mut record);
         assert_eq!(decide(&record, &Standard::default()).reason.as_deref(), Some(UNRECOVERED));
@@ -327,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_without_a_case_are_untested() {
+    fn rules_with_no_relevant_traffic_are_listed_as_untested() {
         let tested = |record: &Record| {
             let verdict = decide(record, &Standard::default());
             let rules = Rule::value_variants().iter().copied();

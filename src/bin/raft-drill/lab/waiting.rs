@@ -1,4 +1,4 @@
-//! Gives the application its time: before the next fault, and before the verdict.
+//! Waits for the application to recover, before the next fault and before the verdict.
 
 use super::fault::Ms;
 use super::judge::{backoff_end, recovery};
@@ -6,14 +6,16 @@ use super::stage::Stage;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// How much longer than the client's limit a run goes on after the last fault.
+/// After the last fault, a run continues for the recovery timeout plus this margin.
 pub const AFTERMATH: Ms = 1500;
-/// The waits poll the record, because the mere passing of time can end them.
+/// How often to poll the record. Polling is needed because elapsed time alone can end a wait.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
-/// Bounds a recovery, beside some patiences. A patience runs only while the cluster serves.
+/// The wall-clock limit of a wait for recovery, on top of five recovery timeouts. It is needed
+/// because the recovery timeout runs only while the cluster serves.
 const RECOVERY_MAX: Ms = 180_000;
 
-/// Waits until the application has recovered from the latest fault, or has had `limit` for that.
+/// Waits until the application has recovered from the latest fault, or the recovery timeout `limit`
+/// has elapsed.
 pub async fn for_recovery(stage: &Stage, limit: Ms) -> Result<(), String> {
     let recovered = async {
         while stage.review(move |record| recovery::is_pending(record, limit)).await {

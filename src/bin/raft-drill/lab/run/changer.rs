@@ -2,8 +2,9 @@
 //! something. The changes begin with the first fault, because some clients lose their place only if
 //! a watch breaks before its first event.
 //!
-//! The lab writes an existing key again with its own value, because the application may be unable
-//! to decode any other. Only if no watch has such a key, the lab creates keys with a counter.
+//! The lab rewrites an existing key with its current value, because the application may be unable
+//! to decode any other. It creates counter keys only if no watch covers a key that can be
+//! rewritten.
 
 use crate::lab::record::Record;
 use crate::lab::testbed::Testbed;
@@ -18,7 +19,8 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_millis(200);
-/// If more is watched, the watches take turns.
+/// The maximum number of watched ranges to change per interval. More ranges are changed
+/// round-robin.
 const CHANGES_AT_ONCE: usize = 16;
 /// The key that the lab creates under a watched prefix.
 const NAME: &[u8] = b"raft-drill-lab";
@@ -62,7 +64,7 @@ pub async fn run(testbed: &Testbed) -> Infallible {
             changes
         };
         for change in changes {
-            // Fails while a fault keeps the cluster from serving.
+            // Skip the rest of this round if a fault keeps the cluster from serving.
             if testbed.ask(grpc::TXN, &request(&change, count)).await.is_err() {
                 break;
             }
@@ -85,14 +87,17 @@ impl Store {
                 *self.guarded_writes.entry(call.key.clone()).or_default() += 1;
             }
         }
-        (self.changes_seen, self.calls_seen) = (record.changes.len(), record.calls.len());
+        self.changes_seen = record.changes.len();
+        self.calls_seen = record.calls.len();
     }
 
-    /// A key among `keys` whose revision the application does not compare, as it does for a lock
-    /// and for a key that it updates in transactions. A single comparison has only created the key.
+    /// Finds a key in `keys` that is safe to rewrite. Locks and keys updated in transactions are
+    /// not, because the application compares their revisions. One conditional write of an unleased
+    /// key is allowed, since it only created the key.
     fn rewritable(&self, keys: &Keys, record: &Record) -> Option<&Vec<u8>> {
-        let mut own = self.existing.range(keys.key.clone()..).take_while(|key| keys.contains(key));
-        own.find(|key| {
+        let mut existing =
+            self.existing.range(keys.key.clone()..).take_while(|key| keys.contains(key));
+        existing.find(|key| {
             let allowed = usize::from(!self.ever_leased.contains(*key));
             self.guarded_writes.get(*key).is_none_or(|count| *count <= allowed)
                 && !record.queues.contains(directory(key))
@@ -115,7 +120,7 @@ impl Store {
             if let Some(key) = self.rewritable(keys, record) {
                 return Some(Change::Rewrite(key.clone()));
             }
-            // A key without a lease would hold a lock for ever.
+            // Never create a lock's key: without a lease, it would hold the lock for ever.
             let is_lock =
                 self.ever_leased.contains(&counter) || record.queues.contains(directory(&counter));
             let is_free = keys.contains(&counter) && !is_lock && !self.existing.contains(&counter);
@@ -128,7 +133,8 @@ impl Store {
     }
 }
 
-/// Never overwrites a value of the application, which may have written the key meanwhile.
+/// Builds the transaction for `change`. It never overwrites a value that the application has
+/// written meanwhile.
 fn request(change: &Change, count: u64) -> TxnRequest {
     let (Change::Rewrite(key) | Change::Count(key)) = change;
     let put = |put| vec![RequestOp { request: Some(Request::RequestPut(put)) }];
@@ -153,7 +159,8 @@ fn request(change: &Change, count: u64) -> TxnRequest {
 mod tests {
     use super::*;
 
-    /// What the lab does under the `watched` keys, of which those with a final slash are prefixes.
+    /// Describes the changes that the lab makes for the `watched` keys. A trailing slash marks a
+    /// prefix.
     fn changes(watched: &[&str]) -> String {
         let keys = |key: &&str| match key.strip_suffix('/') {
             Some(stem) => Keys::new(key.as_bytes(), format!("{stem}0").as_bytes()),
@@ -179,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_rewritten_and_created_only_as_a_last_resort() {
+    fn keys_are_created_only_if_no_watched_key_can_be_rewritten() {
         for (watched, expected) in [
             (&["routes/"][..], "rewrite routes/a"),
             (&["routes/", "empty/", "missing"], "rewrite routes/a"),

@@ -34,7 +34,7 @@ use std::time::{Duration, Instant};
 use supervisor::Supervisor;
 use tokio::time::{sleep, timeout};
 
-/// For the start of the application, and for `--verify`. Either may have to compile first.
+/// The timeout for the application's start, and for `--verify`. Either may have to compile first.
 const COMMAND_WITHIN: Duration = Duration::from_mins(5);
 const WAIT_NOTED_AFTER: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -124,7 +124,8 @@ impl RunArgs {
         let (has_command, has_schedule) = (!self.command.is_empty(), !scenario.steps.is_empty());
         let mode = Mode::Run { has_command, has_schedule };
         let stage = setup.stage(mode);
-        // The end of the runtime ends the members, and the connections, which record what is open.
+        // Dropping the runtime stops the members and closes the connections, which adds their open
+        // calls to the record.
         let ending = runtime::runtime().block_on(async {
             let mut interrupted = pin!(interruption()?);
             let lab = tokio::select! {
@@ -160,7 +161,9 @@ impl RunArgs {
         interrupted: impl Future<Output = ()>,
     ) -> Ending {
         let (testbed, mut interrupted) = (&site.testbed, pin!(interrupted));
-        let (stage, limit, has_schedule) = (&testbed.stage, site.standard.limit, site.has_schedule);
+        let stage = &testbed.stage;
+        let limit = site.standard.limit;
+        let has_schedule = site.has_schedule;
         let steps = match playable(testbed, scenario) {
             Ok(steps) => steps,
             Err(why) => return Ending::Obstacle(why),
@@ -207,7 +210,7 @@ impl RunArgs {
     }
 }
 
-/// The steps of `scenario` that this lab can play. The record gets the others.
+/// The steps of `scenario` that this lab can play. The other steps are recorded as omitted.
 fn playable(testbed: &Testbed, scenario: &Scenario) -> Result<Vec<Step>, String> {
     let (members, instances) = (testbed.stage.size, testbed.stage.record().instances.len());
     let (mut steps, mut omitted) = (Vec::new(), Vec::new());
@@ -225,7 +228,8 @@ fn playable(testbed: &Testbed, scenario: &Scenario) -> Result<Vec<Step>, String>
     }
     steps.iter().try_for_each(|step| step.check_size(members, instances))?;
     let course = &mut testbed.stage.record().course;
-    (course.planned, course.omitted) = (steps.len(), omitted);
+    course.planned = steps.len();
+    course.omitted = omitted;
     Ok(steps)
 }
 
@@ -238,7 +242,9 @@ async fn play(player: Player<'_>, schedule: &[Request]) -> Ending {
 
 /// Waits until the application is up, and says what is missing if that takes long.
 async fn await_start(stage: &Arc<Stage>, is_quiet: bool) -> Result<(), Ending> {
-    let (mut current, mut since, mut is_noted) = (None, Instant::now(), false);
+    let mut current = None;
+    let mut since = Instant::now();
+    let mut is_noted = false;
     let began = since;
     loop {
         let (awaited, what) = {
@@ -247,7 +253,8 @@ async fn await_start(stage: &Arc<Stage>, is_quiet: bool) -> Result<(), Ending> {
             (awaited, awaited.describe(&record))
         };
         if current.replace(awaited) != Some(awaited) {
-            (since, is_noted) = (Instant::now(), false);
+            since = Instant::now();
+            is_noted = false;
         }
         if !is_quiet && !is_noted && since.elapsed() > WAIT_NOTED_AFTER {
             output::progress(&format!("The faults wait for {what}"));
@@ -267,9 +274,9 @@ async fn await_start(stage: &Arc<Stage>, is_quiet: bool) -> Result<(), Ending> {
 
 enum Ending {
     Played,
-    /// The record shows why.
+    /// The run ended early. The verdict derives the reason from the record.
     CutShort,
-    /// By the user's commands.
+    /// One of the user's commands failed.
     Failure(String),
     Obstacle(String),
 }

@@ -1,4 +1,4 @@
-//! Plays a schedule. After each fault, the application has its time to recover.
+//! Injects the faults of a schedule, and waits after each for the application to recover.
 
 use super::schedule::REST;
 use crate::lab::fault::{Ms, Request};
@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// On a busy host, an election can get in the way of a fault.
+/// How often to try to start a fault. On a busy host, an election can make an attempt fail.
 const ATTEMPTS: usize = 3;
-/// Outlasts the restart of an instance that has failed.
+/// The pause between attempts, which is longer than the restart delay of a failed instance.
 const RETRY_AFTER: Duration = Duration::from_millis(1100);
 
 pub struct Player<'p> {
@@ -23,7 +23,7 @@ pub struct Player<'p> {
 }
 
 impl Player<'_> {
-    /// An error is the lab's own trouble.
+    /// Plays all faults of `schedule`. An error means that the lab failed, not the application.
     pub async fn play(&self, schedule: &[Request]) -> Result<(), String> {
         let (stage, limit) = (&self.testbed.stage, self.limit);
         for (index, request) in schedule.iter().enumerate() {
@@ -55,7 +55,7 @@ impl Player<'_> {
                 }
                 Err(why) => refusal = why,
             }
-            // A fault that is in the record has had some effect, and must not be played twice.
+            // Do not retry a fault that was recorded, because it has already had some effect.
             if testbed.stage.record().faults.len() > earlier {
                 break;
             }

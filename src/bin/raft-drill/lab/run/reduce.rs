@@ -1,4 +1,4 @@
-//! The command that repeats a finding with the fewest faults: a guess, or the result of a search.
+//! Guesses or searches for the command that reproduces a finding with the fewest faults.
 
 use super::schedule::Scenario;
 use crate::lab::fault::{Fault, Kind, member_name};
@@ -10,18 +10,20 @@ use crate::lab::traffic::Method;
 use crate::lab::verdict::{Charge, Verdict};
 use std::collections::BTreeMap;
 
-/// What a run has failed for: each rule, and the user agent that broke it.
+/// The failures of a run: each violated rule, with the user agent that violated it.
 pub type Failures = Vec<(Rule, String)>;
 
-/// The processes of another run have other ids, and other instances lead there.
+/// Identifies a failure across runs, or returns `None` for a warning. Process ids and instance
+/// numbers are removed, because they differ between runs.
 pub fn failure(charge: &Charge) -> Option<(Rule, String)> {
     let Finding { rule, client, .. } = &charge.finding;
     let (agent, process) = client.rsplit_once(" (").unwrap_or(("", client));
-    let program = process.replace(|one: char| one.is_ascii_digit() || ".:)".contains(one), "");
+    let program = process.replace(|c: char| c.is_ascii_digit() || ".:)".contains(c), "");
     charge.fails.then(|| (*rule, format!("{agent}{program}")))
 }
 
-/// `fault` in a scenario, with `target`, and with the duration that the user gave it.
+/// Formats `fault` as a `--scenario` step with `target`, and with its duration if the user gave
+/// one.
 fn step(fault: &Fault, target: Option<String>) -> String {
     let duration = fault.duration.map(|ms| match ms % 1000 {
         0 => format!("{}s", ms / 1000),
@@ -31,15 +33,16 @@ fn step(fault: &Fault, target: Option<String>) -> String {
     parts.join(":")
 }
 
-/// `fault` in a scenario that aims it as the schedule does. An instance keeps its role.
+/// Formats `fault` as a step that leaves the choice of the member to the schedule. A fault of an
+/// instance keeps its target, such as `standby`.
 fn unaimed(fault: &Fault) -> String {
     step(fault, fault.instance.and(fault.aim.clone()).filter(|aim| aim != "leader"))
 }
 
-/// `fault` in a scenario, aimed at the same client again.
+/// Formats `fault` as a step that targets the client of `finding` again.
 fn aimed(fault: &Fault, finding: &Finding) -> String {
     match fault.member {
-        // The schedule aims these at the client by itself.
+        // For these faults, the schedule already picks the member that the client uses.
         _ if matches!(fault.kind, Kind::Silent | Kind::Partition) => unaimed(fault),
         Some(_) if finding.method == Some(Method::Watch) => step(fault, Some("watched".into())),
         Some(member) => step(fault, Some(member_name(member))),
@@ -52,13 +55,13 @@ fn candidates(record: &Record, finding: &Finding) -> Vec<String> {
     let Some(fault) = fault_at(record, finding.at).or(record.faults.first()) else {
         return Vec::new();
     };
-    let repeated = |one: String| vec![one; finding.rule.faults_needed()].join(",");
-    let own = aimed(fault, finding);
+    let repeated = |step: String| vec![step; finding.rule.faults_needed()].join(",");
+    let targeted = aimed(fault, finding);
     let earlier: Vec<String> = record.faults[..fault.id].iter().map(unaimed).collect();
-    let mut all = vec![repeated(own.clone()), repeated(unaimed(fault))];
-    // The harm may show only during the next fault.
+    let mut all = vec![repeated(targeted.clone()), repeated(unaimed(fault))];
+    // Also try the previous fault, whose effect may have shown only during this fault.
     all.extend(earlier.last().cloned().map(repeated));
-    all.extend(earlier.iter().rev().map(|first| format!("{first},{own}")));
+    all.extend(earlier.iter().rev().map(|first| format!("{first},{targeted}")));
     all.extend((earlier.len() > 1).then(|| format!("{},{}", earlier.join(","), unaimed(fault))));
     all
 }
@@ -81,12 +84,13 @@ fn since_takeover(record: &Record, finding: &Finding) -> Option<String> {
     let is_takeover =
         |fault: &Fault| fault.kind.has_goal() && fault.aim.as_deref() != Some("standby");
     let is_about_leaders = matches!(finding.rule, Rule::TwoLeaders | Rule::NoLeader);
-    let fault = fault_at(record, finding.at).filter(|one| is_about_leaders && is_takeover(one))?;
+    let fault =
+        fault_at(record, finding.at).filter(|fault| is_about_leaders && is_takeover(fault))?;
     let first = record.faults[..fault.id].iter().rposition(is_takeover).map_or(0, |at| at + 1);
     Some(record.faults[first..=fault.id].iter().map(unaimed).collect::<Vec<_>>().join(","))
 }
 
-/// For each charge, a sentence and its command.
+/// For each charge, an introductory sentence and a command that probably reproduces it.
 pub fn suggestions(record: &Record, verdict: &Verdict, words: &[String]) -> Vec<(String, String)> {
     let suggestion = |charge: &Charge| {
         let likeliest = || candidates(record, &charge.finding).into_iter().next();
@@ -99,8 +103,8 @@ pub fn suggestions(record: &Record, verdict: &Verdict, words: &[String]) -> Vec<
     verdict.charges.iter().map(suggestion).collect()
 }
 
-/// As [`suggestions`], but each failure is tried until a scenario repeats it. `try_run` returns
-/// none if the search is to end.
+/// Like [`suggestions`], but runs candidate scenarios until one reproduces each failure. `try_run`
+/// returns `None` to abort the search.
 pub fn search(
     record: &Record,
     verdict: &Verdict,
@@ -112,10 +116,11 @@ pub fn search(
         let Some(wanted) = failure(charge) else { continue };
         let all = candidates(record, &charge.finding);
         for (index, name) in all.iter().enumerate() {
-            // A scenario that stands twice gets a second chance.
+            // Results are cached, but a scenario that is listed twice is run twice.
             let run = (name.clone(), all[..index].contains(name));
             if !runs.contains_key(&run) {
-                let Some(failures) = name.parse().ok().and_then(|one| try_run(&one)) else {
+                let Some(failures) = name.parse().ok().and_then(|scenario| try_run(&scenario))
+                else {
                     break 'charges;
                 };
                 runs.insert(run.clone(), failures);
@@ -142,7 +147,7 @@ mod tests {
     use crate::lab::verdict::{Standard, decide};
 
     #[test]
-    fn guess_for_a_takeover_has_the_faults_that_may_have_harmed_the_standby() {
+    fn suggestion_for_no_leader_includes_all_faults_since_the_last_takeover() {
         let faults = [
             (Kind::FreezeInstance, "leader", None),
             (Kind::Reset, "all", None),

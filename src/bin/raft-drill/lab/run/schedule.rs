@@ -1,5 +1,5 @@
-//! The faults of a run. A seed decides their order, targets and durations, for each fault by
-//! itself, so that a part of a scenario is played as it was within the whole.
+//! Plans the faults of a run. The seed determines each fault's position, target and duration
+//! independently, so a fault is played the same way in a subset of the scenario.
 
 use crate::lab::fault::{DURATIONS, Group, Kind, Ms, Request};
 use crate::lab::instance::InstanceId;
@@ -9,19 +9,22 @@ use rand::{RngExt as _, SeedableRng as _};
 
 /// The least time between two faults, once the members are ready again.
 pub const REST: Ms = 600;
-/// How much longer than the client's limit a long fault lasts: an election of etcd fits in.
+/// A long fault lasts for the recovery timeout plus this margin, which covers an etcd election.
 const OVERTIME: Ms = 4000;
-/// In this time, members with etcd's timeouts give up their leader.
+/// The time that members with etcd's timeouts need to detect the loss of their leader.
 const LEADER_LOST_WITHIN: Ms = 3000;
-/// In this time, an instance that locks for each job releases its lock, and keeps a usual lease.
+/// The duration of `lose-request`: long enough for an instance that locks per job to release its
+/// lock, but too short for a typical lease to expire.
 const LOCK_RELEASED_WITHIN: Ms = 3000;
-/// Outlasts the default session of etcd's Go client, which lives for 60 s.
+/// The minimum planned duration of `withhold-keep-alives`. It exceeds the default session TTL of
+/// etcd's Go client, 60 s.
 const WITHHOLDING_MIN: Ms = 66_000;
-/// To a client, these look like other faults, so the scenario `usual` saves their time.
+/// The faults that the scenario `usual` omits to save time. To a client, they look like other
+/// faults.
 const RARE: [Kind; 7] = [
     Kind::Freeze,
     Kind::LoseDisk,
-    Kind::HandOver,
+    Kind::TransferLeadership,
     Kind::OneWay,
     Kind::Bridge,
     Kind::PeerDelay,
@@ -30,7 +33,7 @@ const RARE: [Kind; 7] = [
 const TARGETS: [&str; 6] = ["leader", "follower", "busiest", "watched", "pinned", "all"];
 const INSTANCE_TARGETS: [&str; 2] = ["leader", "standby"];
 
-/// A fault of a scenario, with what the user has said about it.
+/// A fault of a scenario, with the target and duration if the user gave them.
 #[derive(Clone, Debug)]
 pub struct Step {
     pub kind: Kind,
@@ -41,9 +44,10 @@ pub struct Step {
 #[derive(Clone, Debug)]
 pub struct Scenario {
     pub name: String,
-    /// Empty for the scenario `none`.
+    /// The scenario's faults. Empty for the scenario `none`.
     pub steps: Vec<Step>,
-    /// The steps are played as listed, because a fault of an instance sets the stage for the next.
+    /// Whether the steps are played in the listed order. This matters for faults of instances,
+    /// where each affects the next.
     pub is_ordered: bool,
 }
 
@@ -106,7 +110,7 @@ impl std::str::FromStr for Step {
         let mut parts: Vec<&str> = text.split(':').collect();
         let kind = Kind::from_str(parts[0], false).map_err(|_| {
             let known = "usual, all, members, network, clients, protocol, instances, or a fault";
-            format!("{:?} is no scenario: choose {known}", parts[0])
+            format!("{:?} is not a scenario: choose {known}", parts[0])
         })?;
         let duration = parts[1..].last().and_then(|last| milliseconds(last));
         parts.truncate(parts.len() - usize::from(duration.is_some()));
@@ -123,7 +127,7 @@ impl std::str::FromStr for Step {
     }
 }
 
-/// A duration needs its unit, because a bare number names an instance.
+/// Parses a duration such as `30s`. The unit is required, because a bare number names an instance.
 fn milliseconds(text: &str) -> Option<Ms> {
     let units = [("ms", 1), ("s", 1000), ("m", 60_000)];
     let scaled = |(unit, factor): (&str, Ms)| {
@@ -173,14 +177,15 @@ impl Step {
 /// The parts of a schedule, in their order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
-    /// Breaks all watches before they have had an event, and keeps them away for a while.
+    /// Comes first, to disconnect all watches for a while before they have received an event.
     FirstCompaction,
-    /// Two leaders need a standby that no fault has cost its lease.
+    /// Comes early, because `two-leaders` can occur only while the standby still has its lease.
     LeaderCutOff,
     Early,
     Outage,
     Standby,
-    /// Shows what the earlier faults did to the standby, before the end of all leases heals that.
+    /// Reveals whether earlier faults broke the standby, before `Withholding` hides that by
+    /// expiring all leases.
     FirstTakeover,
     Withholding,
     Late,
@@ -190,13 +195,13 @@ enum Phase {
     LastTakeover,
 }
 
-/// `limit` is the time from which a client that has not recovered is blamed.
+/// Chooses the order, targets and durations of `steps`. `limit` is the recovery timeout.
 pub fn plan(steps: &[Step], is_ordered: bool, seed: u64, limit: Ms) -> Vec<Request> {
     let ranked = steps.iter().enumerate().map(|(at, Step { kind, target, duration })| {
         let repetition = steps[..at].iter().filter(|earlier| earlier.kind == *kind).count() as u64;
-        // A named generator, because `StdRng` may change its sequence between releases of rand.
-        let own = seed.rotate_left(32) ^ (*kind as u64) << 16 ^ repetition;
-        let mut random = Xoshiro256PlusPlus::seed_from_u64(own);
+        // Use a fixed algorithm, because `StdRng` may change its sequence between releases of rand.
+        let fault_seed = seed.rotate_left(32) ^ (*kind as u64) << 16 ^ repetition;
+        let mut random = Xoshiro256PlusPlus::seed_from_u64(fault_seed);
         let phase = match kind {
             Kind::Compact if repetition == 0 => Phase::FirstCompaction,
             Kind::Outage => Phase::Outage,
@@ -216,7 +221,8 @@ pub fn plan(steps: &[Step], is_ordered: bool, seed: u64, limit: Ms) -> Vec<Reque
         let member =
             ["leader", "leader", "busiest", "follower"][random.random_range(0..4_u8) as usize];
         let short = random.random_range(800..1600);
-        // A client that waits for its one dead member shows only if that member stays away.
+        // Make the first kill outlast the recovery timeout, to expose a client that waits for its
+        // dead member.
         let is_long_kill = *kind == Kind::Kill && repetition == 0;
         let withholding = WITHHOLDING_MIN.max(5 * limit);
         let planned = match kind {
@@ -234,7 +240,7 @@ pub fn plan(steps: &[Step], is_ordered: bool, seed: u64, limit: Ms) -> Vec<Reque
         let usual = match kind {
             Kind::Partition => "watched",
             _ if is_long_kill || *kind == Kind::Silent => "pinned",
-            _ if kind.needs_member() && *kind != Kind::HandOver => member,
+            _ if kind.needs_member() && *kind != Kind::TransferLeadership => member,
             _ => kind.default_target(),
         };
         let target = Some(target.as_deref().unwrap_or(usual).to_owned());
@@ -270,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn part_of_a_scenario_is_played_as_within_the_whole() {
+    fn subset_of_a_scenario_keeps_its_order_targets_and_durations() {
         for seed in 0..20 {
             let mut whole = planned("usual", seed);
             whole.retain(|fault| [Kind::Kill, Kind::Reset, Kind::Stop].contains(&fault.kind));
@@ -279,9 +285,10 @@ mod tests {
     }
 
     #[test]
-    fn usual_schedule_leaves_room_in_three_minutes() {
+    fn usual_schedule_takes_less_than_three_minutes() {
         for seed in 0..100 {
-            let faults = planned("usual", seed).into_iter().filter(|one| !one.kind.hits_instance());
+            let faults =
+                planned("usual", seed).into_iter().filter(|fault| !fault.kind.hits_instance());
             let time: Ms = faults.map(|fault| fault.planned_ms.unwrap() + REST).sum();
             assert!(
                 time + 11_000 + crate::lab::waiting::AFTERMATH < 170_000,
@@ -291,7 +298,14 @@ mod tests {
     }
 
     #[test]
-    fn one_kill_outlasts_the_patience() {
+    fn scenario_accepts_both_names_of_the_leadership_transfer() {
+        let faults = planned("transfer-leadership:node2", 1);
+        assert_eq!(faults[0].kind, Kind::TransferLeadership);
+        assert_eq!(faults, planned("hand-over:node2", 1));
+    }
+
+    #[test]
+    fn only_one_kill_outlasts_the_recovery_timeout() {
         let is_long = |fault: &&Request| fault.planned_ms > Some(11_000);
         assert_eq!(planned("kill,kill,stop", 1).iter().filter(is_long).count(), 1);
     }
@@ -300,9 +314,11 @@ mod tests {
     fn takeover_follows_each_fault_that_could_harm_a_standby() {
         for seed in 0..20 {
             let faults = planned("usual", seed);
-            let is_takeover =
-                |one: &Request| one.kind.has_goal() && one.target.as_deref() == Some("leader");
-            let standby = faults.iter().position(|one| one.target.as_deref() == Some("standby"));
+            let is_takeover = |fault: &Request| {
+                fault.kind.has_goal() && fault.target.as_deref() == Some("leader")
+            };
+            let standby =
+                faults.iter().position(|fault| fault.target.as_deref() == Some("standby"));
             assert!(is_takeover(&faults[standby.unwrap() + 1]), "seed {seed}");
             assert!(is_takeover(faults.last().unwrap()), "seed {seed}");
         }
@@ -311,13 +327,13 @@ mod tests {
     #[test]
     fn list_with_a_fault_of_an_instance_keeps_its_order() {
         let kinds: Vec<_> =
-            planned("kill-instance,compact", 1).iter().map(|one| one.kind).collect();
+            planned("kill-instance,compact", 1).iter().map(|fault| fault.kind).collect();
         assert_eq!(kinds, [Kind::KillInstance, Kind::Compact]);
     }
 
     #[test]
     fn scenario_lists_groups_faults_targets_and_durations() {
-        let count = |name: &str| name.parse::<Scenario>().map(|one| one.steps.len()).ok();
+        let count = |name: &str| name.parse::<Scenario>().map(|scenario| scenario.steps.len()).ok();
         let names = ["clients", "kill,kill:node2", "protocol,pause", "outage:all", "instances"];
         assert_eq!(names.map(count), [3, 2, 6, 1, 7].map(Some));
         assert_eq!(count("none"), Some(0));

@@ -18,14 +18,15 @@ pub struct Supervisor<'s> {
     pub launcher: &'s Launcher,
     pub command: &'s [OsString],
     pub restarts_failures: bool,
-    /// Without a schedule, the command's success ends the run.
+    /// Whether the run has a schedule. If not, the run ends when the command succeeds.
     pub has_schedule: bool,
     /// The time that a client may take to recover.
     pub limit: Ms,
 }
 
 impl Supervisor<'_> {
-    /// Starts the command, and again whenever it has done its work, as a test suite does.
+    /// Runs the command, and restarts it after each exit that does not end the run. A test suite,
+    /// for example, is rerun until the faults are over.
     pub async fn keep_running(&self, id: InstanceId, slot: &mut Option<Application>) -> Ending {
         let stage = &self.launcher.stage;
         let is_numbered = stage.record().roster == Roster::Started;
@@ -37,7 +38,8 @@ impl Supervisor<'_> {
                 Err(why) => return Ending::Failure(format!("{name} {why}")),
             }
             let exited = stage.now();
-            let failure = failure(slot.take().expect("it has just exited").end().await);
+            let failure =
+                failure(slot.take().expect("the slot holds the exited command").end().await);
             if is_caused_by_lab(&stage.record(), id, began, exited, self.limit) {
                 let keeps_dead =
                     |fault: &Fault| fault.kind == Kind::KillInstance && fault.instance == Some(id);
@@ -49,7 +51,7 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Records an exit that the command has chosen. Returns the end of the run, if this is one.
+    /// Records an exit that the lab did not cause. Returns `Some` if the exit ends the run.
     fn account(&self, name: &str, exited: Ms, failure: Option<&str>) -> Option<Ending> {
         let mut record = self.launcher.stage.record();
         record.course.crashes.extend(failure.map(|_| exited));
@@ -70,10 +72,11 @@ impl Supervisor<'_> {
     }
 }
 
-/// Whether the lab has killed the life that `began`, or has started it without a cluster. A program
-/// may rightly give up at its start, and leave the retries to its supervisor.
+/// Whether the lab caused this exit, by killing the instance or by starting it while the cluster
+/// was down. A program may rightly give up at startup, and leave retries to its supervisor.
 fn is_caused_by_lab(record: &Record, id: InstanceId, began: Ms, exited: Ms, limit: Ms) -> bool {
-    let was_served = record.instances.get(id.index()).and_then(|one| one.life_at(began)?.served);
+    let was_served =
+        record.instances.get(id.index()).and_then(|instance| instance.life_at(began)?.served);
     record.faults.iter().filter(|fault| fault.instance == Some(id)).any(|fault| {
         let is_killed = began <= fault.from && (!fault.ended || exited <= fault.to);
         let is_cold = (fault.from..fault.to + limit).contains(&began) && was_served.is_none();
@@ -91,7 +94,7 @@ mod tests {
     use crate::lab::instance::{Instance, Life};
 
     #[test]
-    fn only_a_kill_or_a_cold_start_excuses_an_exit() {
+    fn exit_is_attributed_to_the_lab_only_for_a_kill_or_a_cold_start() {
         for (name, kind, began, served, exited, is_excused) in [
             ("a kill", Kind::KillInstance, 0, Some(1), 10_001, true),
             ("an exit after the restart", Kind::KillInstance, 21_000, None, 22_000, false),
