@@ -33,14 +33,12 @@ pub fn config(frame: &wire::Configuration) -> Result<Configuration, Error> {
     }
     bounded("removed members", frame.removed.len(), REMOVED_MAX)?;
     let removed = frame.removed.iter().map(|id| node_id("removed member", *id));
-    let promoting = frame
-        .promoting
-        .iter()
-        .map(|one| Ok((node_id("learner to promote", one.id)?, NodeId::new(one.replaces))));
-    let addresses = frame
-        .addresses
-        .iter()
-        .map(|one| Ok((node_id("member's address", one.id)?, address(one.address.clone())?)));
+    let promoting = frame.promoting.iter().map(|learner| {
+        Ok((node_id("learner to promote", learner.id)?, NodeId::new(learner.replaces)))
+    });
+    let addresses = frame.addresses.iter().map(|member| {
+        Ok((node_id("member's address", member.id)?, address(member.address.clone())?))
+    });
     Ok(Configuration {
         voters,
         outgoing,

@@ -40,7 +40,8 @@ pub enum Error {
         /// This cluster.
         ours: u64,
     },
-    /// The sender begins the cluster without data, but this cluster has data.
+    /// The sender uses the id of a cluster that started without data, but this cluster started with
+    /// data.
     #[error("the cluster of node {me} has data, and therefore another cluster id")]
     ClusterHasData {
         /// This member.
@@ -108,7 +109,7 @@ pub enum Error {
         /// This member.
         me: NodeId,
     },
-    /// The sender of the frame has not opened the stream that it came on.
+    /// The frame's sender is not the node that opened the stream.
     #[error("frame is from node {from} on a stream of node {opener}")]
     Impostor {
         /// The frame's sender.
@@ -142,15 +143,16 @@ pub enum Error {
     Disorder {
         /// The name of the items.
         what: &'static str,
-        /// The previous one.
+        /// The number of the previous item.
         before: u64,
-        /// The one that cannot follow it.
+        /// The number of the item that is out of order.
         found: u64,
     },
 }
 
 impl Error {
-    /// The error with which `me` refuses `from` after `check`, if any.
+    /// Converts the result of an identity check to the error with which `me` refuses `from`, if
+    /// any.
     pub(super) fn of_check(check: ClaimCheck, from: NodeId, me: NodeId) -> Result<(), Self> {
         match check {
             ClaimCheck::Current | ClaimCheck::Unknown => Ok(()),
@@ -223,12 +225,12 @@ pub fn forward_lane(frame: &wire::ForwardRequest) -> Result<Lane, Error> {
 /// The attributes of the sender in the first frame of a stream, if they are valid.
 pub fn introduction(frame: &wire::AppendRequest) -> Option<Introduction> {
     let Some(wire::append_request::Body::Hello(hello)) = &frame.body else { return None };
-    let shown = |text: &str| {
+    let is_valid = |text: &str| {
         !text.is_empty()
             && text.len() <= Introduction::BYTES_MAX
             && !text.chars().any(char::is_control)
     };
-    (shown(&hello.name) && shown(&hello.client_address)).then(|| Introduction {
+    (is_valid(&hello.name) && is_valid(&hello.client_address)).then(|| Introduction {
         name: hello.name.clone(),
         client_addr: hello.client_address.clone(),
     })
@@ -242,8 +244,8 @@ fn lane(hello: &wire::Hello) -> Result<Lane, Error> {
     }
 }
 
-/// The sender in `route`, if the cluster and the receiver are right. It need not be a member: the
-/// table of peers shows that.
+/// Checks the cluster and the receiver in `route`, and returns the sender. Whether the sender is a
+/// member is checked later, against the table of peers.
 pub fn sender(cluster: u64, me: NodeId, route: Option<&wire::Route>) -> Result<NodeId, Error> {
     let route = route.ok_or(Error::Missing("route"))?;
     let is_ours = route.cluster == cluster;
@@ -309,7 +311,7 @@ impl Decoder {
         Ok(self.message(term, body))
     }
 
-    /// Decodes the order to campaign.
+    /// Decodes a `TimeoutNow` message.
     pub fn timeout_now(&self, frame: &wire::TimeoutNowRequest) -> Result<Message, Error> {
         self.admit(frame.route.as_ref())?;
         Ok(self.message(live_term(frame.term)?, Body::TimeoutNow))
@@ -365,7 +367,7 @@ impl Decoder {
         self.admit(frame.route.as_ref())?;
         let body = frame.body.ok_or(Error::Missing("body"))?;
         if let wire::forward_request::Body::AskMembers(wire::AskMembers {}) = body {
-            // A new node without a leader sends it too.
+            // Allow term 0, because a new node without a leader also asks for the members.
             return Ok(self.message(any_term(frame.term)?, Body::AskMembers));
         }
         let term = live_term(frame.term)?;
@@ -392,7 +394,7 @@ impl Decoder {
         Ok(self.message(term, body))
     }
 
-    /// Decodes the leader's reply to such a request.
+    /// Decodes the leader's reply to a forwarded request.
     pub fn forward_reply(&self, frame: wire::ForwardReply) -> Result<Message, Error> {
         self.admit(frame.route.as_ref())?;
         let term = any_term(frame.term)?;
@@ -458,7 +460,8 @@ fn append_in(term: Term, append: wire::Append) -> Result<Body, Error> {
         before = entry.id;
         entries.push(entry);
     }
-    // The last term is the highest, and no leader holds entries of future terms.
+    // No entry may have a term above the leader's. The last entry has the highest term, so only it
+    // needs the check.
     if before.term > term {
         return Err(Error::OutOfBounds { what: "term of an entry", value: before.term.0 });
     }
@@ -536,8 +539,8 @@ fn request_id(frame: Option<wire::RequestId>) -> Result<RequestId, Error> {
     Ok(RequestId { origin: node_id("origin", frame.origin)?, sequence: frame.sequence })
 }
 
-/// Decodes the id of a request. It must have been received at `origin`: no request is forwarded
-/// twice.
+/// Decodes a request id, and checks that its origin is `origin`. A request is forwarded at most
+/// once, so no other origin is valid.
 fn request_of(origin: NodeId, frame: Option<wire::RequestId>) -> Result<RequestId, Error> {
     let id = request_id(frame)?;
     if id.origin == origin {

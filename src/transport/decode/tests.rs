@@ -23,7 +23,7 @@ fn numbers() -> impl Strategy<Value = u64> {
     prop_oneof![1..10u64, 1..=NUMBER_MAX - 10]
 }
 
-fn places() -> impl Strategy<Value = EntryId> {
+fn entry_ids() -> impl Strategy<Value = EntryId> {
     prop_oneof![
         Just(EntryId::default()),
         (1..5u64, numbers())
@@ -39,7 +39,7 @@ fn data() -> impl Strategy<Value = Bytes> {
     vec(any::<u8>(), 0..40).prop_map(Bytes::from)
 }
 
-fn said(name: &str) -> Attributes {
+fn attributes_of(name: &str) -> Attributes {
     Attributes { name: name.to_owned(), client_addr: format!("{name}:2379") }
 }
 
@@ -53,7 +53,7 @@ fn configs() -> impl Strategy<Value = Configuration> {
                 removed: [node(101)].into(),
                 removed_upto: 100,
                 addresses: [(id, format!("node{id}:5001"))].into(),
-                attributes: [(id, said("name"))].into(),
+                attributes: [(id, attributes_of("name"))].into(),
                 directories: [(id, DirectoryId(7))].into(),
                 request: voters.iter().next().map(|id| RequestId { origin: *id, sequence: 7 }),
                 voters,
@@ -76,7 +76,7 @@ fn payloads() -> impl Strategy<Value = Payload> {
 
 /// Entries after `prev`, with terms that do not decrease.
 fn appends() -> impl Strategy<Value = Body> {
-    (places(), numbers(), vec((0..2u64, payloads()), 0..5)).prop_map(|(prev, commit, items)| {
+    (entry_ids(), numbers(), vec((0..2u64, payloads()), 0..5)).prop_map(|(prev, commit, items)| {
         let mut id = prev;
         id.term = id.term.max(Term(1));
         let entries = items
@@ -102,13 +102,13 @@ fn bodies() -> impl Strategy<Value = Body> {
     let why =
         prop_oneof![Just(Refusal::NotLeader), Just(Refusal::Transferring), Just(Refusal::Busy)];
     prop_oneof![
-        (places(), any::<bool>(), any::<bool>()).prop_map(|(last, pre_vote, transfer)| {
+        (entry_ids(), any::<bool>(), any::<bool>()).prop_map(|(last, pre_vote, transfer)| {
             Body::RequestVote { last, pre_vote, transfer }
         }),
         any::<(bool, bool)>().prop_map(|(granted, pre_vote)| Body::Vote { granted, pre_vote }),
         appends(),
         numbers().prop_map(|last| Body::Appended { last: Index(last) }),
-        places().prop_map(|hint| Body::Rejected { prev: hint.index.next(), hint }),
+        entry_ids().prop_map(|hint| Body::Rejected { prev: hint.index.next(), hint }),
         (numbers(), any::<u64>(), 0..4u64).prop_map(|(commit, round, successor)| {
             let successor = NodeId::new(successor);
             Body::Heartbeat { commit: Index(commit), round, successor }
@@ -138,7 +138,7 @@ fn messages() -> impl Strategy<Value = Message> {
     })
 }
 
-/// Decodes bytes as one kind of frame, or returns nothing.
+/// Decodes bytes as one kind of frame. Returns `None` if they do not parse as that kind.
 type Reader = fn(&[u8]) -> Option<Result<Message, Error>>;
 
 /// The bytes of a frame, and their decoder.
@@ -155,7 +155,7 @@ fn bytes_of(frame: &Frame) -> (Vec<u8>, Reader) {
     }
 }
 
-/// One per kind of frame.
+/// One reader for each kind of frame.
 const READERS: [Reader; 8] = [
     |bytes| wire::VoteRequest::decode(bytes).ok().map(|f| decoder().vote_request(&f)),
     |bytes| wire::VoteReply::decode(bytes).ok().map(|f| decoder().vote_reply(&f)),
@@ -174,7 +174,7 @@ const READERS: [Reader; 8] = [
     },
 ];
 
-fn through(message: &Message) -> Option<Result<Message, Error>> {
+fn round_trip(message: &Message) -> Option<Result<Message, Error>> {
     let (bytes, reader) = bytes_of(&encode::encode(CLUSTER, message.clone()));
     reader(&bytes)
 }
@@ -182,7 +182,7 @@ fn through(message: &Message) -> Option<Result<Message, Error>> {
 proptest! {
     #[test]
     fn every_message_round_trips(message in messages()) {
-        prop_assert_eq!(through(&message), Some(Ok(message)));
+        prop_assert_eq!(round_trip(&message), Some(Ok(message)));
     }
 
     #[test]
@@ -211,7 +211,7 @@ proptest! {
         if let Some(Ok(passed)) = reader(&bytes) {
             prop_assert_eq!((passed.from, passed.to), (node(2), node(1)));
             prop_assert!(passed.term.0 <= NUMBER_MAX);
-            prop_assert_eq!(through(&passed), Some(Ok(passed)));
+            prop_assert_eq!(round_trip(&passed), Some(Ok(passed)));
         }
     }
 }
