@@ -14,7 +14,7 @@ pub(super) struct Bare {
     config: Config,
 }
 
-/// An open bulk stream. Only the member closes it.
+/// An open bulk stream. The test keeps its side open, so only the member can end the stream.
 pub(super) struct BareStream {
     _frames: mpsc::Sender<wire::AppendRequest>,
     pub(super) replies: Response<Streaming<wire::AppendReply>>,
@@ -59,59 +59,63 @@ pub(super) fn hello(cluster: u64, from: u64, to: u64) -> wire::AppendRequest {
 
 #[test]
 fn frames_of_other_clusters_and_of_removed_members_are_refused() {
-    let [one, two] = <[_; 2]>::try_from(listeners(2)).unwrap();
-    let peers = table(&[one.try_clone().unwrap(), two]);
-    let mut one = Member::start_with(trusting(1), one, &peers, Store::default());
-    let handle = one.runtime.handle().clone();
-    let mut bare = handle.block_on(Bare::to(&one, config(2)));
+    let [node1, node2] = <[_; 2]>::try_from(listeners(2)).unwrap();
+    let peers = table(&[node1.try_clone().unwrap(), node2]);
+    let mut node1 = Member::start_with(trusting(1), node1, &peers, Store::default());
+    let handle = node1.runtime.handle().clone();
+    let mut bare = handle.block_on(Bare::to(&node1, config(2)));
     let mut refusal = |frames| handle.block_on(bare.stream(frames)).expect_err("it is refused");
 
     let refused = refusal(vec![hello(0xBAD, 2, 1)]);
     assert_eq!(refused.code(), Code::PermissionDenied);
     assert!(refused.message().contains("cluster 0000000000000bad"), "{refused:?}");
-    one.transport.set_removed([node(7)].into());
+    node1.transport.set_removed([node(7)].into());
     let removed = refusal(vec![hello(CLUSTER, 7, 1)]);
     assert_eq!(removed.code(), Code::PermissionDenied);
     assert_eq!(removed.message(), "node 7 was removed from the cluster");
-    let astray = refusal(vec![hello(CLUSTER, 2, 3)]);
-    assert_eq!(astray.code(), Code::FailedPrecondition);
-    assert_eq!(astray.message(), "frame is for node 3, this is node 1");
+    let misaddressed = refusal(vec![hello(CLUSTER, 2, 3)]);
+    assert_eq!(misaddressed.code(), Code::FailedPrecondition);
+    assert_eq!(misaddressed.message(), "frame is for node 3, this is node 1");
 
-    let mut late = hello(CLUSTER, 2, 1);
-    late.body = None;
-    assert_eq!(refusal(vec![late]).code(), Code::InvalidArgument);
-    let turned = refusal(vec![hello(CLUSTER, 2, 1), hello(0xBAD, 2, 1)]);
-    assert_eq!(turned.code(), Code::PermissionDenied, "also behind a good beginning");
+    let mut without_body = hello(CLUSTER, 2, 1);
+    without_body.body = None;
+    assert_eq!(refusal(vec![without_body]).code(), Code::InvalidArgument);
+    let changed_cluster = refusal(vec![hello(CLUSTER, 2, 1), hello(0xBAD, 2, 1)]);
+    assert_eq!(
+        changed_cluster.code(),
+        Code::PermissionDenied,
+        "frames after a valid hello are checked too"
+    );
     let twice = refusal(vec![hello(CLUSTER, 2, 1), hello(CLUSTER, 2, 1)]);
     assert_eq!(twice.code(), Code::InvalidArgument);
 
     let vote = wire::VoteRequest { route: None, term: 1, ..wire::VoteRequest::default() };
     let refused = handle.block_on(bare.client.request_vote(vote)).expect_err("it is refused");
     assert_eq!(refused.code(), Code::InvalidArgument);
-    assert_eq!(one.next_within(Duration::from_millis(50)), None);
-    assert_eq!(one.transport.counters().refused, 7);
+    assert_eq!(node1.next_within(Duration::from_millis(50)), None);
+    assert_eq!(node1.transport.counters().refused, 7);
 }
 
 #[test]
 fn loss_of_only_the_entries_connection_is_reported() {
-    let (mut one, two) = pair([Store::default(), Store::default()]);
-    // Another stream takes the place of the one that carries the entries of node 1.
-    let handle = two.runtime.handle().clone();
-    let mut bare = handle.block_on(Bare::to(&two, config(1)));
-    let usurper = handle.spawn(async move { bare.stream(vec![hello(CLUSTER, 1, 2)]).await });
-    assert_eq!(one.next(), Delivery::PeerLost(node(2)));
-    assert!(one.transport.connected(node(2)), "the peer itself is well");
-    usurper.abort();
+    let (mut node1, node2) = pair([Store::default(), Store::default()]);
+    // Open a second bulk stream as node 1, which replaces node 1's real bulk stream.
+    let handle = node2.runtime.handle().clone();
+    let mut bare = handle.block_on(Bare::to(&node2, config(1)));
+    let replacement = handle.spawn(async move { bare.stream(vec![hello(CLUSTER, 1, 2)]).await });
+    assert_eq!(node1.next(), Delivery::PeerLost(node(2)));
+    assert!(node1.transport.connected(node(2)), "the control connection stays open");
+    replacement.abort();
 }
 
 #[test]
 fn a_snapshot_cut_short_or_damaged_is_not_installed() {
-    let [one, two] = <[_; 2]>::try_from(listeners(2)).unwrap();
-    let peers = table(&[one.try_clone().unwrap(), two]);
+    let [node1, node2] = <[_; 2]>::try_from(listeners(2)).unwrap();
+    let peers = table(&[node1.try_clone().unwrap(), node2]);
     let store = Store::default();
-    let mut one = Member::start_with(trusting(1), one, &peers, store.clone());
-    let handle = one.runtime.handle().clone();
-    let mut bare = handle.block_on(Bare::to(&one, config(2)));
+    let mut node1 = Member::start_with(trusting(1), node1, &peers, store.clone());
+    let handle = node1.runtime.handle().clone();
+    let mut bare = handle.block_on(Bare::to(&node1, config(2)));
     let frame = |body| wire::SnapshotFrame {
         route: Some(route(CLUSTER, node(2), node(1))),
         body: Some(body),
@@ -136,6 +140,6 @@ fn a_snapshot_cut_short_or_damaged_is_not_installed() {
         let refused = handle.block_on(sent).expect_err("it is refused");
         assert_eq!(refused.code(), code, "{refused:?}");
     }
-    assert_eq!(one.next_within(Duration::from_millis(50)), None);
+    assert_eq!(node1.next_within(Duration::from_millis(50)), None);
     assert!(!store.finished.load(Ordering::SeqCst));
 }

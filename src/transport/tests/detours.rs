@@ -1,4 +1,4 @@
-//! Connections that work in one direction only, and messages that take another.
+//! When only one member can dial the other, messages take the connections that remain.
 
 use tokio::net::TcpStream;
 
@@ -32,16 +32,16 @@ impl Relay {
     }
 }
 
-/// Two members, of which the second reaches the first by way of a relay.
+/// Starts two members. Member 2 dials member 1 through a relay.
 fn relayed_pair() -> (Member, Member, Relay) {
-    let [one, two] = <[_; 2]>::try_from(listeners(2)).unwrap();
-    let relay = Relay::to(one.local_addr().unwrap());
-    let peers = table(&[one.try_clone().unwrap(), two.try_clone().unwrap()]);
-    let mut one = Member::start(1, one, &peers, Store::default());
+    let [node1, node2] = <[_; 2]>::try_from(listeners(2)).unwrap();
+    let relay = Relay::to(node1.local_addr().unwrap());
+    let peers = table(&[node1.try_clone().unwrap(), node2.try_clone().unwrap()]);
+    let mut node1 = Member::start(1, node1, &peers, Store::default());
     let around = [(node(1), relay.addr.to_string()), peers[1].clone()];
-    let mut two = Member::start(2, two, &around, Store::default());
-    acquaint(&mut one, &mut two);
-    (one, two, relay)
+    let mut node2 = Member::start(2, node2, &around, Store::default());
+    connect_lanes(&mut node1, &mut node2);
+    (node1, node2, relay)
 }
 
 fn all_kinds(from: u64) -> Vec<Body> {
@@ -72,50 +72,54 @@ fn all_answers(to: u64) -> Vec<Body> {
 
 #[test]
 fn member_that_cannot_dial_uses_inbound_connections() {
-    let (mut one, mut two, relay) = relayed_pair();
+    let (mut node1, mut node2, relay) = relayed_pair();
     relay.cut();
-    until("the breakage is noticed", || !two.transport.connected(node(1)));
+    until("the breakage is noticed", || !node2.transport.connected(node(1)));
     for body in all_kinds(2).into_iter().chain(all_answers(1)) {
-        two.say_until_heard(&mut one, &body);
+        node2.send_until_received(&mut node1, &body);
     }
     for body in all_kinds(1).into_iter().chain(all_answers(2)) {
-        one.say_until_heard(&mut two, &body);
+        node1.send_until_received(&mut node2, &body);
     }
 }
 
 /// The reply of the members in these tests: each lease has as many seconds left as its id.
 pub(super) fn lease_times(questions: &[wire::LeaseQuestion]) -> Vec<wire::LeaseTime> {
-    let time = |one: &wire::LeaseQuestion| wire::LeaseTime {
+    let time = |question: &wire::LeaseQuestion| wire::LeaseTime {
         found: true,
-        granted_ttl_s: one.lease,
-        remaining_s: one.lease,
+        granted_ttl_s: question.lease,
+        remaining_s: question.lease,
     };
     questions.iter().map(time).collect()
 }
 
 #[test]
 fn undiallable_leader_still_serves_lease_requests() {
-    let (_one, two, relay) = relayed_pair();
+    let (_node1, node2, relay) = relayed_pair();
     let questions: Vec<_> =
         [3, 5].map(|lease| wire::LeaseQuestion { lease, renews: true }).to_vec();
     let ask = || {
-        let (calls, questions) = (two.transport.calls(), questions.clone());
+        let (calls, questions) = (node2.transport.calls(), questions.clone());
         let asked = async move { timeout(TIMEOUT, calls.lease_times(node(1), questions)).await };
-        two.runtime.block_on(asked).expect("an answer in time").map_err(|status| status.code())
+        node2.runtime.block_on(asked).expect("an answer in time").map_err(|status| status.code())
     };
     assert_eq!(ask(), Ok(lease_times(&questions)));
     relay.cut();
-    until("the breakage is noticed", || !two.transport.connected(node(1)));
+    until("the breakage is noticed", || !node2.transport.connected(node(1)));
     assert_eq!(ask(), Ok(lease_times(&questions)));
 }
 
 #[test]
 fn peer_is_lost_only_with_its_last_connection() {
-    let (one, mut two, relay) = relayed_pair();
+    let (node1, mut node2, relay) = relayed_pair();
     relay.cut();
-    until("the breakage is noticed", || !two.transport.connected(node(1)));
-    assert_eq!(two.next_within(Duration::from_millis(200)), None, "the other one stands");
-    one.kill();
-    assert_eq!(two.next(), Delivery::PeerLost(node(1)));
-    assert_eq!(two.transport.counters().peers_lost, 1);
+    until("the breakage is noticed", || !node2.transport.connected(node(1)));
+    assert_eq!(
+        node2.next_within(Duration::from_millis(200)),
+        None,
+        "member 1's connection is still open"
+    );
+    node1.kill();
+    assert_eq!(node2.next(), Delivery::PeerLost(node(1)));
+    assert_eq!(node2.transport.counters().peers_lost, 1);
 }

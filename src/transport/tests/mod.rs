@@ -38,8 +38,8 @@ fn node(id: u64) -> NodeId {
     NodeId::new(id).unwrap()
 }
 
-/// A member that keeps its data directory when it restarts. Its timeouts outlast a pause of a slow
-/// machine, and still expire within `TIMEOUT`.
+/// The config of member `id`, with a directory id that survives restarts. Its timeouts are long
+/// enough for a slow machine, but expire within `TIMEOUT`.
 fn config(id: u64) -> Config {
     Config {
         directory_id: 10 * id,
@@ -57,7 +57,7 @@ fn trusting(id: u64) -> Config {
     Config { secret: Some(secret), ..config(id) }
 }
 
-/// An inbox that can be made busy for entries alone.
+/// An inbox in which a test can block entries, while other messages are still delivered.
 #[derive(Clone)]
 struct Mailbox {
     sender: mpsc::Sender<Delivery>,
@@ -75,7 +75,7 @@ impl Mailbox {
 
 impl Inbox for Mailbox {
     async fn deliver(&self, delivery: Delivery) {
-        // Reported for each connection, in any order with the other deliveries.
+        // Ignore `PeerReached`, which comes for each connection and in no fixed order.
         if matches!(delivery, Delivery::PeerReached { .. }) {
             return;
         }
@@ -108,9 +108,9 @@ struct Store {
     lead_max: Arc<AtomicU64>,
     finished: Arc<AtomicBool>,
     received: Arc<Mutex<Option<SnapshotMeta>>>,
-    /// Where reading it fails.
+    /// The offset at which reading the snapshot fails.
     fail_at: Option<u64>,
-    /// Whether writing it never ends.
+    /// Whether writes block forever.
     hangs: bool,
 }
 
@@ -153,11 +153,11 @@ impl SnapshotSource for Store {
 impl SnapshotSink for Store {
     async fn write(&mut self, piece: Bytes) -> io::Result<()> {
         let at = self.written.load(Ordering::SeqCst);
-        assert!(piece == content(at, piece.len() as u64), "content differs behind {at}");
+        assert!(piece == content(at, piece.len() as u64), "the piece at offset {at} differs");
         if self.hangs {
             std::future::pending::<()>().await;
         }
-        // A disk slower than the network.
+        // Simulate a disk that is slower than the network.
         tokio::time::sleep(Duration::from_millis(1)).await;
         self.written.fetch_add(piece.len() as u64, Ordering::SeqCst);
         Ok(())
@@ -225,7 +225,7 @@ impl Member {
         let mailbox = Mailbox::new(sender);
         let entries_wait = Arc::clone(&mailbox.entries_wait);
         let mut server = server_builder(&config);
-        // `guard`, which is not here, refuses calls without the secret.
+        // Treat callers as having the secret. In production, `guard` checks it and sets this flag.
         let has_secret = config.secret.is_some();
         let connection = PeerConnection { has_secret, ..PeerConnection::default() };
         let (transport, service) = start(config, peers.iter().cloned(), mailbox, store, spawn);
@@ -265,23 +265,24 @@ impl Member {
         self.runtime.block_on(async { timeout(wait, self.inbox.recv()).await }).ok().flatten()
     }
 
-    fn say(&self, to: u64, body: Body) -> Message {
+    fn send(&self, to: u64, body: Body) -> Message {
         let message = Message { from: self.id, to: node(to), term: Term(9), body };
         self.transport.send(message.clone());
         message
     }
 
-    /// Sends until it arrives: the first may find no stream yet.
-    fn say_until_heard(&self, other: &mut Member, body: &Body) {
+    /// Resends `body` until `other` receives it. Early messages are dropped if no stream is open
+    /// yet.
+    fn send_until_received(&self, other: &mut Member, body: &Body) {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            let sent = self.say(other.id.get(), body.clone());
+            let sent = self.send(other.id.get(), body.clone());
             if let Some(heard) = other.next_within(Duration::from_millis(50)) {
                 assert_eq!(heard, Delivery::Message(sent));
                 while other.next_within(Duration::from_millis(100)).is_some() {}
                 return;
             }
-            assert!(Instant::now() < deadline, "never heard");
+            assert!(Instant::now() < deadline, "the message never arrived");
         }
     }
 }
@@ -289,7 +290,7 @@ impl Member {
 fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < deadline, "in vain waited until {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(1));
     }
 }
@@ -312,26 +313,26 @@ fn entries(first: u64, count: u64, bytes: usize) -> Body {
 
 /// Two members that are connected on both lanes.
 fn pair(stores: [Store; 2]) -> (Member, Member) {
-    let [one, two] = <[_; 2]>::try_from(listeners(2)).unwrap();
-    let peers = table(&[one.try_clone().unwrap(), two.try_clone().unwrap()]);
-    let [first, second] = stores;
-    let mut one = Member::start(1, one, &peers, first);
-    let mut two = Member::start(2, two, &peers, second);
-    acquaint(&mut one, &mut two);
-    (one, two)
+    let [node1, node2] = <[_; 2]>::try_from(listeners(2)).unwrap();
+    let peers = table(&[node1.try_clone().unwrap(), node2.try_clone().unwrap()]);
+    let [first_store, second_store] = stores;
+    let mut node1 = Member::start(1, node1, &peers, first_store);
+    let mut node2 = Member::start(2, node2, &peers, second_store);
+    connect_lanes(&mut node1, &mut node2);
+    (node1, node2)
 }
 
-fn acquaint(one: &mut Member, two: &mut Member) {
-    one.say_until_heard(two, &beat(0));
-    two.say_until_heard(one, &beat(0));
-    one.say_until_heard(two, &entries(1, 1, 1));
-    two.say_until_heard(one, &entries(1, 1, 1));
+fn connect_lanes(node1: &mut Member, node2: &mut Member) {
+    node1.send_until_received(node2, &beat(0));
+    node2.send_until_received(node1, &beat(0));
+    node1.send_until_received(node2, &entries(1, 1, 1));
+    node2.send_until_received(node1, &entries(1, 1, 1));
 }
 
 #[test]
 fn every_kind_of_message_and_reply_arrives() {
-    let (mut one, mut two) = pair([Store::default(), Store::default()]);
-    assert!(one.transport.connected(node(2)) && two.transport.connected(node(1)));
+    let (mut node1, mut node2) = pair([Store::default(), Store::default()]);
+    assert!(node1.transport.connected(node(2)) && node2.transport.connected(node(1)));
     let asks = |origin| RequestId { origin: node(origin), sequence: 5 };
     let proposal = Proposal { id: asks(1), data: Bytes::from_static(b"put") };
     let there_and_back = [
@@ -352,104 +353,105 @@ fn every_kind_of_message_and_reply_arrives() {
         ),
     ];
     for (there, back) in there_and_back {
-        let sent = one.say(2, there);
-        assert_eq!(two.next_message(), sent);
-        let sent = two.say(1, back);
-        assert_eq!(one.next_message(), sent);
+        let sent = node1.send(2, there);
+        assert_eq!(node2.next_message(), sent);
+        let sent = node2.send(1, back);
+        assert_eq!(node1.next_message(), sent);
     }
-    let sent = one.say(2, Body::TimeoutNow);
-    assert_eq!(two.next_message(), sent);
-    assert_eq!(one.transport.counters().refused, 0);
+    let sent = node1.send(2, Body::TimeoutNow);
+    assert_eq!(node2.next_message(), sent);
+    assert_eq!(node1.transport.counters().refused, 0);
 }
 
 #[test]
 fn entries_arrive_in_order_and_whole_however_large_their_frames() {
-    let (one, mut two) = pair([Store::default(), Store::default()]);
+    let (node1, mut node2) = pair([Store::default(), Store::default()]);
     let mut sent = Vec::new();
     let mut first = 1;
     for count in [1, 4000, 2, 1000, 1, 1] {
-        sent.push(one.say(2, entries(first, count, 256)));
+        sent.push(node1.send(2, entries(first, count, 256)));
         first += count;
     }
-    // The largest that a client may send, by RAFT_MAX_REQUEST_BYTES.
-    sent.push(one.say(2, entries(first, 1, 16 << 20)));
+    // Send the largest entry that RAFT_MAX_REQUEST_BYTES can allow.
+    sent.push(node1.send(2, entries(first, 1, 16 << 20)));
     for message in sent {
-        assert_eq!(two.next_message(), message);
+        assert_eq!(node2.next_message(), message);
     }
 }
 
 #[test]
 fn killed_peer_is_reported_once_and_reconnected() {
-    let (mut one, two) = pair([Store::default(), Store::default()]);
-    let addr = two.kill();
+    let (mut node1, node2) = pair([Store::default(), Store::default()]);
+    let addr = node2.kill();
     let killed = Instant::now();
-    assert_eq!(one.next(), Delivery::PeerLost(node(2)));
+    assert_eq!(node1.next(), Delivery::PeerLost(node(2)));
     assert!(killed.elapsed() < Duration::from_secs(1), "took {:?}", killed.elapsed());
-    until("the loss is known", || !one.transport.connected(node(2)));
+    until("the loss is known", || !node1.transport.connected(node(2)));
     // Dials fail meanwhile, and none of them is reported.
-    let before = one.transport.counters().dials_failed;
-    until("dials fail", || one.transport.counters().dials_failed > before + 4);
-    assert_eq!(one.next_within(Duration::from_millis(100)), None);
-    assert_eq!(one.transport.counters().peers_lost, 1);
+    let before = node1.transport.counters().dials_failed;
+    until("dials fail", || node1.transport.counters().dials_failed > before + 4);
+    assert_eq!(node1.next_within(Duration::from_millis(100)), None);
+    assert_eq!(node1.transport.counters().peers_lost, 1);
 
-    let peers = [(node(1), one.addr.to_string()), (node(2), addr.to_string())];
+    let peers = [(node(1), node1.addr.to_string()), (node(2), addr.to_string())];
     let listener = listen_again(addr);
-    let mut two = Member::start(2, listener, &peers, Store::default());
-    acquaint(&mut one, &mut two);
-    two.kill();
-    assert_eq!(one.next(), Delivery::PeerLost(node(2)), "and is reported the next time too");
+    let mut node2 = Member::start(2, listener, &peers, Store::default());
+    connect_lanes(&mut node1, &mut node2);
+    node2.kill();
+    assert_eq!(node1.next(), Delivery::PeerLost(node(2)), "a second loss is reported too");
 }
 
 #[test]
 fn graceful_close_is_reported_and_drains_the_port() {
-    let (mut one, two) = pair([Store::default(), Store::default()]);
-    two.transport.close();
-    assert_eq!(one.next(), Delivery::PeerLost(node(2)));
-    until("it is refused", || one.transport.counters().dials_failed > 0);
-    assert!(!two.transport.connected(node(1)));
-    drop(two.stop);
-    // Ours end too: otherwise a connection without streams would keep the port open.
-    one.transport.close();
-    two.runtime.block_on(async { timeout(TIMEOUT, two.port).await.unwrap().unwrap() });
+    let (mut node1, node2) = pair([Store::default(), Store::default()]);
+    node2.transport.close();
+    assert_eq!(node1.next(), Delivery::PeerLost(node(2)));
+    until("a redial is refused", || node1.transport.counters().dials_failed > 0);
+    assert!(!node2.transport.connected(node(1)));
+    drop(node2.stop);
+    // Close member 1 too. Otherwise its connection, even without streams, would keep member 2's
+    // port open.
+    node1.transport.close();
+    node2.runtime.block_on(async { timeout(TIMEOUT, node2.port).await.unwrap().unwrap() });
 }
 
 #[test]
 fn a_removed_peer_is_refused_and_a_new_one_is_dialled() {
-    let (mut one, mut two) = pair([Store::default(), Store::default()]);
-    one.transport.set_removed([node(2)].into());
-    one.transport.update_peers([]);
-    assert_eq!(two.next(), Delivery::PeerLost(node(1)));
-    assert_eq!(two.next(), Delivery::Rejected { by: node(1), why: PeerRejection::Removed });
-    two.say(1, beat(1));
-    assert_eq!(one.next_within(Duration::from_millis(100)), None);
-    one.transport.set_removed(BTreeSet::new());
-    one.transport.update_peers([(node(2), two.addr.to_string())]);
-    until("it is reached again", || two.transport.connected(node(1)));
-    for member in [&mut one, &mut two] {
+    let (mut node1, mut node2) = pair([Store::default(), Store::default()]);
+    node1.transport.set_removed([node(2)].into());
+    node1.transport.update_peers([]);
+    assert_eq!(node2.next(), Delivery::PeerLost(node(1)));
+    assert_eq!(node2.next(), Delivery::Rejected { by: node(1), why: PeerRejection::Removed });
+    node2.send(1, beat(1));
+    assert_eq!(node1.next_within(Duration::from_millis(100)), None);
+    node1.transport.set_removed(BTreeSet::new());
+    node1.transport.update_peers([(node(2), node2.addr.to_string())]);
+    until("member 2 has reconnected", || node2.transport.connected(node(1)));
+    for member in [&mut node1, &mut node2] {
         while member.next_within(Duration::from_millis(100)).is_some() {}
     }
-    acquaint(&mut one, &mut two);
+    connect_lanes(&mut node1, &mut node2);
 }
 
 #[test]
 fn queued_entries_are_bounded_and_do_not_delay_heartbeats() {
-    let (one, mut two) = pair([Store::default(), Store::default()]);
-    let wait = two.runtime.block_on(Arc::clone(&two.entries_wait).acquire_owned()).unwrap();
+    let (node1, mut node2) = pair([Store::default(), Store::default()]);
+    let wait = node2.runtime.block_on(Arc::clone(&node2.entries_wait).acquire_owned()).unwrap();
     let mut index = 1;
     until("the queue is full", || {
-        one.say(2, entries(index, 16, 64 << 10));
+        node1.send(2, entries(index, 16, 64 << 10));
         index += 16;
-        one.transport.counters().overflowed > 0
+        node1.transport.counters().overflowed > 0
     });
     let bytes = index * (64 << 10);
-    assert!(bytes < 100 << 20, "{bytes} bytes were taken in for a peer that reads nothing");
+    assert!(bytes < 100 << 20, "{bytes} bytes were queued for a peer that reads nothing");
     for round in 1..20 {
-        let sent = one.say(2, beat(round));
-        assert_eq!(two.next_message(), sent, "though entries wait");
+        let sent = node1.send(2, beat(round));
+        assert_eq!(node2.next_message(), sent, "heartbeats arrive while entries are blocked");
     }
     drop(wait);
     for expected in (1..).step_by(16).take(10) {
-        let Body::Append { entries, .. } = two.next_message().body else {
+        let Body::Append { entries, .. } = node2.next_message().body else {
             panic!("entries were expected")
         };
         assert_eq!(entries[0].id.index, Index(expected));
@@ -460,70 +462,74 @@ fn queued_entries_are_bounded_and_do_not_delay_heartbeats() {
 fn a_large_snapshot_arrives_whole_within_bounded_memory() {
     let bytes = 50 << 20;
     let store = Store { bytes, ..Store::default() };
-    // Both members share the counts, so that one can see the other's.
-    let (mut one, mut two) = pair([store.clone(), store.clone()]);
-    one.say(2, beat(1));
-    two.next_message();
-    one.transport.send_snapshot(node(2));
+    // Both members share the counters, so that the test can measure how far reads run ahead of
+    // writes.
+    let (mut node1, mut node2) = pair([store.clone(), store.clone()]);
+    node1.send(2, beat(1));
+    node2.next_message();
+    node1.transport.send_snapshot(node(2));
     let body = Body::InstallSnapshot { meta: Box::new(meta()) };
-    let told = Message { from: node(1), to: node(2), term: Term(9), body };
-    assert_eq!(two.next_message(), told);
-    assert!(store.finished.load(Ordering::SeqCst), "told before it was stored");
+    let expected = Message { from: node(1), to: node(2), term: Term(9), body };
+    assert_eq!(node2.next_message(), expected);
+    assert!(
+        store.finished.load(Ordering::SeqCst),
+        "the snapshot was delivered before it was stored"
+    );
     assert_eq!(store.written.load(Ordering::SeqCst), bytes);
     assert_eq!(*store.received.lock().unwrap(), Some(meta()));
     let sent = Delivery::SnapshotSent { to: node(2), upto: Index(77), ok: true };
-    assert_eq!(one.next(), sent);
+    assert_eq!(node1.next(), sent);
     let lead = store.lead_max.load(Ordering::SeqCst);
     assert!(lead <= 16 << 20, "{lead} bytes were read ahead of the receiver's disk");
-    let counts = (one.transport.counters(), two.transport.counters());
+    let counts = (node1.transport.counters(), node2.transport.counters());
     assert_eq!((counts.0.snapshots_sent, counts.1.snapshots_received), (1, 1));
 }
 
 #[test]
 fn a_snapshot_that_cannot_be_sent_is_reported_and_not_installed() {
     let failing = Store { bytes: 10 << 20, fail_at: Some(1 << 20), ..Store::default() };
-    let (mut one, mut two) = pair([failing.clone(), failing.clone()]);
-    one.say(2, beat(1));
-    two.next_message();
-    one.transport.send_snapshot(node(2));
+    let (mut node1, mut node2) = pair([failing.clone(), failing.clone()]);
+    node1.send(2, beat(1));
+    node2.next_message();
+    node1.transport.send_snapshot(node(2));
     let failed = Delivery::SnapshotSent { to: node(2), upto: Index(77), ok: false };
-    assert_eq!(one.next(), failed);
-    assert_eq!(two.next_within(Duration::from_millis(100)), None);
+    assert_eq!(node1.next(), failed);
+    assert_eq!(node2.next_within(Duration::from_millis(100)), None);
     assert!(!failing.finished.load(Ordering::SeqCst));
 }
 
 #[test]
 fn receiver_with_a_hung_disk_ends_the_transfer() {
     let store = Store { bytes: 1 << 20, hangs: true, ..Store::default() };
-    let (mut one, mut two) = pair([store.clone(), store]);
-    one.say(2, beat(1));
-    two.next_message();
-    one.transport.send_snapshot(node(2));
-    assert_eq!(one.next(), Delivery::SnapshotSent { to: node(2), upto: Index(77), ok: false });
+    let (mut node1, mut node2) = pair([store.clone(), store]);
+    node1.send(2, beat(1));
+    node2.next_message();
+    node1.transport.send_snapshot(node(2));
+    assert_eq!(node1.next(), Delivery::SnapshotSent { to: node(2), upto: Index(77), ok: false });
 }
 
 #[test]
 fn sending_a_missing_snapshot_fails() {
-    let (mut one, _two) = pair([Store::default(), Store::default()]);
-    one.transport.send_snapshot(node(2));
+    let (mut node1, _two) = pair([Store::default(), Store::default()]);
+    node1.transport.send_snapshot(node(2));
     let none = Delivery::SnapshotSent { to: node(2), upto: Index(0), ok: false };
-    assert_eq!(one.next(), none);
-    assert_eq!(one.transport.counters().snapshots_failed, 1);
+    assert_eq!(node1.next(), none);
+    assert_eq!(node1.transport.counters().snapshots_failed, 1);
 }
 
-/// The metrics may outlive the node that they count for.
+/// The metrics hold a `PeerCalls`, and may outlive the node.
 #[test]
 fn peer_calls_do_not_keep_snapshots_alive() {
-    let [one, two] = <[_; 2]>::try_from(listeners(2)).unwrap();
-    let peers = table(&[one.try_clone().unwrap(), two]);
+    let [node1, node2] = <[_; 2]>::try_from(listeners(2)).unwrap();
+    let peers = table(&[node1.try_clone().unwrap(), node2]);
     let store = Store::default();
     let held = Arc::downgrade(&store.finished);
-    let one = Member::start(1, one, &peers, store);
-    let calls = one.transport.calls();
-    one.kill();
+    let node1 = Member::start(1, node1, &peers, store);
+    let calls = node1.transport.calls();
+    node1.kill();
     let began = Instant::now();
     while held.strong_count() > 0 {
-        assert!(began.elapsed() < TIMEOUT, "something holds them");
+        assert!(began.elapsed() < TIMEOUT, "the snapshot store is still referenced");
         std::thread::sleep(Duration::from_millis(1));
     }
     assert_eq!(calls.counts().len(), 1);

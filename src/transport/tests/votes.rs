@@ -4,42 +4,43 @@ use super::*;
 
 #[test]
 fn vote_replies_reach_the_matching_calls() {
-    let (mut one, mut two) = pair([Store::default(), Store::default()]);
+    let (mut node1, mut node2) = pair([Store::default(), Store::default()]);
     let ask = |member: &Member, term: u64, pre_vote| {
         let body = Body::RequestVote { last: EntryId::default(), pre_vote, transfer: false };
         let message = Message { from: member.id, to: node(2), term: Term(term), body };
         member.transport.send(message);
     };
     for (term, pre_vote) in [(5, true), (5, false), (6, false)] {
-        ask(&one, term, pre_vote);
-        two.next_message();
+        ask(&node1, term, pre_vote);
+        node2.next_message();
     }
     // The vote of term 5 stays unanswered: it must not consume the reply for term 6.
     for (term, granted, pre_vote) in [(6, true, false), (8, false, true)] {
         let body = Body::Vote { granted, pre_vote };
         let vote = Message { from: node(2), to: node(1), term: Term(term), body };
-        two.transport.send(vote.clone());
-        assert_eq!(one.next_message(), vote);
+        node2.transport.send(vote.clone());
+        assert_eq!(node1.next_message(), vote);
     }
 }
 
 #[test]
 fn proxied_vote_reply_matches_the_requested_term() {
-    let (mut one, two) = pair([Store::default(), Store::default()]);
+    let (mut node1, node2) = pair([Store::default(), Store::default()]);
     let (sender, mut requests) = mpsc::channel(4);
     let inbox = Mailbox::new(sender);
     let request = |candidate| {
-        let (transport, inbox) = (two.transport.clone(), inbox.clone());
+        let (transport, inbox) = (node2.transport.clone(), inbox.clone());
         let work = async move { transport.request_vote(&inbox, node(candidate), Term(6)).await };
-        two.runtime.spawn(work)
+        node2.runtime.spawn(work)
     };
-    let result =
-        |request: JoinHandle<Result<bool, Status>>| two.runtime.block_on(request).unwrap().unwrap();
-    assert!(!result(request(9)), "no member");
+    let result = |request: JoinHandle<Result<bool, Status>>| {
+        node2.runtime.block_on(request).unwrap().unwrap()
+    };
+    assert!(!result(request(9)), "a non-member gets no vote");
 
     for granted in [false, true] {
         let requested = request(1);
-        let Some(Delivery::Message(message)) = two.runtime.block_on(requests.recv()) else {
+        let Some(Delivery::Message(message)) = node2.runtime.block_on(requests.recv()) else {
             panic!("a message is delivered")
         };
         assert_eq!((message.from, message.term), (node(1), Term(6)));
@@ -47,21 +48,21 @@ fn proxied_vote_reply_matches_the_requested_term() {
             let body = Body::Vote { granted, pre_vote: false };
             Message { from: node(2), to: node(1), term: Term(term), body }
         };
-        // The member itself requested the first.
-        two.transport.send(vote(5, true));
-        assert_eq!(one.next_message(), vote(5, true));
-        two.transport.send(vote(6, granted));
+        // A vote for another term goes to member 1 itself, and does not answer the proxied request.
+        node2.transport.send(vote(5, true));
+        assert_eq!(node1.next_message(), vote(5, true));
+        node2.transport.send(vote(6, granted));
         assert_eq!(result(requested), granted);
     }
 }
 
 #[test]
 fn early_vote_request_is_sent_once_connected() {
-    let [one, two] = <[_; 2]>::try_from(listeners(2)).unwrap();
-    let peers = table(&[one.try_clone().unwrap(), two.try_clone().unwrap()]);
-    let one = Member::start(1, one, &peers, Store::default());
+    let [node1, node2] = <[_; 2]>::try_from(listeners(2)).unwrap();
+    let peers = table(&[node1.try_clone().unwrap(), node2.try_clone().unwrap()]);
+    let node1 = Member::start(1, node1, &peers, Store::default());
     let vote = Body::RequestVote { last: EntryId::default(), pre_vote: true, transfer: false };
-    let sent = one.say(2, vote);
-    let mut two = Member::start(2, two, &peers, Store::default());
-    assert_eq!(two.next_message(), sent);
+    let sent = node1.send(2, vote);
+    let mut node2 = Member::start(2, node2, &peers, Store::default());
+    assert_eq!(node2.next_message(), sent);
 }
