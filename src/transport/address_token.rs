@@ -1,15 +1,15 @@
-//! Address tokens: how a member without a certificate proves, at the first contact, that it is the
-//! host at its address.
+//! Address tokens let a member without a certificate prove, on first contact, that it owns its peer
+//! address.
 //!
 //! Each process has a random token. Its calls contain the token, and it calls only the addresses of
 //! members. Its responses contain the hash of the token. So a member learns the hash of a peer by
-//! dialling it, and recognises the token when the peer calls. Other hosts can learn the hash too,
-//! but no token that fits it, unless they read what is sent to the address of a member. QUIC
-//! validates addresses by a token as well (RFC 9000, §8.1).
+//! dialling it, and recognises the token when the peer calls. Other hosts can learn the hash too.
+//! They cannot learn the token unless they can read the traffic to a member's address. QUIC also
+//! validates addresses with a token (RFC 9000, §8.1).
 //!
 //! A member that is called before it knows the hash refuses the call and dials the caller at once.
-//! After that, each has the other's hash. From the first contact on, the directory id shows who
-//! calls (`storage::PeerDirectories`), also after a restart, when tokens are new.
+//! After that, each has the other's hash. After the first contact, the directory id identifies the
+//! caller (`storage::PeerDirectories`). That still works after a restart, which changes the token.
 
 use std::fmt;
 
@@ -23,7 +23,7 @@ const HASH: &str = "raft-address-token-hash";
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct AddressToken(u128);
 
-/// The hash of a token. Every host may know it.
+/// The hash of a token. The hash is not secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TokenHash(u128);
 
@@ -39,13 +39,13 @@ impl AddressToken {
         Self(random)
     }
 
-    /// Its hash: the first half of its SHA-256.
+    /// Returns the first half of the token's SHA-256 hash.
     pub fn hash(self) -> TokenHash {
         let hash: [u8; 32] = Sha256::digest(self.0.to_be_bytes()).into();
-        TokenHash(u128::from_be_bytes(*hash.first_chunk().expect("it is longer")))
+        TokenHash(u128::from_be_bytes(*hash.first_chunk().expect("the hash has 32 bytes")))
     }
 
-    /// Adds it to the metadata of a call.
+    /// Adds the token to the metadata of a call.
     pub fn add_to(self, metadata: &mut MetadataMap) {
         insert(metadata, TOKEN, self.0);
     }
@@ -57,7 +57,7 @@ impl AddressToken {
 }
 
 impl TokenHash {
-    /// Adds it to the metadata of a response.
+    /// Adds the hash to the metadata of a response.
     pub fn add_to(self, metadata: &mut MetadataMap) {
         insert(metadata, HASH, self.0);
     }

@@ -1,9 +1,9 @@
 //! Calls between members outside of Raft: lease requests, reports, and times of entries.
 //!
-//! **Lease requests** go to the leader. They travel on the streams of the messages, like forwarded
-//! proposals, so they reach a leader that no member can dial over a connection that it opened
-//! itself. A request or its reply may be lost, so the request is repeated under the same number
-//! until the reply arrives.
+//! **Lease requests** go to the leader on the Raft message streams, like forwarded proposals. So
+//! they can use a connection that the leader opened, and reach a leader that nobody can dial. A
+//! request or its reply may be lost, so the request is retried with the same id until the reply
+//! arrives.
 //!
 //! **Reports** for the status page, **times of entries** for traces and **requests for leadership**
 //! are always gRPC calls. These are few, so all of them share one connection to each member, which
@@ -21,7 +21,8 @@ use tonic::{Response, Status};
 
 use super::detour::Received;
 use super::encode::Frame;
-use super::peers::{Peer, Peers};
+use super::peer::Peer;
+use super::peers::Peers;
 use super::queue::Dropped;
 use super::route::Kind;
 use super::{Delivery, Inbox, PeerCounts, dial, metadata, tunnel};
@@ -40,21 +41,27 @@ const RETRY_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long the connections stay open after a stop was announced.
 const STOP_NOTICE: Duration = Duration::from_millis(10);
 
-/// Sends the reply to a lease request of a peer. If it is dropped, the peer repeats the request.
+/// A handle for replying to a peer's lease request. If it is dropped unused, the peer retries.
 #[derive(Debug)]
 pub struct LeaseReply {
     peer: Arc<Peer>,
     route: wire::Route,
     id: u64,
     term: Term,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl LeaseReply {
     /// The reply handle for request `id` of `peer`. None if the peer has too many pending requests.
     fn new(peers: &Peers, peer: &Arc<Peer>, id: u64, term: Term) -> Option<Self> {
-        let place = peer.pending_calls.take_place()?;
-        Some(Self { peer: Arc::clone(peer), route: peers.route(peer.id), id, term, _place: place })
+        let permit = peer.pending_calls.take_place()?;
+        Some(Self {
+            peer: Arc::clone(peer),
+            route: peers.route(peer.id),
+            id,
+            term,
+            _permit: permit,
+        })
     }
 
     pub(crate) fn sender(&self) -> NodeId {
@@ -78,7 +85,7 @@ impl LeaseReply {
 }
 
 impl Received {
-    /// Passes it on: messages and requests to `inbox`, and a reply to its caller.
+    /// Passes a message or a lease request to `inbox`, and a lease reply to the waiting caller.
     pub async fn deliver<I: Inbox>(self, peers: &Peers, peer: &Arc<Peer>, inbox: &I) {
         match self {
             Self::Message(message) => {
@@ -106,7 +113,7 @@ impl PeerCalls {
         Self(peers)
     }
 
-    /// Requests the remaining time of leases from `leader`. Retries while it is connected.
+    /// Requests the remaining time of leases from `leader`. Retries while the leader is connected.
     pub async fn lease_times(
         &self,
         leader: NodeId,
@@ -128,23 +135,23 @@ impl PeerCalls {
         let body = Some(forward_request::Body::AskLeaseTimes(request));
         let frame = wire::ForwardRequest { route: Some(self.0.route(peer.id)), term: term.0, body };
         let size = frame.encoded_len();
-        let mut patience = RETRY_TIMEOUT;
+        let mut retry_timeout = RETRY_TIMEOUT;
         loop {
             let sent = peer.put(Kind::Request, Frame::Forward(frame.clone()), size);
             if sent == Err(Dropped::Closed) {
                 break;
             }
-            match timeout(patience, &mut reply).await {
+            match timeout(retry_timeout, &mut reply).await {
                 Ok(Ok(times)) => return Ok(times),
                 Ok(Err(_)) => break,
-                Err(_) => patience *= 2,
+                Err(_) => retry_timeout *= 2,
             }
         }
         Err(Status::unavailable("not connected to the leader"))
     }
 
-    /// Gets the report of `member`, with the samples of its load after `samples_after_ms`:
-    /// milliseconds since 1970, by its clock.
+    /// Fetches the status report of `member`, with the load samples taken after `samples_after_ms`
+    /// (Unix time, by that member's clock).
     pub async fn report(
         &self,
         member: NodeId,
@@ -169,7 +176,7 @@ impl PeerCalls {
     ///
     /// # Errors
     ///
-    /// If the call fails. A member of an earlier release does not know it.
+    /// The call fails, for example because the member runs an older release without this RPC.
     pub async fn entry_times(
         &self,
         member: NodeId,
@@ -187,7 +194,7 @@ impl PeerCalls {
         self.request_transfer(leader, None).await
     }
 
-    /// Like [`Self::request_leadership`], for the `target` that an operator chose, if there is one.
+    /// Like [`Self::request_leadership`], but transfers to `target` if an operator has chosen one.
     pub(crate) async fn request_transfer(
         &self,
         leader: NodeId,
@@ -203,7 +210,8 @@ impl PeerCalls {
         client.transfer(request).await.map(drop)
     }
 
-    /// Announces its removal to `member`, and waits until its clients' calls go to other members.
+    /// Notifies `member` that it is about to be removed, and waits until it has drained its
+    /// clients' calls to other members.
     pub(crate) async fn drain(&self, member: NodeId) -> Result<(), Status> {
         let peer = self.peer(member)?;
         if !peer.is_connected() {
@@ -224,8 +232,8 @@ impl PeerCalls {
         self.0.peer(member).is_some_and(|peer| peer.contact.has_stopped())
     }
 
-    /// Closes the reply streams gracefully, and waits for that to be sent. So peers can distinguish
-    /// a stop from a crash.
+    /// Closes the reply streams gracefully, and waits briefly for the close to be sent. This lets
+    /// peers distinguish a stop from a crash.
     pub async fn announce_stop(&self) {
         for peer in self.counts().iter().filter_map(|counts| self.0.peer(counts.id)) {
             peer.beat_replies.close_any();
@@ -233,7 +241,7 @@ impl PeerCalls {
         tokio::time::sleep(STOP_NOTICE).await;
     }
 
-    /// How much has arrived of the snapshot that this member receives. Zero if there is none.
+    /// The bytes received so far of the incoming snapshot. Zero if none is being received.
     pub(crate) fn snapshot_bytes(&self) -> u64 {
         self.0.counters.snapshot_bytes.load(Ordering::Relaxed)
     }

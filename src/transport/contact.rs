@@ -1,4 +1,4 @@
-//! When a peer was last heard, and under which name.
+//! Tracks when a peer's last frame arrived, and the name that the peer announced.
 //!
 //! Any frame of the peer counts. A leader and its followers exchange heartbeats, but followers have
 //! no messages for each other. So a member pings a peer that sends no messages: see `session`.
@@ -19,14 +19,16 @@ const SILENCE_MAX: Duration = Duration::from_millis(800);
 /// A peer whose last message is not older than this needs no additional pings.
 const MESSAGE_AGE_MAX: Duration = Duration::from_millis(100);
 
-/// How many times a peer is looked at within the limit of its silence.
+/// How many times a peer's activity is checked within one silence timeout.
 const SILENCE_STEPS: u32 = 6;
 
-/// Minimum bytes that count as a transfer: the host of a frozen peer acknowledges heartbeats too.
+/// The minimum number of bytes that count as a transfer. Fewer do not show that the peer is alive,
+/// because the kernel of a frozen peer still acknowledges heartbeats.
 const TRANSFER_BYTES: u64 = 8 << 10;
 
-/// The connections that this member has dialled to one peer. On a congested link, a transfer on one
-/// of them can starve the others for seconds.
+/// The byte counts of the connections that this member has dialled to one peer. They are checked
+/// together, because on a congested link a transfer on one connection can starve the others for
+/// seconds.
 #[derive(Debug, Default)]
 pub(super) struct Gauges {
     pub(super) control: Gauge,
@@ -37,9 +39,9 @@ pub(super) struct Gauges {
 /// When the last frames of one peer came, in microseconds since the start. Zero if none came.
 #[derive(Debug, Default)]
 pub struct Contact {
-    /// Any frame.
+    /// When the last frame of any kind arrived.
     frame_us: AtomicU64,
-    /// A frame that is neither a ping nor the answer to one.
+    /// When the last frame other than a ping or a pong arrived.
     message_us: AtomicU64,
     has_stopped: AtomicBool,
     name: Mutex<Option<String>>,
@@ -47,22 +49,22 @@ pub struct Contact {
 }
 
 impl Contact {
-    /// Peers choose their names, so `name` is escaped for the log.
+    /// Stores the peer's name, escaped for the log because the peer can choose any text.
     pub(super) fn introduced_as(&self, name: &str) {
         *self.name.locked() = Some(name.escape_debug().to_string());
     }
 
-    /// What a line of the log calls the peer `id`.
+    /// The peer's name for the log, or `member <id>` if it has announced none.
     pub(super) fn name(&self, id: NodeId) -> String {
         self.name.locked().clone().unwrap_or_else(|| format!("member {id}"))
     }
 
-    /// Notes a ping, or the answer to one.
+    /// Records the arrival of a ping or a pong.
     pub fn ping_came(&self, now_us: u64) {
         self.frame_us.store(now_us.max(1), Ordering::Relaxed);
     }
 
-    /// Notes any other frame.
+    /// Records the arrival of a frame other than a ping or a pong.
     pub fn message_came(&self, now_us: u64) {
         self.ping_came(now_us);
         self.message_us.store(now_us.max(1), Ordering::Relaxed);
@@ -82,21 +84,23 @@ impl Contact {
         age(&self.frame_us, now_us)
     }
 
-    /// Whether the last frame is recent enough for a peer that is alive.
+    /// Whether the last frame is recent enough to consider the peer alive.
     pub fn is_recent(&self, now_us: u64) -> bool {
         self.age(now_us).is_some_and(|age| age <= SILENCE_MAX)
     }
 
-    /// Waits until the peer has sent no frame for `limit`, and no transfer has moved either.
+    /// Waits until the peer has been silent for `limit`: no frame has arrived, and no transfer has
+    /// progressed. Returns the reason for the log.
     pub(super) async fn silence(&self, limit: Duration) -> String {
         self.silence_of(&self.frame_us, limit).await
     }
 
-    /// The same for the frames of one connection, each of which changes `frames`.
+    /// Like [`Self::silence`], but only frames that change `frames` count, such as those of one
+    /// connection.
     pub(super) async fn silence_of(&self, frames: &AtomicU64, limit: Duration) -> String {
         let Gauges { control, bulk, snapshot } = &self.gauges;
         let moved = || [control, bulk, snapshot].map(Gauge::moved_bytes).iter().sum();
-        standstill(|| frames.load(Ordering::Relaxed), moved, limit).await;
+        wait_for_stall(|| frames.load(Ordering::Relaxed), moved, limit).await;
         format!("the peer has been silent for {limit:?}")
     }
 
@@ -106,28 +110,32 @@ impl Contact {
     }
 }
 
-/// Waits until neither `frames` nor `moved_bytes` has moved for `limit`. It counts steps
-/// instead of reading the clock, so a pause of this process costs the peer one step.
-async fn standstill(frames: impl Fn() -> u64, moved_bytes: impl Fn() -> u64, limit: Duration) {
-    let (mut seen, mut steps, mut since_bytes) = (frames(), 0, None);
+/// Waits until neither `frames` nor `moved_bytes` has advanced for `limit`. It counts steps instead
+/// of reading the clock, so a pause of this process uses up only one step of the limit.
+async fn wait_for_stall(frames: impl Fn() -> u64, moved_bytes: impl Fn() -> u64, limit: Duration) {
+    let mut seen = frames();
+    let mut steps = 0;
+    let mut since_bytes = None;
     while steps < SILENCE_STEPS {
         sleep_aligned(limit / SILENCE_STEPS).await;
         let before = std::mem::replace(&mut seen, frames());
         if seen != before {
-            (steps, since_bytes) = (0, None);
+            steps = 0;
+            since_bytes = None;
             continue;
         }
         let bytes = moved_bytes();
         steps += 1;
         if bytes.abs_diff(*since_bytes.get_or_insert(bytes)) >= TRANSFER_BYTES {
-            (steps, since_bytes) = (0, Some(bytes));
+            steps = 0;
+            since_bytes = Some(bytes);
         }
     }
 }
 
 fn age(at_us: &AtomicU64, now_us: u64) -> Option<Duration> {
     let at_us = at_us.load(Ordering::Relaxed);
-    // A frame may have come since the caller read the clock.
+    // Saturate, because a frame may have arrived since the caller read the clock.
     (at_us > 0).then(|| Duration::from_micros(now_us.saturating_sub(at_us)))
 }
 
@@ -138,9 +146,9 @@ mod tests {
     const SECOND_US: u64 = 1_000_000;
 
     #[test]
-    fn a_silent_peer_is_not_recent_within_a_second() {
+    fn contact_is_stale_after_a_second_of_silence() {
         let contact = Contact::default();
-        assert_eq!((contact.age(5), contact.is_recent(5)), (None, false), "never heard");
+        assert_eq!((contact.age(5), contact.is_recent(5)), (None, false), "no frame yet");
         contact.ping_came(0);
         assert!(contact.is_recent(SECOND_US / 2), "the next ping may be late");
         assert!(!contact.is_recent(SECOND_US));
@@ -153,14 +161,15 @@ mod tests {
     async fn peer_is_silent_only_without_frames_and_without_a_transfer() {
         for (frames_per_min, bytes_per_s, is_silent, case) in [
             (0, 0, true, "the host is gone"),
-            (0, 2000, true, "the host of a frozen peer takes heartbeats"),
+            (0, 2000, true, "the kernel of a frozen peer acknowledges heartbeats"),
             (0, 12_500, false, "a transfer starves the frames"),
             (24, 0, false, "frames are rare"),
         ] {
             let start = tokio::time::Instant::now();
             let ms = || start.elapsed().as_millis() as u64;
-            let (frames, bytes) = (|| ms() * frames_per_min / 60_000, || ms() * bytes_per_s / 1000);
-            let waiting = standstill(frames, bytes, Duration::from_secs(3));
+            let frames = || ms() * frames_per_min / 60_000;
+            let bytes = || ms() * bytes_per_s / 1000;
+            let waiting = wait_for_stall(frames, bytes, Duration::from_secs(3));
             let outcome = tokio::time::timeout(Duration::from_mins(1), waiting).await;
             assert_eq!(outcome.is_ok(), is_silent, "{case}");
         }

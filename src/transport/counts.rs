@@ -34,24 +34,24 @@ pub struct Counts {
     pub snapshots_received: u64,
 }
 
-/// The contact with one peer, and counts of what was sent to it since it became one.
+/// The connection state of one peer, and its traffic counts since it was added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerCounts {
     /// The peer.
     pub id: NodeId,
-    /// Whether this member's control connection to it is open.
+    /// Whether this member's control connection to the peer is open.
     pub connected: bool,
-    /// Whether a control connection with it is open, in either direction, and it was heard lately.
+    /// Whether a control connection is open in either direction, and a frame arrived recently.
     pub reached: bool,
-    /// The time since it was last heard. None if it was not heard yet.
+    /// The time since the peer's last frame. `None` if no frame has arrived yet.
     pub last_contact: Option<Duration>,
     /// Bytes of the messages put into a stream, without the frames around them.
     pub sent_bytes: u64,
-    /// Bytes of the messages that its streams brought, counted in the same way.
+    /// Bytes of the messages received from the peer, counted like `sent_bytes`.
     pub received_bytes: u64,
     /// Messages dropped, for any reason.
     pub send_failures: u64,
-    /// Losses of this peer that were reported.
+    /// How many times this peer was reported as lost.
     pub losses: u64,
 }
 
@@ -91,7 +91,7 @@ pub struct Counters {
     pub snapshots_sent: Counter,
     pub snapshots_failed: Counter,
     pub snapshots_received: Counter,
-    /// How much has arrived of the snapshot that is being received.
+    /// The bytes received so far of the incoming snapshot.
     pub snapshot_bytes: AtomicU64,
 }
 

@@ -1,7 +1,7 @@
 //! Detours: frames that travel on a stream of another kind, because their own stream is not open.
 //!
-//! The frame is wrapped in one of the other stream's kind, which has no other content. It is
-//! complete, with its own address.
+//! The frame is wrapped in an otherwise empty frame of the carrying stream's type. The inner frame
+//! is complete, and includes its own route.
 
 use super::decode::{Decoder, Error};
 use super::encode::{Call, Frame};
@@ -80,21 +80,21 @@ pub enum Received {
     Message(Message),
     /// A lease request, and its sender's term.
     LeaseRequest(wire::AskLeaseTimes, Term),
-    /// The reply to one.
+    /// The reply to a lease request.
     LeaseReply(wire::LeaseTimesAnswer),
 }
 
 /// A frame that a stream carries.
 pub trait Streamed: Send + 'static {
-    /// Decodes the content, also that of a detour.
+    /// Decodes the frame's content, unwrapping it first if it is a detour.
     fn read(self, decoder: &Decoder) -> Result<Received, Error>;
 
-    /// The number of the ping, if the frame is one. It is answered at once.
+    /// The ping's number, if the frame is a ping. The receiver answers pings at once.
     fn ping(&self) -> Option<u64> {
         None
     }
 
-    /// The number of the ping that the frame answers, if it does.
+    /// The number of the answered ping, if the frame is a pong.
     fn pong(&self) -> Option<u64> {
         None
     }

@@ -13,11 +13,12 @@ use crate::raft::types::NodeId;
 use super::Config;
 use super::large_messages::{self, PeerChannel};
 
-/// The silence after which the last resort begins: see [`super::WINDOW_TIMEOUT`].
+/// The idle time before an HTTP/2 ping is sent, as the last resort for detecting a dead connection.
+/// The ping's timeout is [`super::WINDOW_TIMEOUT`].
 const LAST_RESORT_AFTER: Duration = Duration::from_mins(1);
 
-/// Connects to the member `id` at `addr`, within the configured time. The caller judges by the
-/// `gauge` whether the connection lives.
+/// Connects to the member `id` at `addr`, within the dial timeout. The caller uses `gauge` to check
+/// that the connection is alive.
 pub async fn connect(
     config: &Config,
     id: NodeId,
@@ -33,21 +34,23 @@ pub async fn connect(
         .max_encoding_message_size(config.frame_bytes_max))
 }
 
-/// The settings of a connection that the control lane ends if the peer is dead.
+/// The endpoint for long-lived streams. Its keepalive is slow, because the control lane detects a
+/// dead peer.
 pub(super) fn for_streams(config: &Config, addr: &str) -> Result<Endpoint, String> {
     Ok(endpoint(config, addr)?
         .http2_keep_alive_interval(LAST_RESORT_AFTER)
         .keep_alive_timeout(super::WINDOW_TIMEOUT))
 }
 
-/// The settings of a connection for short calls. It is probed only while a call waits.
+/// The endpoint for short calls. Keepalive pings are sent only while a call is in flight.
 pub(super) fn for_calls(config: &Config, addr: &str) -> Result<Endpoint, String> {
     Ok(endpoint(config, addr)?
         .http2_keep_alive_interval(config.keepalive_interval)
         .keep_alive_timeout(config.keepalive_timeout))
 }
 
-/// The settings of any connection to `addr`, an address as the log has it.
+/// The endpoint settings that all peer connections share. `addr` is an unparsed address from the
+/// Raft log.
 fn endpoint(config: &Config, addr: &str) -> Result<Endpoint, String> {
     let parsed = addr.parse::<HostPort>().map_err(|why| format!("the address {addr:?} {why}"))?;
     let endpoint = config.dialer.endpoint(&parsed, config.dial_timeout);

@@ -14,15 +14,15 @@ use crate::raft::types::{
 };
 use crate::raft::{ADDRESS_BYTES_MAX, Change, ChangeError, TargetRole};
 
-/// The overhead that a frame counts for in a queue.
+/// The bytes added to each frame's size when it counts against a queue's limit.
 const FRAME_OVERHEAD_BYTES: usize = 64;
 
-/// An encoded message. The variants say how it travels.
+/// An encoded message. The variant determines which stream or call carries it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Frame {
-    /// As a separate call.
+    /// A message that is sent as a separate gRPC call.
     Call(Call),
-    /// The reply to such a call.
+    /// The reply to a vote request.
     VoteReply(wire::VoteReply),
     /// Entries, on the bulk lane.
     Append(wire::AppendRequest),
@@ -34,7 +34,7 @@ pub enum Frame {
     HeartbeatReply(wire::AppendReply),
     /// A forwarded request, to the leader.
     Forward(wire::ForwardRequest),
-    /// The reply to it, to the follower.
+    /// The leader's reply to a forwarded request.
     ForwardReply(wire::ForwardReply),
     /// The header of a snapshot. It travels only together with the content.
     Snapshot(wire::SnapshotFrame),
@@ -43,9 +43,9 @@ pub enum Frame {
 /// A message that is sent as a separate call.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Call {
-    /// A vote request. The reply is a vote, or there is none.
+    /// A vote request. The peer replies with its vote, or not at all.
     Vote(wire::VoteRequest),
-    /// The order to campaign. The reply says nothing.
+    /// Makes the receiver start an election at once. The reply is empty.
     TimeoutNow(wire::TimeoutNowRequest),
 }
 
@@ -135,7 +135,8 @@ impl Envelope {
 
     fn append(self, prev: EntryId, entries: Vec<Entry>, commit: Index) -> Frame {
         let Self { route, term } = self;
-        let (prev, entries) = (entry_id_out(prev), entries.into_iter().map(entry_out).collect());
+        let prev = entry_id_out(prev);
+        let entries = entries.into_iter().map(entry_out).collect();
         let append = wire::Append { prev: Some(prev), commit: commit.0, entries };
         let body = Some(wire::append_request::Body::Append(append));
         Frame::Append(wire::AppendRequest { route, term, body })
@@ -212,8 +213,7 @@ impl Envelope {
     }
 
     fn read_index_reply(self, id: RequestId, index: Index) -> Frame {
-        let (id, index) = (Some(request_id_out(id)), index.0);
-        let reply = wire::ReadIndexReply { id, index };
+        let reply = wire::ReadIndexReply { id: Some(request_id_out(id)), index: index.0 };
         self.forward_reply(wire::forward_reply::Body::ReadIndex(reply))
     }
 
@@ -271,10 +271,13 @@ fn hello(lane: Lane) -> wire::Hello {
 }
 
 /// Adds the attributes of this member to the first frame of a stream.
-pub fn introduced(mut frame: wire::AppendRequest, own: &Introduction) -> wire::AppendRequest {
+pub fn introduced(
+    mut frame: wire::AppendRequest,
+    introduction: &Introduction,
+) -> wire::AppendRequest {
     if let Some(wire::append_request::Body::Hello(hello)) = &mut frame.body {
-        hello.name.clone_from(&own.name);
-        hello.client_address.clone_from(&own.client_addr);
+        hello.name.clone_from(&introduction.name);
+        hello.client_address.clone_from(&introduction.client_addr);
     }
     frame
 }

@@ -1,4 +1,4 @@
-//! Passes the bodies of requests and responses on so that tonic copies a large message only once.
+//! Splits request and response bodies so that tonic copies a large message only once.
 //!
 //! tonic collects messages in a buffer. Once it has read the length of a message, it reserves that
 //! many further bytes, even if the message is in the buffer already. A large message that arrives
@@ -22,16 +22,16 @@ use tower::util::{MapRequest, MapRequestLayer, MapResponse};
 /// The head of a message of gRPC: one byte for compression, and four for the length.
 const HEAD_BYTES: usize = 5;
 
-/// A smaller message fits twice into tonic's buffer of 8 KiB.
+/// Only pieces above this size are split. A smaller message fits twice into tonic's 8 KiB buffer.
 const LARGE_BYTES: usize = 4 << 10;
 
 type OnRequest = fn(Request<Body>) -> Request<Body>;
 type OnResponse = fn(Response<Body>) -> Response<Body>;
 
-/// The service `S` of the peer port.
+/// The peer port's service `S`, wrapped so that large request messages are split.
 pub type PeerServer<S> = Layered<MapRequest<S, OnRequest>, S>;
 
-/// A connection that this member has dialled.
+/// An outgoing peer connection, wrapped so that large response messages are split.
 pub type PeerChannel = MapResponse<Channel, OnResponse>;
 
 /// Splits the heads off large messages in the requests to `server`.
@@ -51,8 +51,8 @@ fn head_first(body: Body) -> Body {
     Body::new(HeadFirst { body, rest: Bytes::new() })
 }
 
-/// Passes on the head of each large piece of `body` before the rest of it. Peers send a large
-/// message in a piece of its own, unless small ones wait just before it.
+/// A body that splits each large piece in two: the gRPC message head, then the rest. A large
+/// message starts at the beginning of a piece, unless small messages were queued just before it.
 struct HeadFirst {
     body: Body,
     rest: Bytes,
@@ -126,9 +126,9 @@ mod tests {
     async fn a_large_message_takes_no_more_memory_than_its_size() {
         const MESSAGE_BYTES: usize = 1 << 20;
         let mut messages = received(vec![message(MESSAGE_BYTES).into()]);
-        let message = messages.message().await.expect("it is whole").expect("there is one");
+        let message = messages.message().await.expect("a valid body").expect("a message");
         drop(messages);
-        let buffer = message.try_into_mut().expect("nothing else refers to it");
+        let buffer = message.try_into_mut().expect("the buffer is not shared");
         assert_eq!(buffer.len(), MESSAGE_BYTES);
         assert!(buffer.capacity() < MESSAGE_BYTES * 5 / 4);
     }
@@ -141,10 +141,10 @@ mod tests {
             let pieces = bytes.chunks(piece).map(Bytes::copy_from_slice).collect();
             let mut messages = received(pieces);
             for length in LENGTHS {
-                let message = messages.message().await.expect("it is whole").expect("another");
+                let message = messages.message().await.expect("a valid body").expect("a message");
                 assert_eq!(message, vec![7; length], "in pieces of {piece}");
             }
-            assert!(messages.message().await.expect("it ends").is_none());
+            assert!(messages.message().await.expect("the body ends cleanly").is_none());
         }
     }
 }

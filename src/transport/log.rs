@@ -13,35 +13,35 @@ use crate::telemetry::log_limit::LogLimit;
 
 use super::decode::Error;
 
-/// The refusal of one sender for one reason is logged this often.
+/// The minimum time between two log lines with the same sender and refusal reason.
 const REFUSALS_PERIOD: Duration = Duration::from_mins(1);
-/// Each event of one peer's connections is logged at most this many times in this period.
+/// Each kind of event is logged at most this many times per peer in `CONNECTIONS_PERIOD`.
 const CONNECTIONS_BURST: u32 = 3;
 const CONNECTIONS_PERIOD: Duration = Duration::from_secs(10);
 
 /// An event of a peer's connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Line {
-    /// This member connected to it.
+    /// This member connected to the peer.
     Connected,
-    /// It connected to this member.
+    /// The peer connected to this member.
     ConnectedToUs,
-    /// This member's connection to it broke.
+    /// This member's connection to the peer broke.
     Broke,
-    /// It could not be reached.
+    /// The peer could not be reached.
     NotReached,
-    /// This member begins to send it a snapshot.
+    /// This member began to send a snapshot to the peer.
     SnapshotBegun,
-    /// It did not get a snapshot from this member.
+    /// Sending a snapshot to the peer failed.
     SnapshotNotSent,
-    /// This member did not get a snapshot from it.
+    /// Receiving a snapshot from the peer failed.
     SnapshotNotReceived,
 }
 
-/// The limits for all events of the transport.
+/// The rate limits for the transport's log lines.
 #[derive(Debug)]
 pub struct Log {
-    /// By sender and reason.
+    /// Limits the lines about refused frames, per sender and reason.
     refusals: Mutex<LogLimit<(Option<IpAddr>, String)>>,
     connections: Mutex<LogLimit<(NodeId, Line)>>,
 }
@@ -78,18 +78,19 @@ impl Log {
 
 /// A hint for operators whose members do not agree on the id of their cluster.
 pub const CLUSTER_HINT: &str = "a cluster id is made of RAFT_CLUSTER_TOKEN, the ids in \
-     RAFT_PEERS, and the file and the bump of a restore: compare both members'. If one began with \
-     a wrong value, correct it, and move the contents of that member's data directory away";
+    RAFT_PEERS, and a restore's file and revision bump: compare these on both members. If a member \
+    began with a wrong value, correct it, and move the contents of that member's data directory \
+    away";
 
-/// A hint for operators of a member that cannot be reached, although calls in its name arrive.
-pub const ADDRESS_HINT: &str = "calls in its name are refused until it is reached: check \
-     RAFT_PEER_ADVERTISE there, whether its RAFT_PEER_LISTEN covers that address, and whether this \
-     member can dial it";
+/// A hint for when a peer cannot be dialled, although calls with its id arrive.
+pub const ADDRESS_HINT: &str = "calls from this peer are refused until it is reached: check \
+    RAFT_PEER_ADVERTISE there, whether its RAFT_PEER_LISTEN covers that address, and whether this \
+    member can dial it";
 
-/// A hint for operators of a member at whose address nothing listens.
+/// A hint for when nothing listens at a peer's address.
 pub const LISTEN_HINT: &str = "if that member runs, check its RAFT_PEER_LISTEN: it needs this \
      port, and 0.0.0.0 to be reached from other hosts";
 
-/// A hint for operators of a member that reaches a peer, but is not reached by it.
+/// A hint for when this member can dial a peer, but the peer cannot dial this member.
 pub const OWN_ADDRESS_HINT: &str =
     "check that RAFT_PEER_LISTEN here covers the host and the port that the others dial";

@@ -13,10 +13,10 @@
 //! A member that returns under its old id with an empty directory has another directory id, and is
 //! rejected. It has lost its votes and acknowledgements, so it could contradict them.
 //!
-//! A leader that joined while a member was down is unknown to that member, which does not send its
-//! directory id to unknown callers. But the leader must notice if the member has lost its
-//! directory. Therefore a call contains the directory id that the caller knows for the receiver.
-//! If that is correct, the response contains it, too.
+//! A member does not reveal its directory id to unknown callers, which include a leader that joined
+//! while the member was down. But that leader must notice if the member has lost its directory.
+//! Therefore a call contains the directory id that the caller has recorded for the receiver. If the
+//! id is correct, the response repeats it.
 
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Response, Status};
@@ -32,7 +32,7 @@ const RECEIVER_DIRECTORY_ID: &str = "raft-receiver-instance";
 const ANSWERS_LEASES: &str = "raft-answers-leases";
 const REJECTED: &str = "raft-rejected";
 
-/// A call to the address of a member.
+/// Builds a request with this member's credentials. Send it only to a member's address.
 pub fn signed<T>(message: T, config: &Config) -> Request<T> {
     let mut request = Request::new(message);
     let metadata = request.metadata_mut();
@@ -45,7 +45,7 @@ pub fn signed<T>(message: T, config: &Config) -> Request<T> {
     request
 }
 
-/// A call to a member whose data directory is `known`, if one is recorded.
+/// Like [`signed`], and adds `known`, the directory id recorded for the receiver, if there is one.
 pub fn signed_to<T>(message: T, config: &Config, known: Option<DirectoryId>) -> Request<T> {
     let mut request = signed(message, config);
     add_directory_id(request.metadata_mut(), RECEIVER_DIRECTORY_ID, known.unwrap_or_default().0);
@@ -53,11 +53,12 @@ pub fn signed_to<T>(message: T, config: &Config, known: Option<DirectoryId>) -> 
 }
 
 /// Whether the sender of a call knows this member's data directory.
-pub fn names_ours(metadata: &MetadataMap, config: &Config) -> bool {
+pub fn knows_our_directory(metadata: &MetadataMap, config: &Config) -> bool {
     read_directory_id(metadata, RECEIVER_DIRECTORY_ID) == Some(DirectoryId(config.directory_id))
 }
 
-/// A response. `names_directory`: the caller may learn the id of this member's data directory.
+/// Builds a response with this member's metadata. It includes this member's directory id only if
+/// `names_directory` is set.
 pub fn answered<T>(message: T, config: &Config, names_directory: bool) -> Response<T> {
     let mut response = Response::new(message);
     let metadata = response.metadata_mut();
@@ -69,7 +70,8 @@ pub fn answered<T>(message: T, config: &Config, names_directory: bool) -> Respon
     response
 }
 
-/// Release 0.1.0 sends lease requests on the streams only to a member that announces this.
+/// Announces that this member accepts lease requests on its streams. Release 0.1.0 sends them there
+/// only after this announcement.
 fn announce_leases(metadata: &mut MetadataMap) {
     metadata.insert(ANSWERS_LEASES, MetadataValue::from_static("1"));
 }
@@ -127,13 +129,13 @@ mod tests {
 
     #[test]
     fn directory_id_round_trips() {
-        for own in [1, u64::MAX] {
-            let config = member(own);
+        for id in [1, u64::MAX] {
+            let config = member(id);
             let response = answered((), &config, true);
-            assert_eq!(directory_id(signed((), &config).metadata()), Some(DirectoryId(own)));
-            assert_eq!(directory_id(response.metadata()), Some(DirectoryId(own)));
+            assert_eq!(directory_id(signed((), &config).metadata()), Some(DirectoryId(id)));
+            assert_eq!(directory_id(response.metadata()), Some(DirectoryId(id)));
         }
-        assert_eq!(directory_id(signed((), &member(0)).metadata()), None, "it has none");
+        assert_eq!(directory_id(signed((), &member(0)).metadata()), None, "zero is not sent");
         let mut nonsense = MetadataMap::new();
         nonsense.insert(DIRECTORY_ID, MetadataValue::from_static("me"));
         assert_eq!(directory_id(&nonsense), None);
@@ -142,11 +144,12 @@ mod tests {
     #[test]
     fn caller_proves_that_it_knows_the_receivers_directory_id() {
         let (caller, receiver) = (member(7), member(8));
-        let knows = |known| names_ours(signed_to((), &caller, known).metadata(), &receiver);
+        let knows =
+            |known| knows_our_directory(signed_to((), &caller, known).metadata(), &receiver);
         assert!(knows(Some(DirectoryId(8))));
         assert!(!knows(Some(DirectoryId(7))) && !knows(None));
         let without = member(0);
-        assert!(!names_ours(signed_to((), &caller, None).metadata(), &without));
+        assert!(!knows_our_directory(signed_to((), &caller, None).metadata(), &without));
         assert_eq!(directory_id(answered((), &receiver, false).metadata()), None);
     }
 

@@ -7,15 +7,15 @@
 //! - *prompt detection of crashes*: [`Delivery::PeerLost`] comes within milliseconds after a
 //!   connection is reset
 //! - *validity*: only valid messages reach the core (`decode`)
-//! - *senders*: a message under the id of a member comes from that member (`address_token`, and
-//!   [`Inbox::verify_claim`]); under other ids, the core decides what counts
+//! - *authentic senders*: a message with a member's id comes from that member (`address_token`, and
+//!   [`Inbox::verify_claim`]). The core decides which messages of non-members to accept.
 //!
 //! # Lanes
 //!
 //! A member has separate connections to each peer, so that entries and snapshots never delay
 //! heartbeats:
 //!
-//! | lane | carries out | and back | bound | when full |
+//! | lane | sends | receives | bound | when full |
 //! |---|---|---|---|---|
 //! | control | heartbeats | their replies | [`Config::control`] | dropped |
 //! | control | votes, `TimeoutNow` | votes | 16 calls | dropped |
@@ -33,9 +33,9 @@
 //!
 //! # Timeouts
 //!
-//! The frames of the control lane show whether a peer is alive. An HTTP/2 ping waits behind the
-//! data of its connection, so its timeout would end a transfer on a slow link. A connection ends
-//! only when nothing moves (ADR 52):
+//! The frames on the control lane show whether a peer is alive. HTTP/2 pings are unsuitable: a ping
+//! queues behind its connection's data, so its timeout would abort a transfer on a slow link. A
+//! connection is closed only when nothing is transferred (ADR 52):
 //!
 //! | what has failed | who notices it |
 //! |---|---|
@@ -72,6 +72,7 @@ mod encode;
 mod large_messages;
 mod log;
 mod metadata;
+mod peer;
 mod peer_client;
 mod peers;
 mod pending_calls;
@@ -116,8 +117,9 @@ pub use calls::{LeaseReply, PeerCalls};
 pub use counts::{Counts, PeerCounts};
 use large_messages::PeerServer;
 pub use metadata::PeerRejection;
+use peer::Peer;
 pub(crate) use peer_client::{CallTimeouts, Callee, PeerClient};
-use peers::{Peer, Peers};
+use peers::Peers;
 pub use queue::Bounds;
 pub use secret::{PeerSecret, guard};
 pub use server::Service;
@@ -136,10 +138,10 @@ const STREAMS_MAX: u32 = 256;
 /// The HTTP/2 flow control windows, per stream and per connection.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// The time that a whole window needs at 100 kbit/s. This is the last resort, for a proxy that
-/// acknowledges the bytes of one connection and delivers none.
+/// The time needed to send a full stream window at 100 kbit/s. This timeout is the last resort. It
+/// detects a proxy that acknowledges a connection's bytes but does not deliver them.
 const WINDOW_TIMEOUT: Duration = Duration::from_secs(STREAM_WINDOW_BYTES as u64 / 12_500);
-/// Large frames need fewer headers.
+/// The maximum HTTP/2 frame size. It is large to reduce the overhead of frame headers.
 const HTTP2_FRAME_BYTES: u32 = 1 << 20;
 const HEADERS_BYTES_MAX: u32 = 16 << 10;
 /// The largest frame: an entry with the largest configurable request (16 MiB), plus its envelope.
@@ -147,15 +149,15 @@ const HEADERS_BYTES_MAX: u32 = 16 << 10;
 const FRAME_BYTES_MAX: usize = (16 << 20) + (64 << 10);
 /// A connection is closed after this many streams were reset for errors of the peer.
 const ERROR_RESETS_MAX: usize = 1024;
-/// Maximum number of streams that the peer has reset and this side has not accepted yet. Cancelled
-/// calls cause them, which are allowed; this limits the memory that they take.
+/// Maximum number of streams that the peer has reset before this side accepted them. Cancelled
+/// calls cause such streams legitimately, so the limit only bounds their memory.
 const PENDING_RESETS_MAX: usize = 4096;
 /// The timeout for dials, votes and keepalives, as a multiple of the longest election timeout, and
 /// its cap.
 const CALL_ELECTION_TIMEOUTS: u32 = 2;
 const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 
-/// A report of the transport.
+/// An event that the transport delivers to the [`Inbox`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Delivery {
     /// A message from a peer. [`Body::InstallSnapshot`] comes after the content of the snapshot is
@@ -175,7 +177,7 @@ pub enum Delivery {
     Introduced {
         /// The peer.
         from: NodeId,
-        /// Its attributes.
+        /// The peer's attributes.
         introduction: Introduction,
     },
     /// A peer rejects this member permanently.
@@ -210,12 +212,12 @@ impl Introduction {
     pub const BYTES_MAX: usize = 512;
 }
 
-/// Receives the transport's reports, and verifies its callers.
+/// Receives the transport's events, and verifies the identity of peers.
 pub trait Inbox: Clone + Send + Sync + 'static {
-    /// Takes a report. It waits while the queue is full, which slows the peer down.
+    /// Receives an event. It waits while the queue is full, which slows the peer down.
     fn deliver(&self, delivery: Delivery) -> impl Future<Output = ()> + Send;
 
-    /// The control connection that this member has opened to `peer` has ended.
+    /// Called when the control connection that this member opened to `peer` has ended.
     fn disconnected(&self, _peer: NodeId) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }
@@ -226,13 +228,13 @@ pub trait Inbox: Clone + Send + Sync + 'static {
     /// Takes a peer's lease request: TTL queries and keep-alives. Only a leader replies.
     fn lease_times(&self, _questions: Vec<LeaseQuestion>, _reply: LeaseReply) {}
 
-    /// Verifies the identity of the other side of a connection. The first data directory of a
-    /// member is recorded, durably when this returns.
+    /// Verifies the identity that the other side of a connection claims. On first contact with a
+    /// member, records its data directory id durably before returning.
     fn verify_claim(&self, _claim: &Claim) -> ClaimCheck {
         ClaimCheck::Current
     }
 
-    /// The data directory by which `peer` is known, if it is.
+    /// The data directory id that is recorded for `peer`, if any.
     fn known_directory(&self, _peer: NodeId) -> Option<DirectoryId> {
         None
     }
@@ -269,7 +271,7 @@ pub trait SnapshotSink: Send + 'static {
     fn finish(self) -> impl Future<Output = io::Result<()>> + Send;
 }
 
-/// The work of a task.
+/// The future that a transport task runs.
 pub type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Starts a task with this name. Tasks of the transport do not panic, unless there is a bug.
@@ -280,18 +282,18 @@ pub type Spawn = Arc<dyn Fn(&'static str, Work) -> AbortHandle + Send + Sync>;
 pub struct Config {
     /// The id of the cluster. Frames of other clusters are refused.
     pub cluster: u64,
-    /// The clusters that this member has left with its data, to continue alone. Their members are
-    /// rejected with that reason.
+    /// The ids of former clusters that this member has left to continue alone with its data.
+    /// Callers from them are rejected with [`PeerRejection::ClusterLeft`].
     pub left_clusters: Vec<u64>,
-    /// The id that the cluster would have if it had begun without data. If this differs from
-    /// `cluster`, a caller with this id has an empty directory, or belongs to another cluster. It
-    /// is rejected with that reason.
+    /// The id that the cluster would have if it had started without data. If this differs from
+    /// `cluster`, a caller with this id has an empty directory or belongs to another cluster, and
+    /// is rejected with [`PeerRejection::ClusterHasData`].
     pub id_without_data: u64,
     /// The id of this member.
     pub me: NodeId,
     /// The id of this member's data directory. Zero means that there is none, and is not sent.
     pub directory_id: u64,
-    /// Proves to members at the first contact that this one is the host at its address.
+    /// The token by which this member proves, on first contact, that it owns its peer address.
     pub address_token: AddressToken,
     /// The attributes of this member.
     pub introduction: Introduction,
@@ -310,12 +312,13 @@ pub struct Config {
     pub redial_min: Duration,
     /// The maximum redial backoff.
     pub redial_max: Duration,
-    /// The time limit for each step of a dial: the lookup of the name, the connection, and the
-    /// greeting.
+    /// The timeout for each step of a dial: the DNS lookup, the connection, and the response
+    /// headers.
     pub dial_timeout: Duration,
     /// How often a silent connection is probed.
     pub keepalive_interval: Duration,
-    /// How much longer a peer may stay silent before its connections are closed.
+    /// How long a peer may stay silent beyond `keepalive_interval` before its connections are
+    /// closed.
     pub keepalive_timeout: Duration,
     /// How often the round-trip time to a peer is measured with a ping. A peer that sends no
     /// messages is pinged twice as often.
@@ -366,13 +369,13 @@ impl Config {
     }
 
     /// Raises the timeouts for dials, votes and keepalives in line with the longest election
-    /// timeout. A long `election_timeout` implies long round trips, and each of these takes
-    /// several.
+    /// timeout. A long `election_timeout` implies slow round trips, and each of these operations
+    /// takes several round trips.
     pub fn scale_timeouts(&mut self, election_timeout: Duration) {
-        let patience = (election_timeout * CALL_ELECTION_TIMEOUTS).min(CALL_TIMEOUT_MAX);
-        self.dial_timeout = self.dial_timeout.max(patience);
-        self.vote_timeout = self.vote_timeout.max(patience);
-        self.keepalive_timeout = self.keepalive_timeout.max(patience);
+        let scaled = (election_timeout * CALL_ELECTION_TIMEOUTS).min(CALL_TIMEOUT_MAX);
+        self.dial_timeout = self.dial_timeout.max(scaled);
+        self.vote_timeout = self.vote_timeout.max(scaled);
+        self.keepalive_timeout = self.keepalive_timeout.max(scaled);
     }
 }
 
@@ -421,7 +424,7 @@ impl Transport {
     }
 
     /// Requests this member's vote for `candidate`, as if `candidate` had sent a request with an
-    /// empty log. False if it is not a member.
+    /// empty log. Returns false if `candidate` is not a member.
     ///
     /// # Errors
     ///
@@ -442,8 +445,8 @@ impl Transport {
     }
 
     /// Begins to send the newest snapshot to `to`, in the term in which this member last sent it
-    /// entries or heartbeats. The outcome comes as [`Delivery::SnapshotSent`]. While a snapshot is
-    /// being sent, another request adds nothing: both have one outcome.
+    /// entries or heartbeats. The outcome is reported as [`Delivery::SnapshotSent`]. A request
+    /// during a transfer is merged with that transfer.
     pub fn send_snapshot(&self, to: NodeId) {
         if let Some(peer) = self.peers.peer(to) {
             // If the queue is full, a request is waiting already, and its outcome serves both.
@@ -451,18 +454,19 @@ impl Transport {
         }
     }
 
-    /// Closes the streams of these peers, in both directions. To be called when their ids have
-    /// passed to other data directories.
+    /// Closes the streams of these peers, in both directions. Call it when their member ids have
+    /// been reassigned to new data directories.
     pub fn disconnect(&self, peers: &[NodeId]) {
         self.peers.change(|table| {
             peers.iter().filter_map(|id| table.remove(id)).for_each(|peer| peer.close());
         });
     }
 
-    /// Makes `peers` the members that are dialled. Lanes to new ones start; the lanes and streams
-    /// of those that are no longer listed end. A peer with a new address counts as a new one. An
-    /// inbound-only peer that becomes a member keeps its streams, unless any host may have opened
-    /// them: then it opens them again, and proves its identity.
+    /// Sets the members to dial. Starts lanes to new members, and ends the lanes and streams of
+    /// members that are no longer listed. A peer whose address has changed is treated as new.
+    ///
+    /// An inbound-only peer that becomes a member keeps its streams only if it has proven its
+    /// identity. Otherwise it must reopen them with proof.
     pub fn update_peers(&self, peers: impl IntoIterator<Item = (NodeId, String)>) {
         if self.peers.is_closed() {
             return;
@@ -532,8 +536,8 @@ impl Transport {
     }
 }
 
-/// A server with the limits of the peer port. It cannot set `TCP_NODELAY` on the connections of a
-/// listener that it is given: the listener must do that, or each reply waits up to 40 ms for an
+/// Creates a server with the limits of the peer port. The caller's listener must set `TCP_NODELAY`,
+/// because the server cannot. Without that option, each reply waits up to 40 ms for an
 /// acknowledgement.
 pub fn server_builder(_config: &Config) -> Server {
     Server::builder()

@@ -14,12 +14,13 @@ use super::secret::PeerSecret;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CallTimeouts {
-    /// For the DNS lookup, and again for the connection.
+    /// The timeout that applies separately to the DNS lookup and to the connection.
     pub(crate) dial: Duration,
     pub(crate) response: Duration,
 }
 
-/// What a peer port asks of its callers: this member's certificate, and the cluster's secret.
+/// A client for peer ports. It holds the credentials that they require: this member's certificate,
+/// and the cluster's secret.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PeerClient {
     pub(crate) dialer: Dialer,
@@ -28,9 +29,9 @@ pub(crate) struct PeerClient {
 
 /// Where a call goes.
 pub(crate) enum Callee<'a> {
-    /// It is dialled for this call.
+    /// An address, which is dialled for this call.
     Address(&'a HostPort),
-    /// One of [`PeerClient::channel`].
+    /// An existing channel from [`PeerClient::channel`].
     Channel(Channel),
 }
 
@@ -59,8 +60,8 @@ impl PeerClient {
         }
     }
 
-    /// A channel for repeated calls, which connects whenever it has to. The caller drops it after a
-    /// failure, because the connection to a host that has lost power never ends.
+    /// Creates a channel for repeated calls, which connects on demand. The caller must drop it
+    /// after a failure, because a connection to a host that has lost power never closes by itself.
     pub(crate) fn channel(&self, addr: &HostPort, dial: Duration) -> Channel {
         self.dialer.connect_lazily(&self.dialer.endpoint(addr, dial))
     }

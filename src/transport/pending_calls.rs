@@ -9,7 +9,8 @@ use tonic::transport::Channel;
 use crate::os::sync::MutexExt;
 use crate::proto::raft as wire;
 
-/// Maximum number of pending requests of one peer. It retries the others.
+/// Maximum number of pending requests from one peer. Further requests are dropped, and the peer
+/// retries them.
 const WAITING_MAX: usize = 128;
 
 /// The callers that wait for a reply, by the number of their request.
@@ -21,8 +22,8 @@ pub struct PendingCalls {
     /// Requests to the peer.
     waiting: Mutex<Waiting>,
     /// Limits the requests of the peer.
-    places: Arc<Semaphore>,
-    /// The connection for gRPC calls to the peer, once there was one.
+    permits: Arc<Semaphore>,
+    /// The connection for gRPC calls to the peer, created on first use.
     channel: OnceLock<Channel>,
 }
 
@@ -30,7 +31,7 @@ impl Default for PendingCalls {
     fn default() -> Self {
         Self {
             waiting: Mutex::default(),
-            places: Arc::new(Semaphore::new(WAITING_MAX)),
+            permits: Arc::new(Semaphore::new(WAITING_MAX)),
             channel: OnceLock::new(),
         }
     }
@@ -40,7 +41,7 @@ impl PendingCalls {
     /// Registers a request. Returns its number and the receiver of the reply.
     pub fn register(&self) -> (u64, oneshot::Receiver<Vec<wire::LeaseTime>>) {
         let (sender, reply) = oneshot::channel();
-        // Random, since a reply to a request of this member's previous run may still arrive.
+        // The id is random, since a reply to a request from before a restart may still arrive.
         let id = rand::random();
         let mut waiting = self.waiting.locked();
         waiting.retain(|_, sender| !sender.is_closed());
@@ -59,15 +60,15 @@ impl PendingCalls {
 
     /// A permit for one more request of the peer. None if too many are pending.
     pub fn take_place(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.places).try_acquire_owned().ok()
+        Arc::clone(&self.permits).try_acquire_owned().ok()
     }
 
-    /// The connection for gRPC calls to the peer. The first time, `dialled` makes it.
-    pub fn channel(&self, dialled: impl FnOnce() -> Channel) -> Channel {
-        self.channel.get_or_init(dialled).clone()
+    /// Returns the connection for gRPC calls to the peer. On first use, `connect` creates it.
+    pub fn channel(&self, connect: impl FnOnce() -> Channel) -> Channel {
+        self.channel.get_or_init(connect).clone()
     }
 
-    /// Ends all calls: nothing more arrives from the peer.
+    /// Fails all waiting calls, because no more replies will arrive from the peer.
     pub fn close(&self) {
         self.waiting.locked().clear();
     }

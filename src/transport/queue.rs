@@ -49,7 +49,7 @@ struct Queue<T> {
     waiting_bytes: Arc<AtomicUsize>,
     bytes_max: usize,
     /// How many frames were put into the queue.
-    given: u64,
+    pushed: u64,
 }
 
 impl<T> Default for Slot<T> {
@@ -70,7 +70,7 @@ impl<T> Slot<T> {
             frames: sender,
             waiting_bytes: Arc::clone(&waiting_bytes),
             bytes_max: bounds.bytes_max,
-            given: 0,
+            pushed: 0,
         });
         (open.generation, Frames { receiver, waiting_bytes })
     }
@@ -94,7 +94,7 @@ impl<T> Slot<T> {
 
     /// Closes the queue, if there is one, and returns how many frames were put into it.
     pub fn close_any(&self) -> u64 {
-        self.0.locked().queue.take().map_or(0, |queue| queue.given)
+        self.0.locked().queue.take().map_or(0, |queue| queue.pushed)
     }
 
     /// Whether a stream is open.
@@ -112,8 +112,8 @@ impl<T> Slot<T> {
         if waiting > 0 && waiting + size_bytes > queue.bytes_max {
             return Err(Dropped::Full);
         }
-        // Added first: the stream may take the frame, and subtract its size, before `try_send`
-        // returns.
+        // Add the size before sending: the stream may take the frame, and subtract its size, before
+        // `try_send` returns.
         queue.waiting_bytes.fetch_add(size_bytes, Ordering::Relaxed);
         queue.frames.try_send((frame, size_bytes)).map_err(|error| {
             queue.waiting_bytes.fetch_sub(size_bytes, Ordering::Relaxed);
@@ -122,7 +122,7 @@ impl<T> Slot<T> {
                 mpsc::error::TrySendError::Closed(_) => Dropped::Closed,
             }
         })?;
-        queue.given += 1;
+        queue.pushed += 1;
         Ok(())
     }
 }
@@ -168,7 +168,7 @@ mod tests {
         for expected in [1, 2, 3, 6] {
             assert_eq!(frames.next().await, Some(expected));
         }
-        assert_eq!(slot.push(7, 1000), Ok(()), "a frame larger than the bound passes alone");
+        assert_eq!(slot.push(7, 1000), Ok(()), "an empty queue accepts an oversized frame");
     }
 
     #[tokio::test]

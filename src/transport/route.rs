@@ -54,8 +54,8 @@ pub struct Path {
 /// The kinds of messages. All messages of a kind may take the same streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A vote request, or the order to campaign. If this member's connection is open, it is a
-    /// separate call there.
+    /// A vote request or `TimeoutNow`. It is sent as a separate gRPC call if this member's control
+    /// connection is open.
     Call,
     /// The reply to a vote request.
     Vote,
@@ -67,7 +67,7 @@ pub enum Kind {
     Entries,
     /// The reply to entries.
     EntriesReply,
-    /// A forwarded request to the leader, a lease request, or one for the list of members.
+    /// A request forwarded to the leader, a lease request, or a request for the member list.
     Request,
     /// The reply to a request.
     Answer,
@@ -94,14 +94,15 @@ impl Kind {
         })
     }
 
-    /// The streams that it may take, with the preferred one first. `heard` is the connection on
-    /// which the last frame of the peer came.
+    /// The paths that this kind of message may take, in order of preference. `heard` is the
+    /// connection on which the peer's last frame arrived.
     pub fn paths(self, heard: Dialled) -> [Path; 4] {
         let ([first, second], preferred) = match self {
             Self::Call | Self::Heartbeat => ([Stream::Beats, Stream::Requests], Dialled::Here),
             Self::Vote | Self::HeartbeatReply => ([Stream::Beats, Stream::Requests], heard),
             Self::Entries => ([Stream::Entries, Stream::Requests], Dialled::Here),
-            // A reply to a snapshot may find no bulk stream.
+            // Fall back to the heartbeat stream, because no bulk stream may be open when a snapshot
+            // is acknowledged.
             Self::EntriesReply => ([Stream::Entries, Stream::Beats], heard),
             Self::Request | Self::Answer => ([Stream::Requests, Stream::Entries], heard),
         };
@@ -112,7 +113,7 @@ impl Kind {
         [path(first, preferred), path(first, other), path(second, preferred), path(second, other)]
     }
 
-    /// The first of its streams for which `open` is true.
+    /// Returns the most preferred path for which `open` is true.
     pub fn choose(self, heard: Dialled, open: impl Fn(Path) -> bool) -> Option<Path> {
         self.paths(heard).into_iter().find(|path| open(*path))
     }

@@ -6,10 +6,10 @@
 //! A file may contain several secrets, one per line. The first is sent, and all are accepted, so
 //! the secret can be changed member by member without downtime (`docs/security.md`).
 //!
-//! Pods derive the secret from a password, and learn of a new one at different times: a pod that is
-//! being deleted never does, and a pod with an empty volume knows no earlier one. So a pod also
-//! sends its earlier secrets. A callee accepts any of them, and takes them over from a caller that
-//! has its present secret.
+//! Pods derive the secret from a password, and see a password change at different times. A pod that
+//! is being deleted never sees the new password, and a pod with an empty volume never saw the old
+//! one. So a pod also sends its earlier secrets, and a call is accepted if any of them matches. If
+//! the caller has the callee's current secret, the callee also adopts the caller's earlier secrets.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -30,12 +30,12 @@ use crate::telemetry::log_limit::LogLimit;
 const HEADER: &str = "raft-secret";
 const EARLIER_HEADER: &str = "raft-earlier-secret";
 
-/// A shorter secret can be guessed.
+/// The minimum length of a secret. A shorter secret could be guessed.
 const BYTES_MIN: usize = 16;
 const BYTES_MAX: usize = 512;
 const LINES_MAX: usize = 4;
 
-/// The refusal of one sender is logged this often.
+/// The minimum time between two log lines about the same refused sender.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The secret of the cluster, or several while it is being changed. Clones share them.
@@ -44,12 +44,14 @@ pub struct PeerSecret(Arc<Mutex<Secrets>>);
 
 #[derive(Default)]
 struct Secrets {
-    /// The present one first.
+    /// This member's secrets, with the current secret first.
     own: Vec<MetadataValue<Ascii>>,
-    /// Whether the earlier ones are exchanged with other members.
+    /// Whether the secrets are derived from a pod's password. If so, earlier secrets are exchanged
+    /// with other members.
     is_derived: bool,
-    /// The earlier secrets of another member. They are not passed on, so that they can be revoked.
-    taken_over: Vec<Vec<u8>>,
+    /// Earlier secrets adopted from another member. They are accepted but never sent, so that they
+    /// can be revoked.
+    adopted: Vec<Vec<u8>>,
 }
 
 impl fmt::Debug for PeerSecret {
@@ -63,7 +65,7 @@ impl PeerSecret {
     ///
     /// # Errors
     ///
-    /// The fault of `text`, worded to follow the name of its file.
+    /// What is wrong with `text`. The message is meant to be printed after the file's name.
     pub fn parse(text: &[u8]) -> Result<Self, String> {
         let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
         let secret = |line: &[u8]| {
@@ -93,13 +95,13 @@ impl PeerSecret {
         }
     }
 
-    /// Uses the secrets that a pod has `derived` from now on.
+    /// Replaces the secrets with `derived`, which a pod has derived from its passwords.
     pub(crate) fn follow(&self, derived: &Self) {
         let own = derived.0.locked().own.clone();
-        *self.0.locked() = Secrets { own, is_derived: true, taken_over: Vec::new() };
+        *self.0.locked() = Secrets { own, is_derived: true, adopted: Vec::new() };
     }
 
-    /// Whether nothing else holds this secret.
+    /// Whether no other clone of this value exists.
     pub(crate) fn is_unused(&self) -> bool {
         Arc::strong_count(&self.0) == 1
     }
@@ -107,20 +109,21 @@ impl PeerSecret {
     /// Whether these headers contain one of the secrets.
     fn is_in(&self, headers: &HeaderMap) -> bool {
         let Some(shown) = headers.get(HEADER) else { return false };
-        let (mut secrets, shown) = (self.0.locked(), shown.as_bytes());
+        let mut secrets = self.0.locked();
+        let shown = shown.as_bytes();
         let earlier = headers.get_all(EARLIER_HEADER).iter().map(HeaderValue::as_bytes);
         let earlier: Vec<_> =
             earlier.take(if secrets.is_derived { LINES_MAX } else { 0 }).collect();
-        // All are compared, so that the time does not reveal which one was right.
+        // Compare all secrets, so that the timing does not reveal which one matched.
         let mut is_equal = subtle::Choice::from(0);
         let own = secrets.own.iter().map(MetadataValue::as_bytes);
-        for secret in own.chain(secrets.taken_over.iter().map(Vec::as_slice)) {
+        for secret in own.chain(secrets.adopted.iter().map(Vec::as_slice)) {
             for shown in earlier.iter().chain([&shown]) {
                 is_equal |= secret.ct_eq(shown);
             }
         }
         if !earlier.is_empty() && secrets.own[0].as_bytes().ct_eq(shown).into() {
-            secrets.taken_over = earlier.into_iter().map(<[u8]>::to_vec).collect();
+            secrets.adopted = earlier.into_iter().map(<[u8]>::to_vec).collect();
         }
         is_equal.into()
     }
@@ -185,7 +188,7 @@ mod tests {
         assert!(both.is_in(&sent_by(&old)) && both.is_in(&sent_by(&both)));
         assert!(old.is_in(&sent_by(&old)) && !old.is_in(&sent_by(&both)));
         assert!(!old.is_in(&HeaderMap::new()));
-        assert!(!format!("{both:?} {:?}", sent_by(&both)).contains(NEW), "logs do not tell it");
+        assert!(!format!("{both:?} {:?}", sent_by(&both)).contains(NEW), "Debug hides the secret");
     }
 
     #[test]
@@ -206,10 +209,16 @@ mod tests {
         assert!(accepts(&empty, &running) && accepts(&empty, &deleted));
 
         let revoked = pod(NEW);
-        assert!(accepts(&revoked, &empty) && !accepts(&revoked, &deleted), "it is passed on");
-        let stranger = "a-secret-of-no-member";
-        assert!(accepts(&running, &pod(&format!("{OLD}\n{stranger}"))));
-        assert!(!accepts(&running, &pod(stranger)), "an old secret has introduced another");
+        assert!(
+            accepts(&revoked, &empty) && !accepts(&revoked, &deleted),
+            "an adopted secret must not be passed on"
+        );
+        let foreign = "a-secret-of-no-member";
+        assert!(accepts(&running, &pod(&format!("{OLD}\n{foreign}"))));
+        assert!(
+            !accepts(&running, &pod(foreign)),
+            "a caller with an old secret must not add secrets"
+        );
     }
 
     #[tokio::test]
@@ -230,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_long_and_printable() {
+    fn short_unprintable_or_too_many_secrets_are_refused() {
         for bad in ["", "\n\n", "short", "with blanks between the words", "ünprintable-as-it-is"] {
             assert!(PeerSecret::parse(bad.as_bytes()).is_err(), "{bad:?}");
         }

@@ -27,7 +27,8 @@ use crate::telemetry::log_detail::detail;
 use super::decode::{self, Decoder, Lane};
 use super::detour::Streamed;
 use super::log::Line;
-use super::peers::{Peer, Peers};
+use super::peer::Peer;
+use super::peers::Peers;
 use super::queue::Frames;
 use super::route::Dialled;
 use super::{Delivery, Inbox, Snapshots, encode, metadata, snapshot};
@@ -47,8 +48,8 @@ struct Caller {
     peer: Arc<Peer>,
     decoder: Decoder,
     check: ClaimCheck,
-    /// Whether the response names this member's data directory.
-    learns_ours: bool,
+    /// Whether the response may include this member's directory id.
+    reveals_directory: bool,
 }
 
 impl<I: Inbox, S> Service<I, S> {
@@ -83,13 +84,13 @@ impl<I: Inbox, S> Service<I, S> {
             Err(error) => return Err(refused(error)),
         }
         let decoder = Decoder { cluster: self.peers.config.cluster, me, peer: from };
-        let mut learns_ours = check.may_learn_ours();
-        learns_ours |= metadata::names_ours(metadata, &self.peers.config);
-        Ok(Caller { peer, decoder, check, learns_ours })
+        let mut reveals_directory = check.may_learn_ours();
+        reveals_directory |= metadata::knows_our_directory(metadata, &self.peers.config);
+        Ok(Caller { peer, decoder, check, reveals_directory })
     }
 
-    /// Like [`Self::identify`], for a call that the core does not check: an inbound-only peer is
-    /// refused.
+    /// Like [`Self::identify`], but refuses an inbound-only peer. Use it for calls that bypass the
+    /// core's own check of the sender.
     pub(super) fn proven_member(
         &self,
         connection: &PeerConnection,
@@ -104,8 +105,8 @@ impl<I: Inbox, S> Service<I, S> {
         Err(refused(&self.peers, connection.address, error))
     }
 
-    /// Refuses a caller that may be a member, and dials the member. The response contains the hash
-    /// by which the caller recognises that call.
+    /// Refuses a caller that has not proven its member id yet, and dials that member. The response
+    /// contains this member's token hash, so that the caller can verify the return call.
     fn not_met(&self, peer: &Peer, error: decode::Error) -> Status {
         peer.redial_now();
         let mut status = Status::from(error);
@@ -118,7 +119,8 @@ impl<I: Inbox, S> Service<I, S> {
         self.inbox.deliver(Delivery::Message(message)).await;
     }
 
-    /// The response to a stream of requests. It also reads the rest of these, `inbound`.
+    /// Builds the response stream for a request stream. Polling the response also reads the
+    /// remaining requests from `inbound`.
     fn replies<T, F: Streamed>(
         &self,
         inbound: Streaming<F>,
@@ -135,7 +137,7 @@ impl<I: Inbox, S> Service<I, S> {
         };
         let reading: Reading = Box::pin(reader.read(inbound));
         let replies = Replies { reading: Some(reading), frames, _guard: guard };
-        metadata::answered(replies, &self.peers.config, caller.learns_ours)
+        metadata::answered(replies, &self.peers.config, caller.reveals_directory)
     }
 }
 
@@ -151,12 +153,12 @@ impl<I: Inbox, S: Snapshots> Raft for Service<I, S> {
         let (metadata, extensions, frame) = request.into_parts();
         let connection = connection_of(&extensions);
         let sender = connection.address;
-        let Caller { peer, decoder, learns_ours, .. } =
+        let Caller { peer, decoder, reveals_directory, .. } =
             self.identify(&connection, &metadata, frame.route.as_ref())?;
         let message =
             decoder.vote_request(&frame).map_err(|error| refused(&self.peers, sender, error))?;
         let reply = vote(&self.peers, &self.inbox, &peer, message, frame.pre_vote).await?;
-        Ok(metadata::answered(reply, &self.peers.config, learns_ours))
+        Ok(metadata::answered(reply, &self.peers.config, reveals_directory))
     }
 
     async fn append_entries(
@@ -272,7 +274,7 @@ impl<I: Inbox, S: Snapshots> Service<I, S> {
         peer: &Arc<Peer>,
     ) -> (Frames<wire::AppendReply>, Guard) {
         if peer.beat_replies.is_open() {
-            // The peer dialled again, so its previous connection broke, which was not noticed here.
+            // The peer has redialled, so its previous connection must have broken unnoticed.
             peer.report_loss();
         }
         let (generation, frames) = peer.beat_replies.open(self.peers.config.control);
@@ -334,12 +336,13 @@ impl<I: Inbox> Reader<I> {
                 return Err(refused(&self.peers, self.sender, gone));
             }
             if let Some(number) = frame.ping() {
-                // From now on a broken stream means a lost peer. Earlier, the peer may abandon the
-                // stream because another one of the same session was refused.
+                // Only after the first ping does a broken stream count as a lost peer. Before that,
+                // the peer may abandon this stream because the other stream of its session was
+                // refused.
                 self.peer.set_in_use();
                 self.peer.contact.ping_came(self.peers.now_us());
                 let pong = encode::pong(number);
-                // Dropped if the stream is full; the next ping measures again.
+                // The pong is dropped if the queue is full; the next ping measures again.
                 let _ = self.peer.beat_replies.push(pong, 0);
                 continue;
             }
@@ -360,7 +363,7 @@ type Reading = Pin<Box<dyn Future<Output = Result<(), Status>> + Send>>;
 /// A response body that reads the request while it writes the replies. It ends with the request, or
 /// when another stream takes its place.
 pub struct Replies<T> {
-    /// None after the request has ended.
+    /// The future that reads the request stream. `None` after the request has ended.
     reading: Option<Reading>,
     frames: Frames<T>,
     _guard: Guard,

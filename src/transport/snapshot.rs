@@ -6,7 +6,7 @@
 //! receiver gets the message after the snapshot is stored.
 //!
 //! On a slow link, the sender waits for minutes while its window drains. So the sender gives up
-//! only on a silent peer, and the receiver times the pieces.
+//! only if the peer is silent, and the receiver enforces the timeout for each piece.
 
 use std::io;
 use std::sync::Arc;
@@ -22,7 +22,8 @@ use tracing::{info, warn};
 use super::decode::{self, Decoder, Error};
 use super::encode::snapshot_header;
 use super::log::Line;
-use super::peers::{Peer, Peers};
+use super::peer::Peer;
+use super::peers::Peers;
 use super::{
     Config, Delivery, Inbox, SnapshotSink, SnapshotSource, Snapshots, WINDOW_TIMEOUT, dial,
     metadata,
@@ -34,12 +35,12 @@ use crate::raft::types::{Index, Term};
 
 /// Maximum number of pieces that wait for the socket.
 const PIECES_WAITING_MAX: usize = 2;
-/// The timeout for the arrival of a piece, and for beginning and finishing the file, as a multiple
-/// of the timeout for a stall.
+/// The timeout for receiving a piece, creating the file or finishing it, as a multiple of
+/// `snapshot_stall_timeout`.
 const STEP_STALLS: u32 = 6;
 
-/// The work of the snapshot lane to `peer`: sends the newest snapshot at each request. It does not
-/// end by itself.
+/// Runs the snapshot lane to `peer` until its task is aborted. Sends the newest snapshot for each
+/// request.
 pub async fn lane<I: Inbox, S: Snapshots>(
     peers: Arc<Peers>,
     peer: Arc<Peer>,
@@ -70,7 +71,8 @@ pub async fn lane<I: Inbox, S: Snapshots>(
                 }
             }
         }
-        // A request that came meanwhile has the same outcome, unless it is of a later term.
+        // A request that arrived during the transfer shares its outcome. Only a request from a
+        // later term starts another transfer.
         next = requests.try_recv().ok().filter(|later| *later > term);
         inbox.deliver(Delivery::SnapshotSent { to, upto, ok: sent.is_ok() }).await;
     }
@@ -181,7 +183,7 @@ pub struct Incoming<'a> {
     pub peers: &'a Peers,
     /// The sender.
     pub peer: &'a Peer,
-    /// The decoder for its frames.
+    /// The decoder for the sender's frames.
     pub decoder: Decoder,
 }
 
@@ -226,7 +228,8 @@ impl Incoming<'_> {
         sink: &mut W,
         inbound: &mut Streaming<wire::SnapshotFrame>,
     ) -> Result<u64, Status> {
-        let (mut stored, stall_max) = (0, self.peers.config.snapshot_stall_timeout);
+        let stall_max = self.peers.config.snapshot_stall_timeout;
+        let mut stored = 0;
         loop {
             let frame = timeout(stall_max * STEP_STALLS, inbound.message())
                 .await

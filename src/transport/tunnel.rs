@@ -1,8 +1,8 @@
 //! `raft.v1.Tunnel`: a connection from one member to the client port of another (ADR 51).
 //!
-//! The callee believes what the caller says about its clients. So only a member that has proven
-//! its id gets a tunnel, and the tunnel ends with that member's removal. Each tunnel has a TCP
-//! connection of its own, so that no client delays a heartbeat.
+//! The callee trusts the client identities that the caller forwards. So only a member that has
+//! proven its id gets a tunnel, and the tunnel ends when that member is removed. Each tunnel has
+//! its own TCP connection, so that client traffic cannot delay heartbeats.
 
 use std::io;
 use std::sync::Arc;
@@ -21,13 +21,15 @@ use crate::proto::raft::{DrainReply, DrainRequest, TunnelFrame, tunnel_server};
 use crate::raft::types::NodeId;
 
 use super::decode::Decoder;
-use super::peers::{Peer, Peers};
+use super::peer::Peer;
+use super::peers::Peers;
 use super::server::{Service, connection_of, first};
 use super::{Inbox, dial, metadata};
 
-/// How often a tunnel checks that its peer is still reached.
+/// How often a tunnel checks that a control connection with its peer is still open.
 const CONTACT_INTERVAL: Duration = Duration::from_millis(100);
-/// Longer than the limit of the control lane, because a tunnel's data can starve that lane.
+/// How long the peer may be silent before the tunnel ends. It exceeds the control lane's timeout,
+/// because a tunnel's data can starve that lane.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// Drains this member's clients before its removal.
@@ -36,7 +38,7 @@ pub(crate) type Drain = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 pub(crate) struct TunnelService<I> {
     pub(super) peers: Arc<Peers>,
     pub(super) callers: Service<I, ()>,
-    /// Leads to the client port.
+    /// Passes accepted tunnels to the client port.
     pub(super) accepted: mpsc::Sender<Tunnel>,
     pub(super) drain: Drain,
 }
@@ -57,7 +59,8 @@ impl<I: Inbox> tunnel_server::Tunnel for TunnelService<I> {
         request: Request<Streaming<TunnelFrame>>,
     ) -> Result<Response<Self::OpenStream>, Status> {
         let (metadata, extensions, mut frames) = request.into_parts();
-        let (connection, hello) = (connection_of(&extensions), first(&mut frames).await?);
+        let connection = connection_of(&extensions);
+        let hello = first(&mut frames).await?;
         let peer = self.callers.proven_member(&connection, &metadata, hello.route.as_ref())?;
         let route = Some(self.peers.route(peer.id));
         let (writer, outbound) = tunnel::outbound();
@@ -90,8 +93,9 @@ pub(super) async fn open(peers: &Peers, member: NodeId) -> io::Result<Tunnel> {
     Ok(tunnel::end(inbound(peers, peer, frames), writer))
 }
 
-/// The bytes in the `frames` of `peer`. They end when the control lanes lose the peer: a ping on
-/// the tunnel's own connection would wait behind its data.
+/// Converts the `frames` from `peer` to a byte stream, which ends when the control lanes lose the
+/// peer. A ping on the tunnel's own connection would not work, because it would queue behind the
+/// data.
 fn inbound(
     peers: &Peers,
     peer: Arc<Peer>,

@@ -5,6 +5,8 @@
 //! the slots of [`Peer`], not through the task of a session. That task only reads replies, makes
 //! the calls, and notices the end.
 
+mod redial;
+
 use std::convert::Infallible;
 use std::future::{Future, pending, poll_fn};
 use std::pin::Pin;
@@ -32,30 +34,21 @@ use super::detour::Streamed;
 use super::dial::{self, explain};
 use super::encode::{self, Call};
 use super::large_messages::PeerChannel;
-use super::log::{ADDRESS_HINT, CLUSTER_HINT, LISTEN_HINT, Line, OWN_ADDRESS_HINT};
-use super::peers::{Inputs, Peer, Peers};
+use super::log::{CLUSTER_HINT, Line};
+use super::peer::{Inputs, Peer};
+use super::peers::Peers;
 use super::route::Dialled;
 use super::{Delivery, Inbox, Snapshots, Work, metadata, snapshot};
-use crate::net::backoff::Backoff;
 
-/// A connection that lasted this long resets the backoff.
-const STABLE_CONNECTION: Duration = Duration::from_secs(1);
-/// Maximum number of concurrent calls. One more cancels the oldest.
-const CALLS_UNDER_WAY_MAX: usize = 16;
+use redial::{Disconnect, End, Redial};
+
+/// Maximum number of calls in flight. A further call cancels the oldest.
+const CALLS_IN_FLIGHT_MAX: usize = 16;
 /// How long the bulk lane waits after its connection broke, to see whether the control connection
 /// breaks too.
 const BULK_GRACE: Duration = Duration::from_millis(50);
-/// The grace period before warning of a peer that has not reached this member yet.
-const FIRST_CONTACT: Duration = Duration::from_secs(5);
-/// The grace period before reporting failed dials, after the start and after a broken connection.
-const BRIEF_ABSENCE: Duration = Duration::from_secs(3);
-/// The grace period before warning of an unreachable peer that stopped gracefully.
-const PLANNED_ABSENCE: Duration = Duration::from_mins(1);
 
-/// The reason when the peer has closed a stream gracefully, as it does when it stops.
-const CLOSED: &str = "closed by the peer";
-
-/// The names and the work of the tasks for the three lanes to `peer`.
+/// Returns the task name and the future for each of the three lanes to `peer`.
 pub fn lanes<I: Inbox, S: Snapshots>(
     peers: &Arc<Peers>,
     peer: &Arc<Peer>,
@@ -80,22 +73,6 @@ pub fn lanes<I: Inbox, S: Snapshots>(
     ]
 }
 
-/// How a session ended.
-enum End {
-    /// The connection failed.
-    NotReached(String),
-    /// The peer refused it, since it has not reached this member yet. It dials this member now.
-    NotMet(String),
-    /// It began, and ended after some time.
-    Broke { why: String, lived: Duration },
-}
-
-impl From<String> for End {
-    fn from(why: String) -> Self {
-        Self::NotReached(why)
-    }
-}
-
 /// The state shared by the lanes to one peer.
 struct Outbound<I> {
     peers: Arc<Peers>,
@@ -117,14 +94,14 @@ struct Control {
 type Waiting = Option<(Instant, Call)>;
 
 impl<I: Inbox> Outbound<I> {
-    /// The work of the control lane. It does not end by itself.
+    /// Runs the control lane until its task is aborted.
     async fn control(&self, mut calls: mpsc::Receiver<Call>) {
         let talk = async {
-            let mut pauses = Pauses::new(&self.peers, &self.peer, Lane::Control);
+            let mut redial = Redial::new(&self.peers, &self.peer, Lane::Control);
             let mut waiting = None;
             loop {
                 let end = self.control_session(&mut calls, &mut waiting).await;
-                pauses.pause(end).await;
+                redial.pause(end).await;
             }
         };
         tokio::select! {
@@ -172,24 +149,30 @@ impl<I: Inbox> Outbound<I> {
                     biased;
                     why = self.read(control.beat_replies) => why,
                     why = self.read(control.forward_replies) => why,
-                    why = self.peer.contact.silence_of(&self.frames, self.silence_max()) => why,
+                    why = self.peer.contact.silence_of(&self.frames, self.silence_max()) => {
+                        Disconnect::Failed(why)
+                    }
                     never = self.measure() => match never {},
                     never = self.make_calls(&control.client, calls, waiting) => match never {},
                 };
-                self.peer.contact.set_stopped(why == CLOSED);
+                self.peer.contact.set_stopped(why == Disconnect::Closed);
                 self.peer.set_connected(false);
-                // The connection that a silent peer has dialled stays open for longer.
+                // Report a silent peer as lost now. The connection that the peer dialled takes
+                // longer to time out.
                 let age = self.peer.contact.age(self.peers.now_us());
                 if age.is_some_and(|age| age >= self.peers.config.keepalive_timeout) {
                     self.peer.report_loss();
                 }
                 let name = self.peer.contact.name(id);
                 match log.admits(id, Line::Broke) {
-                    true if why == CLOSED => {
+                    true if why == Disconnect::Closed => {
                         detail!(peer = id.get(), "peer disconnected");
                         info!("{name} has disconnected");
                     }
-                    true => warn!(peer = id.get(), %name, why, "peer connection broke"),
+                    true => {
+                        let why = why.to_string();
+                        warn!(peer = id.get(), %name, why, "peer connection broke");
+                    }
                     false => {}
                 }
                 End::Broke { why, lived: began.elapsed() }
@@ -222,7 +205,7 @@ impl<I: Inbox> Outbound<I> {
         let forwards = metadata::signed_to(forwards, config, known);
         let streams =
             async { tokio::try_join!(client.append_entries(beats), second.forward(forwards)) };
-        let (beat_replies, forward_replies) = self.greeted(streams).await?;
+        let (beat_replies, forward_replies) = self.await_headers(streams).await?;
         self.check_directory(beat_replies.metadata(), known)?;
         Ok(Control {
             client,
@@ -232,9 +215,12 @@ impl<I: Inbox> Outbound<I> {
     }
 
     /// Waits for the response headers of streams.
-    async fn greeted<T>(&self, heads: impl Future<Output = Result<T, Status>>) -> Result<T, End> {
-        let patience = self.peers.config.dial_timeout;
-        match tokio::time::timeout(patience, heads).await {
+    async fn await_headers<T>(
+        &self,
+        heads: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, End> {
+        let timeout = self.peers.config.dial_timeout;
+        match tokio::time::timeout(timeout, heads).await {
             Ok(Ok(opened)) => Ok(opened),
             Ok(Err(status)) => {
                 if self.peer.learn_token(status.metadata()) {
@@ -249,7 +235,7 @@ impl<I: Inbox> Outbound<I> {
                 }
                 Err(explain(&status).into())
             }
-            Err(_) => Err(format!("no response headers within {patience:?}").into()),
+            Err(_) => Err(format!("no response headers within {timeout:?}").into()),
         }
     }
 
@@ -262,12 +248,13 @@ impl<I: Inbox> Outbound<I> {
     ) -> Result<(), String> {
         self.peer.learn_token(metadata);
         let (from, me) = (self.peer.id, self.peers.config.me);
-        // A peer with the directory that the call named would return its id: see `metadata`.
+        // A response without a directory id passes only if the call named none. A peer that still
+        // has the named directory repeats its id (see `metadata`).
         let directory = metadata::directory_id(metadata);
         if directory.is_none() && known.is_none() {
             return Ok(());
         }
-        // The response comes from the address of the member.
+        // The claim counts as proven, because the response comes from the member's address.
         let claim = Claim { id: from, directory, is_member: true, is_proven: true };
         let check = self.inbox.verify_claim(&claim);
         Error::of_check(check, from, me).map_err(|error| {
@@ -277,12 +264,12 @@ impl<I: Inbox> Outbound<I> {
     }
 
     /// Passes the replies on a stream to the inbox until the stream ends. Returns the reason.
-    async fn read<F: Streamed>(&self, mut stream: Streaming<F>) -> String {
+    async fn read<F: Streamed>(&self, mut stream: Streaming<F>) -> Disconnect {
         loop {
             let frame = match stream.message().await {
                 Ok(Some(frame)) => frame,
-                Ok(None) => return CLOSED.to_owned(),
-                Err(status) => return root_cause(&status),
+                Ok(None) => return Disconnect::Closed,
+                Err(status) => return Disconnect::Failed(root_cause(&status)),
             };
             self.frames.fetch_add(1, Ordering::Relaxed);
             let now_us = self.peers.now_us();
@@ -301,7 +288,7 @@ impl<I: Inbox> Outbound<I> {
                 }
                 Err(error) => {
                     self.peers.counters.refused.add();
-                    return format!("invalid frame from the peer: {error}");
+                    return Disconnect::Failed(format!("invalid frame from the peer: {error}"));
                 }
             }
         }
@@ -312,7 +299,7 @@ impl<I: Inbox> Outbound<I> {
     }
 
     /// Measures the round-trip time regularly. In between, it pings a peer that sends no messages,
-    /// so that its silence shows early (`contact`).
+    /// so that a dead peer is detected early (see `contact`).
     async fn measure(&self) -> Infallible {
         let half = self.peers.config.ping_interval / 2;
         loop {
@@ -326,7 +313,7 @@ impl<I: Inbox> Outbound<I> {
     }
 
     fn ping(&self) {
-        // Dropped if the stream is full; the next ping measures again.
+        // The ping is dropped if the queue is full; the next ping measures again.
         let _ = self.peer.beats.push(encode::ping(self.peers.now_us()), 0);
     }
 
@@ -336,16 +323,16 @@ impl<I: Inbox> Outbound<I> {
         calls: &mut mpsc::Receiver<Call>,
         waiting: &mut Waiting,
     ) -> Infallible {
-        let patience = self.peers.config.vote_timeout;
-        let mut under_way: Vec<CallUnderWay> = Vec::new();
-        let fresh = waiting.take().filter(|(since, _)| since.elapsed() < patience);
+        let timeout = self.peers.config.vote_timeout;
+        let mut in_flight: Vec<CallInFlight> = Vec::new();
+        let fresh = waiting.take().filter(|(since, _)| since.elapsed() < timeout);
         if let Some((_, call)) = fresh {
-            under_way.push(self.call(client, call));
+            in_flight.push(self.call(client, call));
         }
         loop {
             tokio::select! {
                 biased;
-                vote = first_done(&mut under_way), if !under_way.is_empty() => {
+                vote = first_done(&mut in_flight), if !in_flight.is_empty() => {
                     if let Some((message, metadata, known)) = vote
                         && self.check_directory(&metadata, known).is_ok()
                     {
@@ -354,24 +341,24 @@ impl<I: Inbox> Outbound<I> {
                     }
                 }
                 Some(call) = calls.recv() => {
-                    if under_way.len() == CALLS_UNDER_WAY_MAX {
-                        drop(under_way.remove(0));
+                    if in_flight.len() == CALLS_IN_FLIGHT_MAX {
+                        drop(in_flight.remove(0));
                     }
-                    under_way.push(self.call(client, call));
+                    in_flight.push(self.call(client, call));
                 }
                 else => pending::<()>().await,
             }
         }
     }
 
-    fn call(&self, client: &RaftClient<PeerChannel>, call: Call) -> CallUnderWay {
+    fn call(&self, client: &RaftClient<PeerChannel>, call: Call) -> CallInFlight {
         let known = self.inbox.known_directory(self.peer.id);
         Box::pin(make_call(client.clone(), self.decoder, call, known, Arc::clone(&self.peers)))
     }
 
-    /// The work of the bulk lane. It does not end by itself.
+    /// Runs the bulk lane until its task is aborted.
     async fn bulk(&self) {
-        let mut pauses = Pauses::new(&self.peers, &self.peer, Lane::Bulk);
+        let mut redial = Redial::new(&self.peers, &self.peer, Lane::Bulk);
         loop {
             let end = match self.open_bulk().await {
                 Ok(replies) => {
@@ -380,11 +367,13 @@ impl<I: Inbox> Outbound<I> {
                     let why = tokio::select! {
                         biased;
                         why = self.read(replies) => why,
-                        why = self.peer.contact.silence(self.silence_max()) => why,
+                        why = self.peer.contact.silence(self.silence_max()) => {
+                            Disconnect::Failed(why)
+                        }
                     };
                     self.peer.set_bulk_connected(false);
-                    let given = self.peer.appends.close_any();
-                    self.bulk_broke(given > 1).await;
+                    let pushed = self.peer.appends.close_any();
+                    self.bulk_broke(pushed > 1).await;
                     End::Broke { why, lived: began.elapsed() }
                 }
                 Err(end) => {
@@ -392,7 +381,7 @@ impl<I: Inbox> Outbound<I> {
                     end
                 }
             };
-            pauses.pause(end).await;
+            redial.pause(end).await;
         }
     }
 
@@ -405,14 +394,14 @@ impl<I: Inbox> Outbound<I> {
         let appends = peer.appends.open_with(config.bulk, hello);
         let known = self.inbox.known_directory(peer.id);
         let appends = metadata::signed_to(appends, config, known);
-        let replies = self.greeted(client.append_entries(appends)).await?;
+        let replies = self.await_headers(client.append_entries(appends)).await?;
         self.check_directory(replies.metadata(), known)?;
         Ok(replies.into_inner())
     }
 
-    /// Reports the loss of the peer after a bulk connection broke that had `carried` entries: those
-    /// in transit are lost, and the core must know. If the peer has crashed, its control connection
-    /// breaks too, and that is reported already.
+    /// Reports the peer as lost if the broken bulk connection had `carried` entries, because the
+    /// core must know that in-flight entries are gone. If the peer has crashed, the control lane
+    /// reports the loss instead.
     async fn bulk_broke(&self, carried: bool) {
         if !carried {
             return;
@@ -427,11 +416,11 @@ impl<I: Inbox> Outbound<I> {
     }
 }
 
-/// Why a stream broke, without the layers that passed it on.
+/// Returns the innermost cause of a stream's error.
 fn root_cause(status: &Status) -> String {
     let causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
     let cause = causes.last().map_or_else(|| explain(status), ToString::to_string);
-    // rustls appends a link to its manual, which is for programmers.
+    // Cut off the link to rustls's manual, which is of no use to operators.
     cause.split(": https://docs.rs/").next().unwrap_or_default().to_owned()
 }
 
@@ -445,10 +434,10 @@ async fn keep_latest(calls: &mut mpsc::Receiver<Call>, waiting: &mut Waiting) ->
     }
 }
 
-/// The reply to a call, with its metadata and the data directory that the call named; none if the
-/// call failed or has no reply for the core.
+/// The reply to a call, its metadata, and the directory id that the call expected of the peer.
+/// `None` if the call failed or has no reply for the core.
 type Answer = Option<(Message, MetadataMap, Option<DirectoryId>)>;
-type CallUnderWay = Pin<Box<dyn Future<Output = Answer> + Send>>;
+type CallInFlight = Pin<Box<dyn Future<Output = Answer> + Send>>;
 
 /// Makes one call, and returns the reply for the core.
 async fn make_call(
@@ -458,12 +447,12 @@ async fn make_call(
     known: Option<DirectoryId>,
     peers: Arc<Peers>,
 ) -> Answer {
-    let patience = peers.config.vote_timeout;
+    let timeout = peers.config.vote_timeout;
     let answer = async {
         match call {
             Call::Vote(frame) => {
                 let mut request = metadata::signed_to(frame, &peers.config, known);
-                request.set_timeout(patience);
+                request.set_timeout(timeout);
                 let (metadata, reply, _) = client.request_vote(request).await?.into_parts();
                 Ok(Some((decoder.vote_reply(&reply)?, metadata, known)))
             }
@@ -473,7 +462,7 @@ async fn make_call(
             }
         }
     };
-    match tokio::time::timeout(patience, answer).await {
+    match tokio::time::timeout(timeout, answer).await {
         Ok(Ok(message)) => message,
         Ok(Err(status)) => {
             debug!(peer = decoder.peer.get(), why = explain(&status), "call failed");
@@ -484,7 +473,7 @@ async fn make_call(
 }
 
 /// Waits until one of `calls` ends, removes it, and returns its reply.
-async fn first_done(calls: &mut Vec<CallUnderWay>) -> Answer {
+async fn first_done(calls: &mut Vec<CallInFlight>) -> Answer {
     poll_fn(|cx| {
         for at in 0..calls.len() {
             if let Poll::Ready(answer) = calls[at].as_mut().poll(cx) {
@@ -495,94 +484,4 @@ async fn first_done(calls: &mut Vec<CallUnderWay>) -> Answer {
         Poll::Pending
     })
     .await
-}
-
-/// The backoff between the sessions of one lane, and its logging.
-struct Pauses<'a> {
-    peers: &'a Peers,
-    peer: &'a Peer,
-    lane: Lane,
-    backoff: Backoff,
-    /// When the last session began.
-    dialled: Instant,
-    /// Since when the peer has refused this member because it has not reached it.
-    unmet_since: Option<Instant>,
-    /// Why the peer could not be reached, and the hint, as they were last logged. The same line is
-    /// logged once.
-    said: Option<(String, Option<&'static str>)>,
-    /// Until when the peer's absence is no news: members start a moment apart, and the end of a
-    /// connection has a line of its own.
-    excused_until: Instant,
-}
-
-impl<'a> Pauses<'a> {
-    fn new(peers: &'a Peers, peer: &'a Peer, lane: Lane) -> Self {
-        let backoff = Backoff::new(peers.config.redial_min, peers.config.redial_max);
-        let dialled = Instant::now();
-        Self {
-            peers,
-            peer,
-            lane,
-            backoff,
-            dialled,
-            unmet_since: None,
-            said: None,
-            excused_until: dialled + BRIEF_ABSENCE,
-        }
-    }
-
-    async fn pause(&mut self, end: End) {
-        match end {
-            End::NotReached(why) => {
-                self.unmet_since = None;
-                let is_refused = why.contains("Connection refused");
-                self.not_reached(why, is_refused.then_some(LISTEN_HINT));
-            }
-            End::NotMet(why) => {
-                let since = *self.unmet_since.get_or_insert_with(Instant::now);
-                if since.elapsed() > FIRST_CONTACT {
-                    self.not_reached(why, Some(OWN_ADDRESS_HINT));
-                }
-            }
-            End::Broke { why, lived } => {
-                debug!(peer = self.peer.id.get(), lane = ?self.lane, why, "connection broke");
-                let absence = if why == CLOSED { PLANNED_ABSENCE } else { BRIEF_ABSENCE };
-                self.excused_until = Instant::now() + absence;
-                self.said = None;
-                self.unmet_since = None;
-                if lived >= STABLE_CONNECTION {
-                    self.backoff.reset();
-                }
-            }
-        }
-        let (peer, lane) = (self.peer, self.lane);
-        // Calls under the peer's id must not cause unlimited dials.
-        let earliest = self.dialled + self.peers.config.redial_min;
-        let woken = async move {
-            peer.redial(lane).notified().await;
-            tokio::time::sleep_until(earliest).await;
-        };
-        tokio::select! {
-            () = tokio::time::sleep(self.backoff.wait()) => {}
-            () = woken => self.backoff.reset(),
-        }
-        self.dialled = Instant::now();
-    }
-
-    fn not_reached(&mut self, why: String, hint: Option<&'static str>) {
-        self.peers.counters.dials_failed.add();
-        let is_calling = self.peer.is_unproven();
-        let hint = if is_calling { Some(ADDRESS_HINT) } else { hint };
-        let line = (why, hint);
-        let is_expected = Instant::now() < self.excused_until;
-        if self.lane == Lane::Control
-            && (is_calling || !is_expected)
-            && self.said.as_ref() != Some(&line)
-            && self.peers.log.admits(self.peer.id, Line::NotReached)
-        {
-            let (peer, addr) = (self.peer.id.get(), self.peer.addr());
-            info!(peer, addr, why = line.0, hint, "peer not reached; retrying");
-            self.said = Some(line);
-        }
-    }
 }
