@@ -13,7 +13,7 @@ use super::schema;
 pub struct Content {
     /// The last revision.
     pub revision: i64,
-    /// The number of versions of keys. A file of this program has one for each existing key.
+    /// The number of key versions. A backup written by raft-node has one version per existing key.
     pub changes: u64,
     /// The number of leases.
     pub leases: u64,
@@ -69,7 +69,7 @@ impl Content {
     }
 }
 
-/// The revision of a file that this program wrote. Reads a few pages, and checks only those.
+/// The revision of a backup written by raft-node. Reads and checks only a few pages.
 pub(crate) fn revision<S: Source + ?Sized>(source: &S) -> Result<i64, Error> {
     let reader = Reader::open(source)?;
     Ok(meta(&reader, &reader.buckets()?)?.compacted)
@@ -78,13 +78,13 @@ pub(crate) fn revision<S: Source + ?Sized>(source: &S) -> Result<i64, Error> {
 /// The content of the bucket `meta`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Meta {
-    /// The last entry of the log that the file contains.
+    /// The index of the last log entry that was applied to the database.
     pub(crate) applied: u64,
-    /// The revision of the last compaction; 0 without one.
+    /// The revision of the last compaction, or 0 if there was no compaction.
     pub(crate) compacted: i64,
 }
 
-/// Also checks the version of the schema, so it is called before any other bucket is read.
+/// Reads the bucket `meta` and checks the schema version. Call this before reading other buckets.
 pub(crate) fn meta<S: Source + ?Sized>(
     reader: &Reader<'_, S>,
     buckets: &BTreeMap<Vec<u8>, Bucket>,

@@ -1,4 +1,4 @@
-//! A cluster's id and members, as a backup names them and as etcd's database lists them.
+//! A cluster's id and members, and their encoding in a backup and in etcd's database.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -8,8 +8,8 @@ use crate::kv::LogPosition;
 use super::reader::{Error, Reader, Source};
 use super::{check, schema};
 
-/// The entry of the bucket `meta` in which a backup names its cluster. A changed format gets
-/// another name.
+/// The key in the bucket `meta` under which a backup records its cluster. Use a new key if the
+/// format of the value changes.
 const ENTRY: &str = "raftNodeCluster1";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,7 +20,7 @@ pub(crate) struct Cluster {
     /// The ids of former members.
     #[serde(skip)]
     pub(crate) removed: Vec<u64>,
-    /// Whether the peers use TLS. That is a setting, and no part of the data.
+    /// Whether the peers use TLS. This comes from the configuration, and is not stored in a backup.
     #[serde(skip)]
     pub(crate) is_https: bool,
 }
@@ -36,15 +36,16 @@ pub(crate) struct Peer {
 }
 
 impl Cluster {
-    /// The cluster that a backup names, and the backup's last entry. None for a backup of etcd or
-    /// of an earlier release.
+    /// Reads the cluster that a backup records, and the position of its last applied entry. Returns
+    /// `None` if etcd or an earlier release wrote the backup.
     pub(crate) fn of_backup<S: Source + ?Sized>(
         source: &S,
     ) -> Result<Option<(Self, LogPosition)>, Error> {
         let reader = Reader::open(source)?;
         let buckets = reader.buckets()?;
         let mut last = LogPosition { term: 0, index: check::meta(&reader, &buckets)?.applied };
-        // etcd keeps the entry of a backup that it restores, and passes it on to its own backups.
+        // Ignore `ENTRY` in a backup written by etcd, where it is stale: etcd keeps the key when it
+        // restores a raft-node backup, and copies it into its own backups.
         let is_of_etcd = buckets.contains_key(schema::MEMBERS.as_bytes());
         let Some(meta) = buckets.get(schema::META.as_bytes()).filter(|_| !is_of_etcd) else {
             return Ok(None);
@@ -78,7 +79,8 @@ impl Cluster {
         self.peers.iter().filter(|peer| !peer.is_learner).map(|peer| peer.id).collect()
     }
 
-    /// `peer` in etcd's JSON. A member announces its client URLs whenever it starts.
+    /// Encodes `peer` in etcd's JSON format. Client URLs are omitted, because a member announces
+    /// them whenever it starts.
     pub(crate) fn json(&self, peer: &Peer) -> Value {
         let Peer { id, name, is_learner, .. } = peer;
         json!({ "id": id, "name": name, "peerURLs": [self.url(peer)], "isLearner": is_learner })
@@ -94,8 +96,8 @@ impl Cluster {
         (schema::ROLES_IN_RAFT, roles.to_string().into_bytes())
     }
 
-    /// The buckets that only etcd's own database has. Without a version in `cluster`, the first
-    /// leader records that of its release.
+    /// The buckets that etcd's own database has in addition to those of a backup. The bucket
+    /// `cluster` is left empty, so that the first etcd leader records its own version there.
     pub(crate) fn buckets(&self) -> Vec<(&'static str, schema::Entries)> {
         let row = |id: u64, value: String| (format!("{id:x}").into_bytes(), value.into_bytes());
         let members = self.peers.iter().map(|peer| row(peer.id, self.json(peer).to_string()));

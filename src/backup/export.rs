@@ -11,7 +11,7 @@ use super::page::{self, BUCKET_ELEMENT, Meta, PAGE_BYTES};
 use super::schema;
 use super::tree::{Pages, Tree};
 
-/// The two meta pages and the list of free pages.
+/// The number of pages before the keys: two meta pages and the freelist.
 const PAGES_IN_FRONT: u64 = 3;
 const FREELIST_PAGE: u64 = 2;
 /// The revision of a store before its first change.
@@ -22,24 +22,25 @@ const EMPTY_REVISION: i64 = 1;
 pub struct Export {
     /// The keys at the revision at which the file's history begins.
     scan: LiveScan,
-    /// The revisions after the scan's, and those that the present pass has yet to write.
+    /// The revisions to export after the revision of `scan`.
     history: RangeInclusive<i64>,
+    /// The part of `history` that the current pass has yet to write.
     history_left: RangeInclusive<i64>,
-    /// The revision that the file names as compacted, if it is positive.
+    /// The compaction revision to record in the file. It is recorded only if it is positive.
     compacted: i64,
     /// Ordered by id, as in the file.
     leases: Vec<LeaseState>,
-    /// The progress through the leases, once the keys of a pass are written.
+    /// The progress of writing the leases. `None` until the current pass has written all keys.
     tail: Option<Tail>,
     /// The buckets for users and roles.
     auth: [(&'static str, schema::Entries); 3],
     index: u64,
     term: u64,
-    /// Further entries of the bucket `meta`, and further buckets.
+    /// Additional entries for the bucket `meta`.
     more_meta: Vec<(&'static str, Vec<u8>)>,
     more_buckets: Vec<(&'static str, schema::Entries)>,
     keys: Tree,
-    /// The revision of the last row of `keys`, or that of an empty store.
+    /// The revision of the last row of `keys`, or `EMPTY_REVISION` if there is no row yet.
     last_row: i64,
     pages: Pages,
     stage: Stage,
@@ -55,7 +56,7 @@ struct Tail {
 
 #[derive(Debug)]
 enum Stage {
-    /// Determines the positions of all pages for the front of the file, and keeps nothing else.
+    /// The first pass. It only counts pages, to compute the meta pages at the front of the file.
     Measure,
     Write(Meta),
     Done(Meta),
@@ -88,13 +89,14 @@ impl Export {
         }
     }
 
-    /// Makes a backup that names its `cluster`, in an entry that etcd does not read.
+    /// Records `cluster` in the backup, under a `meta` key that etcd ignores.
     pub(crate) fn naming(self, cluster: &Cluster) -> Self {
         Self { more_meta: vec![cluster.entry_of_backup()], ..self }
     }
 
-    /// Makes the database of an etcd member of `cluster`, with the history of `store`. A write may
-    /// depend on a read of the past, so the histories of all members must begin alike.
+    /// Exports the database of an etcd member of `cluster`, including the history of `store`. The
+    /// history must begin at the same revision on all members, because the outcome of a write can
+    /// depend on a read at a past revision.
     pub(crate) fn for_member_of(self, cluster: &Cluster, store: &Store) -> Self {
         let scan = LiveScan::oldest(store);
         let history = scan.revision() + 1..=store.revision();
@@ -118,7 +120,7 @@ impl Export {
     }
 
     /// Reads up to `keys_max` more keys of `store`, and returns the next part of the file, which
-    /// may be empty. None at the end.
+    /// may be empty. Returns `None` when the file is complete.
     ///
     /// # Errors
     ///
@@ -138,19 +140,20 @@ impl Export {
                 return Ok(Some(Bytes::new()));
             }
             (Stage::Write(meta), Some(end)) => {
-                assert_eq!(*meta, end, "what is pinned is the same on both passes");
+                assert_eq!(*meta, end, "both passes must produce the same page layout");
                 self.stage = Stage::Done(end);
             }
             (Stage::Measure | Stage::Write(_), None) => {}
-            (Stage::Done(_), _) => unreachable!("nothing is looked at then"),
+            (Stage::Done(_), _) => unreachable!("a finished export has returned above"),
         }
         let Some(bytes) = &mut self.pages.bytes else { return Ok(Some(Bytes::new())) };
-        // The next part is about as long, and a vector that grows is copied.
+        // Preallocate the next part, which will have a similar length, to avoid reallocations.
         let next = Vec::with_capacity(bytes.len() + bytes.len() / 8);
         Ok(Some(std::mem::replace(bytes, next).into()))
     }
 
-    /// Writes up to `keys_max` more keys, or one revision of the history. True if none are left.
+    /// Writes up to `keys_max` more keys, or one revision of the history. Returns true when all
+    /// keys and revisions have been written.
     fn step_keys(&mut self, store: &Store, keys_max: usize) -> Result<bool, SnapshotError> {
         let Self { scan, history_left, keys, last_row, pages, .. } = self;
         let mut write = |sub, kv: KeyValue| {
@@ -170,7 +173,8 @@ impl Export {
         Ok(false)
     }
 
-    /// Writes up to `leases_max` more leases, and after the last one the rest of the file.
+    /// Writes up to `leases_max` more leases. After the last lease, writes the rest of the file and
+    /// returns the content of its meta page.
     fn step_tail(&mut self, leases_max: usize) -> Option<Meta> {
         let mut tail = self.tail.take().unwrap_or_else(|| Tail {
             keys: self.finish_keys(),
@@ -189,29 +193,31 @@ impl Export {
         Some(self.finish(tail.keys, leases))
     }
 
-    /// Returns the root page of the keys.
+    /// Completes the tree of keys, and returns its root page.
     fn finish_keys(&mut self) -> u64 {
         let (pages, revision) = (&mut self.pages, *self.history.end());
-        // `etcdutl` takes the revision of a file from its last row.
+        // Add a marker row if no key has the store's revision: `etcdutl` takes the revision of a
+        // file from its last row.
         if std::mem::replace(&mut self.last_row, EMPTY_REVISION) < revision {
             self.keys.push(&schema::deletion(revision, 0), Vec::new(), 0, pages);
         }
         std::mem::take(&mut self.keys).finish(pages)
     }
 
-    /// Writes the pages after the `keys` and the `leases`, which are root pages.
+    /// Writes the remaining buckets and the root bucket. `keys` and `leases` are the root pages of
+    /// the two buckets that are already written.
     fn finish(&mut self, keys: u64, leases: u64) -> Meta {
         let pages = &mut self.pages;
-        let mut facts = Tree::default();
+        let mut meta_bucket = Tree::default();
         let mut entries = schema::meta(self.compacted, self.index, self.term);
         entries.extend_from_slice(&self.more_meta);
         entries.sort_unstable();
         for (name, value) in entries {
-            facts.push(name.as_bytes(), value, 0, pages);
+            meta_bucket.push(name.as_bytes(), value, 0, pages);
         }
-        let facts = facts.finish(pages);
+        let meta_bucket = meta_bucket.finish(pages);
         let mut buckets =
-            vec![(schema::KEYS, keys), (schema::LEASES, leases), (schema::META, facts)];
+            vec![(schema::KEYS, keys), (schema::LEASES, leases), (schema::META, meta_bucket)];
         for (name, entries) in self.auth.iter().chain(&self.more_buckets) {
             let mut bucket = Tree::default();
             for (key, value) in entries {
@@ -222,7 +228,7 @@ impl Export {
         buckets.sort_unstable();
         let mut root = Tree::default();
         for (name, page) in buckets {
-            // The sequence of a bucket is not used.
+            // A bucket's value is its root page and its sequence number, which is unused.
             let bucket = [page.to_le_bytes(), 0_u64.to_le_bytes()].concat();
             root.push(name.as_bytes(), bucket, BUCKET_ELEMENT, pages);
         }
@@ -232,7 +238,7 @@ impl Export {
     }
 }
 
-/// The pages before the keys.
+/// Encodes the pages before the keys: both meta pages and an empty freelist.
 fn front(meta: &Meta) -> Vec<u8> {
     let mut out = Vec::new();
     page::meta(&mut out, 0, &Meta { transaction: 0, ..*meta });

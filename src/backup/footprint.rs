@@ -1,4 +1,4 @@
-//! Measures what a database would take in memory, without loading it.
+//! Measures how much memory a database would need, without loading it.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -8,12 +8,12 @@ use crate::kv::Store;
 use super::reader::{Error, Reader, Source};
 use super::{check, schema};
 
-/// A number of versions of keys, and their size as the quota counts it.
+/// A count of key versions, and their size for the purposes of the quota.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Size {
     pub(crate) versions: u64,
     pub(crate) bytes: u64,
-    /// The part of `bytes` that is keys, which the index holds a second time.
+    /// How many of `bytes` belong to keys. The index holds a second copy of the keys.
     pub(crate) key_bytes: u64,
 }
 
@@ -32,28 +32,32 @@ impl Size {
 /// The size of a database's content.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Footprint {
-    /// With all of its history.
+    /// The size including all history.
     pub(crate) history: Size,
-    /// Without history.
+    /// The size without history.
     pub(crate) live: Size,
-    /// The most that was live at one revision, or more. A reader holds that much on its way.
+    /// An upper bound of the live size at any revision. Loading the database temporarily needs this
+    /// much, even if the history is dropped.
     pub(crate) peak: Size,
     pub(crate) keys: u64,
     pub(crate) leases: u64,
     pub(crate) users: u64,
     pub(crate) revision: i64,
-    /// Of the keys, leases, users and roles. It stays the same if etcd only opens the file.
+    /// A checksum of the keys, leases, users and roles. It does not change if etcd merely opens the
+    /// file.
     pub(crate) checksum: u32,
 }
 
 impl Footprint {
-    /// Keeps the sizes of about `keys_max` keys in memory, and reads the file several times if it
-    /// has more.
+    /// Measures the database in `source`. Tracks about `keys_max` keys in memory at a time, so a
+    /// file with more keys is read in several passes.
     pub(crate) fn of<S: Source + ?Sized>(source: &S, keys_max: usize) -> Result<Self, Error> {
-        let (mut total, is_whole) = Self::of_share(source, (0, 1), keys_max)?;
-        if !is_whole {
+        let (mut total, is_complete) = Self::of_share(source, (0, 1), keys_max)?;
+        if !is_complete {
             let shares = total.history.versions.div_ceil(keys_max as u64);
-            (total.live, total.peak, total.keys) = (Size::default(), Size::default(), 0);
+            total.live = Size::default();
+            total.peak = Size::default();
+            total.keys = 0;
             for number in 0..shares {
                 let (share, _) = Self::of_share(source, (number, shares), usize::MAX)?;
                 total.live.add(share.live);
@@ -65,15 +69,16 @@ impl Footprint {
         Ok(total)
     }
 
-    /// Adds something that compaction does not remove.
+    /// Counts an item of `bytes` that compaction does not remove, such as a lease or a user.
     pub(crate) fn add(&mut self, bytes: u64) {
         for size in [&mut self.history, &mut self.live, &mut self.peak] {
             size.add(Size::of_one(bytes));
         }
     }
 
-    /// Reads the bucket of keys. Only the keys whose hash falls into share `number` count as live.
-    /// False if there were more of those than `keys_max`.
+    /// Measures the bucket of keys. The keys are partitioned by hash into `shares` parts, and only
+    /// part `number` counts as live. The returned flag is false if that part exceeds `keys_max`
+    /// keys, in which case the live sizes are incomplete.
     fn of_share<S: Source + ?Sized>(
         source: &S,
         (number, shares): (u64, u64),
@@ -83,7 +88,8 @@ impl Footprint {
         let buckets = reader.buckets()?;
         let revision = check::meta(&reader, &buckets)?.compacted.max(1);
         let keys = buckets.get(schema::KEYS.as_bytes()).ok_or(Error::Content("it has no keys"))?;
-        let (mut found, mut is_whole) = (Self { revision, ..Self::default() }, true);
+        let mut found = Self { revision, ..Self::default() };
+        let mut is_complete = true;
         let mut sizes = HashMap::<u64, u64>::new();
         reader.walk(keys, &mut |at, value| {
             found.add_to_checksum(at, &value);
@@ -94,8 +100,8 @@ impl Footprint {
             let key_bytes = kv.key.len() as u64;
             found.history.add(Size { key_bytes, ..Size::of_one(bytes) });
             let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&kv.key);
-            is_whole &= sizes.len() <= keys_max;
-            if is_whole && hash % shares == number {
+            is_complete &= sizes.len() <= keys_max;
+            if is_complete && hash % shares == number {
                 let (replaced, added) = if is_deletion {
                     (sizes.remove(&hash), 0)
                 } else {
@@ -112,7 +118,7 @@ impl Footprint {
             Ok(())
         })?;
         found.keys = found.live.versions;
-        Ok((found, is_whole))
+        Ok((found, is_complete))
     }
 
     fn add_tables<S: Source + ?Sized>(&mut self, source: &S) -> Result<(), Error> {
@@ -140,11 +146,11 @@ impl Footprint {
 mod tests {
     use super::*;
 
-    /// It has overwritten and deleted keys, a lease and users.
+    /// An etcd database with overwritten keys, deleted keys, a lease and users.
     const DATABASE: &[u8] = include_bytes!("../etcd/data_dir/testdata/member/snap/db");
 
     #[test]
-    fn keys_and_sizes_do_not_depend_on_the_memory_for_measuring() {
+    fn footprint_is_the_same_when_measured_in_several_passes() {
         let whole = Footprint::of(DATABASE, usize::MAX).expect("reads");
         assert_eq!((whole.keys, whole.leases, whole.users, whole.revision), (5, 1, 3, 15));
         assert!(whole.live.bytes < whole.peak.bytes && whole.peak.bytes < whole.history.bytes);

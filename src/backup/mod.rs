@@ -8,7 +8,7 @@
 //! The file contains the keys at one revision, with their revisions and versions, and the leases,
 //! users and roles, and the deletions of that revision. Earlier history counts as compacted.
 //!
-//! Deliberately absent: modifying a file, free pages, alarms.
+//! This module deliberately does not modify existing files, and writes no free pages or alarms.
 
 pub(crate) mod check;
 pub(crate) mod cluster;
@@ -34,6 +34,6 @@ pub(crate) use reader::{OnDisk, has_hash};
 pub use restore::Backup;
 pub use schema::STORAGE_VERSION;
 
-// The names of release 0.1.0.
+// Keeps the name that release 0.1.0 exported.
 #[doc(hidden)]
 pub use restore::Backup as Import;

@@ -1,9 +1,9 @@
-//! The pages of a bbolt file, byte by byte. All numbers are little-endian.
+//! The binary layout of the pages of a bbolt file. All numbers are little-endian.
 //!
 //! A page has a header of 16 bytes: its number (u64), flags (u16), the count of its elements
 //! (u16), and how many further pages it covers (u32). Elements follow, then their keys and values.
 
-/// The page size of written files. It is etcd's on almost all machines.
+/// The page size of exported files. etcd uses the same size on almost all machines.
 pub(super) const PAGE_BYTES: usize = 4096;
 
 pub(super) const HEADER_BYTES: usize = 16;
@@ -17,7 +17,7 @@ pub(super) const LEAF: u16 = 0x02;
 pub(crate) const META: u16 = 0x04;
 pub(super) const FREELIST: u16 = 0x10;
 
-/// A flag of an element in a leaf: its value is a bucket.
+/// The flag that marks a leaf element whose value is a bucket.
 pub(super) const BUCKET_ELEMENT: u32 = 1;
 
 const MAGIC: u32 = 0xED0C_DAED;
@@ -26,7 +26,7 @@ const VERSION: u32 = 2;
 const META_BYTES: usize = 56;
 /// The length of a meta page without the zeros at its end.
 pub(super) const META_PAGE_BYTES: usize = HEADER_BYTES + META_BYTES + 8;
-/// The page sizes that machines use.
+/// The page sizes that are accepted when a file is read.
 const PAGE_SIZES: std::ops::RangeInclusive<u32> = 1 << 10..=1 << 16;
 
 /// The content of a meta page.
@@ -38,8 +38,8 @@ pub(super) struct Meta {
     pub(super) freelist: u64,
     /// The number of pages.
     pub(super) end: u64,
-    /// The number of the transaction that wrote it. Of the two meta pages, the one with the higher
-    /// number is valid.
+    /// The number of the transaction that wrote this page. The meta page with the higher number is
+    /// the current one.
     pub(super) transaction: u64,
 }
 
@@ -65,12 +65,12 @@ pub(crate) fn meta(out: &mut Vec<u8>, number: u64, meta: &Meta) {
     for word in [MAGIC, VERSION, meta.page_bytes, 0] {
         out.extend_from_slice(&word.to_le_bytes());
     }
-    // The sequence of the root bucket is not used.
+    // The zero is the root bucket's sequence number, which is unused.
     for word in [meta.root, 0, meta.freelist, meta.end, meta.transaction] {
         out.extend_from_slice(&word.to_le_bytes());
     }
     let sum = fnv1a(&out[begin..]);
-    assert_eq!(out.len() - begin, META_BYTES, "the checksum covers all before it");
+    assert_eq!(out.len() - begin, META_BYTES, "the checksum must cover all meta fields");
     out.extend_from_slice(&sum.to_le_bytes());
     fill(out, from);
 }
@@ -83,10 +83,11 @@ pub(super) fn read_meta(bytes: &[u8; META_PAGE_BYTES]) -> Option<Meta> {
     };
     let long = |at: usize| u64::from(word(at)) | u64::from(word(at + 4)) << 32;
     let page_bytes = word(8);
-    let whole = fnv1a(&bytes[HEADER_BYTES..HEADER_BYTES + META_BYTES]) == long(META_BYTES);
-    let known = word(0) == MAGIC && word(4) == VERSION;
-    let sized = page_bytes.is_power_of_two() && PAGE_SIZES.contains(&page_bytes);
-    (whole && known && sized).then(|| Meta {
+    let has_valid_checksum =
+        fnv1a(&bytes[HEADER_BYTES..HEADER_BYTES + META_BYTES]) == long(META_BYTES);
+    let is_known_format = word(0) == MAGIC && word(4) == VERSION;
+    let has_valid_page_size = page_bytes.is_power_of_two() && PAGE_SIZES.contains(&page_bytes);
+    (has_valid_checksum && is_known_format && has_valid_page_size).then(|| Meta {
         page_bytes,
         root: long(16),
         freelist: long(32),

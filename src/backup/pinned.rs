@@ -1,8 +1,9 @@
 //! Reads a database while etcd appends to it.
 //!
-//! bbolt never changes a page of its present tree, but it reuses the pages of earlier trees two
-//! commits later. A write replaces the small buckets and the path to the last key, and no other
-//! page. So those are read first and kept; the rest stays valid until the next compaction.
+//! bbolt never modifies a page of its current tree, but it reuses a replaced page two commits
+//! later. A write replaces only the pages of the small buckets and the path to the last key. So
+//! this module reads those pages first and caches them. All other pages stay valid until the next
+//! compaction.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -11,7 +12,7 @@ use std::io;
 use super::reader::{Error, Reader, Source};
 use super::schema;
 
-/// A database whose changing pages are in memory.
+/// A database with an in-memory copy of the pages that a running etcd may overwrite.
 pub(crate) struct Pinned<S> {
     source: S,
     /// The results of reads, by offset and length.
@@ -22,7 +23,7 @@ pub(crate) struct Pinned<S> {
 impl<S: Source> Pinned<S> {
     pub(crate) fn new(source: S) -> Self {
         let pinned = Self { source, reads: RefCell::default(), is_recording: true };
-        // Whoever reads the damaged part reports it.
+        // Ignore errors here: a later read of the damaged page fails again and reports the error.
         drop(pinned.read_changing_pages());
         Self { is_recording: false, ..pinned }
     }
@@ -65,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn later_commits_are_not_seen() {
+    fn pinned_database_does_not_see_later_commits() {
         let before: &[u8] = include_bytes!("../etcd/data_dir/testdata/before-users.db");
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(&file, before).expect("writes");

@@ -1,4 +1,4 @@
-//! The prefixes that fill a file.
+//! Finds the key prefixes that take the most space in a database file.
 
 use crate::kv::Store;
 use crate::kv::usage::Prefixes;
@@ -6,7 +6,7 @@ use crate::kv::usage::Prefixes;
 use super::reader::{Error, Reader, Source};
 use super::schema;
 
-/// Up to `count` prefixes, each with the bytes that the quota counts for its versions.
+/// The `count` largest prefixes, each with the bytes that its key versions count against the quota.
 pub(crate) fn largest_prefixes<S: Source + ?Sized>(
     source: &S,
     count: usize,

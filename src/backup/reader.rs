@@ -20,9 +20,10 @@ pub(super) const HASH_BYTES: u64 = 32;
 /// The database consists of blocks of this length. `etcdctl` appends the hash.
 const BLOCK_BYTES: u64 = 512;
 
-/// No file is large enough for a deeper tree.
+/// The maximum depth of a tree. No valid file is large enough to exceed it.
 const DEPTH_MAX: usize = 32;
-/// The largest length of a page with its continuation. It is above the largest value of any etcd.
+/// The maximum length of a page including its overflow pages. It exceeds any value that etcd
+/// stores.
 const PAGE_BYTES_MAX: u64 = 1 << 30;
 
 /// The offsets and magic numbers of common archive and compression formats.
@@ -45,7 +46,7 @@ pub trait Source {
     ///
     /// # Errors
     ///
-    /// An error of the file, or its end before `buffer` is full.
+    /// Fails on an I/O error, or if the file ends before `buffer` is full.
     fn read_at(&self, buffer: &mut [u8], offset_bytes: u64) -> io::Result<()>;
 }
 
@@ -94,8 +95,8 @@ pub enum Error {
     Io(#[from] io::Error),
     /// The file's length is not valid for a database, with or without a hash.
     #[error(
-        "it has {bytes} bytes, and no SHA-256 behind it: it is cut off, or neither a file of \
-         `etcdctl snapshot save` nor etcd's member/snap/db"
+        "it has {bytes} bytes, and no SHA-256 behind it: either it is cut off, or it is neither \
+         a file from `etcdctl snapshot save` nor etcd's member/snap/db"
     )]
     NoHash {
         /// The length of the file.
@@ -112,10 +113,10 @@ pub enum Error {
         /// A description of the damage.
         what: &'static str,
     },
-    /// The file is a database, but not one of etcd.
+    /// The file's content is not that of a valid etcd database.
     #[error("it is not an etcd database: {0}")]
     Content(&'static str),
-    /// The schema has this version, which is not known.
+    /// The file has an unknown schema version.
     #[error(
         "it has the storage version {0:?}, and only those of etcd up to 3.7 are known. Use a later \
          raft-node, or convert the data with `etcdutl migrate --target-version 3.7`"
@@ -123,13 +124,13 @@ pub enum Error {
     Version(String),
 }
 
-/// Whether the file ends with a SHA-256, as one of `snapshot save` does. etcd's own file
-/// `member/snap/db` has none.
+/// Whether the file ends with a SHA-256. Files from `etcdctl snapshot save` do, and etcd's own
+/// `member/snap/db` does not.
 pub(crate) fn has_hash<S: Source + ?Sized>(source: &S) -> bool {
     source.len_bytes() % BLOCK_BYTES == HASH_BYTES
 }
 
-/// The SHA-256 of the database, which is compared with the trailing hash if there is one.
+/// Computes the SHA-256 of the database. Fails if the file ends with a different hash.
 pub(super) fn verify<S: Source + ?Sized>(source: &S) -> Result<[u8; HASH_BYTES as usize], Error> {
     let end = database_bytes(source)?;
     let mut sum = Sha256::new();
@@ -168,16 +169,18 @@ fn database_bytes<S: Source + ?Sized>(source: &S) -> Result<u64, Error> {
     }
 }
 
-/// The trees of a file. Only [`verify`] finds damage within keys and values.
+/// Reads the trees of a file and checks their structure. Only [`verify`] detects damage within keys
+/// and values.
 pub(crate) struct Reader<'s, S: Source + ?Sized> {
     source: &'s S,
     meta: Meta,
-    /// No page belongs to two trees or twice to one, which bounds the work for any file.
+    /// How many more pages may be read. A valid file references each page only once, so this limit
+    /// bounds the work that a damaged file can cause.
     pages_left: Cell<u64>,
 }
 
 impl<'s, S: Source + ?Sized> Reader<'s, S> {
-    /// Finds the root.
+    /// Opens the file by reading its current meta page.
     pub(crate) fn open(source: &'s S) -> Result<Self, Error> {
         let meta = find_meta(source, database_bytes(source)?)?;
         Ok(Self { source, meta, pages_left: Cell::new(meta.end) })
@@ -265,7 +268,7 @@ impl<'s, S: Source + ?Sized> Reader<'s, S> {
         }
     }
 
-    /// Reads a page with its continuation.
+    /// Reads a page together with its overflow pages.
     fn page(&self, number: u64) -> Result<Bytes, Error> {
         let damaged = |what| Error::Damaged { page: number, what };
         if number < 2 || number >= self.meta.end {
@@ -275,8 +278,8 @@ impl<'s, S: Source + ?Sized> Reader<'s, S> {
         let offset_bytes = number * page_bytes;
         let mut page = vec![0; page_bytes as usize];
         self.source.read_at(&mut page, offset_bytes)?;
-        let (own, further) = (number_of(&page), u64::from(word(&page, 12)));
-        if own != number {
+        let further = u64::from(word(&page, 12));
+        if number_of(&page) != number {
             return Err(damaged("its header has the wrong page number"));
         }
         let bytes = (1 + further) * page_bytes;
@@ -296,7 +299,7 @@ impl<'s, S: Source + ?Sized> Reader<'s, S> {
 /// The location of a bucket's entries.
 pub(crate) enum Bucket {
     At(u64),
-    /// A small bucket is a leaf within the entry of the bucket itself.
+    /// A small bucket, whose only leaf is stored inside the bucket's own entry.
     Inline(Bytes),
 }
 
@@ -323,25 +326,26 @@ fn leaf(
         let value_from = key_from + key_bytes as usize;
         let end = value_from + value_bytes as usize;
         if key_bytes == 0 || end > page.len() {
-            return Err(damaged("an element exceeds it"));
+            return Err(damaged("an element has an empty key or extends past the end of the page"));
         }
         visit(flags, page.slice(key_from..value_from), page.slice(value_from..end))?;
     }
     Ok(())
 }
 
-/// Whether the first key follows the last element at once, as bbolt writes it. An element has the
-/// offset of its key at `offset_at`.
+/// Whether the first key directly follows the last element, as in every page that bbolt writes.
+/// `offset_at` is the position of the key offset field within an element.
 fn is_packed(page: &[u8], element_bytes: usize, offset_at: usize) -> bool {
     page.len() >= HEADER_BYTES + element_bytes
         && word(page, HEADER_BYTES + offset_at) as usize == count(page) * element_bytes
 }
 
-/// The valid meta page. Of two undamaged ones, it is the later.
+/// Finds the current meta page: the undamaged one with the highest transaction number.
 fn find_meta<S: Source + ?Sized>(source: &S, end_bytes: u64) -> Result<Meta, Error> {
     let mut found: Option<Meta> = None;
     let mut offsets = vec![0];
-    // The second meta page follows the first, but only the first one records the page size.
+    // Try every possible offset of the second meta page. Its offset is the page size, which is
+    // unknown if the first meta page is damaged.
     offsets.extend((10..=16).map(|shift| 1_u64 << shift));
     for offset_bytes in offsets {
         let mut bytes = [0; META_PAGE_BYTES];
@@ -364,7 +368,7 @@ fn find_meta<S: Source + ?Sized>(source: &S, end_bytes: u64) -> Result<Meta, Err
 }
 
 fn number_of(page: &[u8]) -> u64 {
-    u64::from_le_bytes(*page.first_chunk().expect("a header is longer"))
+    u64::from_le_bytes(*page.first_chunk().expect("a page has at least 8 bytes"))
 }
 
 fn flags(page: &[u8]) -> u16 {

@@ -28,7 +28,8 @@ type Deleted = BTreeMap<Vec<u8>, u32>;
 pub struct Backup {
     revision: i64,
     keys: ForeignVersions,
-    /// The keys that the last revision deleted, with their positions in it. None after a bump.
+    /// The keys that the last revision deleted, with their sub-revisions. `None` after the revision
+    /// was bumped.
     deleted: Option<Deleted>,
     leases: BTreeMap<LeaseId, LeaseState>,
     hash: u64,
@@ -42,7 +43,7 @@ impl Backup {
     ///
     /// [`Error`] if the file is damaged, or in another format.
     pub fn read<S: Source + ?Sized>(source: &S) -> Result<Self, Error> {
-        let hash = *reader::verify(source)?.first_chunk().expect("a hash is longer");
+        let hash = *reader::verify(source)?.first_chunk().expect("a SHA-256 has 32 bytes");
         let reader = Reader::open(source)?;
         let buckets = reader.buckets()?;
         let mut revision = check::meta(&reader, &buckets)?.compacted.max(1);
@@ -59,16 +60,17 @@ impl Backup {
             keys.remove(&kv.key);
             if !is_deletion {
                 deleted.remove(&kv.key[..]);
-                return take(&mut keys, (main, sub), kv);
+                return add_version(&mut keys, (main, sub), kv);
             }
             if main == revision && !kv.key.is_empty() {
                 deleted.insert(kv.key.to_vec(), sub);
             }
             Ok(())
         })?;
-        let (leases, auth) = (leases(&reader, &buckets)?, auth(&reader, &buckets)?);
-        let (deleted, hash) = (Some(deleted), u64::from_le_bytes(hash));
-        Ok(Self { revision, keys, deleted, leases, hash, auth })
+        let leases = leases(&reader, &buckets)?;
+        let auth = auth(&reader, &buckets)?;
+        let hash = u64::from_le_bytes(hash);
+        Ok(Self { revision, keys, deleted: Some(deleted), leases, hash, auth })
     }
 
     /// Adds `revisions` to the last revision, like `etcdutl snapshot restore --bump-revision` with
@@ -118,7 +120,8 @@ impl Backup {
     }
 
     pub(crate) fn into_store(self) -> Result<Store, SnapshotError> {
-        let (mut snapshot, mut store) = (self.into_snapshot(), SnapshotLoader::new());
+        let mut snapshot = self.into_snapshot();
+        let mut store = SnapshotLoader::new();
         while let Some(chunk) = snapshot.next_chunk(CHUNK_BYTES) {
             store.chunk(&chunk)?;
         }
@@ -188,8 +191,8 @@ pub(crate) fn auth<S: Source + ?Sized>(
     Ok(Auth::of_another_cluster(enabled, auth_revision, roles, users))
 }
 
-/// Adds a version to the keys.
-fn take(
+/// Validates the key version `kv`, and adds it to `keys`.
+fn add_version(
     keys: &mut ForeignVersions,
     (main, sub): (i64, u32),
     kv: mvccpb::KeyValue,

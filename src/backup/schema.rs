@@ -27,7 +27,7 @@ pub(crate) const REMOVED_MEMBERS: &str = "members_removed";
 
 /// The entry of `meta` with the index of the last applied entry, in big-endian.
 pub(super) const APPLIED: &str = "consistent_index";
-/// The entry of `meta` with the term of that entry, in big-endian.
+/// The entry of `meta` with the term of the last applied log entry, in big-endian.
 pub(super) const TERM: &str = "term";
 /// The entries of `meta` with the revisions of the last compaction.
 pub(super) const COMPACTIONS: [&[u8]; 2] = [b"finishedCompactRev", b"scheduledCompactRev"];
@@ -42,13 +42,13 @@ pub(super) const AUTH_ENABLED: &[u8] = b"authEnabled";
 /// The entry of `auth` with the auth revision, in big-endian.
 pub(super) const AUTH_REVISION: &[u8] = b"authRevision";
 
-/// Marks a deletion, after its revision.
+/// The suffix of a revision key that marks a deletion.
 const DELETED: u8 = b't';
 
 /// The version of this schema.
 pub const STORAGE_VERSION: &str = "3.6.0";
 
-/// The latest schema that is read. That of 3.7 has no change from 3.6.
+/// The newest schema version that can be read. The schema of 3.7 is the same as that of 3.6.
 const NEWEST_READABLE: (u32, u32) = (3, 7);
 
 /// A lease in the bucket of leases.
@@ -67,12 +67,13 @@ pub(super) fn revision(main: i64, sub: u32) -> Vec<u8> {
     [&main.to_be_bytes()[..], b"_", &i64::from(sub).to_be_bytes()].concat()
 }
 
-/// The key of a deletion. With an empty value it deletes no key that a client can read or watch.
+/// Encodes the revision key of a deletion. If the row's value is empty, the row only marks the
+/// revision: it deletes no key that a client can read or watch.
 pub(super) fn deletion(main: i64, sub: u32) -> Vec<u8> {
     [revision(main, sub), vec![DELETED]].concat()
 }
 
-/// Decodes the revision in a key, and whether it is that of a deletion.
+/// Decodes a revision key into the main revision, the sub-revision, and whether it is a deletion.
 pub(crate) fn parse_revision(key: &[u8]) -> Result<(i64, u32, bool), Error> {
     let parse = || {
         let (main, rest) = key.split_first_chunk()?;
@@ -88,7 +89,7 @@ pub(crate) fn parse_revision(key: &[u8]) -> Result<(i64, u32, bool), Error> {
     parse().ok_or(Error::Content("a key in its history is not a valid revision"))
 }
 
-/// Decodes the revision of a compaction. Unlike that of a change, it may be 0.
+/// Decodes the revision of a compaction. Unlike the revision of a key, it may be 0.
 pub(super) fn parse_compaction(value: &[u8]) -> Result<i64, Error> {
     if value == revision(0, 0) { Ok(0) } else { Ok(parse_revision(value)?.0) }
 }
@@ -122,8 +123,8 @@ pub(super) fn key_value(kv: KeyValue) -> mvccpb::KeyValue {
     mvccpb::KeyValue { key, create_revision, mod_revision, version, value, lease }
 }
 
-/// Without the remaining time. etcd clears that field only if its own checkpoints are on, so every
-/// renewal would give the lease that time instead of its full one.
+/// Encodes a lease without its remaining time. etcd clears that field only if lease checkpoints are
+/// enabled. Otherwise every renewal would reset the lease to that time instead of its full TTL.
 pub(super) fn lease(state: LeaseState) -> Vec<u8> {
     Lease { id: state.id.0, ttl: state.ttl_s, remaining: 0 }.encode_to_vec()
 }
@@ -133,7 +134,7 @@ pub(super) type Entries = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// The buckets for users and roles, in order.
 pub(crate) fn auth(auth: &Auth) -> [(&'static str, Entries); 3] {
-    let facts = vec![
+    let status = vec![
         (AUTH_ENABLED.to_vec(), vec![u8::from(auth.is_enabled())]),
         (AUTH_REVISION.to_vec(), auth.revision().to_be_bytes().to_vec()),
     ];
@@ -147,15 +148,17 @@ pub(crate) fn auth(auth: &Auth) -> [(&'static str, Entries); 3] {
         let UserRecord { name, password_hash, no_password, roles } = user;
         let name = name.into_bytes();
         let options = Some(authpb::UserAddOptions { no_password });
-        let (of, password) = (name.clone().into(), password_hash);
-        let user = authpb::User { name: of, password, roles, options };
+        let user =
+            authpb::User { name: name.clone().into(), password: password_hash, roles, options };
         (name, user.encode_to_vec())
     };
-    let (roles, users) = (auth.roles().map(role).collect(), auth.users().map(user).collect());
-    [(AUTH, facts), (ROLES, roles), (USERS, users)]
+    let roles = auth.roles().map(role).collect();
+    let users = auth.users().map(user).collect();
+    [(AUTH, status), (ROLES, roles), (USERS, users)]
 }
 
-/// Decodes a role and its permissions. etcd may list a range twice, and then both entries count.
+/// Decodes a role and its permissions. Permissions for the same range are merged, because etcd may
+/// list a range twice and then honours both entries.
 pub(super) fn parse_role(value: Bytes) -> Result<(String, Vec<Permission>), Error> {
     let unreadable = Error::Content("a role cannot be decoded");
     let Ok(role) = authpb::Role::decode(value) else { return Err(unreadable) };
@@ -171,7 +174,7 @@ pub(super) fn parse_role(value: Bytes) -> Result<(String, Vec<Permission>), Erro
     Ok((text(&role.name)?, kinds.into_iter().map(permission).collect()))
 }
 
-/// Whether a role lists a range twice, which [`parse_role`] hides.
+/// Whether an encoded role lists a range twice. [`parse_role`] merges such duplicates.
 pub(crate) fn repeats_a_range(role: Bytes) -> bool {
     let listed = authpb::Role::decode(role.clone()).map_or(0, |role| role.key_permission.len());
     parse_role(role).is_ok_and(|(_, merged)| merged.len() < listed)

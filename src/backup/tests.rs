@@ -1,4 +1,4 @@
-//! Files that are written and read by this program, and files written by etcd.
+//! Tests of exporting and importing backups, including backups written by etcd.
 
 use prost::Message;
 use sha2::{Digest, Sha256};
@@ -31,7 +31,7 @@ fn put(machine: &mut Machine, key: &str, value: &str, lease: i64) {
     apply(machine, Command::Put(PutRequest { key, value, lease, ..PutRequest::default() }));
 }
 
-/// A store with this number of keys, some of them long, and two leases.
+/// A store with two leases and `size` keys, some of which have long values.
 fn filled(size: usize) -> Machine {
     let mut machine = Machine::new();
     for id in [-5, 7] {
@@ -202,7 +202,7 @@ fn a_damaged_file_is_refused() {
 }
 
 #[test]
-fn last_row_has_the_revision_after_deletions() {
+fn last_exported_row_has_the_store_revision_after_a_deletion() {
     let mut machine = filled(3);
     for key in ["key/00001", "key/00000", "key/00002"] {
         let delete = DeleteRangeRequest { key: key.into(), ..Default::default() };
@@ -236,7 +236,8 @@ fn permissions_on_one_range_are_merged() {
             vec![permission(kinds[0], "b"), permission(Read, ""), permission(kinds[1], "b")];
         let role = authpb::Role { name: "r".into(), key_permission }.encode_to_vec();
         let (_, found) = schema::parse_role(role.into()).expect("a role");
-        let found: Vec<_> = found.into_iter().map(|one| (one.range_end, one.kind)).collect();
+        let found: Vec<_> =
+            found.into_iter().map(|permission| (permission.range_end, permission.kind)).collect();
         assert_eq!(found, [("".into(), PermissionKind::Read), ("b".into(), united)]);
     }
 }
@@ -249,7 +250,7 @@ fn bump_raises_and_compacts_the_revision_and_keeps_the_keys() {
     let store = store.finish().expect("a store");
     assert_eq!((store.revision(), store.compacted_revision()), (1008, 1008));
     assert_eq!(all(&store), all(&imported(OF_ETCD).expect("a store")));
-    read().bump(u64::MAX).expect_err("no room");
+    read().bump(u64::MAX).expect_err("the revision would overflow");
 }
 
 #[test]
@@ -290,36 +291,37 @@ fn error_names_the_compression_format() {
     }
 }
 
-/// A file may have been manipulated.
+/// A valid hash does not prove valid content: someone may have edited the file and rehashed it.
 #[test]
 fn corrupt_file_with_valid_hash_does_not_panic() {
     let small = exported(&filled(60), 100);
-    let ends = [&OF_ETCD[..OF_ETCD.len() - 32], &small];
+    let databases = [&OF_ETCD[..OF_ETCD.len() - 32], &small];
     let mut state = 1_u64;
     let mut random = || {
         state =
             state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (state >> 33) as usize
     };
-    for file in ends {
+    for file in databases {
         for _ in 0..harness::sweep::size(300) {
             let mut changed = file.to_vec();
             for _ in 0..=random() % 3 {
-                // The start of a page holds its structure.
+                // Prefer the start of a page, which holds the header and the element offsets.
                 let page = random() % (changed.len() / PAGE_BYTES) * PAGE_BYTES;
                 let at = page + random() % if random() % 2 == 0 { 64 } else { PAGE_BYTES };
                 changed[at] = random() as u8;
             }
             let file = saved(changed);
             let sound = Content::check(&file[..]).is_ok();
-            // Only an import, which has all keys in memory, can tell whether they form a valid
-            // store.
-            assert!(sound || imported(&file).is_err(), "what cannot be restored is found");
+            // The converse need not hold: only the import has all keys in memory, so it may reject
+            // a file that passes the check.
+            assert!(sound || imported(&file).is_err(), "the check rejected an importable file");
         }
     }
 }
 
-/// The keys of the events from `revision` on, or the revision at which a watch may resume.
+/// The keys of the events from `revision` on. If `revision` is compacted, the error is the revision
+/// at which a watch may resume.
 fn watched(store: &Store, revision: i64) -> Result<Vec<bytes::Bytes>, i64> {
     let all = crate::kv::KeySet::new("\0".into(), "\0".into()).expect("all keys");
     let history = store.history(&all, revision, false, 100, 1 << 20).map_err(|at| at.revision)?;
@@ -327,7 +329,7 @@ fn watched(store: &Store, revision: i64) -> Result<Vec<bytes::Bytes>, i64> {
 }
 
 #[test]
-fn watch_from_the_last_revision_gets_its_deletions_and_no_invented_one() {
+fn watch_after_restore_gets_exactly_the_deletions_of_the_last_revision() {
     use crate::kv::{RequestOp, TxnRequest};
     let delete = |key: &'static str| {
         RequestOp::DeleteRange(DeleteRangeRequest { key: key.into(), ..Default::default() })
@@ -348,7 +350,8 @@ fn watch_from_the_last_revision_gets_its_deletions_and_no_invented_one() {
 
         let bumped = restored(10);
         assert_eq!(watched(bumped.store(), last + 10), Ok(Vec::new()));
-        // This file only marks its revision, like those of earlier releases after a deletion.
+        // The last row of this export is only a revision marker. Earlier releases also wrote such a
+        // row if the last change was a deletion.
         let marked = imported(&exported(&bumped, 1)).expect("a store");
         assert_eq!(watched(&marked, last + 10), Err(last + 11));
         assert_eq!(watched(&marked, last + 11), Ok(Vec::new()));
@@ -364,7 +367,7 @@ fn remaining_time_of_a_lease_is_not_exported() {
 }
 
 #[test]
-fn only_a_backup_of_this_program_names_its_cluster() {
+fn cluster_record_is_read_only_from_backups_written_by_raft_node() {
     let text = r#"{"id":9,"peers":[{"id":4,"name":"a","address":"a:1","is_learner":false}]}"#;
     let cluster: Cluster = serde_json::from_str(text).expect("is the first format");
     assert_eq!(cluster.entry_of_backup(), ("raftNodeCluster1", text.into()));

@@ -3,8 +3,8 @@
 //! A page is written once it is full, and its first key is added to the page above. So only one
 //! page of each level is in memory.
 //!
-//! bbolt panics when it rebalances below a branch with a single child. So a full branch passes its
-//! last child on to the next one, which thus starts with two.
+//! Every branch needs at least two children, or bbolt panics when it rebalances. So the last child
+//! of a full branch is moved to the next branch, which then starts with two children.
 
 use prost::Message;
 
@@ -14,8 +14,8 @@ use super::page::{
     BRANCH, BRANCH_ELEMENT_BYTES, HEADER_BYTES, LEAF, LEAF_ELEMENT_BYTES, PAGE_BYTES, fill, header,
 };
 
-/// A leaf grows by further pages while more than this fraction of it would be padding. With one
-/// page for each leaf, values of 2 KiB would make a file of twice their size.
+/// A leaf grows into overflow pages while its padding would exceed 1/`PADDING_PART` of its content.
+/// If every leaf were a single page, values of 2 KiB would double the size of the file.
 const PADDING_PART: usize = 16;
 
 /// A tree that is being written. Each bucket is a tree.
@@ -25,7 +25,7 @@ pub(super) struct Tree {
     levels: Vec<Level>,
 }
 
-/// The page of a level that is not full yet.
+/// The page that is currently being filled at one level of the tree.
 #[derive(Debug, Default)]
 struct Level {
     elements: Vec<Element>,
@@ -49,7 +49,7 @@ enum Value {
 #[derive(Debug)]
 enum Content {
     Encoded(Vec<u8>),
-    /// Shares its bytes with the store, and is encoded straight into the page.
+    /// A key version. It shares its bytes with the store, and is encoded directly into the page.
     Change(mvccpb::KeyValue),
 }
 
@@ -84,18 +84,18 @@ impl Element {
 pub(super) struct Pages {
     /// The number of the next page.
     pub(super) next: u64,
-    /// The pages that have not been taken yet. None if pages are only counted.
+    /// The encoded pages that the caller has not taken yet. `None` if pages are only counted.
     pub(super) bytes: Option<Vec<u8>>,
 }
 
 impl Tree {
-    /// Adds an element at the end. `flags` are those of an element of a leaf.
+    /// Appends a leaf element with the given element `flags`.
     pub(super) fn push(&mut self, key: &[u8], value: Vec<u8>, flags: u32, pages: &mut Pages) {
         let value = Value::Leaf { flags, value: Content::Encoded(value) };
         self.add(0, Element { key: key.to_vec(), value }, pages);
     }
 
-    /// Adds a row of the bucket of keys at the end.
+    /// Appends a row to the bucket of keys.
     pub(super) fn push_change(
         &mut self,
         key: Vec<u8>,
@@ -114,7 +114,7 @@ impl Tree {
         let mut at = 0;
         loop {
             let level = &self.levels[at];
-            // The level with only one page has the root.
+            // If a level has written no page yet, its pending page is the root.
             if level.written == 0 {
                 return write(std::mem::take(&mut self.levels[at]).elements, pages);
             }
@@ -177,7 +177,7 @@ fn write(elements: Vec<Element>, pages: &mut Pages) -> u64 {
     // The offset is relative to the element that contains it.
     let element_bytes = if is_branch { BRANCH_ELEMENT_BYTES } else { LEAF_ELEMENT_BYTES };
     let mut offset = elements.len() * element_bytes;
-    let word = |length: usize| u32::try_from(length).expect("bounded as well").to_le_bytes();
+    let word = |length: usize| u32::try_from(length).expect("a page is below 4 GiB").to_le_bytes();
     for element in &elements {
         match &element.value {
             Value::Leaf { flags, value } => {
@@ -221,7 +221,7 @@ mod tests {
     }
 
     impl Walk<'_> {
-        /// The height of the tree below page `number`.
+        /// Checks the subtree at page `number`, and returns its height.
         fn page(&mut self, number: usize, is_root: bool) -> usize {
             let page = &self.bytes[(number - FIRST_PAGE) * PAGE_BYTES..];
             let field = |at: usize, bytes: usize| {
@@ -253,13 +253,14 @@ mod tests {
         }
     }
 
-    /// Writes rows with these lengths of key and value, and checks the tree. Returns its length.
+    /// Writes rows with the given key and value lengths, and checks the tree. Returns its size in
+    /// bytes.
     fn check(sizes: &[(usize, usize)]) -> usize {
         let key = |at: usize, bytes: usize| [&at.to_be_bytes()[..], &vec![0; bytes - 8]].concat();
         let keys: Vec<_> = sizes.iter().enumerate().map(|(at, size)| key(at, size.0)).collect();
         let rows: Vec<_> = keys.iter().zip(sizes).map(|(key, size)| (&key[..], size.1)).collect();
-        let (mut tree, mut pages) =
-            (Tree::default(), Pages { next: FIRST_PAGE as u64, bytes: Some(Vec::new()) });
+        let mut tree = Tree::default();
+        let mut pages = Pages { next: FIRST_PAGE as u64, bytes: Some(Vec::new()) };
         for (key, value_bytes) in &rows {
             tree.push(key, vec![0; *value_bytes], 0, &mut pages);
         }
@@ -270,7 +271,7 @@ mod tests {
             rows: Vec::new(),
         };
         walk.page(root as usize, true);
-        assert!(walk.rows == rows, "other rows than were written");
+        assert!(walk.rows == rows, "the rows read differ from the rows written");
         walk.pages.sort_unstable();
         assert!(walk.pages.into_iter().eq(FIRST_PAGE..pages.next as usize), "each page once");
         walk.bytes.len()
@@ -284,7 +285,8 @@ mod tests {
         }
     }
 
-    /// A branch holds 123 keys of 17 bytes, as revisions are, and 4 of 1000 bytes.
+    /// The leaf counts cover the points at which a branch fills up. A branch holds 123 keys of 17
+    /// bytes (the length of a revision key), or 4 keys of 1000 bytes.
     #[test]
     fn invariants_hold_for_every_number_of_leaves() {
         for leaves in (0..260).chain([15_006, 15_007, 15_008, 15_130]) {
