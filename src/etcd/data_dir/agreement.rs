@@ -1,9 +1,9 @@
 //! Decides whose copy of etcd's data a cluster imports (ADR 34). No I/O.
 //!
-//! It is the copy that Raft would elect: the voter with the most up-to-date log has every
-//! acknowledged write, also those beyond all recorded commit indexes (§5.4.1). A member imports
-//! only after all voters have made their offers. So at most one member does, without a vote, and
-//! only while no etcd can commit.
+//! The cluster imports the copy of the voter with the most up-to-date log. As in a Raft election,
+//! that log has every acknowledged write, even beyond the recorded commit indexes (§5.4.1). A
+//! member imports only after it has an offer from every voter. This guarantees, without an
+//! election, that at most one member imports, and that etcd can no longer commit.
 
 use std::cmp::Reverse;
 use std::num::NonZeroU64;
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::Position;
 use super::members::Member;
 
-/// A member's copy of etcd's data.
+/// The description of a member's copy of etcd's data, which the members exchange and compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Offer {
     /// etcd's id of the cluster.
@@ -21,8 +21,8 @@ pub struct Offer {
     /// etcd's id of the member.
     pub member_id: u64,
     pub last: Position,
-    /// The member is a voter, and knows that its membership is committed. So the best of the other
-    /// members waits for its offer.
+    /// Whether this copy may be imported: the member is a voter, and knows that its membership is
+    /// committed. The most up-to-date of the other members then waits for this offer.
     pub is_candidate: bool,
 }
 
@@ -38,9 +38,11 @@ pub(crate) enum Turn<'a> {
 }
 
 impl Offer {
-    /// The decision for the member with this offer, given the offers of the `others`.
+    /// Decides whether the member with this offer imports its copy, given the offers of the
+    /// `others`.
     pub(crate) fn turn<'a>(&self, voters: &'a [Member], others: &[Self]) -> Turn<'a> {
-        let offers = || others.iter().chain([self]).filter(|one| one.cluster_id == self.cluster_id);
+        let offers =
+            || others.iter().chain([self]).filter(|offer| offer.cluster_id == self.cluster_id);
         let is_missing = |voter: &&Member| offers().all(|offer| offer.member_id != voter.id);
         let missing: Vec<_> = voters.iter().filter(is_missing).collect();
         if !missing.is_empty() {
@@ -48,8 +50,9 @@ impl Offer {
         }
         let candidates = offers().filter(|offer| offer.is_candidate);
         let best = candidates.max_by_key(|offer| (offer.last, Reverse(offer.member_id)));
-        // One voter that is no candidate may be ahead, with a change of its own vote. Members
-        // change one at a time, so if two are ahead, this log lacks a committed entry.
+        // This log is stale if two or more voters are ahead of it. A single non-candidate may be
+        // ahead with an uncommitted change of its own role. But membership changes one member at a
+        // time, so two voters can be ahead only if this log lacks a committed entry.
         let is_ahead = |voter: &&Member| {
             offers().any(|offer| offer.member_id == voter.id && offer.last > self.last)
         };
@@ -58,8 +61,9 @@ impl Offer {
     }
 }
 
-/// Whether a majority of the `voters` lacks an entry that one copy records as `committed`. No
-/// history of Raft ends so: the others were restored or rolled back, and their logs do not compare.
+/// Whether a majority of the `voters` lacks an entry that one copy records as `committed`. Raft
+/// never produces this state. It means that those voters were restored or rolled back, so their
+/// logs are not comparable with that copy.
 pub(crate) fn is_outvoted(committed: Position, voters: &[Member], others: &[Offer]) -> bool {
     let lacks = |voter: &&Member| {
         others.iter().any(|offer| offer.member_id == voter.id && offer.last < committed)
@@ -70,7 +74,7 @@ pub(crate) fn is_outvoted(committed: Position, voters: &[Member], others: &[Offe
 /// The cluster that an import has formed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {
-    /// etcd's id of the cluster, which it keeps.
+    /// etcd's cluster id, which the new cluster keeps.
     pub cluster_id: u64,
     /// The end of the log that was imported.
     pub last: Position,
@@ -109,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn term_counts_before_index_and_id_breaks_ties() {
+    fn importer_has_the_highest_term_then_highest_index_then_lowest_id() {
         let all = [1, 2, 3];
         assert_eq!(importers(&all, &[offer(1, 2, 9), offer(2, 2, 10), offer(3, 2, 8)]), [2]);
         assert_eq!(importers(&all, &[offer(1, 2, 99), offer(2, 3, 9), offer(3, 3, 10)]), [3]);
@@ -132,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn committed_entry_is_in_a_majority_of_one_history() {
+    fn copy_is_outvoted_if_a_majority_lacks_its_committed_entry() {
         let committed = Position { term: 3, index: 10 };
         for (ids, others, expected) in [
             (&[1, 2, 3][..], [offer(2, 1, 3), offer(3, 1, 3)], true),

@@ -1,4 +1,5 @@
-//! The parsers of etcd's log and snapshot without files and checksums, exposed for fuzzing.
+//! Fuzzing entry points for the parsers of etcd's log and snapshot. They take bytes instead of
+//! files, and the import skips the checksums.
 
 use std::path::Path;
 
@@ -16,7 +17,7 @@ use super::roster::Roster;
 use super::snapshot::Snapshot;
 use super::wal;
 
-/// The number of records in a log's only segment; none if it counts as damaged.
+/// Counts the records of a log that consists of `segment`. Returns `None` if it is damaged.
 pub fn checked_records(segment: &[u8]) -> Option<usize> {
     let mut count = 0;
     let mut visit = |_| {
@@ -27,9 +28,9 @@ pub fn checked_records(segment: &[u8]) -> Option<usize> {
     Some(count)
 }
 
-/// Imports `segment` and the file of a snapshot, beside an empty database that has applied the
-/// entries up to `applied`. Returns the indexes of the replayed entries and the result; none
-/// for a refusal.
+/// Imports a log `segment` and a `snapshot` file, assuming an empty database whose applied index is
+/// `applied`. Returns the indexes of the replayed entries and the resulting state machine, or
+/// `None` if the import is refused.
 pub fn import(
     segment: &[u8],
     snapshot: &[u8],

@@ -17,17 +17,17 @@ use crate::backup::{check, restore, schema};
 const EMPTY_REVISION: i64 = 1;
 /// The first release that takes its members from the database.
 const MEMBERS_IN_DATABASE: (u32, u32) = (3, 6);
-/// The first release that also takes Raft's voters and learners from that list of members.
+/// The first release that also derives Raft's voters and learners from the database's member list.
 const ROLES_FROM_MEMBERS: (u32, u32) = (3, 7);
 
 /// The metadata of a database.
 #[derive(Debug, Default)]
 pub(super) struct Summary {
-    /// The last entry of the log that it contains.
+    /// The index of the last log entry that was applied to the database.
     pub(super) applied: u64,
-    /// None if the cluster runs a release that does not take its members from the database.
+    /// The members that the database lists. `None` before etcd 3.6, which does not use that list.
     pub(super) membership: Option<Membership>,
-    /// Whether a start makes Raft's roles those of `membership`.
+    /// Whether etcd derives Raft's voters and learners from `membership` when it starts.
     pub(super) list_decides_roles: bool,
     /// Raft's voters and learners as of `applied`. None up to etcd 3.4.
     pub(super) roles: Option<ConfState>,
@@ -37,14 +37,15 @@ pub(super) struct Summary {
     pub(super) repeats_a_range: bool,
 }
 
-/// Reads the small buckets.
+/// Reads the metadata of a database, without reading its keys.
 pub(super) fn summary(source: &impl Source) -> Result<Summary, Error> {
     let reader = Reader::open(source)?;
     let buckets = reader.buckets()?;
     let rows = |name: &str| rows(&reader, buckets.get(name.as_bytes()));
     let applied = check::meta(&reader, &buckets)?.applied;
     let mut summary = Summary { applied, ..Summary::default() };
-    // The storage version does not tell: an older etcd keeps that of a backup that it restores.
+    // Determine the release from the cluster version. The storage version is unreliable, because an
+    // older etcd keeps the storage version of a backup that it restores.
     let cluster = rows(schema::CLUSTER)?;
     let version = cluster.get(schema::CLUSTER_VERSION).and_then(|text| schema::parse_version(text));
     summary.list_decides_roles = version >= Some(ROLES_FROM_MEMBERS);
@@ -94,7 +95,7 @@ pub(crate) enum History {
     Compacted,
 }
 
-/// The store in a database.
+/// Reads the keys, leases, users and roles of a database.
 pub(super) fn store(source: &impl Source, history: History) -> Result<LiveSnapshot, Error> {
     let reader = Reader::open(source)?;
     let buckets = reader.buckets()?;
@@ -106,12 +107,13 @@ pub(super) fn store(source: &impl Source, history: History) -> Result<LiveSnapsh
     };
     let keys = buckets.get(schema::KEYS.as_bytes()).ok_or(Error::Content("it has no keys"))?;
     reader.walk(keys, &mut |at, value| versions.push(at, value))?;
-    let (leases, auth) = (restore::leases(&reader, &buckets)?, restore::auth(&reader, &buckets)?);
+    let leases = restore::leases(&reader, &buckets)?;
+    let auth = restore::auth(&reader, &buckets)?;
     let Versions { keys, revision, horizon } = versions;
     Ok(LiveSnapshot::with_history(revision, horizon.min(revision), keys, &leases, &auth))
 }
 
-/// The rows of the bucket of keys so far.
+/// The key versions that have been read so far.
 struct Versions {
     keys: ForeignVersions,
     revision: i64,
@@ -124,7 +126,8 @@ impl Versions {
     fn push(&mut self, at: &[u8], value: Bytes) -> Result<(), Error> {
         let (main, sub, is_deletion) = schema::parse_revision(at)?;
         let change = schema::parse_change(value)?;
-        // A restored backup skips revisions, and history has no gaps.
+        // Compact up to any gap in the revisions. Restoring a backup leaves such gaps, but the
+        // store's history must be contiguous.
         if change.is_none() || main - 1 > self.revision {
             self.horizon = self.horizon.max(main);
         }

@@ -13,20 +13,21 @@ use super::messages::{Entry, EtcdRecord, HardState, Owner, SnapshotMark};
 
 const GAP: &str = "entries are missing between the snapshot and the end of the log";
 
-/// The log after a snapshot, for a database that has the entries up to some index.
+/// A member's Raft log, starting at its snapshot or at its applied index, whichever is lower.
 #[derive(Debug)]
 pub(super) struct Log {
     pub(super) owner: Owner,
     pub(super) state: HardState,
-    /// The changes of members that precede the snapshot, as far as they were read.
+    /// The membership changes up to the snapshot's index that occur in the records read.
     pub(super) earlier_changes: Vec<Entry>,
     snapshot: Position,
     applied: u64,
     /// The index before `entries`: the lower of `snapshot` and `applied`.
     base: u64,
-    /// The term at `base`, if a record has it.
+    /// The term of the entry at `base`, if it is known.
     base_term: Option<u64>,
-    /// Up to `applied`, only entries about members and the v2 store keep their data.
+    /// The entries after `base`. An applied entry keeps its data only if it concerns the members or
+    /// the v2 store.
     entries: Vec<Entry>,
     /// The terms of the recorded snapshots, by index.
     marks: BTreeMap<u64, u64>,
@@ -47,7 +48,7 @@ impl Log {
         }
     }
 
-    /// The records must begin at this index or earlier.
+    /// The index at or before which the caller must start reading records.
     pub(super) fn base(&self) -> u64 {
         self.base
     }
@@ -82,7 +83,7 @@ impl Log {
             || entry.is_change()
             || entry.published().is_some()
             || entry.v2_write().is_some();
-        // Copied, since a slice would keep its segment in memory.
+        // Copy the data, since a slice would keep the whole segment in memory.
         entry.data = if is_needed { Bytes::copy_from_slice(&entry.data) } else { Bytes::new() };
         if entry.is_change() && entry.index <= self.snapshot.index {
             self.earlier_changes.push(entry.clone());
@@ -102,17 +103,17 @@ impl Log {
         }
     }
 
-    /// Whether etcd would start from the snapshot. A crash can leave the file of a snapshot that
-    /// has not taken effect: the log lacks its record, or the commit index that follows.
+    /// Whether etcd would start from the snapshot. That requires a record of the snapshot in the
+    /// log, and a commit index that covers it. A crash can leave a snapshot file without either.
     pub(super) fn confirms_snapshot(&self) -> bool {
         let Position { term, index } = self.snapshot;
         self.marks.get(&index) == Some(&term) && index <= self.state.commit
     }
 
-    /// Checks the log after its last record.
+    /// Checks that the log is complete. Call this after the last record has been added.
     pub(super) fn check(&self) -> Result<(), &'static str> {
         if self.owner.member_id == 0 || self.owner.cluster_id == 0 {
-            return Err("it names no member");
+            return Err("the log records no member id or no cluster id");
         }
         let end = self.base + self.entries.len() as u64;
         if end < self.snapshot.index || end.max(self.applied) < self.state.commit {
@@ -125,28 +126,29 @@ impl Log {
         Ok(())
     }
 
-    /// The last entry, or the snapshot.
+    /// The position of the last entry, or of the snapshot if there are no entries.
     pub(super) fn last(&self) -> Position {
         self.entries.last().map_or(self.snapshot, Entry::position)
     }
 
-    /// The highest index that is known to be committed. etcd does not sync its commit index.
+    /// The highest index that is known to be committed. The applied index can exceed the recorded
+    /// commit index, which etcd does not sync.
     pub(super) fn committed(&self) -> u64 {
         self.state.commit.max(self.applied)
     }
 
-    /// The last entry up to [`committed`](Self::committed), or the snapshot.
+    /// The position of the last committed entry, or of the snapshot if no committed entry follows
+    /// it.
     pub(super) fn last_committed(&self) -> Position {
         let known = self.after_snapshot().iter().rfind(|entry| entry.index <= self.committed());
         known.map_or(self.snapshot, Entry::position)
     }
 
-    /// The entries that the snapshot lacks.
     pub(super) fn after_snapshot(&self) -> &[Entry] {
         self.after(self.snapshot.index)
     }
 
-    /// The entries that the database lacks, committed or not.
+    /// The entries that have not been applied to the database, whether committed or not.
     pub(super) fn unapplied(&self) -> &[Entry] {
         self.after(self.applied)
     }
@@ -187,12 +189,12 @@ mod tests {
     }
 
     fn unapplied(log: &Log) -> Vec<(u64, u64)> {
-        log.check().expect("it is whole");
+        log.check().expect("the log is complete");
         log.unapplied().iter().map(|entry| (entry.term, entry.index)).collect()
     }
 
     #[test]
-    fn received_snapshot_voids_later_entries_of_any_term() {
+    fn received_snapshot_discards_later_entries_of_any_term() {
         for stale_term in [1, 3] {
             let log = read((2, 4), 4, &[entries(stale_term, 1..=6), mark(2, 4), commit(4)]);
             assert_eq!((unapplied(&log), log.last()), (vec![], Position { term: 2, index: 4 }));
@@ -208,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn entry_below_the_snapshot_voids_entries_beyond_it() {
+    fn overwriting_an_entry_before_the_snapshot_discards_all_later_entries() {
         let records = [entries(1, 1..=6), entries(2, 3..=4), commit(4), mark(2, 4)];
         assert_eq!(unapplied(&read((2, 4), 4, &records)), []);
     }
@@ -223,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn received_snapshot_needs_its_database() {
+    fn received_snapshot_without_its_database_is_reported_as_a_gap() {
         let log = read((2, 4), 2, &[entries(1, 1..=6), mark(2, 4), commit(4)]);
         assert_eq!(log.check(), Err(GAP));
     }

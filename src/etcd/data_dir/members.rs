@@ -11,28 +11,29 @@ use super::messages::{ConfChange, ConfState, Entry, Payload};
 #[serde(default, rename_all = "camelCase")]
 pub struct Member {
     pub id: u64,
-    /// Empty if it was added and has never run.
+    /// Empty if the member was added but has never run.
     pub name: String,
     pub is_learner: bool,
     #[serde(rename = "peerURLs")]
     peer_urls: Option<Vec<String>>,
-    /// In a change that adds a member: it is a learner already, and becomes a voter.
+    /// Set in an "add member" change that actually promotes an existing learner to a voter.
     is_promote: bool,
-    /// etcd lists this learner as a voter, as it does after an update, and validates changes by
-    /// that list. Raft still counts it as a learner.
+    /// Whether etcd's member list shows this learner as a voter, which happens after a member
+    /// update. etcd validates changes against that list, but Raft still treats the member as a
+    /// learner.
     #[serde(skip)]
     is_mislisted: bool,
 }
 
 impl Member {
-    /// For the simulator's model of etcd.
+    /// Creates a member for the simulator's model of etcd.
     #[cfg(feature = "sim")]
     pub fn new(id: u64, name: &str, address: &str, is_learner: bool) -> Self {
         let peer_urls = Some(vec![format!("http://{address}")]);
         Self { id, name: name.to_owned(), is_learner, peer_urls, ..Self::default() }
     }
 
-    /// Its first peer URL, without the scheme.
+    /// The member's first peer URL, without the scheme.
     pub fn address(&self) -> &str {
         let url = self.urls().first().map_or("", String::as_str);
         url.split_once("://").map_or(url, |(_, address)| address)
@@ -42,7 +43,7 @@ impl Member {
         self.urls().first().is_some_and(|url| url.starts_with("https:"))
     }
 
-    /// Whether its first peer URL is a Unix socket.
+    /// Whether the member's first peer URL is a Unix socket.
     pub(crate) fn is_at_socket(&self) -> bool {
         self.urls().first().is_some_and(|url| url.starts_with("unix"))
     }
@@ -60,17 +61,20 @@ impl Member {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LearnerLimit {
     One,
-    /// From 3.6 on it is `--max-learners`, which no file records.
+    /// The limit is unknown. From etcd 3.6 on it is set by `--max-learners`, which no file records.
     Configured,
 }
 
-/// Since 3.5.31 and 3.6.12, an update leaves a learner listed as one. So after such an update, the
-/// release decides whether etcd accepts a promotion or another learner.
+/// The available evidence of whether etcd accepted a promotion or a new learner after a learner was
+/// updated.
+///
+/// The outcome depends on the release. Before 3.5.31 and 3.6.12, an update made etcd list the
+/// learner as a voter. Later releases still list it as a learner.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Evidence<'a> {
     /// The release is 3.4, which lists every updated learner as a voter.
     OldRelease,
-    /// The database has applied the change, and Raft has these roles by now.
+    /// The database has applied the change, and records these voters and learners.
     Applied(&'a ConfState),
     Unapplied,
 }
@@ -80,7 +84,7 @@ pub(super) enum Evidence<'a> {
 pub(super) struct Membership {
     pub(super) members: BTreeMap<u64, Member>,
     pub(super) removed: BTreeSet<u64>,
-    /// See [`Evidence`].
+    /// Whether a learner was updated. If so, later changes are decided by [`Evidence`].
     has_updated_a_learner: bool,
 }
 
@@ -95,19 +99,22 @@ impl Membership {
     }
 
     pub(super) fn promote(&mut self, id: u64) {
-        if let Some(member) = self.members.get_mut(&id).filter(|one| one.is_listed_as_learner()) {
+        if let Some(member) =
+            self.members.get_mut(&id).filter(|member| member.is_listed_as_learner())
+        {
             member.is_learner = false;
         }
     }
 
-    /// Notes that Raft counts `id` as a learner, however etcd lists it.
+    /// Records that Raft treats `id` as a learner, even if etcd lists it as a voter.
     pub(super) fn keep_learner(&mut self, id: u64) {
-        if let Some(member) = self.members.get_mut(&id).filter(|one| !one.is_learner) {
-            (member.is_learner, member.is_mislisted) = (true, true);
+        if let Some(member) = self.members.get_mut(&id).filter(|member| !member.is_learner) {
+            member.is_learner = true;
+            member.is_mislisted = true;
         }
     }
 
-    /// Gives a member that has never run the name with which `entry` added it.
+    /// If `entry` adds a member that has no name yet, copies the name from the entry.
     pub(super) fn take_first_name(&mut self, entry: &Entry) {
         if let Some(Payload::Change(change)) = entry.payload()
             && let Some(member) = self.members.get_mut(&change.member_id)
@@ -118,7 +125,7 @@ impl Membership {
         }
     }
 
-    /// Applies the next entry. The error says why its outcome in etcd is not known.
+    /// Applies the next entry. Fails with the reason if the entry's outcome in etcd is uncertain.
     pub(super) fn apply(
         &mut self,
         entry: &Entry,
@@ -135,7 +142,8 @@ impl Membership {
         Ok(())
     }
 
-    /// etcd validates a change when it applies it, so the log also has rejected ones.
+    /// Applies `change` unless etcd would reject it. The log contains rejected changes too, because
+    /// etcd validates a change only when it applies it.
     fn change(
         &mut self,
         change: &ConfChange,
@@ -153,10 +161,11 @@ impl Membership {
         let has_learner = self.members.values().any(Member::is_listed_as_learner);
         let is_addition = matches!(change.kind, ConfChange::ADD | ConfChange::ADD_LEARNER);
         if self.has_updated_a_learner && is_addition && (new.is_promote || new.is_learner) {
-            let is_affected = |one: &Member| one.is_mislisted && (!new.is_promote || one.id == id);
+            let is_affected =
+                |member: &Member| member.is_mislisted && (!new.is_promote || member.id == id);
             match evidence {
                 Evidence::Applied(roles) => {
-                    self.follow(roles, Member { id, ..new });
+                    self.apply_if_accepted(roles, Member { id, ..new });
                     return Ok(());
                 }
                 Evidence::Unapplied if self.members.values().any(is_affected) => {
@@ -189,12 +198,14 @@ impl Membership {
         Ok(())
     }
 
-    /// Promotes or adds `new` if Raft's later `roles` show that etcd did.
-    fn follow(&mut self, roles: &ConfState, new: Member) {
+    /// Promotes or adds `new` if `roles`, which were recorded later, show that etcd accepted the
+    /// change.
+    fn apply_if_accepted(&mut self, roles: &ConfState, new: Member) {
         let votes = roles.voters.contains(&new.id);
         match self.members.get_mut(&new.id) {
             Some(member) if new.is_promote && votes => {
-                (member.is_learner, member.is_mislisted) = (false, false);
+                member.is_learner = false;
+                member.is_mislisted = false;
             }
             None if !new.is_promote && (votes || roles.learners.contains(&new.id)) => {
                 self.members.insert(new.id, new);
@@ -233,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn change_after_the_update_of_a_learner_needs_evidence() {
+    fn change_after_a_learner_update_follows_recorded_roles_or_is_refused() {
         let changes = [LEARNER, UPDATE, SECOND_LEARNER, PROMOTE];
         let older = ConfState { voters: vec![], learners: vec![2, 3], auto_leave: false };
         assert_eq!(judged(&changes, Evidence::Applied(&older)), Ok(vec![(2, true), (3, true)]));
@@ -247,13 +258,13 @@ mod tests {
     }
 
     #[test]
-    fn promotion_makes_room_for_a_learner() {
+    fn second_learner_is_accepted_only_after_the_first_is_promoted() {
         assert_eq!(after(&[LEARNER, SECOND_LEARNER]), [(2, true)]);
         assert_eq!(after(&[LEARNER, PROMOTE, SECOND_LEARNER]), [(2, false), (3, true)]);
     }
 
     #[test]
-    fn updated_learner_gets_no_vote() {
+    fn updated_learner_cannot_be_promoted_in_etcd_3_4() {
         assert_eq!(after(&[LEARNER, UPDATE, PROMOTE, SECOND_LEARNER]), [(2, true), (3, true)]);
     }
 

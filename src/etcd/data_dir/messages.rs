@@ -1,5 +1,5 @@
-//! The messages in etcd's log and snapshot files, with the fields that an import reads or the way
-//! back writes. A `required` field is written even if it is zero, as etcd does.
+//! The messages in etcd's log and snapshot files, with the fields that an import reads or a
+//! rollback writes. As in etcd, a `required` field is written even if it is zero.
 
 use bytes::Bytes;
 use prost::{Message, Oneof};
@@ -32,7 +32,7 @@ impl EtcdRecord {
     }
 }
 
-/// The owner of a log.
+/// The member and the cluster that a log belongs to.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct Owner {
     #[prost(uint64, tag = "1")]
@@ -89,12 +89,12 @@ impl Entry {
         Position { term: self.term, index: self.index }
     }
 
-    /// Whether it adds, changes or removes a member.
+    /// Whether this entry adds, updates or removes a member.
     pub(super) fn is_change(&self) -> bool {
         self.kind != Self::NORMAL
     }
 
-    /// The id and the name, if a member announces its name with this entry.
+    /// If this entry announces a member's name, returns the member's id and name.
     pub(super) fn published(&self) -> Option<(u64, String)> {
         match self.payload()? {
             Payload::Request(request) => match request.body? {
@@ -109,18 +109,18 @@ impl Entry {
         }
     }
 
-    /// The request, if a client changes the v2 store with this entry.
+    /// If this entry is a client's write to the v2 store, returns the request.
     pub(super) fn v2_write(&self) -> Option<V2Request> {
         let request = V2Request::decode(self.data.clone()).ok().filter(|_| !self.is_change())?;
         let is_write = matches!(&request.method[..], b"PUT" | b"POST" | b"DELETE");
         (is_write && request.path.starts_with(b"/1/")).then_some(request)
     }
 
-    /// None if it cannot be decoded.
+    /// Decodes the entry's data. Returns `None` if it is invalid.
     pub(super) fn payload(&self) -> Option<Payload> {
         let data = || self.data.clone();
         match self.kind {
-            // A v2 request can only be recognised by not being a v3 request.
+            // Nothing marks a v2 request, so try v3 first and fall back to v2.
             Self::NORMAL => Request::decode(data())
                 .map(|request| Payload::Request(request.into()))
                 .or_else(|_| V2Request::decode(data()).map(Payload::V2))
@@ -131,7 +131,7 @@ impl Entry {
     }
 }
 
-/// Decodes a member's id, as etcd writes it in names.
+/// Decodes a hexadecimal member id, as etcd writes it in keys and paths.
 pub(super) fn parse_id(hex: &[u8]) -> Option<u64> {
     u64::from_str_radix(std::str::from_utf8(hex).ok()?, 16).ok()
 }
@@ -156,7 +156,7 @@ impl ConfChange {
     pub(super) const ADD_LEARNER: i32 = 3;
 }
 
-/// Up to etcd 3.5, members publish their names with such a request.
+/// A request to the v2 store. Up to etcd 3.5, members also use it to publish their names.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct V2Request {
     #[prost(bytes = "bytes", tag = "2")]
@@ -172,7 +172,7 @@ pub(super) struct V2Request {
 pub(super) struct Request {
     #[prost(message, optional, tag = "100")]
     pub(super) header: Option<Header>,
-    /// None if it changes nothing that is imported.
+    /// `None` if the request changes no imported state.
     #[prost(
         oneof = "Body",
         tags = "4, 5, 6, 7, 8, 9, 10, 1000, 1011, 1100, 1101, 1103, 1104, 1105, 1200, 1201, 1203, \
@@ -231,7 +231,7 @@ pub(super) enum Body {
     Publish(Publish),
 }
 
-/// From etcd 3.6 on, members publish their names with this.
+/// The request with which a member publishes its name, from etcd 3.6 on.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Publish {
     #[prost(uint64, tag = "1")]
@@ -259,7 +259,7 @@ pub(super) struct SnapshotFile {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct SnapshotContent {
-    /// As JSON.
+    /// The v2 store, encoded as JSON.
     #[prost(bytes = "bytes", tag = "1")]
     pub(super) v2_store: Bytes,
     #[prost(message, required, tag = "2")]

@@ -1,10 +1,14 @@
-//! The data directory of a stopped etcd member, 3.4 or later. It is read, never changed; for the
-//! way back, `write` makes a new one.
+//! Reads the data directory of a stopped etcd member, 3.4 or later. The directory is never
+//! modified. For a rollback to etcd, `write` creates a new directory.
 //!
-//! etcd commits its database only every 100 ms. After a crash the last writes are in its log alone,
-//! so the state of a member is its `database` with a `replay` of the rest of its `log`, which is in
-//! the `wal`. Its `roster` mostly comes from its `snapshot`. The members of a cluster differ;
-//! `agreement` says whose state counts.
+//! etcd commits its database only every 100 ms, so after a crash the last writes exist only in its
+//! log. The import therefore takes these steps:
+//!
+//! - `database` reads the store.
+//! - `wal` and `log` rebuild the Raft log.
+//! - `replay` applies the log entries that the database lacks.
+//! - `roster` determines the members, in most cases starting from the `snapshot`.
+//! - `agreement` selects the member whose copy the cluster imports, since the copies can differ.
 
 mod agreement;
 #[cfg(feature = "sim")]
@@ -53,7 +57,7 @@ pub(crate) use database::History;
 pub use members::Member;
 pub(crate) use write::NewDirectory;
 
-/// The id of an entry of etcd's log. Ordered as Raft compares logs.
+/// The position of an entry in etcd's log. Ordered by term and then by index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
     pub term: u64,
@@ -68,13 +72,13 @@ pub(crate) enum Error {
     #[error("{} cannot be read: {source}. {}", .path.display(), io_remedy(.source))]
     Io { path: PathBuf, source: io::Error },
     #[error(
-        "there is etcd's database, but no log in {}, so writes may be missing. Name etcd's \
+        "found etcd's database, but no log in {}, so writes may be missing. Pass etcd's \
          --wal-dir if it had one. If this etcd has never served, remove its folder `member`",
         .0.display()
     )]
     NoLog(PathBuf),
     #[error(
-        "there is etcd's log, but no database {}. Mount all of etcd's volumes. If the file is \
+        "found etcd's log, but no database {}. Mount all of etcd's volumes. If the file is \
          lost, start and stop etcd, which rebuilds it if its log is complete. Otherwise: \
          {DAMAGE_REMEDY}. If the log is left from an earlier cluster, move it away",
         .0.display()
@@ -90,18 +94,19 @@ pub(crate) enum Error {
     Content(#[from] SnapshotError),
     #[error(
         "entry {index} of etcd's log is not in its database yet, and {why}. Start etcd again on \
-         all members, disarm any alarm, write a key, stop etcd with SIGTERM, and repeat the swap"
+         all members, disarm any alarm, write a key, stop etcd with SIGTERM, and repeat the \
+         migration"
     )]
     Uncertain { index: u64, why: &'static str },
     #[error(
         "etcd has the alarm CORRUPT, so its members differ. Start etcd again, replace the member \
-         that `etcdctl alarm list` names, disarm the alarm, and repeat the swap"
+         that `etcdctl alarm list` names, disarm the alarm, and repeat the migration"
     )]
     Corrupt,
 }
 
 const DAMAGE_REMEDY: &str = "Start etcd again on the other members, remove this one with `etcdctl \
-    member remove`, and repeat the swap; or restore a backup (docs/from-etcd.md)";
+    member remove`, and repeat the migration; or restore a backup (docs/from-etcd.md)";
 
 fn io_remedy(error: &io::Error) -> &'static str {
     if error.kind() == ErrorKind::NotFound {
@@ -112,7 +117,7 @@ fn io_remedy(error: &io::Error) -> &'static str {
 }
 
 impl Error {
-    /// The message without the remedy for an import.
+    /// The error message without the advice that applies only to an import.
     pub(crate) fn cause(&self) -> String {
         match self {
             Self::Io { path, source } => format!("{}: {source}", path.display()),
@@ -142,7 +147,7 @@ pub(crate) struct Paths {
 }
 
 impl Paths {
-    /// For etcd's `--data-dir` and `--wal-dir`.
+    /// Derives the paths from etcd's `--data-dir` and `--wal-dir`.
     pub(crate) fn new(data_dir: &Path, wal_dir: Option<&Path>) -> Self {
         let wal = wal_dir.map_or_else(|| data_dir.join("member/wal"), Path::to_owned);
         Self { snap: data_dir.join("member/snap"), wal }
@@ -162,13 +167,13 @@ impl Paths {
         Segments::list(&self.wal)?.last_entry()
     }
 
-    /// Whether etcd runs on the files.
+    /// Whether a running etcd holds a lock on the log or the database.
     pub(crate) fn is_in_use(&self) -> bool {
         Segments::list(&self.wal).is_ok_and(|segments| is_locked(segments.newest()))
             || matches!(lock(&self.snap.join("db")), Err(Error::InUse))
     }
 
-    /// The footprint of the database alone.
+    /// Measures the database, ignoring the log.
     pub(crate) fn footprint(&self, keys_max: usize) -> Result<Footprint, Error> {
         let path = self.snap.join("db");
         let file = OnDisk::open(&path).map_err(Error::of_database(&path))?;
@@ -189,20 +194,20 @@ pub(crate) struct DataDir {
 }
 
 impl DataDir {
-    /// Reads the log and the membership, and none of the keys. While the directory is open, no etcd
-    /// starts on it.
+    /// Opens the directory, and reads the log and the membership but no keys. A lock prevents etcd
+    /// from starting while the directory is open.
     pub(crate) fn open(paths: &Paths) -> Result<Self, Error> {
         let lock = lock(&paths.snap.join("db"))?;
         let segments = Segments::list(&paths.wal)?;
-        // etcd gives up the lock of its database while it replaces that file.
+        // Also check the lock on the log: etcd unlocks its database while it replaces that file.
         if is_locked(segments.newest()) {
             return Err(Error::InUse);
         }
         Self::read(paths, &segments, Some(lock))
     }
 
-    /// Like [`open`](Self::open), also while etcd runs. Then a compaction or a snapshot may cause
-    /// an error.
+    /// Like [`open`](Self::open), but takes no lock, so it works while etcd runs. A concurrent
+    /// compaction or snapshot may cause an error.
     pub(crate) fn inspect(paths: &Paths) -> Result<Self, Error> {
         Self::read(paths, &Segments::list(&paths.wal)?, None)
     }
@@ -232,7 +237,7 @@ impl DataDir {
         &self.roster.members
     }
 
-    /// The voters, before and after the changes that may be uncommitted.
+    /// All members that are voters either at the commit index or at the end of the log.
     pub(crate) fn voters(&self) -> &[Member] {
         &self.roster.voters
     }
@@ -242,7 +247,7 @@ impl DataDir {
         self.log.state.term.max(self.log.last().term)
     }
 
-    /// The vote in that term; 0 for none.
+    /// The id that the member voted for in its latest term, or 0 if it has not voted.
     pub(crate) fn vote(&self) -> u64 {
         if self.log.state.term == self.term() { self.log.state.vote } else { 0 }
     }
@@ -251,17 +256,17 @@ impl DataDir {
         self.database.len_bytes()
     }
 
-    /// The number of entries that the database lacks.
+    /// The number of log entries that have not been applied to the database.
     pub(crate) fn unapplied(&self) -> usize {
         self.log.unapplied().len()
     }
 
-    /// About how many keys clients have in the v2 store.
+    /// The approximate number of client keys in the v2 store.
     pub(crate) fn v2_keys(&self) -> usize {
         self.v2_keys
     }
 
-    /// The footprint of the database. Each entry that it lacks counts as a new key.
+    /// Measures the database, and counts each unapplied log entry as one more key version.
     pub(crate) fn footprint(&self, keys_max: usize) -> Result<Footprint, Error> {
         let mut footprint = Footprint::of(&self.database, keys_max)
             .map_err(|source| Error::Database { path: self.path.clone(), source })?;
@@ -277,7 +282,8 @@ impl DataDir {
         if is_corrupt { Err(Error::Corrupt) } else { Ok(()) }
     }
 
-    /// The state at the end of the log, as if this member were elected and committed all of it.
+    /// Loads the database and replays the whole log, as if this member had been elected and had
+    /// committed every entry.
     pub(crate) fn load(&self, history: History, convert: ConvertTxn) -> Result<Machine, Error> {
         let mut snapshot = database::store(&self.database, history)
             .map_err(|source| Error::Database { path: self.path.clone(), source })?;
@@ -307,7 +313,7 @@ struct Start {
 }
 
 impl Start {
-    /// Like etcd, this takes the newest snapshot that is undamaged and that the log confirms.
+    /// Selects the newest snapshot that is undamaged and that the log confirms, as etcd does.
     fn find(paths: &Paths, segments: &Segments) -> Result<Self, Error> {
         let mut names = file_names(&paths.snap)?;
         names.retain(|name| Path::new(name).extension().is_some_and(|ending| ending == "snap"));
@@ -326,10 +332,13 @@ impl Start {
     fn at(snapshot: Snapshot, paths: &Paths, segments: &Segments) -> Result<Self, Error> {
         let mut path = paths.snap.join("db");
         let (mut database, mut summary) = open_database(&path)?;
-        // A member that was stopped while it installed a snapshot of the leader has it here.
+        // If etcd stopped while installing a snapshot from the leader, the current database is
+        // still in this `.snap.db` file.
         let received = paths.snap.join(format!("{:016x}.snap.db", snapshot.last.index));
         if summary.applied < snapshot.last.index && received.exists() {
-            (database, summary) = open_database(&received)?;
+            let (received_database, received_summary) = open_database(&received)?;
+            database = received_database;
+            summary = received_summary;
             path = received;
         }
         let log = segments.read(snapshot.last, summary.applied)?;
@@ -347,7 +356,7 @@ fn lock(database: &Path) -> Result<File, Error> {
     }
 }
 
-/// Whether etcd holds its record lock on a segment.
+/// Whether etcd holds its `fcntl` lock on `segment`.
 fn is_locked(segment: &Path) -> bool {
     let holder = |file| fcntl_getlk(&file, &Flock::from(FlockType::ReadLock));
     File::open(segment).is_ok_and(|file: File| matches!(holder(file), Ok(Some(_))))
@@ -362,7 +371,7 @@ fn open_database(path: &Path) -> Result<(Pinned<OnDisk>, Summary), Error> {
     Ok((file, summary))
 }
 
-/// A directory that does not exist has none.
+/// The names of the files in `directory`. Empty if the directory does not exist.
 fn file_names(directory: &Path) -> Result<Vec<String>, Error> {
     let entries = match fs::read_dir(directory) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {

@@ -1,7 +1,7 @@
 //! Applies the entries of etcd's log that its database lacks.
 //!
-//! The log also has the requests that etcd rejected, so each must have etcd's outcome here. If
-//! that outcome is not certain, the import fails.
+//! The log also contains requests that etcd rejected, so the replay must accept and reject the same
+//! requests as etcd. If etcd's outcome for a request is uncertain, the import fails.
 
 use std::collections::BTreeSet;
 
@@ -21,15 +21,16 @@ use super::database::History;
 use super::messages::{Body, Entry, Payload};
 use crate::backup::schema;
 
-/// Converts a transaction as the API does; none if the API rejects it.
+/// Converts a transaction as the API does. Returns `None` if the API rejects it.
 pub(crate) type ConvertTxn = fn(pb::TxnRequest) -> Option<kv::TxnRequest>;
 
-/// etcd's state machine.
+/// Emulates etcd's state machine on top of a [`Machine`].
 pub(super) struct Replay {
     pub(super) machine: Machine,
-    /// Kept apart from the machine, because they are not imported.
+    /// The active alarms by member and kind. They are not imported, so `machine` does not hold
+    /// them.
     pub(super) alarms: BTreeSet<(u64, i32)>,
-    /// Whether some role in etcd may list a range twice. The machine has those merged.
+    /// Whether some role in etcd may list a range twice. In `machine`, such duplicates are merged.
     pub(super) repeats_a_range: bool,
     pub(super) history: History,
     pub(super) convert: ConvertTxn,
@@ -40,7 +41,7 @@ impl Replay {
         self.alarms.iter().any(|(_, active)| *active == kind as i32)
     }
 
-    /// Applies the next entry. The error says why its outcome in etcd is not known.
+    /// Applies the next entry. Fails with the reason if the entry's outcome in etcd is uncertain.
     pub(super) fn apply(&mut self, entry: &Entry) -> Result<(), &'static str> {
         let Payload::Request(request) = entry.payload().ok_or("it cannot be decoded")? else {
             return Ok(());
@@ -50,25 +51,25 @@ impl Replay {
         let Some(body) = request.body else { return Ok(()) };
         let Some(command) = self.admit(body, &identity)? else { return Ok(()) };
         match (self.execute(command.clone())?, command) {
-            (Some(kv::Error::Compacted | kv::Error::FutureRevision), Command::Txn(txn)) => {
-                self.expect_no_change(txn, "etcd's members differ on whether its read fails it")
-            }
+            (Some(kv::Error::Compacted | kv::Error::FutureRevision), Command::Txn(txn)) => self
+                .expect_no_change(txn, "etcd's members differ on whether a failed read aborts it"),
             (
                 Some(kv::Error::InvalidAuthManagement),
                 Command::Auth(AuthRequest::RoleGrantPermission { .. }),
             ) => Err("only some releases of etcd grant a permission for an empty range"),
-            // In all other cases, etcd has rejected the same requests.
+            // In all other cases, the store accepts and rejects the same requests as etcd.
             _ => Ok(()),
         }
     }
 
-    /// Returns the error with which the store rejects `command`, if it does.
+    /// Applies `command`. Returns `Some` with the store's error if the store rejects it.
     fn execute(&mut self, command: Command) -> Result<Option<kv::Error>, &'static str> {
-        // An entry may take two commands, and the store keeps no position.
+        // Use a synthetic position, because one etcd entry may need two commands. The store does
+        // not record positions.
         let at = LogPosition { term: 1, index: self.machine.applied() + 1 };
         let is_txn = matches!(command, Command::Txn(_));
         match self.machine.apply(at, Envelope { origin: Principal::Member, command }) {
-            // etcd validates a request before it writes it to the log.
+            // etcd validates a request before logging it, so etcd has accepted this transaction.
             Err(kv::Error::TooManyOps | kv::Error::DuplicateKey) => {
                 Err("it is a transaction that only etcd accepts")
             }
@@ -79,8 +80,11 @@ impl Replay {
         }
     }
 
-    /// For a transaction that etcd may have applied or rejected: both are the same only if it
-    /// changes nothing. Where no client waits, etcd drops the outermost reads before all checks.
+    /// Handles a transaction that etcd may have either applied or rejected. Fails with `why` if it
+    /// changes the store, because the two outcomes then differ.
+    ///
+    /// Top-level reads are dropped first, as etcd does before all checks on a member where no
+    /// client waits for the response.
     fn expect_no_change(
         &mut self,
         mut txn: kv::TxnRequest,
@@ -94,7 +98,8 @@ impl Replay {
         if self.machine.store().revision() == before { Ok(()) } else { Err(why) }
     }
 
-    /// The command for `body`; none if etcd's permissions or alarms reject it.
+    /// Converts `body` to a command. Returns `None` if there is nothing to apply, for example
+    /// because etcd's permissions or alarms reject the request.
     fn admit(&mut self, body: Body, identity: &Identity) -> Result<Option<Command>, &'static str> {
         let store = self.machine.store();
         let permits = |access| store.permits(identity, access).is_ok();
@@ -139,7 +144,9 @@ impl Replay {
             }
             body if permits(Access::Administration) => match administration(body) {
                 Some(request) if may_list_twice(store.auth(), &request, self.repeats_a_range) => {
-                    return Err("etcd may add its permission to an earlier one, or replace that");
+                    return Err(
+                        "etcd may either replace an earlier permission with it or keep both",
+                    );
                 }
                 request => {
                     let repeats = |request| may_repeat_a_range(store.auth(), request);
@@ -180,7 +187,7 @@ impl Replay {
             return Ok(Some(Command::Txn(txn)));
         }
         if is_txn && permits(&always_checked(&txn)) {
-            self.expect_no_change(txn, "etcd does not always check the permission that it lacks")?;
+            self.expect_no_change(txn, "it lacks a permission that etcd does not always check")?;
         }
         Ok(None)
     }
@@ -199,8 +206,10 @@ fn has_put(txn: &kv::TxnRequest) -> bool {
     })
 }
 
-/// Earlier releases of etcd check no permissions for nested transactions, nor for the lease and
-/// the previous value of a put in a transaction. Reads are checked only where a client waits.
+/// The part of `txn` whose permissions every etcd release and member checks.
+///
+/// Earlier releases do not check nested transactions, nor the lease and `prev_kv` of a put in a
+/// transaction. Reads are checked only on the member where the client waits.
 fn always_checked(txn: &kv::TxnRequest) -> kv::TxnRequest {
     let checked = |op: &RequestOp| match op {
         RequestOp::Put(put) => {
@@ -216,8 +225,9 @@ fn always_checked(txn: &kv::TxnRequest) -> kv::TxnRequest {
     }
 }
 
-/// Whether `request` grants a permission that etcd may list beside the one that it replaces here.
-/// etcd looks only at a role's first permission with the same key, and the store has no such order.
+/// Whether `request` replaces a permission in this store while etcd may keep both the old and the
+/// new permission. etcd compares a grant only with the role's first permission for the same key,
+/// and this store does not know which permission is first.
 pub(super) fn may_list_twice(
     auth: &kv::Auth,
     request: &AuthRequest,
@@ -228,14 +238,15 @@ pub(super) fn may_list_twice(
     (held.len() > 1 || repeats_a_range) && changes_kind && new.kind != kv::PermissionKind::ReadWrite
 }
 
-/// Whether etcd may list a range twice after `request`, even if both entries mean the same as one.
+/// Whether etcd may list a range twice after `request`, even if the duplicate has no effect yet.
 fn may_repeat_a_range(auth: &kv::Auth, request: &AuthRequest) -> bool {
     same_key(auth, request).is_some_and(|(new, held)| {
         held.len() > 1 && held.iter().any(|old| old.range_end == new.range_end)
     })
 }
 
-/// The permission that `request` grants, and those of its role that begin at the same key.
+/// The permission that `request` grants, and the role's existing permissions with the same start
+/// key.
 fn same_key<'a>(
     auth: &kv::Auth,
     request: &'a AuthRequest,
@@ -247,10 +258,10 @@ fn same_key<'a>(
     Some((new, held.filter(|old| old.key == new.key).collect()))
 }
 
-/// The change of users and roles in `body`; none if it has no valid one.
+/// Converts `body` to an auth request. Returns `None` if it is not a valid auth request.
 fn administration(body: Body) -> Option<AuthRequest> {
     Some(match body {
-        // The members agree on a secret when they serve.
+        // Leave the token secret empty. The members agree on one when they begin to serve.
         Body::AuthEnable(_) => AuthRequest::Enable { secret: Bytes::new() },
         Body::AuthDisable(_) => AuthRequest::Disable,
         Body::UserAdd(add) => {
@@ -292,8 +303,8 @@ fn administration(body: Body) -> Option<AuthRequest> {
     })
 }
 
-/// etcd 3.4 writes the password to its log; later releases write the hash, in base64, and prefer
-/// the hash if there are both.
+/// Decodes the base64 hash `hashed`, or hashes `password` if there is no hash. etcd 3.4 logs the
+/// password. Later releases log the hash, and prefer it if a request has both.
 fn password_hash(password: &str, hashed: &str) -> Option<Bytes> {
     if hashed.is_empty() { hash(password) } else { STANDARD.decode(hashed).ok().map(Bytes::from) }
 }

@@ -1,9 +1,12 @@
-//! Finds the members of a directory where its release of etcd finds them (ADR 34). No I/O.
+//! Determines the members of a data directory, by the rules of the etcd release that wrote it (ADR
+//! 34). No I/O.
 //!
-//! Up to 3.5, etcd starts from the v2 store of the snapshot and applies the log after it. Its
-//! database is no source: it can lack promotions and updates, and keep removed members and those
-//! of a restored backup. From 3.6 on, etcd lists the members of the database. Raft takes its roles
-//! from the snapshot and the log up to 3.6, and from that list in 3.7.
+//! - Up to 3.5, etcd starts from the v2 store of the snapshot and applies the log after it. The
+//!   member list in the database is unreliable: it can lack promotions and updates, and can still
+//!   contain removed members or the members of a restored backup.
+//! - 3.6 uses the member list in the database, but takes Raft's voters and learners from the
+//!   snapshot and the log.
+//! - 3.7 takes the voters and learners from the database's member list too.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -19,14 +22,15 @@ use super::snapshot::Snapshot;
 #[derive(Debug)]
 pub(super) struct Roster {
     pub(super) members: Vec<Member>,
-    /// The voters, before and after the changes that may be uncommitted.
+    /// All members that are voters either at the commit index or at the end of the log.
     pub(super) voters: Vec<Member>,
-    /// Whether the owner of the log votes both before and after those changes.
+    /// Whether the log's owner is a voter both at the commit index and at the end of the log.
     pub(super) is_candidate: bool,
 }
 
 impl Roster {
-    /// Errors name `folder`, which has the database and the snapshot.
+    /// Determines the members at the end of `log`. `folder` is the directory of the database and
+    /// the snapshot, and is used only in error messages.
     pub(super) fn of(
         database: &Summary,
         snapshot: &Snapshot,
@@ -49,9 +53,9 @@ impl Roster {
             snapshot.ids.learners.iter().for_each(|id| membership.keep_learner(*id));
             (membership, log.after_snapshot(), LearnerLimit::One)
         };
-        // A database that 3.6 took over from 3.5 can still lack a promotion.
+        // Promote the snapshot's voters: a database upgraded from 3.5 to 3.6 can lack a promotion.
         snapshot.ids.voters.iter().for_each(|id| membership.promote(*id));
-        // A restore writes the names to the log only.
+        // Take missing member names from the log, the only place to which a restore writes them.
         log.earlier_changes.iter().for_each(|entry| membership.take_first_name(entry));
 
         let mut committed = None;
@@ -69,7 +73,7 @@ impl Roster {
         }
         if !snapshot.ids.voters.iter().chain(&snapshot.ids.learners).all(|id| membership.knows(*id))
         {
-            return Err(damaged("a member of the snapshot has no record"));
+            return Err(damaged("a member in the snapshot is missing from the member list"));
         }
         let committed = committed.unwrap_or_else(|| membership.voters());
         Ok(Self::new(log.owner.member_id, committed, membership))
@@ -85,8 +89,9 @@ impl Roster {
     }
 }
 
-/// Whom Raft counts as learners, as far as the database has applied the log. The database's own
-/// record of that can be left from the cluster of a restored backup, so the log must agree.
+/// The ids of Raft's learners as of the applied index. A learner that the database records counts
+/// only if the snapshot or the log confirms it, because the record can be left over from a restored
+/// backup.
 fn learners_in_raft(database: &Summary, snapshot: &Snapshot, log: &Log) -> BTreeSet<u64> {
     let mut added: BTreeSet<u64> = snapshot.ids.learners.iter().copied().collect();
     for entry in log.after_snapshot().iter().filter(|entry| entry.is_change()) {

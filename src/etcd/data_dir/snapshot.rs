@@ -11,23 +11,24 @@ use super::Position;
 use super::members::{Member, Membership};
 use super::messages::{Attributes, ConfState, SnapshotContent, SnapshotFile, parse_id};
 
-/// The default stands for no snapshot: the log begins at index 0.
+/// A decoded snapshot file. The default value means that there is no snapshot, and that the log
+/// begins at index 0.
 #[derive(Debug, Default)]
 pub(super) struct Snapshot {
     pub(super) last: Position,
-    /// The ids that Raft counts.
+    /// The ids of Raft's voters and learners.
     pub(super) ids: ConfState,
     pub(super) v2_store: Bytes,
 }
 
 impl Snapshot {
-    /// None if the file is damaged.
+    /// Verifies and decodes a snapshot file. Returns `None` if it is damaged.
     pub(super) fn parse(file: Bytes) -> Option<Self> {
         let SnapshotFile { crc, data } = SnapshotFile::decode(file).ok()?;
         (!data.is_empty() && crc == crc32c::crc32c(&data)).then(|| Self::unchecked(data))?
     }
 
-    /// Decodes the content of a file.
+    /// Decodes the content of a snapshot file without verifying its checksum.
     pub(super) fn unchecked(content: Bytes) -> Option<Self> {
         let SnapshotContent { v2_store, meta } = SnapshotContent::decode(content).ok()?;
         let last = Position { term: meta.term, index: meta.index };
@@ -76,7 +77,7 @@ struct File {
     value: String,
 }
 
-/// The keys of clients are in the folder `1`.
+/// The root of the v2 store. Only folder `0` is decoded; folder `1` holds the clients' keys.
 #[derive(Deserialize)]
 struct Root {
     #[serde(rename = "0")]

@@ -1,8 +1,9 @@
 //! Translates the end of a member's log into entries of etcd (ADR 49). No I/O.
 //!
 //! The member does not know whether these entries are committed, so etcd's next leader has to
-//! decide. Each keeps its term and index, and becomes the plainest request with the same effect.
-//! That effect depends only on the entries before it, so all members translate an entry alike.
+//! decide. Each entry keeps its term and index, and becomes the simplest etcd request with the same
+//! effect. The effect depends only on earlier entries, so all members translate an entry
+//! identically.
 
 use bytes::Bytes;
 use prost::Message;
@@ -32,20 +33,21 @@ impl Tail {
         self.entries.len()
     }
 
-    /// Adds an entry without an effect.
+    /// Appends a no-op entry.
     pub(crate) fn push_empty(&mut self, at: Position) {
         self.push(at, Entry::NORMAL, Vec::new());
     }
 
-    /// Applies a command to `machine`, and adds its effect. The error says why etcd has no entry
-    /// with that effect.
+    /// Applies a command to `machine`, and appends an etcd entry with the same effect. Fails with
+    /// the reason if no such entry exists.
     pub(crate) fn push_command(
         &mut self,
         at: Position,
         machine: &mut Machine,
         envelope: Envelope,
     ) -> Result<(), &'static str> {
-        let (command, revision) = (envelope.command.clone(), machine.store().revision());
+        let command = envelope.command.clone();
+        let revision = machine.store().revision();
         let is_doubtful = matches!(&command, Command::Auth(request)
             if may_list_twice(machine.store().auth(), request, false));
         let outcome = machine.apply(LogPosition { term: at.term, index: at.index }, envelope);
@@ -73,14 +75,16 @@ impl Tail {
             | Command::HashCheck(_)
             | Command::HashReport(_) => None,
         };
-        // The permissions were checked here. No token is newer than this one.
+        // `machine` has already checked the permissions. Send the request as root, with an auth
+        // revision so high that etcd never rejects it as outdated.
         let header = Some(Header { user: "root".to_owned(), auth_revision: u64::MAX >> 1 });
         let request = body.map(|body| Request { header, body: Some(body) }.encode_to_vec());
         self.push(at, Entry::NORMAL, request.unwrap_or_default());
         Ok(())
     }
 
-    /// Adds the change of members from `before` to `after`. etcd changes one member at a time.
+    /// Appends the membership change from `before` to `after`. Fails if etcd cannot express it as a
+    /// single change.
     pub(crate) fn push_change(
         &mut self,
         at: Position,
@@ -129,7 +133,7 @@ impl Tail {
         self.entries.push(Entry { kind, term, index, data: data.into() });
     }
 
-    /// None for a request that only reads.
+    /// Converts an auth request to etcd's format. Returns `None` for a read-only request.
     fn administration(request: AuthRequest) -> Result<Option<Body>, &'static str> {
         Ok(Some(match request {
             AuthRequest::Enable { .. } => Body::AuthEnable(pb::AuthEnableRequest {}),
@@ -138,7 +142,8 @@ impl Tail {
                 let options = Some(authpb::UserAddOptions { no_password: true });
                 Body::UserAdd(pb::AuthUserAddRequest { name, options, ..<_>::default() })
             }
-            // Only the hash is known, and the files do not name the release that will read them.
+            // Refuse passwords: only the hash is known, and the reader may be etcd 3.4, which needs
+            // the plain password.
             AuthRequest::UserAdd { .. } | AuthRequest::UserChangePassword { .. } => {
                 return Err("sets a password, which etcd 3.4 would not take from its log");
             }
@@ -172,7 +177,7 @@ impl Tail {
     }
 }
 
-/// A transaction without conditions that has the events of the store's last revision.
+/// Builds an unconditional transaction that reproduces the events of the store's last revision.
 fn last_revision(store: &Store) -> pb::TxnRequest {
     let events: Vec<Event> = store.events(store.revision()).collect();
     let mut operations = Vec::new();
@@ -194,7 +199,8 @@ fn last_revision(store: &Store) -> pb::TxnRequest {
                 Op::RequestPut(pb::PutRequest { key, value, lease, ..<_>::default() })
             }));
         } else if count(store.revision() - 1) == Some(run.len()) && count(0) == Some(0) {
-            // One request may delete millions of keys, which would not fit into an entry.
+            // Use a single range deletion. Listing millions of deleted keys would not fit into an
+            // entry.
             operations.push(delete(first, end));
         } else {
             operations.extend(run.iter().map(|event| delete(&event.kv.key, Bytes::new())));

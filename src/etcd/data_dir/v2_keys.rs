@@ -17,15 +17,16 @@ struct Store {
 #[serde(rename_all = "PascalCase")]
 struct Node {
     path: String,
-    /// None for a key.
+    /// `None` if this node is a key rather than a folder.
     children: Option<BTreeMap<String, Node>>,
 }
 
-/// The keys in `snapshot` and the `entries` after it. Conditions and expiry are not evaluated.
+/// Estimates the number of keys after applying `entries` to `snapshot`. Write conditions and expiry
+/// are ignored.
 pub(super) fn count(snapshot: &Snapshot, entries: &[Entry]) -> usize {
     let mut keys = BTreeSet::new();
     let store = serde_json::from_slice::<Store>(&snapshot.v2_store).ok();
-    // The folder `0` has the members.
+    // Count only folder `1`, which holds the clients' keys. Folder `0` holds the members.
     let mut nodes: Vec<_> =
         store.and_then(|store| store.root.children?.remove("1")).into_iter().collect();
     while let Some(Node { path, children }) = nodes.pop() {
@@ -58,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_of_the_snapshot_and_the_log_count() {
+    fn v2_keys_are_counted_from_the_snapshot_and_the_log() {
         let snapshot = Snapshot {
             v2_store: r#"{"Root": {"Path": "/", "Children": {
                 "0": {"Path": "/0", "Children": {"version": {"Path": "/0/version"}}},

@@ -1,8 +1,8 @@
 //! Reads and writes etcd's write-ahead log.
 //!
-//! A segment is named `SEQUENCE-INDEX.wal`, after the index that followed the log when it was
-//! begun. It holds frames, and then zeros. A frame is a little-endian word, a [`EtcdRecord`], and
-//! padding to a multiple of eight bytes.
+//! A segment is named `SEQUENCE-INDEX.wal`, where `INDEX` was the next log index when the segment
+//! was created. It holds frames, followed by zeros. A frame is a little-endian length word, an
+//! [`EtcdRecord`], and padding to a multiple of eight bytes.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Write};
@@ -77,7 +77,7 @@ impl Segments {
     }
 }
 
-/// Calls `visit` with the records of `segments`, the last of which is the newest of the log.
+/// Calls `visit` with each record of `segments`, which must end with the log's newest segment.
 fn read_records(
     segments: &[Segment],
     mut visit: impl FnMut(EtcdRecord) -> Result<(), &'static str>,
@@ -92,7 +92,8 @@ fn read_records(
     Ok(())
 }
 
-/// A segment without the zeros after its frames. etcd allocates 64 MB for each in advance.
+/// Reads a segment up to the end of its frames. The rest of the 64 MB that etcd preallocates is
+/// zeros, and is skipped.
 fn read_frames(path: &Path) -> io::Result<Bytes> {
     let mut file = BufReader::with_capacity(1 << 20, File::open(path)?);
     let mut bytes = Vec::with_capacity(file.get_ref().metadata()?.len() as usize);
@@ -104,7 +105,8 @@ fn read_frames(path: &Path) -> io::Result<Bytes> {
     }
 }
 
-/// The lengths of the record and the padding of the frame that begins `bytes`; none at the end.
+/// Decodes the record length and the padding length of the frame at the start of `bytes`. Returns
+/// `None` if there are no more frames.
 fn lengths(bytes: &[u8]) -> Option<(u64, u64)> {
     let word = u64::from_le_bytes(*bytes.first_chunk()?);
     // The highest byte has a flag and the length of the padding.
@@ -119,7 +121,7 @@ pub(super) fn read_segment(
     visit: &mut impl FnMut(EtcdRecord) -> Result<(), &'static str>,
 ) -> Result<(), &'static str> {
     for frame in Frame::all(bytes) {
-        let Some(record) = frame.record().filter(|record| continues(record, *crc)) else {
+        let Some(record) = frame.record().filter(|record| continues_checksum(record, *crc)) else {
             let is_end = is_newest && frame.is_torn();
             return if is_end { Ok(()) } else { Err("a record has a wrong checksum") };
         };
@@ -150,7 +152,7 @@ pub(super) fn write_segment(
     Ok(())
 }
 
-/// The records of a segment, whatever their checksums.
+/// Decodes the records of a segment without verifying their checksums.
 #[cfg(feature = "sim")]
 pub(super) fn unchecked_records(bytes: &Bytes) -> impl Iterator<Item = EtcdRecord> {
     let records = Frame::all(bytes).map_while(|frame| frame.record());
@@ -163,7 +165,7 @@ pub(super) fn record_ends(bytes: &Bytes) -> Vec<usize> {
     Frame::all(bytes).map(|frame| frame.end).collect()
 }
 
-fn continues(record: &EtcdRecord, crc: Option<u32>) -> bool {
+fn continues_checksum(record: &EtcdRecord, crc: Option<u32>) -> bool {
     match (record.kind, crc) {
         (EtcdRecord::CRC_SEED, None) => true,
         (0, _) | (_, None) => false,
@@ -171,7 +173,7 @@ fn continues(record: &EtcdRecord, crc: Option<u32>) -> bool {
     }
 }
 
-/// The place of a record in its segment. It may exceed the segment.
+/// The byte range of a record in its segment. The range may extend past the segment's end.
 struct Frame<'a> {
     segment: &'a Bytes,
     begin: usize,
@@ -184,7 +186,7 @@ impl<'a> Frame<'a> {
         std::iter::successors(Self::at(segment, 0), |frame| Self::at(frame.segment, frame.end))
     }
 
-    /// None at the end of the records.
+    /// The frame at `offset`, or `None` if there are no more frames.
     fn at(segment: &'a Bytes, offset: usize) -> Option<Self> {
         let (length, padding) = lengths(segment.get(offset..)?)?;
         let begin = offset + WORD_BYTES;
@@ -198,10 +200,10 @@ impl<'a> Frame<'a> {
         EtcdRecord::decode(self.segment.slice(self.begin..self.record_end)).ok()
     }
 
-    /// Whether a part of it was never written: the file ends before it, or its share of a sector
-    /// is zeros. Such a record was not synced, so no acknowledged write depends on it.
+    /// Whether the frame was only partly written: the file ends within it, or its bytes in some
+    /// sector are all zero. Such a record was never synced, so no acknowledged write depends on it.
     fn is_torn(&self) -> bool {
-        // No request is that large, so a longer frame has a damaged length.
+        // No request exceeds this size, so a longer frame is not torn but has a damaged length.
         const RECORD_BYTES_MAX: usize = 1 << 30;
         let Some(bytes) = self.segment.get(self.begin..self.end) else {
             return self.end - self.begin <= RECORD_BYTES_MAX;

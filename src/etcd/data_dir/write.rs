@@ -1,5 +1,5 @@
-//! Writes the files of an etcd member that has received a snapshot, and some entries after it.
-//! Every release from 3.4 on starts from those (ADR 49).
+//! Writes an etcd data directory. It looks like that of a member that has received a snapshot and
+//! some later entries, a state from which every etcd since 3.4 can start (ADR 49).
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, BufWriter, Write};
@@ -32,15 +32,15 @@ pub(crate) struct NewDirectory {
     pub(crate) member_id: u64,
     pub(crate) committed: Position,
     pub(crate) term: u64,
-    /// 0 for none.
+    /// The id that the member voted for in `term`, or 0 if it has not voted.
     pub(crate) vote: u64,
     pub(crate) tail: Tail,
     database: Export,
 }
 
 impl NewDirectory {
-    /// `store` has the entries up to `committed`. It may apply later ones before the files are
-    /// written.
+    /// Captures the state of `store`, which must have applied the entries up to `committed`. The
+    /// store may apply later entries before the files are written.
     pub(crate) fn new(
         cluster: Cluster,
         member_id: u64,
@@ -49,8 +49,8 @@ impl NewDirectory {
     ) -> Self {
         let database =
             Export::new(store, committed.index, committed.term).for_member_of(&cluster, store);
-        let (term, vote, tail) = (committed.term, 0, Tail::default());
-        Self { cluster, member_id, committed, term, vote, tail, database }
+        let term = committed.term;
+        Self { cluster, member_id, committed, term, vote: 0, tail: Tail::default(), database }
     }
 
     /// The last entry of the log.
@@ -60,7 +60,7 @@ impl NewDirectory {
         self.tail.entries.last().map_or(self.committed, position)
     }
 
-    /// Creates the files, durably, and with etcd's modes.
+    /// Creates and syncs the files, with the same file permissions as etcd.
     pub(crate) fn write(&mut self, store: &Store, paths: &Paths) -> io::Result<()> {
         for folder in [&paths.snap, &paths.wal] {
             DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
@@ -99,7 +99,7 @@ impl NewDirectory {
         let state = HardState { term: self.term, vote: self.vote, commit: index };
         let head = [
             (EtcdRecord::OWNER, owner.encode_to_vec()),
-            // Every log of etcd begins with this.
+            // Every etcd log begins with an empty snapshot record.
             (EtcdRecord::SNAPSHOT, SnapshotMark::default().encode_to_vec()),
             (EtcdRecord::SNAPSHOT, mark.encode_to_vec()),
         ];
@@ -136,7 +136,7 @@ fn v2_store(cluster: &Cluster) -> Value {
     json!({ "Root": root, "CurrentIndex": 1, "CurrentVersion": 2 })
 }
 
-/// A node of that tree, and its name in its parent.
+/// A node of the v2 store: its name within its parent, and its JSON value.
 type Node = (String, Value);
 
 fn file(path: &str, value: &str) -> Node {

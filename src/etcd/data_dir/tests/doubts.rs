@@ -1,4 +1,5 @@
-//! Replays requests whose outcome differs between etcd's members or releases, and their neighbours.
+//! Replays requests whose outcome differs between etcd's members or releases, and similar requests
+//! whose outcome is certain.
 
 use prost::Message;
 
@@ -72,7 +73,7 @@ fn grant(kind: Type, range_end: &'static str) -> Body {
     Body::RoleGrantPermission(pb::AuthRoleGrantPermissionRequest { name: "ann".into(), perm })
 }
 
-/// Reads at `revision`, and deletes `key`.
+/// A transaction that reads `key` at `revision` and then deletes it.
 fn read_and_delete(revision: i64, key: &'static str) -> Body {
     let read = Op::RequestRange(pb::RangeRequest { key: key.into(), revision, ..<_>::default() });
     let delete =
@@ -82,7 +83,7 @@ fn read_and_delete(revision: i64, key: &'static str) -> Body {
 }
 
 #[test]
-fn write_beside_a_failing_read_is_uncertain() {
+fn import_refuses_a_transaction_with_a_write_and_a_failing_read() {
     for (user, revision) in [("root", 1), ("root", 99), ("ann", 0)] {
         let mut etcd = Etcd::new();
         let compact = pb::CompactionRequest { revision: 2, physical: false };
@@ -93,7 +94,7 @@ fn write_beside_a_failing_read_is_uncertain() {
 }
 
 #[test]
-fn write_beside_a_read_is_applied_or_denied() {
+fn transaction_with_a_valid_read_is_replayed_only_if_permitted() {
     let mut etcd = Etcd::new();
     etcd.send("nobody", read_and_delete(0, "app/key")).expect("is denied everywhere");
     assert_eq!(keys(etcd.store()), ["app/key"]);
@@ -102,7 +103,7 @@ fn write_beside_a_read_is_applied_or_denied() {
 }
 
 #[test]
-fn revocation_with_an_outdated_token_is_uncertain() {
+fn import_refuses_a_lease_revocation_with_an_outdated_token() {
     let mut etcd = Etcd::new();
     let revoke = || Body::LeaseRevoke(pb::LeaseRevokeRequest { id: LEASE });
     etcd.send_at(1, "root", revoke()).expect_err("3.4 rejects it, and 3.5 does not");
@@ -113,13 +114,13 @@ fn revocation_with_an_outdated_token_is_uncertain() {
 }
 
 #[test]
-fn grant_of_an_empty_range_is_uncertain() {
+fn import_refuses_a_permission_grant_for_an_empty_range() {
     Etcd::new().send("root", grant(Type::Read, "app")).expect_err("3.4 accepts it");
     Etcd::new().send("ann", grant(Type::Read, "app")).expect("is denied everywhere");
 }
 
 #[test]
-fn grant_that_etcd_may_list_twice_is_uncertain() {
+fn import_refuses_to_narrow_a_permission_that_etcd_may_keep() {
     let mut etcd = Etcd::new();
     etcd.send("root", grant(Type::Read, "app0")).expect("replaces the only one with its key");
     etcd.send("root", grant(Type::Read, "app/z")).expect("is another range");
@@ -128,7 +129,7 @@ fn grant_that_etcd_may_list_twice_is_uncertain() {
 }
 
 #[test]
-fn grant_over_a_range_that_is_listed_twice_is_uncertain() {
+fn import_refuses_a_change_to_a_permission_stored_twice() {
     let role = |kinds: [Type; 2], second_end: &'static str| {
         let listed = kinds.into_iter().zip(["app0", second_end]).map(|(kind, end)| {
             authpb::Permission { perm_type: kind.into(), key: "app/".into(), range_end: end.into() }
@@ -144,7 +145,7 @@ fn grant_over_a_range_that_is_listed_twice_is_uncertain() {
 }
 
 #[test]
-fn range_that_the_log_lists_twice_stays_uncertain() {
+fn import_refuses_a_change_to_a_permission_granted_twice() {
     let mut etcd = Etcd::new();
     etcd.send("root", grant(Type::Read, "app/z")).expect("is another range");
     etcd.send("root", grant(Type::Readwrite, "app/z")).expect("etcd may list it twice");
@@ -155,7 +156,7 @@ fn range_that_the_log_lists_twice_stays_uncertain() {
 }
 
 #[test]
-fn nested_put_is_uncertain_only_under_the_alarm() {
+fn import_refuses_a_nested_put_only_under_the_nospace_alarm() {
     let txn = |op| pb::TxnRequest {
         success: vec![pb::RequestOp { request: Some(op) }],
         ..<_>::default()
@@ -184,7 +185,7 @@ fn nested_put_is_uncertain_only_under_the_alarm() {
 }
 
 #[test]
-fn empty_password_of_3_4_is_hashed() {
+fn empty_password_logged_by_etcd_3_4_is_hashed() {
     let mut etcd = Etcd::new();
     let add = pb::AuthUserAddRequest { name: "bob".into(), ..<_>::default() };
     etcd.send("root", Body::UserAdd(add)).expect("is certain");
@@ -194,7 +195,7 @@ fn empty_password_of_3_4_is_hashed() {
 }
 
 #[test]
-fn change_to_an_empty_password_is_uncertain() {
+fn import_refuses_a_change_to_an_empty_password() {
     let change = |password: &str| {
         let (name, password) = ("ann".into(), password.into());
         let request = pb::AuthUserChangePasswordRequest { name, password, ..<_>::default() };

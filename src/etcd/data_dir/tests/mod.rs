@@ -14,7 +14,7 @@ use super::*;
 const TESTDATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/etcd/data_dir/testdata");
 const SEGMENT: &str = "member/wal/0000000000000000-0000000000000000.wal";
 const DATABASE: &str = "member/snap/db";
-/// Databases that lack the end of the log.
+/// Databases that have not applied the last entries of the log.
 const BEHIND: [&str; 2] = ["before-users.db", "with-users.db"];
 
 /// A copy of a data directory.
@@ -56,7 +56,7 @@ impl Fixture {
         self.load(History::Kept).expect("loads")
     }
 
-    /// Changes the log. `edit` also gets the offset of `text` in it.
+    /// Modifies the log. `edit` receives the segment's bytes and the offset of `text` in them.
     fn edit_log(&self, text: &[u8], edit: impl FnOnce(&mut Vec<u8>, usize)) {
         let mut bytes = fs::read(self.path(SEGMENT)).expect("reads");
         let at = bytes.windows(text.len()).position(|window| window == text).expect("is there");
@@ -77,7 +77,7 @@ fn keys(store: &Store) -> Vec<String> {
 }
 
 #[test]
-fn stopped_member_has_keys_history_leases_and_users() {
+fn import_of_a_stopped_member_keeps_keys_history_leases_and_users() {
     let machine = Fixture::with(DATABASE).machine();
     let store = machine.store();
     assert_eq!(keys(store), ["app/b", "app/last", "counter", "kept2", "leased/new"]);
@@ -118,10 +118,11 @@ fn replay_reaches_the_state_that_etcd_reached() {
 }
 
 #[test]
-fn members_follow_the_log() {
+fn imported_members_include_the_changes_in_the_log() {
     for database in [DATABASE, BEHIND[0]] {
         let opened = Fixture::with(database).open().expect("opens");
-        let seen = |one: &Member| (one.name.clone(), one.address().to_owned(), one.is_learner);
+        let seen =
+            |member: &Member| (member.name.clone(), member.address().to_owned(), member.is_learner);
         let mut members: Vec<_> = opened.members().iter().map(seen).collect();
         members.sort();
         let learner = (String::new(), "127.0.0.1:23802".to_owned(), true);
@@ -131,7 +132,7 @@ fn members_follow_the_log() {
 }
 
 #[test]
-fn without_history_the_present_state_is_the_same() {
+fn import_without_history_keeps_the_current_keys() {
     let fixture = Fixture::with(DATABASE);
     let machine = fixture.load(History::Compacted).expect("loads");
     assert_eq!(all_at(machine.store(), 0), all_at(fixture.machine().store(), 0));
@@ -148,7 +149,7 @@ fn transaction_that_needs_dropped_history_is_refused() {
 fn torn_last_record_is_dropped() {
     let cut: fn(&mut Vec<u8>, usize) = Vec::truncate;
     let unwritten: fn(&mut Vec<u8>, usize) = |bytes, at| {
-        // The record follows the word with its length, whose middle bytes are zero.
+        // Find the start of the record: it follows the length word, whose middle bytes are zero.
         let begin = (8..at).rev().find(|at| at % 8 == 0 && bytes[at - 7..at - 1] == [0; 6]);
         bytes[begin.expect("a length")..].fill(0);
     };

@@ -24,18 +24,19 @@ fn assert_store(case: &str, store: &Store) {
         (latin1(&kv.key), fields)
     };
     let role = |(name, permissions): (String, Vec<kv::Permission>)| {
-        let row = |one: &kv::Permission| {
-            let kind = match one.kind {
+        let row = |permission: &kv::Permission| {
+            let kind = match permission.kind {
                 PermissionKind::Read => "READ",
                 PermissionKind::Write => "WRITE",
                 PermissionKind::ReadWrite => "READWRITE",
             };
-            [kind.to_owned(), latin1(&one.key), latin1(&one.range_end)]
+            [kind.to_owned(), latin1(&permission.key), latin1(&permission.range_end)]
         };
         (name, json!(permissions.iter().map(row).collect::<BTreeSet<_>>()))
     };
-    let (auth, mut expected) = (store.auth(), expected(case));
-    // The API makes up the permission of this role.
+    let auth = store.auth();
+    let mut expected = expected(case);
+    // etcd's API reports a permission for the role `root` that is not stored, so do not expect it.
     if let Some(root) = expected["roles"].get_mut("root") {
         *root = json!([]);
     }
@@ -54,7 +55,7 @@ fn assert_store(case: &str, store: &Store) {
 }
 
 #[test]
-fn directories_hold_what_etcd_served() {
+fn imported_directories_match_the_data_that_etcd_served() {
     let of_both = ["clean-stop", "killed-with-tail", "members-changed"];
     let of_both = of_both.iter().flat_map(|case| [format!("3.6/{case}"), format!("3.7/{case}")]);
     let others = ["3.6/updated-learner", "3.7/upgraded-from-3.5"].map(str::to_owned);
@@ -66,8 +67,9 @@ fn directories_hold_what_etcd_served() {
             let url = member["peer_urls"][0].as_str().expect("a URL");
             (name.clone(), url.to_owned(), learners.contains(&json!(name)))
         };
-        let seen =
-            |one: &Member| (one.name.clone(), format!("http://{}", one.address()), one.is_learner);
+        let seen = |member: &Member| {
+            (member.name.clone(), format!("http://{}", member.address()), member.is_learner)
+        };
         for name in members.keys() {
             let fixture = Fixture::of(&format!("{case}/{name}"));
             assert_store(&case, fixture.machine().store());
@@ -80,7 +82,7 @@ fn directories_hold_what_etcd_served() {
 }
 
 #[test]
-fn backups_hold_what_etcd_served() {
+fn imported_backups_match_the_data_that_etcd_served() {
     for case in ["3.6/backup", "3.7/backup"] {
         let file = fs::read(Path::new(TESTDATA).join(case).join("backup.db")).expect("reads");
         let backup = Backup::read(file.as_slice()).expect("is valid");
@@ -90,6 +92,7 @@ fn backups_hold_what_etcd_served() {
 
 #[test]
 fn nested_put_that_etcd_refused_is_not_applied() {
-    let error = Fixture::of("3.6/refused-nested-put/m1").load(History::Kept).expect_err("doubt");
+    let fixture = Fixture::of("3.6/refused-nested-put/m1");
+    let error = fixture.load(History::Kept).expect_err("the outcome depends on the release");
     assert!(error.to_string().contains("nested put under the alarm NOSPACE"), "{error}");
 }

@@ -4,13 +4,18 @@ use crate::backup::{Backup, Content, Export};
 
 use super::*;
 
-const VOIDED_SNAPSHOT: u64 = 0x19;
+const RECEIVED_SNAPSHOT: u64 = 0x19;
 
 impl Fixture {
-    /// Each member as its name and its address. A learner has a question mark.
+    /// The members as sorted `name=address` strings, with `?` appended for a learner.
     fn members(&self) -> Vec<String> {
-        let line = |one: &Member| {
-            format!("{}={}{}", one.name, one.address(), if one.is_learner { "?" } else { "" })
+        let line = |member: &Member| {
+            format!(
+                "{}={}{}",
+                member.name,
+                member.address(),
+                if member.is_learner { "?" } else { "" }
+            )
         };
         let mut members: Vec<_> = self.open().expect("opens").members().iter().map(line).collect();
         members.sort();
@@ -40,7 +45,8 @@ impl Fixture {
     }
 }
 
-/// The old leader as a crash leaves it, `records` after the record of the snapshot it received.
+/// The directory of a former leader that received a snapshot, wrote `records` more log records, and
+/// then crashed.
 fn crashed_after_snapshot(records: usize) -> Fixture {
     let fixture = Fixture::of("3.5.16/voided");
     let bytes = Bytes::from(fs::read(fixture.path(SEGMENT)).expect("reads"));
@@ -57,16 +63,16 @@ fn crashed_after_snapshot(records: usize) -> Fixture {
     fixture
 }
 
-/// Turns the clock back to before etcd moved the received database into place.
+/// Restores the state from before etcd moved the received database into place.
 fn uninstall_snapshot(fixture: &Fixture) {
-    let received = fixture.path(&format!("member/snap/{VOIDED_SNAPSHOT:016x}.snap.db"));
+    let received = fixture.path(&format!("member/snap/{RECEIVED_SNAPSHOT:016x}.snap.db"));
     fs::rename(fixture.path(DATABASE), received).expect("moves");
     let before = Path::new(TESTDATA).join("3.5.16/voided/before-snapshot.db");
     fs::copy(before, fixture.path(DATABASE)).expect("copies");
 }
 
 #[test]
-fn promotions_and_updates_count_although_the_database_lacks_them() {
+fn member_promotions_and_updates_missing_from_the_database_are_imported() {
     let fixture = Fixture::of("3.5.16/promoted");
     let expected = ["m1=127.0.0.1:23801", "m2=localhost:23802", "m3=localhost:23803"];
     assert_eq!(fixture.members(), expected);
@@ -104,13 +110,13 @@ fn restored_directory_has_the_members_of_the_restore() {
 fn cluster_of_3_6_takes_its_members_from_the_database() {
     let fixture = Fixture::of("3.5.16/promoted");
     fixture.replace_in_database(b"3.5.0", b"3.6.0");
-    // Raft's own list in the snapshot has the first promotion.
+    // The first promotion is still seen, because the snapshot's list of voters includes it.
     let expected = ["=127.0.0.1:23802", "=127.0.0.1:23803?", "m1=127.0.0.1:23801"];
     assert_eq!(fixture.members(), expected);
 }
 
 #[test]
-fn unapplied_second_learner_of_3_6_is_uncertain() {
+fn import_from_3_6_refuses_an_unapplied_second_learner() {
     let fixture = Fixture::of("3.4/refused-learner");
     fixture.replace_in_database(b"3.4.0", b"3.6.0");
     let error = fixture.open().err().expect("the limit is not known");
@@ -118,11 +124,11 @@ fn unapplied_second_learner_of_3_6_is_uncertain() {
 }
 
 #[test]
-fn entries_that_a_received_snapshot_voided_are_not_replayed() {
+fn entries_discarded_by_a_received_snapshot_are_not_replayed() {
     let fixture = crashed_after_snapshot(1);
     let (value, revision) = fixture.value();
     assert_eq!(value, "new");
-    assert_eq!(fixture.open().expect("opens").offer().last.index, VOIDED_SNAPSHOT);
+    assert_eq!(fixture.open().expect("opens").offer().last.index, RECEIVED_SNAPSHOT);
 
     uninstall_snapshot(&fixture);
     assert_eq!(fixture.value(), (value.clone(), revision));
@@ -142,12 +148,12 @@ fn snapshot_without_its_commit_index_has_no_effect() {
 fn received_snapshot_without_its_file_is_refused() {
     let fixture = crashed_after_snapshot(1);
     fs::write(fixture.snapshot_file(), "damaged").expect("writes");
-    let error = fixture.open().err().expect("the voided entries are not known");
+    let error = fixture.open().err().expect("the discarded entries cannot be identified");
     assert!(matches!(error, Error::Damaged { .. }), "{error}");
 }
 
 #[test]
-fn compaction_at_zero_is_no_damage() {
+fn database_compacted_at_revision_zero_is_accepted() {
     let fixture = Fixture::of("3.4/refused-learner");
     assert_eq!(fixture.value(), ("value".into(), 2));
     let file = fs::read(fixture.path(DATABASE)).expect("reads");

@@ -1,5 +1,5 @@
-//! Writes directories for the way back, and imports them. `tests/etcd/histories` starts etcd on
-//! such directories.
+//! Writes directories for a rollback to etcd, and imports them again. `tests/etcd/histories` starts
+//! etcd on such directories.
 
 use crate::backup::cluster::{Cluster, Peer};
 use crate::kv::{
@@ -10,7 +10,7 @@ use crate::kv::{
 use super::super::tail::Tail;
 use super::*;
 
-/// Members by id, port and whether they are learners.
+/// Builds a cluster from `(id, port, is_learner)` tuples.
 fn cluster(members: &[(u64, u16, bool)]) -> Cluster {
     let peer = |&(id, port, is_learner)| Peer {
         id,
@@ -46,11 +46,11 @@ fn commands() -> Vec<Command> {
         Command::Put(put("rejected", 6)),
         Command::Auth(AuthRequest::UserAdd { name: root(), password_hash, no_password: true }),
         Command::Auth(AuthRequest::UserGrantRole { name: root(), role: root() }),
-        // `b` stays between the two.
+        // Deletes `a` and `c` but not `b`, so it must not become a single range deletion.
         txn([("a", ""), ("c", "")].map(|(a, b)| RequestOp::DeleteRange(delete(a, b))).to_vec()),
         txn(vec![RequestOp::DeleteRange(delete("d", "g")), RequestOp::Put(put("a", 0))]),
         Command::DeleteRange(delete("none", "")),
-        // At a revision that deleted keys, and that is not the last one.
+        // Compacts at a past revision that deleted keys.
         Command::Compact(CompactionRequest { revision: 4 }),
         Command::LeaseRevoke(LeaseRevokeRequest { id: LeaseId(5), expired_in: None }),
     ]
@@ -99,9 +99,9 @@ fn single_change_of_members_is_translated_and_any_other_refused() {
         let after = cluster(after);
         new.tail.push_change(next, &before, &after).expect("translates");
         let opened = written(new, machine.store()).open().expect("opens");
-        let peer = |one: &Member| {
-            let (name, address) = (one.name.clone(), one.address().to_owned());
-            Peer { id: one.id, name, address, is_learner: one.is_learner }
+        let peer = |member: &Member| {
+            let (name, address) = (member.name.clone(), member.address().to_owned());
+            Peer { id: member.id, name, address, is_learner: member.is_learner }
         };
         assert_eq!(opened.members().iter().map(peer).collect::<Vec<_>>(), after.peers);
     }
@@ -111,7 +111,7 @@ fn single_change_of_members_is_translated_and_any_other_refused() {
 }
 
 #[test]
-fn password_beyond_the_commit_index_is_refused() {
+fn rollback_refuses_an_uncommitted_entry_that_sets_a_password() {
     let (mut machine, mut tail) = (Machine::new(), Tail::default());
     let (name, password_hash) = (|| "ann".to_owned(), || "hash".into());
     let requests = [
