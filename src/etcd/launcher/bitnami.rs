@@ -1,4 +1,4 @@
-//! The variables and defaults of Bitnami's etcd image, whose scripts ran before etcd itself.
+//! Translates the variables and defaults that the startup scripts of Bitnami's etcd image handle.
 
 use std::path::Path;
 
@@ -20,12 +20,12 @@ const LABEL: &str = "Bitnami's default";
 /// Bitnami's variables that have the same prefix as etcd's own.
 pub(super) const VARIABLES: [&str; 3] = [PASSWORD, PASSWORD_FILE, FROM_SNAPSHOT];
 
-/// Bitnami's image does not start without one of these variables.
+/// Whether the environment was written for Bitnami's image, which requires one of these variables.
 fn is_image(environment: &Environment) -> bool {
     [PASSWORD, PASSWORD_FILE, ALLOW_NONE].iter().any(|name| environment.contains_key(*name))
 }
 
-/// The file with which the image starts etcd, if there is one. `root` is `/`, except in tests.
+/// The configuration file that Bitnami's image would pass to etcd. `root` is `/`, except in tests.
 fn config_file(environment: &Environment, root: &Path) -> Option<String> {
     let file = root.join("opt/bitnami/etcd/conf/etcd.yaml");
     let is_default = is_image(environment) && !environment.contains_key("ETCD_CONFIG_FILE");
@@ -45,7 +45,7 @@ pub(super) fn translate(translation: &mut Translation, environment: &Environment
         let value = environment.get(name)?.to_string_lossy();
         Some(config::switch(value.trim()) == Ok(true))
     };
-    // As in Bitnami's image, the file wins.
+    // The password file takes precedence over the password variable, as in Bitnami's image.
     let sources = [(PASSWORD_FILE, ROOT_PASSWORD_FILE), (PASSWORD, ROOT_PASSWORD)];
     if let Some((name, variable)) = sources.into_iter().find(|(name, _)| is_set(name)) {
         match environment[name].to_str() {
@@ -73,7 +73,8 @@ pub(super) fn translate(translation: &mut Translation, environment: &Environment
     }
 }
 
-/// The image keeps its data on the `volume`, whatever `ETCD_DATA_DIR` says.
+/// Selects the data directory so that existing data on Bitnami's `volume` is not overlooked.
+/// Bitnami's image keeps its data there regardless of `ETCD_DATA_DIR`.
 fn data_dir(translation: &mut Translation, volume: &Path) {
     if !volume.is_dir() {
         return;
@@ -86,12 +87,13 @@ fn data_dir(translation: &mut Translation, volume: &Path) {
         return;
     }
     if translation.labels("RAFT_DATA_DIR") == [DATA_DIR] {
-        translation
-            .warn("data-dir", &format!(" is ignored, as by Bitnami: the data are in {shown}"));
+        let warning = format!(" is ignored, as in Bitnami's image: the data are in {shown}");
+        translation.warn("data-dir", &warning);
         translation.unset("data-dir");
         translation.default_to("data-dir", &shown, LABEL);
     } else {
-        let reason = format!("it has no data, and {shown} has. Name that, or move it away");
+        let reason =
+            format!("it has no data, but {shown} does. Use that directory, or move it away");
         translation.refuse("data-dir", &reason);
     }
 }

@@ -9,7 +9,7 @@ use super::yaml::{self, Node};
 const CLIENT_SECTION: &str = "client-transport-security";
 const PEER_SECTION: &str = "peer-transport-security";
 
-/// Each key of these sections, with its flag for clients, if there is one, and for peers.
+/// The keys of the TLS sections, as `(key, client flag, peer flag)`. An empty flag means none.
 const TLS_KEYS: [(&str, &str, &str); 10] = [
     ("cert-file", "cert-file", "peer-cert-file"),
     ("key-file", "key-file", "peer-key-file"),
@@ -23,7 +23,7 @@ const TLS_KEYS: [(&str, &str, &str); 10] = [
     ("skip-client-san-verification", "", "peer-skip-client-san-verification"),
 ];
 
-/// The settings in the file that `file` names.
+/// Reads the settings from the configuration file whose path is the value of `file`.
 pub(super) fn read(file: &Setting, warnings: &mut Vec<String>) -> Result<Settings, String> {
     crate::config::refuse_url(file.value.as_ref())
         .map_err(|expected| format!("{}: expected {expected}", file.label))?;
@@ -59,7 +59,7 @@ fn parse(bytes: &[u8], warnings: &mut Vec<String>) -> Result<Settings, String> {
             let endpoints = endpoints.map_or(&Node::Null, |(_, value)| value);
             add(key, flags::find("discovery-endpoints"), endpoints)?;
         } else {
-            // etcd does not read the flags for TLS outside of their sections.
+            // Ignore TLS settings outside the two TLS sections, as etcd does.
             let is_tls = |name| TLS_KEYS.iter().any(|keys| [keys.1, keys.2].contains(&name));
             let flag = flags::find(&key).filter(|flag| !is_tls(flag.name));
             add(key, flag, value)?;
@@ -78,13 +78,13 @@ fn entries<'y>(mapping: &'y Node, what: &str) -> Result<Vec<(String, &'y Node)>,
     match mapping {
         Node::Null => Ok(Vec::new()),
         Node::Map(all) => {
-            Ok(all.iter().map(|(key, of)| (key.to_ascii_lowercase(), &**of)).collect())
+            Ok(all.iter().map(|(key, value)| (key.to_ascii_lowercase(), &**value)).collect())
         }
         _ => Err(format!("{what} must consist of `key: value` entries")),
     }
 }
 
-/// The value as it would follow the flag.
+/// Formats `value` as it would be written on the command line.
 fn as_text(flag: Flag, value: &Node) -> Option<String> {
     match value {
         Node::List(items) => {

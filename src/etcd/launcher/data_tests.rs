@@ -19,7 +19,7 @@ fn root(directories: &[&str]) -> TempDir {
     root
 }
 
-/// Words that begin with a capital are variables, and `~` stands for `root`.
+/// Runs the launcher with `line`. Capitalised words are variables, and `~` stands for `root`.
 fn launched(root: &TempDir, line: &str) -> Result<NodeConfig, String> {
     let line = line.replace('~', &root.path().display().to_string());
     let is_variable = |word: &&str| word.starts_with(|first: char| first.is_ascii_uppercase());
@@ -34,17 +34,17 @@ fn launched(root: &TempDir, line: &str) -> Result<NodeConfig, String> {
 }
 
 #[test]
-fn stale_list_stops_only_a_member_without_data() {
+fn stale_initial_cluster_is_refused_only_if_the_member_has_no_data() {
     let root = root(&["used/member"]);
-    let own = "--name=a --peer-auto-tls --listen-peer-urls=https://0.0.0.0:1 \
-               --initial-advertise-peer-urls=https://a:1";
+    let flags = "--name=a --peer-auto-tls --listen-peer-urls=https://0.0.0.0:1 \
+                 --initial-advertise-peer-urls=https://a:1";
     for (list, peers, others) in [
         ("a=http://a:1,b=http://b:1", 2, "b:1"),
         ("b=https://b:1,old=https://a:1", 1, "b:1"),
         ("a=http://old:1,b=https://b:1,c=https://b:1", 2, "b:1"),
         ("nonsense", 1, ""),
     ] {
-        let line = |directory| format!("{own} --data-dir=~/{directory} --initial-cluster={list}");
+        let line = |directory| format!("{flags} --data-dir=~/{directory} --initial-cluster={list}");
         launched(&root, &line("new")).expect_err(list);
         let config = launched(&root, &line("used")).expect(list);
         assert_eq!((config.peer_advertise.as_str(), config.peers.len()), ("a:1", peers), "{list}");
@@ -56,7 +56,7 @@ fn stale_list_stops_only_a_member_without_data() {
 }
 
 #[test]
-fn peer_url_without_a_flag_is_one_that_others_reach() {
+fn advertised_peer_url_defaults_to_a_non_loopback_listen_url() {
     let line = "--listen-peer-urls=http://127.0.0.1:2380,http://10.0.0.1:2380";
     assert_eq!(launched(&root(&[]), line).unwrap().peer_advertise.as_str(), "10.0.0.1:2380");
 }
@@ -72,7 +72,7 @@ fn all_peer_urls_of_one_scheme_are_served() {
 }
 
 #[test]
-fn start_from_snapshot_counts_only_without_data() {
+fn start_from_snapshot_needs_raft_restore_unless_the_member_has_data() {
     let root = root(&["used/member"]);
     let start = |rest: &str| launched(&root, &format!("ETCD_START_FROM_SNAPSHOT=yes {rest}"));
     start("--data-dir=~/new").unwrap_err();
@@ -81,7 +81,7 @@ fn start_from_snapshot_counts_only_without_data() {
 }
 
 #[test]
-fn data_on_bitnamis_volume_are_never_passed_over() {
+fn empty_data_dir_is_not_used_while_the_bitnami_volume_has_data() {
     let directory = |root: &TempDir, line: &str| {
         let found = launched(root, line).map(|full| full.etcd_data_dir.expect("it is set"));
         found.ok().map(|path| path.strip_prefix(root).expect("below").display().to_string())
@@ -111,7 +111,7 @@ fn bitnamis_configuration_file_replaces_the_variables() {
 }
 
 #[test]
-fn single_member_at_a_socket_gets_a_closed_peer_port() {
+fn unix_peer_url_of_a_single_member_becomes_a_private_loopback_port() {
     let own = "--name=a --listen-peer-urls=unixs://127.0.0.1:8003 --force-new-cluster \
                --initial-advertise-peer-urls=unixs://127.0.0.1:8003 \
                --initial-cluster=a=unixs://127.0.0.1:8003";
@@ -136,7 +136,7 @@ fn revert_takes_an_optional_backup_and_no_other_command() {
         ("--revert=now.db --initial-cluster-state=existing", Some("now.db"), None),
         ("--revert --initial-advertise-peer-urls=https://a:1", None, Some(true)),
         ("--revert --name=a --initial-cluster=a=https://a:1,b=https://b:1", None, Some(true)),
-        // The flags of the first start may be stale.
+        // The listen URL decides the scheme, because the `--initial-*` flags may be stale.
         (
             "--revert --initial-advertise-peer-urls=https://a:1 --listen-peer-urls=http://0.0.0.0:1",
             None,

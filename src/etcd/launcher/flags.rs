@@ -7,7 +7,7 @@ const EXPERIMENTAL: &str = "experimental-";
 
 /// Flags that are treated alike.
 pub(super) struct Row {
-    /// Separated by blanks. A flag that takes a value ends in `=`; the others are switches.
+    /// Space-separated flag names. A name that ends in `=` takes a value; the others are switches.
     names: &'static str,
     pub(super) treatment: Treatment,
 }
@@ -21,21 +21,23 @@ pub(super) struct Flag {
 
 #[derive(Clone, Copy)]
 pub(super) enum Treatment {
-    /// The value is that of this variable.
+    /// The flag's value is copied to this variable.
     Copied(&'static str),
-    /// An integer. 0 stands for the default, and a negative one for no limit.
+    /// An integer. 0 selects the default, and a negative value means no limit.
     Number(Bounded),
     /// A duration in Go's form, for a variable in milliseconds. 0 stands for the default.
     Duration(Bounded),
-    /// Code translates it to these variables, as the remark says.
+    /// Custom code translates the flag to these variables. The string is a remark for the help
+    /// text.
     Derived(&'static [&'static str], &'static str),
-    /// It has no meaning here, for this reason.
+    /// The flag has no effect in raft-node, for the given reason.
     Ignored(&'static str),
-    /// Ignoring it would weaken security or lose data. It may only be turned off.
+    /// The flag is an error unless it is off, because ignoring it would weaken security or lose
+    /// data.
     Refused(&'static str),
 }
 
-/// A variable and its range. A value beyond that becomes the nearest bound, with a warning.
+/// A variable and its valid range. A value outside the range is clamped, with a warning.
 #[derive(Clone, Copy)]
 pub(super) struct Bounded {
     pub(super) variable: &'static str,
@@ -56,7 +58,7 @@ impl Row {
 impl Treatment {
     pub(super) fn sets(self, variable: &str) -> bool {
         match self {
-            Self::Copied(own) => own == variable,
+            Self::Copied(target) => target == variable,
             Self::Number(bounded) | Self::Duration(bounded) => bounded.variable == variable,
             Self::Derived(variables, _) => variables.contains(&variable),
             Self::Ignored(_) | Self::Refused(_) => false,
@@ -64,7 +66,7 @@ impl Treatment {
     }
 }
 
-/// In Markdown.
+/// Describes the treatment in Markdown.
 impl fmt::Display for Treatment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,4 +1,5 @@
-//! Collects etcd's settings: a configuration file alone, or else flags before `ETCD_*` variables.
+//! Collects etcd's settings. A configuration file replaces all other sources. Without a file, flags
+//! take precedence over `ETCD_*` variables.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -16,20 +17,21 @@ pub(super) const ETCD_PREFIX: &str = "ETCD_";
 pub(super) enum Command {
     Run,
     Check,
-    /// With the backup to go back with, if one is named.
+    /// Rolls back to etcd, from the given backup if there is one.
     Revert(Option<PathBuf>),
     PrintEnv,
     Help,
     Version,
 }
 
-/// Parses as Go's `flag` does: one dash or two, a switch has a value only after `=`, and the last
-/// of repeated flags counts.
+/// Parses the arguments like Go's `flag` package: a flag has one or two dashes, a switch takes a
+/// value only after `=`, and the last occurrence of a repeated flag wins.
 pub(super) fn parse_arguments(arguments: &[OsString]) -> Result<(Command, Settings), String> {
     let text = |word: &OsString| word.clone().into_string().map_err(|_| "an argument is not UTF-8");
     let mut words =
         arguments.iter().map(text).collect::<Result<Vec<_>, _>>()?.into_iter().peekable();
-    let (mut command, mut settings) = (Command::Run, Settings::new());
+    let mut command = Command::Run;
+    let mut settings = Settings::new();
     while let Some(word) = words.next() {
         if word == "--" {
             return words.next().map_or(Ok((command, settings)), |word| Err(positional(&word)));
@@ -45,9 +47,11 @@ pub(super) fn parse_arguments(arguments: &[OsString]) -> Result<(Command, Settin
                 if matches!(command, Command::Revert(_))
                     || (name == "revert" && !matches!(command, Command::Run)) =>
             {
-                return Err("--revert is given once, and without --check or --print-env".to_owned());
+                return Err("give --revert only once, without --check or --print-env".to_owned());
             }
-            "revert" if value == Some("") => return Err("--revert= names no backup".to_owned()),
+            "revert" if value == Some("") => {
+                return Err("--revert= needs the path of a backup".to_owned());
+            }
             "revert" => {
                 let next = || words.next_if(|word| !word.starts_with('-'));
                 let backup = value.map(str::to_owned).or_else(next).map(PathBuf::from);
@@ -85,7 +89,8 @@ fn unknown(name: &str) -> String {
     format!("--{} is not a flag of etcd 3.4 to 3.7; {hint}", name.escape_debug())
 }
 
-/// Adds the variables to the `settings` of the command line, or replaces both by the file.
+/// Adds the `ETCD_*` variables to the `settings` from the command line. If a configuration file is
+/// given, its settings replace both.
 pub(super) fn collect(
     mut settings: Settings,
     environment: &Environment,

@@ -1,6 +1,7 @@
 //! Translates the flags for this member's identity, its data directory, and the other members.
 //!
-//! Once there are data, the `--initial-*` flags only name places to ask, and never stop a start.
+//! If the member already has data, the `--initial-*` flags only provide peer addresses to contact,
+//! and never prevent a start.
 
 use std::path::Path;
 
@@ -11,13 +12,16 @@ use super::url::{self, Url};
 use super::{Environment, ports};
 
 const PEER_PORT: u16 = 2380;
-/// The member's own directory, inside etcd's: on the same volume, and beside etcd's `member`.
+/// raft-node's subdirectory in etcd's data directory. It is next to etcd's `member` directory, and
+/// so on the same volume.
 const OWN_DIRECTORY: &str = "raft-node";
 const INITIAL_CLUSTER: &str = "initial-cluster";
 const FORCE_NEW_CLUSTER: &str = "RAFT_FORCE_NEW_CLUSTER";
 
-/// `is_revert`: the members are in the data or in a backup, even if the directory is empty. Returns
-/// whether the peers use TLS, if any flag says so.
+/// Translates the member flags. Returns whether the peers use TLS, or `None` if no flag shows it.
+///
+/// A rollback (`is_revert`) is treated as having data even if the directory is empty, because it
+/// takes the members from the data or from a backup.
 pub(super) fn translate(
     translation: &mut Translation,
     environment: &Environment,
@@ -28,21 +32,21 @@ pub(super) fn translate(
     translation.set("RAFT_NODE_NAME", &name);
     translation.set("RAFT_NODE_ID", "auto");
     translation.set("RAFT_CLUSTER_TOKEN", token.as_deref().unwrap_or("etcd-cluster"));
-    let has_data = directories(translation) || is_revert;
-    close_socket_port(translation, &name);
+    let has_data = translate_directories(translation) || is_revert;
+    replace_peer_socket(translation, &name);
     let was_discovered = discovery(translation, has_data);
 
     let listen = translation.urls("listen-peer-urls");
-    let names_listen = listen.is_some();
+    let has_listen_flag = listen.is_some();
     let listen = listen.unwrap_or_else(|| vec![Url::http("localhost", PEER_PORT)]);
     let mut others = initial_cluster(translation, has_data);
     let position = others.iter().position(|(member, _)| *member == name);
     let is_unlisted = position.is_none() && !others.is_empty();
     let entry = position.map(|position| others.remove(position).1);
-    let names_own = entry.is_some() || translation.has("initial-advertise-peer-urls");
+    let has_own_url = entry.is_some() || translation.has("initial-advertise-peer-urls");
     let mut own = own_url(translation, entry, &listen, has_data);
     let is_https = ports::translate_peers(translation, &listen, &own);
-    let named = names_listen.then_some(is_https).or(names_own.then_some(own.is_https));
+    let uses_tls = has_listen_flag.then_some(is_https).or(has_own_url.then_some(own.is_https));
     if has_data {
         own.is_https = is_https;
         others = without_stale_parts(others, &own);
@@ -71,11 +75,11 @@ pub(super) fn translate(
             translation.refuse("initial-cluster-state", reason);
         }
     }
-    // The variable holds the confirmation that the flag asks for.
+    // Do not overwrite the variable if it is set: it holds the operator's confirmation code.
     if translation.is_on("force-new-cluster") && !environment.contains_key(FORCE_NEW_CLUSTER) {
         translation.set(FORCE_NEW_CLUSTER, "true");
     }
-    named
+    uses_tls
 }
 
 fn name(translation: &mut Translation) -> String {
@@ -87,14 +91,14 @@ pub(super) fn data_dir(translation: &mut Translation) -> String {
     translation.text("data-dir").unwrap_or_else(|| format!("{}.etcd", name(translation)))
 }
 
-/// Whether etcd or this program has been a member in etcd's data `directory`.
+/// Whether etcd's data `directory` contains data of etcd or of raft-node.
 pub(super) fn has_data(directory: &Path) -> bool {
     directory.join("member").exists()
         || directory.join(OWN_DIRECTORY).read_dir().is_ok_and(|mut all| all.next().is_some())
 }
 
-/// Returns whether there are data.
-fn directories(translation: &mut Translation) -> bool {
+/// Sets the variables for the data and WAL directories. Returns whether the member has data.
+fn translate_directories(translation: &mut Translation) -> bool {
     let of_etcd = data_dir(translation);
     let directory = Path::new(&of_etcd);
     translation.set("RAFT_DATA_DIR", directory.join(OWN_DIRECTORY).display().to_string());
@@ -103,13 +107,15 @@ fn directories(translation: &mut Translation) -> bool {
     has_data(directory)
 }
 
-/// A single member whose peer port is a Unix socket needs none, as in a restore by kOps. The node
-/// always has one, so it gets a free port on the loopback interface, and an unknown secret.
-fn close_socket_port(translation: &mut Translation, name: &str) {
+/// Handles a single member whose peer URL is a Unix socket, as in a restore by kOps. The node
+/// always needs a TCP peer port, so it gets a free loopback port, and a random secret that keeps
+/// other processes out.
+fn replace_peer_socket(translation: &mut Translation, name: &str) {
     const LISTEN: &str = "listen-peer-urls";
-    /// Linux gives each reader of this file another random number.
+    /// A Linux file that returns a new random UUID on every read.
     const RANDOM: &str = "/proc/sys/kernel/random/uuid";
-    let is_own = |entry: &str| entry.split_once('=').is_some_and(|(of, _)| of.trim() == name);
+    let is_own =
+        |entry: &str| entry.split_once('=').is_some_and(|(member, _)| member.trim() == name);
     let has_only = |flag, is_wanted: &dyn Fn(&str) -> bool| {
         translation.peek(flag).map(|list| list.split(',').map(str::trim).all(is_wanted))
     };
@@ -126,7 +132,8 @@ fn close_socket_port(translation: &mut Translation, name: &str) {
     translation.set("RAFT_PEER_SECRET_FILE", RANDOM);
 }
 
-/// Returns whether the flags ask for discovery. etcd needs that only to form a cluster.
+/// Returns whether a discovery flag is set. Discovery is refused without data, and ignored with
+/// data, because etcd uses it only to form a cluster.
 fn discovery(translation: &mut Translation, has_data: bool) -> bool {
     let mut is_asked = false;
     for flag in ["discovery", "discovery-srv", "discovery-endpoints"] {
@@ -141,7 +148,8 @@ fn discovery(translation: &mut Translation, has_data: bool) -> bool {
     is_asked
 }
 
-/// The names and URLs of the listed members. With data, etcd does not even parse the list.
+/// The names and URLs in `--initial-cluster`. An invalid list is ignored if the member has data,
+/// because etcd does not parse it then.
 fn initial_cluster(translation: &mut Translation, has_data: bool) -> Vec<(String, Url)> {
     let list = translation.text(INITIAL_CLUSTER).unwrap_or_default();
     if has_data && parse_members(&list).is_err() {
@@ -149,7 +157,7 @@ fn initial_cluster(translation: &mut Translation, has_data: bool) -> Vec<(String
         return Vec::new();
     }
     let mut entries = translation.parse(INITIAL_CLUSTER, parse_members).unwrap_or_default();
-    // As in etcd, the flag's default stands for this member alone, whatever its name.
+    // As in etcd, the flag's default value means a cluster of only this member, whatever its name.
     if entries == [("default".to_owned(), Url::http("localhost", PEER_PORT))] {
         entries.clear();
     }
@@ -165,7 +173,8 @@ fn initial_cluster(translation: &mut Translation, has_data: bool) -> Vec<(String
     members
 }
 
-/// This member's peer URL. With data, its `entry` in the list may be out of date.
+/// Chooses this member's peer URL. Its `entry` in `--initial-cluster` is preferred, unless the
+/// member has data and advertises other URLs, in which case the entry may be stale.
 fn own_url(
     translation: &mut Translation,
     entry: Option<Url>,
@@ -176,7 +185,8 @@ fn own_url(
     let advertised = translation.urls(ADVERTISE).unwrap_or_default();
     let advertised: Vec<Url> = advertised.into_iter().map(Url::dialable).collect();
     let entry = entry.filter(|url| !has_data || advertised.is_empty() || advertised.contains(url));
-    // etcd's default would be port 2380 wherever it listens, and another member may be there.
+    // Fall back to a listen URL. etcd's default is always port 2380, which may belong to another
+    // member.
     let served = listen.iter().find(|url| !url.is_loopback()).unwrap_or(&listen[0]);
     let own = entry.or(advertised.first().cloned()).unwrap_or_else(|| served.clone().dialable());
     if advertised.iter().any(|url| *url != own) {
@@ -185,7 +195,7 @@ fn own_url(
     own
 }
 
-/// Gives the `others` the scheme of the `own` URL, and drops those whose address is taken.
+/// Changes the URLs of the `others` to the scheme of the `own` URL, and drops duplicate addresses.
 fn without_stale_parts(others: Vec<(String, Url)>, own: &Url) -> Vec<(String, Url)> {
     let mut kept: Vec<(String, Url)> = Vec::new();
     for (name, mut url) in others {

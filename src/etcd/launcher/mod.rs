@@ -1,9 +1,10 @@
 //! The launcher: translates etcd's flags, `ETCD_*` variables and configuration file to `RAFT_*`.
 //!
-//! `input` collects the settings with etcd's precedence. `flags` says how each is treated: it is
-//! translated, ignored with a line in the log, or refused. `members` and `ports` translate those
-//! that depend on each other. The result is read like any environment, so the launcher can do
-//! nothing that variables cannot, and it contacts no other member.
+//! `input` collects the settings with etcd's precedence. `flags` defines whether a setting is
+//! translated, ignored with a warning, or refused. `members` and `ports` translate the settings
+//! that depend on each other. The result is parsed like a normal environment, so everything that
+//! the launcher configures can also be set with `RAFT_*` variables. The launcher contacts no other
+//! member.
 
 mod bitnami;
 mod config_file;
@@ -45,43 +46,43 @@ usage: etcd [FLAGS]                runs raft-node with etcd's flags and ETCD_* v
 /// The variables of a process.
 type Environment = BTreeMap<String, OsString>;
 
-/// What a command line in etcd's form asks for.
+/// The action that an etcd command line requests.
 #[derive(Debug)]
 pub enum Launch {
-    /// A node. Its warnings include a line for each setting that is ignored.
+    /// Run a node. The configuration includes a warning for each ignored setting.
     Run(Box<NodeConfig>),
-    /// The equivalent variables.
+    /// Print the equivalent `RAFT_*` variables.
     PrintEnv {
         /// One `NAME=value` per line.
         variables: String,
         /// The warnings that the node would log.
         warnings: Vec<String>,
     },
-    /// A command that starts no member: the dry run, or the way back.
+    /// Run a command that starts no member: the dry run, or the rollback to etcd.
     Check(Box<DryRun>),
-    /// This help text.
+    /// Print this help text.
     Help(String),
-    /// The version.
+    /// Print the version.
     Version,
 }
 
-/// What a command without a member does with etcd's directory.
+/// An operation on etcd's data directory that starts no member.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Reports on the start that the settings would make.
+    /// Reports what a start with these settings would do (`--check`).
     Report,
-    /// Gives the directory back to etcd.
+    /// Converts the data back to etcd's format (`--revert`).
     Revert(RevertFlags),
 }
 
-/// What the way back needs beyond the translated settings.
+/// The inputs that a rollback needs in addition to the translated settings.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct RevertFlags {
-    /// None for the member's own data.
+    /// The backup to convert, or `None` to convert the member's own data.
     pub(crate) backup: Option<PathBuf>,
-    /// None if no flag has a peer URL.
+    /// Whether the peers use TLS. `None` if no flag has a peer URL.
     pub(crate) is_https: Option<bool>,
-    /// The command's `RAFT_DATA_DIR`, which the translation replaces.
+    /// The original value of `RAFT_DATA_DIR`, before the translation overrides it.
     pub(crate) native_dir: Option<PathBuf>,
 }
 
@@ -89,14 +90,15 @@ pub(crate) struct RevertFlags {
 #[derive(Debug)]
 pub struct DryRun {
     pub(crate) action: Action,
-    /// What becomes of each, in lines.
+    /// Report lines that describe how each setting is treated.
     pub(crate) fates: Vec<String>,
-    /// The result, or a line for each fault.
+    /// The resulting configuration, or one line for each error.
     pub(crate) config: Result<NodeConfig, String>,
 }
 
 impl DryRun {
-    /// A pod of the chart starts without the launcher, so its variables count as they are.
+    /// The dry run in a pod of the Helm chart. Such a pod starts without the launcher, so its
+    /// variables are used untranslated.
     fn of_pod(environment: Environment) -> Self {
         let pairs = environment.into_iter().map(|(name, value)| (name.into(), value));
         let config = NodeConfig::for_this_process(pairs).map_err(|faults| faults.to_string());
@@ -107,7 +109,7 @@ impl DryRun {
 }
 
 /// Translates the `arguments` after the program's name, and the `environment`. The error has one
-/// line for each fault.
+/// line for each problem.
 pub fn launch(
     arguments: &[OsString],
     environment: impl IntoIterator<Item = (OsString, OsString)>,
@@ -120,7 +122,7 @@ pub fn launch(
     launch_in(Path::new("/"), arguments, environment)
 }
 
-/// Looks for Bitnami's files below `root`.
+/// Like [`launch`], but looks for Bitnami's files below `root`.
 fn launch_in(
     root: &Path,
     arguments: &[OsString],
@@ -165,8 +167,9 @@ fn launch_in(
     })
 }
 
-/// Reads the translated variables, and the other `RAFT_*` ones. The translated ones win: an image
-/// may set `RAFT_DATA_DIR`, and the data is where etcd's flags say.
+/// Builds the configuration from the translated variables and the other `RAFT_*` variables.
+/// Translated variables take precedence: an image may set `RAFT_DATA_DIR`, but etcd's flags
+/// determine where the data is.
 fn configure(
     translation: &Translation,
     mut environment: Environment,
@@ -211,7 +214,8 @@ fn help() -> String {
     for row in flags::TABLE {
         let names: Vec<String> = row.flags().map(|flag| format!("--{}", flag.name)).collect();
         let treatment = row.treatment.to_string().replace('`', "");
-        write!(text, "\n  {}\n      {treatment}", names.join("\n  ")).expect("a string takes all");
+        write!(text, "\n  {}\n      {treatment}", names.join("\n  "))
+            .expect("writing to a string cannot fail");
     }
     text
 }

@@ -1,6 +1,7 @@
-//! Whole numbers as Go's flags and YAML 1.1 write them.
+//! Parses integers in the notations of Go's flags and YAML 1.1.
 
-/// Also `1_000`, `0x10`, the octal `010`, and `8.589934592e+09`, which is how Helm prints a size.
+/// Parses an integer. Also accepts `1_000`, `0x10`, the octal `010`, and `8.589934592e+09`, which
+/// is how Helm prints a size.
 pub(super) fn whole(text: &str) -> Option<i128> {
     let (sign, unsigned) = match text.strip_prefix('-') {
         Some(unsigned) => (-1, unsigned),
@@ -13,7 +14,7 @@ pub(super) fn whole(text: &str) -> Option<i128> {
     let prefixed = [("0x", 16), ("0b", 2), ("0o", 8), ("0", 8), ("", 10)]
         .into_iter()
         .find_map(|(prefix, radix)| u64::from_str_radix(digits.strip_prefix(prefix)?, radix).ok());
-    // Rust prints a float without an exponent, and a whole one without a point.
+    // Accept a float only if it is integral: Rust formats such a float as plain digits.
     let number = prefixed.or_else(|| digits.parse::<f64>().ok()?.to_string().parse().ok())?;
     Some(sign * i128::from(number))
 }
@@ -23,7 +24,7 @@ mod tests {
     use super::whole;
 
     #[test]
-    fn all_spellings_of_a_number_agree() {
+    fn integers_are_parsed_in_all_go_and_yaml_notations() {
         for text in
             ["8589934592", "8_589_934_592", "8.589934592e+09", "+8589934592.0", "0x200000000"]
         {

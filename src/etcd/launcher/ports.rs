@@ -1,6 +1,8 @@
-//! Translates the URLs to listen at, and TLS. In etcd the scheme of a URL turns TLS on, and files
-//! for a port without https have no effect. In the node the files turn it on, so they are passed
-//! only where a URL asks for them.
+//! Translates the listen URLs and the TLS settings.
+//!
+//! In etcd, an https URL enables TLS, and certificate files have no effect without one. In
+//! raft-node, the certificate files enable TLS. So the files are passed on only for ports with an
+//! https URL.
 
 use super::translation::Translation;
 use super::url::Url;
@@ -11,9 +13,11 @@ pub(super) fn translate_clients(translation: &mut Translation) {
     let given = translation.parse("listen-client-urls", Url::parse_with_sockets);
     let (mut listen, mut sockets) =
         given.unwrap_or_else(|| (vec![Url::http("localhost", CLIENT_PORT)], Vec::new()));
-    if let Some(more) = translation.parse("listen-client-http-urls", Url::parse_with_sockets) {
-        listen.extend(more.0);
-        sockets.extend(more.1);
+    if let Some((http_urls, http_sockets)) =
+        translation.parse("listen-client-http-urls", Url::parse_with_sockets)
+    {
+        listen.extend(http_urls);
+        sockets.extend(http_sockets);
     }
     let metrics = translation.urls("listen-metrics-urls").unwrap_or_default();
     let has_tls = listen.iter().chain(&metrics).any(|url| url.is_https)
@@ -37,7 +41,7 @@ fn advertise(translation: &mut Translation, listen: &[Url]) {
     };
     let is_served = |is_https: bool| listen.iter().any(|served| served.is_https == is_https);
     let mut advertised = Vec::new();
-    // In place of port 0, the node advertises the port that it gets.
+    // Skip URLs with port 0: the node advertises the port that it actually binds.
     for mut url in urls.into_iter().filter(|url| url.port != 0).map(Url::dialable) {
         if !is_served(url.is_https) && (url.is_https || is_served(true)) {
             url.is_https = !url.is_https;
@@ -66,13 +70,15 @@ fn client_tls(translation: &mut Translation) {
         let reason = "it needs --trusted-ca-file; the system's CAs are not used for clients";
         translation.refuse("client-cert-auth", reason);
     }
-    // Without a CA the node rejects these settings: a restriction is never dropped.
+    // Copy these restrictions even without a CA, so that the node rejects the configuration instead
+    // of silently dropping them.
     translation.copy("client-crl-file", "RAFT_TLS_CRL_FILE");
     translation.copy("client-cert-allowed-cn", "RAFT_TLS_ALLOWED_CN");
     translation.copy("client-cert-allowed-hostname", "RAFT_TLS_ALLOWED_HOSTNAMES");
 }
 
-/// The `listen` URL that serves the `advertised` one comes first. Returns whether it is https.
+/// Translates the peer listen URLs and peer TLS. The `listen` URL that best matches the
+/// `advertised` URL becomes the primary one. Returns whether that URL is https.
 pub(super) fn translate_peers(
     translation: &mut Translation,
     listen: &[Url],
@@ -82,7 +88,7 @@ pub(super) fn translate_peers(
         let is_elsewhere = url.is_loopback() != advertised.is_loopback();
         (url.port != advertised.port, !url.has_host_of(advertised), is_elsewhere)
     };
-    let chosen = listen.iter().min_by_key(distance).expect("a list has an item");
+    let chosen = listen.iter().min_by_key(distance).expect("there is at least one listen URL");
     let (served, others): (Vec<&Url>, Vec<&Url>) =
         listen.iter().filter(|url| *url != chosen).partition(|url| url.is_https == chosen.is_https);
     for url in others {
@@ -109,7 +115,8 @@ fn peer_tls(translation: &mut Translation) {
     translation.copy("peer-client-key-file", "RAFT_PEER_TLS_CLIENT_KEY_FILE");
     if let Some(file) = translation.text("peer-client-cert-file") {
         translation.set("RAFT_PEER_TLS_CLIENT_CERT_FILE", file);
-        // etcd checks the hosts in a caller's certificate only if it has any.
+        // Names are optional by default, because etcd checks the hosts in a caller's certificate
+        // only if the certificate lists any.
         let is_skipped = translation.is_on("peer-skip-client-san-verification");
         translation
             .set("RAFT_PEER_TLS_CALLER_NAMES", if is_skipped { "ignored" } else { "optional" });
@@ -118,6 +125,7 @@ fn peer_tls(translation: &mut Translation) {
     translation.copy("peer-crl-file", "RAFT_PEER_TLS_CRL_FILE");
     translation.copy("peer-cert-allowed-cn", "RAFT_PEER_TLS_ALLOWED_CN");
     translation.copy("peer-cert-allowed-hostname", "RAFT_PEER_TLS_ALLOWED_HOSTNAMES");
-    // With a CA, members need certificates regardless of this flag, as in etcd.
+    // Read this flag only to mark it as handled. As in etcd, a CA makes peer certificates mandatory
+    // regardless of its value.
     translation.is_on("peer-client-cert-auth");
 }

@@ -1,4 +1,4 @@
-//! etcd's settings, once their sources no longer matter.
+//! A common representation of etcd's settings from flags, variables and the configuration file.
 
 use std::collections::BTreeMap;
 
@@ -8,16 +8,17 @@ use super::flags::Flag;
 pub(super) struct Setting {
     pub(super) flag: Flag,
     pub(super) value: String,
-    /// As the operator wrote it: `--name`, `ETCD_NAME`, or a key of the file.
+    /// The setting's name as the operator wrote it: `--name`, `ETCD_NAME`, or a key of the file.
     pub(super) label: String,
 }
 
 impl Setting {
-    /// An empty value stands for the default, except that an empty `--auth-token` turns tokens off.
+    /// Whether the value is empty and so selects the default. The exception is an empty
+    /// `--auth-token`, which turns tokens off.
     pub(super) fn is_unset(&self) -> bool {
         self.value.is_empty() && self.flag.name != "auth-token"
     }
 }
 
-/// By the flag's name in the table.
+/// The settings, keyed by flag name.
 pub(super) type Settings = BTreeMap<&'static str, Setting>;

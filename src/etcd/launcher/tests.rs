@@ -1,4 +1,4 @@
-//! The translation of settings as deployments write them.
+//! Tests of the translation, with settings taken from real deployments.
 
 use std::time::Duration;
 
@@ -8,14 +8,14 @@ use crate::net::tls::{ClientAuth, PeerIdentity};
 use super::flags::Treatment;
 use super::*;
 
-/// Words of the form `NAME=value` are variables, as in a shell.
+/// Runs the launcher with `line`. Words of the form `NAME=value` are variables, as in a shell.
 pub(super) fn launched(line: &str) -> Result<Launch, String> {
     let is_variable = |word: &&str| word.starts_with(|first: char| first.is_ascii_uppercase());
     let (variables, arguments): (Vec<&str>, Vec<&str>) =
         line.split_whitespace().partition(is_variable);
     let variables = variables.iter().map(|word| word.split_once('=').expect("NAME=value"));
     let arguments: Vec<OsString> = arguments.iter().map(OsString::from).collect();
-    // The defaults of budgets would otherwise follow this machine.
+    // Fix the memory limit, so that the default budgets do not depend on the test machine.
     let variables = variables.chain([("RAFT_MEMORY_LIMIT_BYTES", "0")]);
     launch(&arguments, variables.map(|(name, value)| (name.into(), value.into())))
 }
@@ -72,7 +72,7 @@ fn defaults_are_those_of_etcd() {
 }
 
 #[test]
-fn all_spellings_of_a_flag_agree() {
+fn all_spellings_of_a_flag_give_the_same_configuration() {
     let expected = config("--name=one --debug=true");
     for line in [
         "--name one --debug",
@@ -88,7 +88,7 @@ fn all_spellings_of_a_flag_agree() {
 }
 
 #[test]
-fn flags_precede_variables_and_raft_variables_fill_the_rest() {
+fn flags_override_variables_and_other_raft_variables_still_apply() {
     let config = config("ETCD_NAME=b --name a RAFT_DATA_DIR=/data RAFT_BACKUP_DIR=/b ETCD_NAEM=c");
     assert_eq!(config.data_dir.to_str(), Some("a.etcd/raft-node"));
     assert!(config.backups.is_some());
@@ -96,7 +96,7 @@ fn flags_precede_variables_and_raft_variables_fill_the_rest() {
 }
 
 #[test]
-fn kubeadm_init() {
+fn kubeadm_init_flags_are_translated() {
     let config = config(&format!("{KUBEADM} --initial-cluster=cp1=https://10.0.0.1:2380"));
     assert_eq!(config.more_client_listen[0].address.to_string(), "10.0.0.1:2379");
     assert!(config.more_client_listen[0].tls && !config.metrics_listen[0].tls);
@@ -119,7 +119,7 @@ fn kubeadm_join_never_forms_a_cluster() {
 }
 
 #[test]
-fn milvus() {
+fn milvus_settings_are_translated() {
     let config = config(
         "ETCD_AUTO_COMPACTION_MODE=revision ETCD_AUTO_COMPACTION_RETENTION=1000 \
          ETCD_QUOTA_BACKEND_BYTES=4294967296 ETCD_SNAPSHOT_COUNT=50000 \
@@ -132,7 +132,7 @@ fn milvus() {
 }
 
 #[test]
-fn apisix_on_bitnami() {
+fn apisix_settings_for_the_bitnami_image_are_translated() {
     let config = config(
         "ETCD_ENABLE_V2=true ALLOW_NONE_AUTHENTICATION=yes \
          ETCD_ADVERTISE_CLIENT_URLS=http://0.0.0.0:2379",
@@ -156,7 +156,7 @@ fn bitnami_password_is_passed_on_and_never_shown() {
 }
 
 #[test]
-fn kubeasz_serves_https_beside_http() {
+fn kubeasz_flags_serve_both_https_and_http() {
     let config = config(
         "--listen-client-urls=http://127.0.0.1:2379,https://10.0.0.1:2379 --cert-file=/c \
          --key-file=/k --trusted-ca-file=/ca --wal-dir=/no/wal --max-request-bytes=10485760 \
@@ -172,7 +172,7 @@ fn kubeasz_serves_https_beside_http() {
 }
 
 #[test]
-fn kubespray() {
+fn kubespray_variables_are_translated() {
     let config = config(
         "ETCD_ELECTION_TIMEOUT=5000 ETCD_HEARTBEAT_INTERVAL=250 ETCD_PROXY=off ETCD_METRICS=basic \
          ETCD_LOG_LEVEL=fatal ETCD_LOGGER=zap ETCD_UNSUPPORTED_ARCH=arm64 ETCD_AUTH_TOKEN_TTL=60 \
@@ -186,7 +186,7 @@ fn kubespray() {
 }
 
 #[test]
-fn members_agree_on_ids_in_any_order() {
+fn member_ids_do_not_depend_on_the_order_of_initial_cluster() {
     let first = config(&format!("--name a {THREE}"));
     let second = config(
         "--name b --initial-cluster c=http://c:2380,b=http://b:2380,a=http://a:2380,a=http://a:1 \
@@ -202,7 +202,7 @@ fn members_agree_on_ids_in_any_order() {
 }
 
 #[test]
-fn schemes_decide_on_tls() {
+fn tls_flags_apply_only_with_an_https_url() {
     let unused = config("--cert-file /c --key-file /k --peer-auto-tls");
     assert_eq!((&unused.client_tls, &unused.peer_tls), (&None, &None));
     assert_warnings(&unused, &["--cert-file is ignored", "--key-file", "--peer-auto-tls"]);
@@ -218,7 +218,7 @@ fn schemes_decide_on_tls() {
 }
 
 #[test]
-fn limits_beyond_the_range_become_its_bound() {
+fn out_of_range_limits_are_clamped_with_a_warning() {
     let config = config("--max-request-bytes=33554432 --quota-backend-bytes=-1 --max-txn-ops=0");
     assert_eq!((config.max_request_bytes, config.quota_bytes), (16 << 20, 1 << 40));
     assert_eq!(config.max_txn_ops, 128);
@@ -226,7 +226,7 @@ fn limits_beyond_the_range_become_its_bound() {
 }
 
 #[test]
-fn every_number_is_valid_at_both_bounds() {
+fn every_numeric_flag_accepts_its_minimum_and_maximum() {
     for flag in flags::all() {
         let (bounded, unit) = match flag.treatment {
             Treatment::Number(bounded) => (bounded, ""),
@@ -241,7 +241,7 @@ fn every_number_is_valid_at_both_bounds() {
 }
 
 #[test]
-fn browsers_are_allowed_by_origin_and_name() {
+fn cors_and_host_whitelist_set_the_allowed_hosts() {
     let hosts = |line| config(line).allowed_hosts;
     assert_eq!(
         hosts("--cors=https://a.org:8443,http://b.org --host-whitelist=c.org"),

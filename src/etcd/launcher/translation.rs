@@ -1,5 +1,5 @@
-//! A translation in progress. It records which settings were read, so that none is dropped
-//! silently: at the end, each of the others gets the treatment of its row in the table.
+//! The state of a translation in progress. It records which settings were read, so that no setting
+//! is dropped silently: at the end, each unread setting is handled as the flag table specifies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv6Addr;
@@ -26,11 +26,17 @@ pub(super) struct Translation {
 
 impl Translation {
     pub(super) fn new(settings: Settings, warnings: Vec<String>) -> Self {
-        let (read, errors, variables) = Default::default();
-        Self { settings, read, errors, variables, warnings }
+        Self {
+            settings,
+            read: BTreeSet::new(),
+            errors: Vec::new(),
+            variables: BTreeMap::new(),
+            warnings,
+        }
     }
 
-    /// The value of `flag` by `parse`, whose error says what it expected.
+    /// Parses the value of `flag` and marks the flag as read. If `parse` fails, its description of
+    /// the expected format is recorded as an error.
     pub(super) fn parse<T>(
         &mut self,
         flag: &'static str,
@@ -69,7 +75,7 @@ impl Translation {
         self.variables.insert(variable, value.into());
     }
 
-    /// Leaves `variable` alone if there are no `items`.
+    /// Sets `variable` to the comma-separated `items`. Does nothing if there are no items.
     pub(super) fn set_list(
         &mut self,
         variable: &'static str,
@@ -87,7 +93,7 @@ impl Translation {
         }
     }
 
-    /// Replaces etcd's default of `flag`.
+    /// Sets `flag` to `value` unless it is already set.
     pub(super) fn default_to(&mut self, flag: &'static str, value: &str, label: &str) {
         let flag = flags::find(flag).expect("it is in the table");
         let setting = Setting { flag, value: value.to_owned(), label: label.to_owned() };
@@ -98,7 +104,7 @@ impl Translation {
         self.settings.remove(flag);
     }
 
-    /// Logs `remark` about `flag`, if that is set.
+    /// If `flag` is set, adds a warning that consists of its label followed by `remark`.
     pub(super) fn warn(&mut self, flag: &str, remark: &str) {
         if let Some(Setting { label, .. }) = self.settings.get(flag) {
             self.warnings.push(format!("{label}{remark}"));
@@ -116,13 +122,15 @@ impl Translation {
         self.errors.push(error.into());
     }
 
-    /// The settings that `variable` comes from.
+    /// The labels of the settings from which `variable` is derived.
     pub(super) fn labels(&self, variable: &str) -> Vec<&str> {
-        let sources = self.settings.values().filter(|one| one.flag.treatment.sets(variable));
+        let sources =
+            self.settings.values().filter(|setting| setting.flag.treatment.sets(variable));
         sources.map(|setting| setting.label.as_str()).collect()
     }
 
-    /// A line for each setting that has become variables, or that has no effect and no warning.
+    /// Report lines that show which variables each setting becomes. A setting without effect gets a
+    /// line too, unless a warning or an error already mentions it.
     pub(super) fn fates(&self) -> Vec<String> {
         let fate = |Setting { flag, label, .. }: &Setting| {
             let set = self.variables.iter().filter(|(name, _)| flag.treatment.sets(name));
@@ -139,7 +147,7 @@ impl Translation {
         self.settings.values().filter_map(fate).collect()
     }
 
-    /// Translates the settings that have not been read yet. The error has all faults.
+    /// Translates the settings that have not been read yet. The error lists all problems found.
     pub(super) fn finish(&mut self) -> Result<(), String> {
         self.timeouts();
         self.browsers();
@@ -160,7 +168,7 @@ impl Translation {
             Treatment::Copied(variable) => self.copy(flag, variable),
             Treatment::Number(bounded) => self.limit(flag, bounded, limit),
             Treatment::Duration(bounded) => self.limit(flag, bounded, milliseconds),
-            // Configuration files list unused switches as `false`.
+            // Do not warn about `false`: configuration files list unused switches with that value.
             Treatment::Derived(..) if self.settings[flag].value == "false" => {}
             Treatment::Derived(_, remark) => {
                 self.warn(flag, &format!(" is ignored: it applies {remark}"));
@@ -185,7 +193,8 @@ impl Translation {
         self.set(variable, value.to_string());
     }
 
-    /// Without either flag the node keeps its own timeouts, which are shorter than etcd's.
+    /// Translates `--heartbeat-interval` and `--election-timeout`. If neither is set, the node
+    /// keeps its own defaults, which are shorter than etcd's.
     fn timeouts(&mut self) {
         let heartbeat = self.parse("heartbeat-interval", integer);
         let election = self.parse("election-timeout", integer);
@@ -194,7 +203,8 @@ impl Translation {
         }
         let heartbeat = heartbeat.unwrap_or(HEARTBEAT_MS);
         let shortest = election.unwrap_or(ELECTION_TIMEOUT_MS);
-        // The shortest lease follows the longest timeout. With etcd's 1 s it stays at etcd's 2 s.
+        // Keep the range narrow, because the minimum lease TTL grows with the longest timeout. With
+        // etcd's default timeout of 1 s, the minimum TTL is then 2 s, as in etcd.
         let longest = shortest.saturating_add(heartbeat.max(shortest / 3));
         self.set("RAFT_HEARTBEAT_INTERVAL_MS", heartbeat.to_string());
         self.set("RAFT_ELECTION_TIMEOUT_MIN_MS", shortest.to_string());
@@ -209,7 +219,7 @@ impl Translation {
         let names = self.text("host-whitelist").unwrap_or_default();
         self.set_list("RAFT_ALLOWED_ORIGINS", items(&origins).map(with_schemes));
         self.set_list("RAFT_PLAIN_HTTP_HOSTS", items(&names).map(host));
-        // `*` in the list of names must not also open the member to all origins.
+        // Drop `*` from `--host-whitelist`: in `RAFT_ALLOWED_HOSTS` it would allow all origins too.
         let hosts = items(&origins).chain(items(&names).filter(|name| *name != "*"));
         self.set_list("RAFT_ALLOWED_HOSTS", hosts.map(host).collect::<BTreeSet<_>>());
     }
@@ -242,7 +252,7 @@ impl Translation {
             Some(_) => {
                 let bounded = Bounded { variable: VARIABLE, min: 1000, max: 10 * YEAR_MS };
                 self.limit(FLAG, bounded, milliseconds);
-                // Without a unit, the variable counts hours.
+                // Append the unit, because the variable treats a plain number as hours.
                 self.variables.entry(VARIABLE).and_modify(|ms| ms.push_str("ms"));
             }
             None => self.set(VARIABLE, retention),
@@ -296,13 +306,14 @@ fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 
-/// A bare host stands for both schemes.
+/// Expands a bare host to its http and https origins.
 fn with_schemes(origin: &str) -> String {
     let is_whole = origin == "*" || origin.contains("://");
     if is_whole { origin.to_owned() } else { format!("http://{origin},https://{origin}") }
 }
 
-/// The host in an origin such as `https://example.com:8443`; an IPv6 address in brackets.
+/// Extracts the host from an origin such as `https://example.com:8443`. An IPv6 address is returned
+/// in brackets.
 fn host(origin: &str) -> String {
     if origin.parse::<Ipv6Addr>().is_ok() {
         return format!("[{origin}]");

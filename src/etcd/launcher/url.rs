@@ -5,13 +5,13 @@ use std::net::IpAddr;
 
 use crate::net::address::without_needless_brackets;
 
-/// etcd's default.
+/// etcd's default peer port.
 const PEER_PORT: u16 = 2380;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Url {
     pub(super) is_https: bool,
-    /// An IPv6 address is in brackets. Empty stands for all interfaces.
+    /// The host, in brackets if it is an IPv6 address. An empty host means all interfaces.
     host: String,
     pub(super) port: u16,
 }
@@ -21,7 +21,7 @@ impl Url {
         Self { is_https: false, host: host.to_owned(), port }
     }
 
-    /// The error says what was expected.
+    /// Parses an http or https URL. The error describes the expected format.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
         if is_socket(text) {
@@ -38,7 +38,7 @@ impl Url {
         parse().ok_or_else(|| format!("URLs such as http://10.0.0.1:2379; {text:?} is invalid"))
     }
 
-    /// Without duplicates, as in etcd.
+    /// Parses a comma-separated list of URLs, and drops duplicates as etcd does.
     pub(super) fn parse_list(text: &str) -> Result<Vec<Self>, String> {
         let mut urls = Vec::new();
         for item in text.strip_suffix(',').unwrap_or(text).split(',') {
@@ -50,7 +50,7 @@ impl Url {
         Ok(urls)
     }
 
-    /// Like `parse_list`, but returns the URLs of Unix sockets apart, as they are written.
+    /// Like `parse_list`, but returns Unix socket URLs unparsed in a separate list.
     pub(super) fn parse_with_sockets(text: &str) -> Result<(Vec<Self>, Vec<String>), String> {
         let items = text.strip_suffix(',').unwrap_or(text).split(',').map(str::trim);
         let (mut sockets, others): (Vec<&str>, Vec<&str>) = items.partition(|item| is_socket(item));
@@ -61,8 +61,11 @@ impl Url {
         Ok((urls, sockets.into_iter().map(str::to_owned).collect()))
     }
 
-    /// etcd lets a member advertise `0.0.0.0`. Dialling that reaches the loopback interface. Port 0
-    /// is for a member that no peer dials, but the log needs a valid address.
+    /// Converts an advertised URL to one that can be dialled.
+    ///
+    /// etcd lets a member advertise `0.0.0.0`, which becomes the loopback address that it would
+    /// reach. Port 0 becomes the default port: no peer dials such a member, but the log needs a
+    /// valid address.
     pub(super) fn dialable(self) -> Self {
         let is_unspecified =
             self.host.is_empty() || self.ip().is_some_and(|ip| ip.is_unspecified());

@@ -1,4 +1,4 @@
-//! The forms of YAML, and the unusual values, with which etcd starts.
+//! Tests of the unusual YAML forms and flag values that etcd accepts.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ fn of_file(text: impl AsRef<[u8]>) -> NodeConfig {
 }
 
 #[test]
-fn merge_key_shares_client_authentication() {
+fn yaml_merge_key_copies_tls_settings_between_sections() {
     let config = of_file(
         "listen-client-urls: https://127.0.0.1:1\n\
          peer-transport-security: &tls\n  trusted-ca-file: /ca\n  client-cert-auth: true\n  \
@@ -36,7 +36,7 @@ fn merge_key_shares_client_authentication() {
 }
 
 #[test]
-fn last_value_of_a_key_counts() {
+fn last_value_of_a_repeated_yaml_key_wins() {
     for (text, name) in [
         ("name: a\nname: b", "b"),
         ("name: a\nname: NULL", "default"),
@@ -54,7 +54,7 @@ fn last_value_of_a_key_counts() {
 }
 
 #[test]
-fn encodings_and_tabs_change_nothing() {
+fn utf16_tabs_and_number_notations_give_the_same_configuration() {
     let text = "name: one\nquota-backend-bytes: 8589934592\n";
     let utf16 = |unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
         format!("\u{feff}{text}").encode_utf16().flat_map(unit).collect()
@@ -148,7 +148,7 @@ fn log_outputs_are_streams_or_files() {
 }
 
 #[test]
-fn only_the_flags_for_peers_relax_the_names_of_callers() {
+fn only_peer_tls_settings_relax_the_name_check_of_peer_certificates() {
     let file = "listen-peer-urls: https://127.0.0.1:1\npeer-transport-security:\n  \
         cert-file: /c\n  key-file: /k\n  trusted-ca-file: /ca\n";
     let client = "  client-cert-file: /cc\n  client-key-file: /ck\n";

@@ -6,10 +6,11 @@ use std::rc::Rc;
 use yaml_rust2::parser::{Event, Parser};
 use yaml_rust2::scanner::TScalarStyle;
 
-/// Bounds the recursion. etcd's settings have three levels.
+/// The maximum nesting depth, which bounds the recursion. etcd's settings need only three levels.
 const DEPTH_MAX: usize = 32;
 
-/// Aliases share their node, so that a file cannot multiply itself in memory.
+/// A YAML value. An alias shares its anchor's node, so a small file cannot expand to fill the
+/// memory.
 #[derive(Debug)]
 pub(super) enum Node {
     Null,
@@ -25,11 +26,11 @@ pub(super) type Entries = BTreeMap<String, Rc<Node>>;
 /// The first document in `bytes`.
 pub(super) fn load(bytes: &[u8]) -> Result<Rc<Node>, String> {
     let text = decode(bytes).ok_or("it is neither UTF-8 nor UTF-16")?;
-    // YAML allows a tab there, but the parser does not.
+    // Replace a tab after a colon: YAML allows it, but the parser rejects it.
     let text = text.trim_start_matches('\u{feff}').replace(":\t", ": ");
     let mut loader = Loader { parser: Parser::new(text.chars()), anchors: BTreeMap::new() };
     let Some(document) = loader.node(0)? else { return Ok(Rc::new(Node::Null)) };
-    // What follows a complete node may still be malformed.
+    // Parse to the end of the document, to detect malformed text after the root node.
     loader.node(0)?;
     Ok(document)
 }
@@ -79,8 +80,8 @@ impl Loader<'_> {
         Ok(Some(node))
     }
 
-    /// The last value of a key counts. In etcd that includes the keys that `<<` brings, although
-    /// YAML prefers those of the mapping itself.
+    /// Reads the entries of a mapping. The last value of a repeated key wins. As in etcd, this also
+    /// holds for keys merged with `<<`, although standard YAML prefers the mapping's own keys.
     fn entries(&mut self, depth: usize) -> Result<Entries, String> {
         let mut entries = Entries::new();
         while let Some(key) = self.node(depth)? {
@@ -88,7 +89,9 @@ impl Loader<'_> {
             match &*key {
                 Node::Plain(key) if key == "<<" => merge(&mut entries, &value)?,
                 Node::Plain(key) | Node::Quoted(key) => drop(entries.insert(key.clone(), value)),
-                Node::Null | Node::List(_) | Node::Map(_) => return Err("a key is no text".into()),
+                Node::Null | Node::List(_) | Node::Map(_) => {
+                    return Err("a key is not a string".into());
+                }
             }
         }
         Ok(entries)
@@ -108,7 +111,8 @@ fn scalar(text: String, style: TScalarStyle, tag: Option<&str>) -> Result<Node, 
     })
 }
 
-/// Of several mappings, the first counts.
+/// Merges the value of a `<<` key into `entries`. In a list of mappings, earlier ones take
+/// precedence.
 fn merge(entries: &mut Entries, value: &Rc<Node>) -> Result<(), String> {
     let sources = match &**value {
         Node::List(items) => items.as_slice(),
