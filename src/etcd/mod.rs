@@ -1,5 +1,5 @@
-//! What replaces an installation of etcd: [`launcher`] reads etcd's flags, and `data_dir` reads and
-//! writes etcd's data directory.
+//! Support for replacing an etcd installation: [`launcher`] reads etcd's flags, and `data_dir`
+//! reads and writes etcd's data directory.
 
 pub(crate) mod data_dir;
 pub mod launcher;
