@@ -1,8 +1,9 @@
-//! A small text file that says which clusters a cluster succeeds, and with which backup it began
-//! (ADR 56). Every member keeps a copy, so that no single directory is the only witness.
+//! A small text file that records a cluster's predecessors, and the backup from which it was
+//! restored (ADR 56). Every member keeps a copy, so that the record survives the loss of any one
+//! directory.
 //!
-//! The file names its cluster, and counts for no other. So the file can outlive a rebuild, and a
-//! release that does not know it.
+//! The file contains its cluster's id, and is ignored in any other cluster. So it does no harm if a
+//! rebuild, or a release that does not know the file, leaves it behind.
 
 use std::fmt::Write;
 
@@ -18,13 +19,14 @@ const FILE: &str = "ancestry";
 const TITLE: &str = "ancestry 1";
 const FILE_BYTES_MAX: usize = 8 << 10;
 
-/// The decisions that led to a cluster. They never change, because each one gives a new cluster id.
+/// The restore and the uses of `RAFT_FORCE_NEW_CLUSTER` that led to a cluster. A cluster's ancestry
+/// never changes, because each such event creates a new cluster id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ancestry {
-    /// Only a restore with the bump `auto` is recorded. With any other bump, the cluster id shows
-    /// that a restore is repeated.
+    /// The restore with which the cluster began, recorded only if its revision bump was `auto`.
+    /// With any other bump, the cluster id is enough to detect a repeated restore.
     pub restore: Option<RestorePoint>,
-    /// Oldest first.
+    /// The uses of `RAFT_FORCE_NEW_CLUSTER`, oldest first.
     pub forces: Vec<Force>,
 }
 
@@ -40,35 +42,36 @@ pub struct RestorePoint {
 /// One use of `RAFT_FORCE_NEW_CLUSTER`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Force {
-    /// The cluster that was left.
+    /// The id of the old cluster, which the member left.
     pub left: u64,
     /// The member that continued alone.
     pub by: NodeId,
     /// The first entry of the new cluster, or the default if that entry is unknown.
     pub first: EntryId,
-    /// Milliseconds since 1970. Zero for a release before 0.5.0, which recorded no time.
+    /// When the cluster was forced, in milliseconds since 1970. Zero for releases before 0.5.0,
+    /// which recorded no time.
     pub at_ms: u64,
 }
 
 impl Ancestry {
-    /// The latest forces that are remembered. They have to fit into the headers of a report.
+    /// How many of the latest `forces` are kept. They must fit into the headers of a survey report.
     pub(crate) const FORCES_MAX: usize = 32;
 
-    /// The force that left the cluster `cluster_id`, if that cluster is a predecessor.
+    /// The [`Force`] by which a member left cluster `cluster_id`, if that cluster is a predecessor.
     pub fn force_from(&self, cluster_id: u64) -> Option<&Force> {
         self.forces.iter().find(|force| force.left == cluster_id)
     }
 
-    /// The record of the cluster `cluster_id`. A damaged record is empty, because the peers supply
-    /// it again.
+    /// Reads the ancestry of cluster `cluster_id`. A damaged file reads as empty, because the peers
+    /// supply the ancestry again.
     pub(crate) fn read<D: Disk>(disk: &D, cluster_id: u64) -> Result<Self, Error> {
         let bytes = small_file::read(disk, FILE, FILE_BYTES_MAX)?.unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes);
         Ok(Self::parse(&text).filter(|found| text == found.render(cluster_id)).unwrap_or_default())
     }
 
-    /// The record of the cluster that the member `by` has forced in this directory. Without a
-    /// record, it follows from `new` and from the record of the cluster that was left.
+    /// The ancestry of the cluster `new`, which member `by` has forced in this directory. If it is
+    /// not recorded yet, it is derived from `new` and the ancestry of the previous cluster.
     pub(crate) fn of_forced<D: Disk>(
         disk: &D,
         new: &NewCluster,
@@ -102,11 +105,12 @@ impl Ancestry {
     fn render(&self, cluster_id: u64) -> String {
         let mut body = format!("{TITLE}\ncluster {cluster_id:016x}\n");
         if let Some(RestorePoint { hash, revision }) = self.restore {
-            writeln!(body, "restored {hash:016x} {revision}").expect("a string takes everything");
+            writeln!(body, "restored {hash:016x} {revision}")
+                .expect("writing to a string cannot fail");
         }
         for Force { left, by, first: EntryId { term, index }, at_ms } in &self.forces {
             writeln!(body, "left {left:016x} {by} {index} {term} {at_ms}")
-                .expect("a string takes everything");
+                .expect("writing to a string cannot fail");
         }
         small_file::with_checksum(&body)
     }
@@ -148,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn version_1_counts_only_whole_and_for_its_own_cluster() {
+    fn ancestry_file_is_ignored_if_damaged_or_from_another_cluster() {
         let disk = SimDisk::new(1);
         recorded().write(&disk, 8).unwrap();
         assert_eq!(disk.content(FILE).unwrap(), VERSION_1.as_bytes());
@@ -162,14 +166,14 @@ mod tests {
     }
 
     #[test]
-    fn force_extends_the_record_of_the_cluster_that_it_leaves() {
+    fn forced_cluster_extends_the_ancestry_of_its_predecessor() {
         let (disk, by) = (SimDisk::new(1), NodeId::new(4).unwrap());
         let new = NewCluster::after(None, 8, 9, EntryId::default());
         let predecessors = || {
             let forces = Ancestry::of_forced(&disk, &new, by, 0).unwrap().forces;
             forces.iter().map(|force| (force.left, force.by.get())).collect::<Vec<_>>()
         };
-        assert_eq!(predecessors(), [(8, 4)], "as release 0.4.0 leaves the directory");
+        assert_eq!(predecessors(), [(8, 4)], "without an ancestry file, as in release 0.4.0");
         recorded().write(&disk, 8).unwrap();
         assert_eq!(predecessors(), [(7, 2), (8, 4)]);
     }

@@ -12,29 +12,30 @@ use crate::storage::reserve::with_reserve;
 use super::small_file;
 
 pub(crate) const FILE: &str = "fence";
-/// A file of its own, so that earlier releases still understand the fence.
+/// The file that stores the [`Reporter`]. It is separate, so that earlier releases can still parse
+/// the fence file.
 pub(crate) const REPORTER_FILE: &str = "witness";
-/// Enough for the addresses of the largest cluster.
+/// The size limit, which leaves room for the peer addresses of the largest cluster.
 const FILE_BYTES_MAX: usize = 64 << 10;
 
 /// Why a data directory must not be served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FenceReason {
-    /// It replaced a lost directory, and holds no client data.
+    /// The directory replaced a lost directory, and holds no client data.
     Emptied,
-    /// It lacks entries that its member acknowledged.
+    /// The directory lacks entries that its member acknowledged.
     RolledBack,
-    /// Another history has the same member with another directory.
+    /// A conflicting history contains the same member with a different directory.
     Superseded,
-    /// A leader's log contradicts its committed entries.
+    /// A leader's log contradicts the directory's committed entries.
     Contradicted,
-    /// It is a copy of a directory that another process serves.
+    /// The directory is a copy of one that another process serves.
     Cloned,
-    /// A member of its cluster has forced a new cluster.
+    /// A member of the directory's cluster has forced a new cluster.
     ClusterLeft,
-    /// Its cluster was replaced by one that began with a backup.
+    /// The directory's cluster was replaced by a cluster restored from a backup.
     Replaced,
-    /// The file cannot be understood.
+    /// The fence file cannot be parsed.
     Unknown,
 }
 
@@ -50,12 +51,13 @@ impl FenceReason {
         (Self::Unknown, "unknown"),
     ];
 
-    /// Its name in the file and in the log.
+    /// The reason's name in the fence file and in log messages.
     pub fn as_str(self) -> &'static str {
         Self::NAMES.iter().find(|(reason, _)| *reason == self).expect("each has a name").1
     }
 
-    /// Whether the cluster may replace the directory: it holds nothing that the others lack.
+    /// Whether the cluster may rebuild the directory, because it holds nothing that the other
+    /// members lack.
     pub fn is_rebuilt(self) -> bool {
         matches!(self, Self::Emptied | Self::RolledBack)
     }
@@ -66,9 +68,9 @@ impl FenceReason {
 pub enum Newer {
     /// The fenced directory.
     Here,
-    /// The other side.
+    /// The reporting member.
     There,
-    /// The reports do not show it.
+    /// The reports do not show which side is newer.
     Unknown,
 }
 
@@ -80,16 +82,16 @@ impl Newer {
 /// The member whose report caused a fence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reporter {
-    /// Its id.
+    /// The reporting member's id.
     pub id: NodeId,
-    /// Its peer address.
+    /// The reporting member's peer address.
     pub address: String,
     /// Which side has the newer data.
     pub newer: Newer,
 }
 
 impl Reporter {
-    /// A missing or damaged file names no witness.
+    /// Reads the reporter file. Returns `None` if it is missing or damaged.
     fn read<D: Disk>(disk: &D) -> Option<Self> {
         let bytes = small_file::read(disk, REPORTER_FILE, FILE_BYTES_MAX).ok()??;
         let text = String::from_utf8_lossy(&bytes);
@@ -101,20 +103,23 @@ impl Reporter {
     }
 
     fn render(&self) -> String {
-        let (_, newer) = Newer::NAMES.iter().find(|(one, _)| *one == self.newer).expect("named");
+        let (_, newer) = Newer::NAMES
+            .iter()
+            .find(|(side, _)| *side == self.newer)
+            .expect("each side has a name");
         small_file::with_checksum(&format!("{} {} {newer}\n", self.id, self.address))
     }
 }
 
-/// The content of the file.
+/// The content of the fence file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fence {
     /// Why the directory must not be served.
     pub reason: FenceReason,
-    /// Peer addresses of the cluster that revealed the fault. The configuration may name none of
-    /// them.
+    /// Peer addresses of the cluster that revealed the fault. They are stored because this member's
+    /// configuration might not contain any of them.
     pub contacts: Vec<String>,
-    /// Unknown in the fences of earlier releases.
+    /// The member whose report caused the fence. Earlier releases did not record it.
     pub reporter: Option<Reporter>,
 }
 
@@ -122,7 +127,8 @@ impl Fence {
     /// The name of the file.
     pub const FILE: &str = FILE;
 
-    /// The fence of a directory, if it has one. A damaged file is a fence too.
+    /// Reads the directory's fence, if it has one. A damaged file counts as a fence with an unknown
+    /// reason.
     pub fn read<D: Disk>(disk: &D) -> Result<Option<Self>, Error> {
         let Some(bytes) = small_file::read(disk, FILE, FILE_BYTES_MAX)? else { return Ok(None) };
         let text = String::from_utf8_lossy(&bytes);
@@ -143,7 +149,7 @@ impl Fence {
     fn render(&self) -> String {
         let mut body = format!("{}\n", self.reason.as_str());
         for contact in &self.contacts {
-            writeln!(body, "contact {contact}").expect("a string takes everything");
+            writeln!(body, "contact {contact}").expect("writing to a string cannot fail");
         }
         small_file::with_checksum(&body)
     }
@@ -168,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn fence_holds_without_its_reporter() {
+    fn fence_stays_valid_if_the_reporter_file_is_damaged_or_missing() {
         let disk = SimDisk::new(1);
         let reason = FenceReason::Superseded;
         let fence = Fence { reason, contacts: Vec::new(), reporter: reporter() };

@@ -1,8 +1,8 @@
-//! The owner of a data directory: a small text file with cluster and member, which is checked
-//! first.
+//! The identity file, which records the cluster and the member that own a data directory. A start
+//! checks it before any other file.
 //!
-//! A first start writes it last, so its presence proves that there was a log: a directory with an
-//! identity and no log has lost the log, and with it the votes.
+//! The first start writes this file last, so its presence proves that a log existed. A directory
+//! with an identity but no log has therefore lost its log, including its votes.
 
 use crate::raft::types::NodeId;
 use crate::storage::disk::Disk;
@@ -25,7 +25,7 @@ impl Identity {
         ))
     }
 
-    /// An error if `found` is another member.
+    /// Fails if the identity `found` in `file` differs from this one.
     pub(crate) fn check<D: Disk>(self, disk: &D, file: &str, found: Self) -> Result<(), Error> {
         if found == self {
             return Ok(());
@@ -34,7 +34,7 @@ impl Identity {
     }
 }
 
-/// The identity in the directory; `None` in an empty one.
+/// Reads the directory's identity. Returns `None` if there is no identity file.
 pub fn read<D: Disk>(disk: &D) -> Result<Option<Identity>, Error> {
     let Some(bytes) = small_file::read(disk, FILE, FILE_BYTES_MAX)? else { return Ok(None) };
     let damaged = |what| Error::corrupt(disk.path(FILE), 0, what);

@@ -1,10 +1,10 @@
-//! A small text file about a cluster that this member continued alone after the loss of a majority.
-//! It contains the id of the new cluster, the ids of the clusters that the member left, and the log
-//! entry with which the new one begins.
+//! A small text file that records a forced new cluster, in which this member continued alone after
+//! the loss of a majority. It contains the id of the new cluster, the ids of the clusters that the
+//! member left, and the new cluster's first log entry.
 //!
-//! All other files of the directory keep their identity. Only the cluster id in messages and the
-//! membership in the log change. This file is written first. If a crash comes before the entry is
-//! in the log, the next start appends it.
+//! The other files of the directory keep the old cluster id. Only the cluster id in messages and
+//! the membership in the log change. This file is written before the log entry. After a crash
+//! between the two writes, the next start appends the entry.
 
 use std::fmt::Write;
 
@@ -22,17 +22,17 @@ const LEFT_MAX: usize = 64;
 /// A cluster that one member formed with the data of another cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewCluster {
-    /// Its id.
+    /// The id of the new cluster.
     pub cluster_id: u64,
-    /// The clusters that it replaces, in order. Their members are refused.
+    /// The ids of the replaced clusters, oldest first. Their members are refused.
     pub left: Vec<u64>,
-    /// Its first entry: the configuration with this member alone.
+    /// The new cluster's first entry: a configuration with only this member.
     pub first: EntryId,
 }
 
 impl NewCluster {
-    /// The cluster that a member of the cluster `left` forms alone. `previous` is the one that it
-    /// formed alone before, if it did.
+    /// Creates the record for a member that leaves cluster `left` and forces a new cluster.
+    /// `previous` is the member's earlier record, if it has forced a cluster before.
     #[must_use]
     pub fn after(previous: Option<&Self>, left: u64, cluster_id: u64, first: EntryId) -> Self {
         let earlier = previous.map(|previous| previous.left.as_slice()).unwrap_or_default();
@@ -42,7 +42,7 @@ impl NewCluster {
     }
 }
 
-/// The cluster that this directory's member formed alone, if it did.
+/// Reads the record of the cluster that this directory's member has forced, if any.
 pub fn read<D: Disk>(disk: &D) -> Result<Option<NewCluster>, Error> {
     let Some(bytes) = small_file::read(disk, FILE, FILE_BYTES_MAX)? else { return Ok(None) };
     let text = String::from_utf8_lossy(&bytes);
@@ -60,9 +60,10 @@ fn render(new: &NewCluster) -> String {
     let NewCluster { cluster_id, left, first } = new;
     let mut body = format!("cluster {cluster_id:016x}\n");
     for left in left {
-        writeln!(body, "left {left:016x}").expect("a string takes everything");
+        writeln!(body, "left {left:016x}").expect("writing to a string cannot fail");
     }
-    writeln!(body, "first {} {}", first.index, first.term).expect("a string takes everything");
+    writeln!(body, "first {} {}", first.index, first.term)
+        .expect("writing to a string cannot fail");
     small_file::with_checksum(&body)
 }
 
@@ -103,7 +104,7 @@ mod tests {
             latest = NewCluster::after(Some(&latest), latest.cluster_id, id, at(id, id));
         }
         write(&disk, &latest).expect("writes");
-        assert_eq!(read(&disk).expect("what is remembered is bounded"), Some(latest));
+        assert_eq!(read(&disk).expect("the file stays within its size limit"), Some(latest));
 
         let path = directory.path().join(FILE);
         let whole = std::fs::read(&path).expect("reads");

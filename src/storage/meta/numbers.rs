@@ -1,5 +1,5 @@
-//! Small text files with one number each, for decisions at the start. They hold no data, so a
-//! damaged one is no reason to rebuild a member: it reads as the conservative value.
+//! Small text files with one number each, which are used for decisions at startup. They hold no
+//! client data, so damage does not cause a rebuild: a damaged file reads as a conservative default.
 
 use crate::storage::disk::Disk;
 use crate::storage::error::Error;
@@ -19,27 +19,29 @@ pub struct NumberFile {
 /// recorded time.
 pub const FOUNDED: NumberFile = NumberFile { name: "origin", if_damaged: 0 };
 
-/// The id that the cluster would have if it had begun empty. Zero is unknown.
+/// The cluster family: the id that the cluster would have if it had begun empty. Zero means
+/// unknown.
 pub const FAMILY: NumberFile = NumberFile { name: "family", if_damaged: 0 };
 
 /// How often a confirmed `RAFT_FORCE_NEW_CLUSTER` was refused since the last one that took effect.
 pub const FORCE_REFUSALS: NumberFile = NumberFile { name: "force-refusals", if_damaged: 1 };
 
-/// When the code for `RAFT_FORCE_NEW_CLUSTER` was printed, in milliseconds since 1970. The number
-/// is part of the code, so the code does not force an earlier copy of the directory.
+/// When the confirmation code for `RAFT_FORCE_NEW_CLUSTER` was printed, in milliseconds since 1970.
+/// The code depends on this number, so it is not valid for an earlier copy of the directory.
 pub(crate) const FORCE_NONCE: NumberFile = NumberFile { name: "force-nonce", if_damaged: 0 };
 
-/// How often a preferred leader has lost leadership by a fault, if its process ends by one now.
+/// How often this preferred leader has lost leadership through a fault. The stored count assumes
+/// that the current process will end in a fault too.
 pub(crate) const LEADER_FAULTS: NumberFile = NumberFile { name: "leader-faults", if_damaged: 0 };
 
-/// In a pod: the id of the member, once it has learned that it was removed.
+/// The member's id, written when the member learns that it was removed. Used only in a pod.
 pub const REMOVED: NumberFile = NumberFile { name: "removed", if_damaged: 0 };
 
-/// In a pod: a hash of the UID of the last pod in which the member had a leader.
+/// A hash of the UID of the last pod in which the member had a leader. Used only in a pod.
 pub const SERVED_IN: NumberFile = NumberFile { name: "served-in", if_damaged: 0 };
 
 impl NumberFile {
-    /// The number.
+    /// Reads the number. A missing file gives zero, and a damaged file its conservative default.
     pub fn read<D: Disk>(self, disk: &D) -> Result<u64, Error> {
         let Some(bytes) = small_file::read(disk, self.name, FILE_BYTES_MAX)? else { return Ok(0) };
         let text = String::from_utf8_lossy(&bytes);

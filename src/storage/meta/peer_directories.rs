@@ -1,15 +1,14 @@
 //! The ids of this member's data directory and of its peers' directories, in a small text file. A
-//! directory gets a random id when it is created, and that of each peer is stored at the first
-//! contact.
+//! directory gets a random id when it is created. A peer's directory id is stored at first contact.
 //!
-//! A directory id shows two things:
+//! A directory id has two purposes:
 //!
-//! - *The caller.* Only members know each other's directory ids, so a caller with the stored id is
-//!   that member. If no id is stored yet, the caller needs other evidence (see [`Claim`]).
-//!   Otherwise any host could take the place of a member that this one has not met.
-//! - *A lost disk.* A member that returns under its old id with an empty directory has lost its
-//!   votes and entries. Its new directory has another id, so its peers refuse it until the
-//!   cluster's configuration contains the new one (see `raft::rejoin`).
+//! - *It authenticates a caller.* Only members know each other's directory ids, so a caller with
+//!   the stored id is that member. If no id is stored yet, the caller needs other evidence (see
+//!   [`Claim`]). Otherwise any host could impersonate a member that has not connected before.
+//! - *It reveals a lost disk.* A member that returns under its old id with an empty directory has
+//!   lost its votes and entries. Its new directory has another id, so its peers refuse it until the
+//!   cluster's configuration contains the new id (see `raft::rejoin`).
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -22,9 +21,9 @@ use crate::testpoints::mutate;
 
 use super::small_file;
 
-/// All releases use this name for the file.
+/// The file's name, which must stay the same across releases.
 pub(crate) const FILE: &str = "instances";
-/// Enough for thousands of members.
+/// The size limit, which leaves room for thousands of members.
 const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// The directory of each peer.
@@ -35,7 +34,7 @@ pub type DirectoryIds = BTreeMap<NodeId, DirectoryId>;
 pub struct Rejoined {
     /// The cluster.
     pub cluster_id: u64,
-    /// The term in which it begins again.
+    /// The term in which the member rejoins.
     pub term: Term,
 }
 
@@ -55,15 +54,16 @@ pub struct DirectoriesFile {
 pub struct PeerDirectories<D: Disk> {
     disk: D,
     content: DirectoriesFile,
-    /// The directories that the configuration in force names.
+    /// The directory ids in the current cluster configuration.
     named: DirectoryIds,
-    /// Directories newer than the known ones, of members that have proven their identity since the
-    /// start. The log that names them has not arrived yet.
+    /// Newer directory ids that authenticated members have presented since this process started.
+    /// The log entries with these ids have not arrived yet.
     later: DirectoryIds,
 }
 
 impl<D: Disk> PeerDirectories<D> {
-    /// The recorded ids. A new directory gets the id `fresh`, which is random.
+    /// Loads the recorded ids. If there is no file yet, creates it with the random id `fresh` for
+    /// this directory.
     pub fn open(disk: &D, fresh: DirectoryId) -> Result<Self, Error> {
         if let Some(content) = read(disk)? {
             return Ok(Self::new(disk, content));
@@ -108,14 +108,14 @@ impl<D: Disk> PeerDirectories<D> {
         &self.content.recorded
     }
 
-    /// The directory by which `peer` is known: the one that the configuration names, or else the
-    /// first one recorded.
+    /// The expected directory id of `peer`: the id in the configuration, or else the id recorded at
+    /// first contact.
     pub fn known(&self, peer: NodeId) -> Option<DirectoryId> {
         self.named.get(&peer).or(self.content.recorded.get(&peer)).copied()
     }
 
-    /// Sets the directories that the configuration in force names. Returns the members that were
-    /// known by another one until now.
+    /// Updates the directory ids from the current configuration. Returns the members whose
+    /// previously known id has changed.
     pub fn set_named(&mut self, named: &DirectoryIds) -> Vec<NodeId> {
         let before = std::mem::replace(&mut self.named, named.clone());
         let recorded = &self.content.recorded;
@@ -128,17 +128,17 @@ impl<D: Disk> PeerDirectories<D> {
         ids.filter(differs).copied().collect()
     }
 
-    /// Checks that the other side of a connection is the member that it claims to be, with its
-    /// present data directory: the one that the configuration names, or else the first one
-    /// recorded.
+    /// Checks that a peer is the member that it claims to be, and has the expected data directory:
+    /// the id in the configuration, or else the id recorded at first contact.
     ///
-    /// The first directory of a member is recorded, durably when this returns. That of any other
-    /// caller is not: a host that reaches the port could fill the disk with invented ids, or block
-    /// the id of a future member.
+    /// A member's first directory id is recorded durably before this returns. Ids of non-members
+    /// are not recorded, because any host that reaches the port could then fill the disk with
+    /// invented ids, or block the id of a future member.
     ///
     /// # Errors
     ///
-    /// If it cannot be recorded. Nothing has changed then: on a full disk, the call may be retried.
+    /// Fails if the id cannot be recorded. Nothing has changed then, so after a full disk the call
+    /// may be retried.
     pub fn verify(&mut self, claim: &Claim) -> Result<ClaimCheck, Error> {
         let Claim { id, directory, is_member, is_proven } = *claim;
         let first = self.content.recorded.get(&id).copied();
@@ -161,13 +161,15 @@ impl<D: Disk> PeerDirectories<D> {
         Ok(ClaimCheck::Current)
     }
 
-    /// Deletes the record of `peer`'s first directory, so that its next one is accepted. Only a
-    /// member without a history may do that: it has counted on no vote or entry of that directory.
+    /// Deletes the recorded directory id of `peer`, so that its next id is accepted. Only a member
+    /// without a history may call this, because it has not relied on any vote or entry of the old
+    /// directory.
     pub fn forget(&mut self, peer: NodeId) -> Result<(), Error> {
         self.forget_all(|id| id == peer)
     }
 
-    /// The same for several peers. Any member may do that for those that were removed for good.
+    /// Like `forget`, for all peers that match `is_gone`. Any member may call this for peers that
+    /// were permanently removed.
     pub(crate) fn forget_all(&mut self, is_gone: impl Fn(NodeId) -> bool) -> Result<(), Error> {
         let before = self.content.recorded.len();
         self.content.recorded.retain(|id, _| !is_gone(*id));
@@ -175,7 +177,8 @@ impl<D: Disk> PeerDirectories<D> {
         if self.content.recorded.len() == before { Ok(()) } else { self.write() }
     }
 
-    /// Remembers a directory that was not known.
+    /// Records a new directory id: on disk if it is a member's first id, and in memory if it is a
+    /// later one.
     fn record(&mut self, id: NodeId, directory: DirectoryId, is_member: bool) -> Result<(), Error> {
         if self.content.recorded.contains_key(&id) {
             self.later.insert(id, directory);
@@ -196,7 +199,7 @@ impl<D: Disk> PeerDirectories<D> {
     }
 }
 
-/// The recorded data directories of the peers. None if they cannot be read.
+/// The recorded directory ids of the peers. Empty if the file cannot be read.
 pub fn recorded_directories<D: Disk>(disk: &D) -> DirectoryIds {
     read(disk).ok().flatten().map(|content| content.recorded).unwrap_or_default()
 }
@@ -210,7 +213,7 @@ fn render(content: &DirectoriesFile) -> String {
     let DirectoriesFile { own, rejoined, recorded } = content;
     let mut body = format!("own {:016x}\n", own.0);
     let mut line = |text: std::fmt::Arguments<'_>| {
-        body.write_fmt(text).expect("a string takes everything");
+        body.write_fmt(text).expect("writing to a string cannot fail");
     };
     if let Some(Rejoined { cluster_id, term }) = rejoined {
         line(format_args!("rejoined {cluster_id:016x} {term}\n"));
@@ -258,13 +261,13 @@ mod tests {
         NodeId::new(raw).expect("positive")
     }
 
-    /// A member that names this directory and has proven its identity.
+    /// The claim of a member that presents `directory` and has proven its identity.
     fn proven(peer: u64, directory: u64) -> Claim {
         let directory = Some(DirectoryId(directory));
         Claim { id: id(peer), directory, is_member: true, is_proven: true }
     }
 
-    /// A caller that only names this directory.
+    /// The claim of a caller that presents `directory` without proof of its identity.
     fn claimed(peer: u64, directory: u64) -> Claim {
         Claim { is_proven: false, ..proven(peer, directory) }
     }
@@ -315,23 +318,23 @@ mod tests {
     }
 
     #[test]
-    fn configuration_overrides_a_lost_directory() {
+    fn directory_id_in_the_configuration_overrides_the_recorded_id() {
         let directory = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(directory.path()).expect("a disk");
         let mut directories = PeerDirectories::open(&disk, DirectoryId(7)).expect("opens");
-        let speaks = |directories: &mut PeerDirectories<_>, peer, directory| {
+        let accepts = |directories: &mut PeerDirectories<_>, peer, directory| {
             check(directories, &proven(peer, directory)) == ClaimCheck::Current
         };
-        assert!(speaks(&mut directories, 2, 20) && speaks(&mut directories, 3, 30));
+        assert!(accepts(&mut directories, 2, 20) && accepts(&mut directories, 3, 30));
         let named = [(id(2), DirectoryId(21))].into();
         assert_eq!(directories.set_named(&named), [id(2)]);
         assert_eq!(directories.set_named(&named), [], "nothing new");
         let known = [2, 3, 4].map(|peer| directories.known(id(peer)));
         assert_eq!(known, [Some(DirectoryId(21)), Some(DirectoryId(30)), None]);
-        assert!(speaks(&mut directories, 2, 21) && !speaks(&mut directories, 2, 20));
-        assert!(speaks(&mut directories, 3, 30) && !speaks(&mut directories, 3, 31));
+        assert!(accepts(&mut directories, 2, 21) && !accepts(&mut directories, 2, 20));
+        assert!(accepts(&mut directories, 3, 30) && !accepts(&mut directories, 3, 31));
         assert_eq!(directories.set_named(&DirectoryIds::new()), [id(2)], "the entry was cut off");
-        assert!(speaks(&mut directories, 2, 20) && !speaks(&mut directories, 2, 21));
+        assert!(accepts(&mut directories, 2, 20) && !accepts(&mut directories, 2, 21));
     }
 
     #[test]
@@ -362,7 +365,7 @@ mod tests {
         }
         assert_eq!(std::fs::read(directory.path().join(FILE)).expect("reads"), whole);
         let member = proven(4, 40);
-        assert_eq!(check(&mut directories, &member), ClaimCheck::Current, "no place is taken");
+        assert_eq!(check(&mut directories, &member), ClaimCheck::Current, "id 4 is not blocked");
     }
 
     #[test]

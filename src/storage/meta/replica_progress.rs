@@ -1,5 +1,5 @@
-//! The file that says how far the data of a replica reach. The log has no times, so after the loss
-//! of the voters only this file tells which writes may be missing.
+//! A small text file that records how up to date a replica is. The log has no timestamps, so after
+//! the loss of the voters only this file shows which writes may be missing.
 
 use std::fmt;
 use std::time::{Duration, UNIX_EPOCH};
@@ -15,19 +15,21 @@ const FILE_BYTES_MAX: usize = 256;
 /// The end of the year 9999, beyond which a time cannot be printed.
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
 
-/// The least that a replica has. Its log may reach further.
+/// A lower bound on a replica's progress. Its log may contain later writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaProgress {
-    /// It has every write that was acknowledged before this time, in milliseconds since 1970.
+    /// The replica has every write that was acknowledged before this time, in milliseconds since
+    /// 1970.
     pub(crate) current_at_ms: u64,
     pub(crate) revision: i64,
-    /// The entry with that revision, or a later one.
+    /// The index of the entry that produced `revision`, or of a later entry.
     pub(crate) index: Index,
 }
 
 impl ReplicaProgress {
-    /// The record, if it is readable and the log that ends at `last` bears it out. An entry is
-    /// applied before it is durable here, so a power failure can leave the record ahead.
+    /// Reads the record. Returns `None` if it is unreadable, or ahead of the log's `last` index. A
+    /// power failure can leave the record ahead, because entries are applied before they are
+    /// durable locally.
     pub(crate) fn read<D: Disk>(disk: &D, last: Index) -> Option<Self> {
         let text = String::from_utf8(small_file::read(disk, FILE, FILE_BYTES_MAX).ok()??).ok()?;
         let mut words = text.split_whitespace();
@@ -43,12 +45,12 @@ impl ReplicaProgress {
         small_file::replace(disk, FILE, &self.render())
     }
 
-    /// Removes the record, if that is possible. It stays true, and is only of no more use.
+    /// Removes the record, and ignores errors: a leftover record is unneeded but still correct.
     pub(crate) fn remove<D: Disk>(disk: &D) {
         drop(disk.remove(FILE));
     }
 
-    /// The time, as RFC 3339 in UTC.
+    /// Formats `current_at_ms` as RFC 3339 in UTC.
     pub(crate) fn current_at(self) -> String {
         let time = UNIX_EPOCH + Duration::from_millis(self.current_at_ms);
         humantime::format_rfc3339_millis(time).to_string()
@@ -73,7 +75,7 @@ mod tests {
     use crate::storage::testing::SimDisk;
 
     #[test]
-    fn record_counts_only_if_it_is_whole_and_the_log_reaches_it() {
+    fn replica_progress_is_ignored_if_damaged_or_ahead_of_the_log() {
         let disk = SimDisk::new(1);
         let progress = ReplicaProgress { current_at_ms: 1500, revision: 7, index: Index(9) };
         assert_eq!(ReplicaProgress::read(&disk, Index(9)), None);

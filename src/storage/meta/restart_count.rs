@@ -1,7 +1,7 @@
 //! The number of starts with this directory: a small text file, incremented durably at each start.
 //!
-//! Ids that a member must never use twice, such as those of its requests, contain this number. A
-//! clock could go back, and a random number could repeat.
+//! Ids that a member must never reuse, such as request ids, contain this number. A timestamp or a
+//! random number would not do, because clocks can go back and random numbers can repeat.
 
 use crate::storage::disk::Disk;
 use crate::storage::error::Error;
@@ -10,8 +10,8 @@ use crate::testpoints::mutate;
 use super::small_file;
 
 pub(crate) const FILE: &str = "restarts";
-/// The file's name in directories written by commit 392f18e. Its numbers are in the log, so they
-/// must not be reused.
+/// The file's former name, in directories written by commit 392f18e. It is still read, because its
+/// numbers appear in the log and must not be reused.
 pub(crate) const FORMER_FILE: &str = "openings";
 const FILE_BYTES_MAX: usize = 256;
 
@@ -23,7 +23,7 @@ pub(crate) fn count<D: Disk>(disk: &D) -> Result<u64, Error> {
     Ok(this)
 }
 
-/// Each file has its name in front of the number.
+/// Formats the file's content: its own name, the count and a checksum.
 fn render(name: &str, count: u64) -> String {
     small_file::with_checksum(&format!("{name} {count}\n"))
 }

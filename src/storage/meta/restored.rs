@@ -1,5 +1,5 @@
-//! A small text file with the fingerprint of the backup with which the cluster was started, if
-//! there was one: the beginning of the file's hash, mixed with the bump of its revision.
+//! A small text file with the fingerprint of the backup from which the cluster was restored. The
+//! fingerprint combines the beginning of the backup's hash with the revision bump.
 
 use crate::storage::disk::Disk;
 use crate::storage::error::Error;

@@ -1,10 +1,9 @@
 //! Small text files, which are read and replaced as a whole. After a crash, a file has its old
 //! content or the new one.
 //!
-//! A file in a later format begins with the line `version` and its number. Files in the first
-//! format, the only one so far, have no such line. The first release would take that line for
-//! damage, so writing it would prevent a return to an earlier release
-//! (`docs/adr/0024-the-version-of-a-cluster.md`).
+//! A file in a future format begins with the line `version N`. Files in the first format, the only
+//! one so far, have no such line: the first release would treat it as damage, so writing it would
+//! prevent a downgrade (`docs/adr/0024-the-version-of-a-cluster.md`).
 
 use std::io::ErrorKind;
 
@@ -39,7 +38,7 @@ pub(crate) fn read<D: Disk>(
     }
 }
 
-/// The version that the first line names, if it does.
+/// Returns `N` if the first line is `version N`.
 fn later_version(bytes: &[u8]) -> Option<u32> {
     let first = bytes.split(|byte| *byte == b'\n').next()?;
     std::str::from_utf8(first).ok()?.strip_prefix("version ")?.parse().ok()
@@ -50,7 +49,7 @@ pub(crate) fn replace<D: Disk>(disk: &D, name: &str, content: &str) -> Result<()
     let temporary = format!("{name}.tmp");
     let path = || disk.path(&temporary);
     match disk.remove(&temporary) {
-        // An earlier crash may have left it.
+        // An earlier crash left the temporary file behind.
         Ok(()) => {}
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         Err(source) => return Err(Error::Io { path: path(), op: "remove", source }),
@@ -62,12 +61,13 @@ pub(crate) fn replace<D: Disk>(disk: &D, name: &str, content: &str) -> Result<()
     disk.sync_dir().context("sync the directory", || disk.path(""))
 }
 
-/// `body`, and a last line with its checksum.
+/// Returns `body` followed by a line with its checksum.
 pub(crate) fn with_checksum(body: &str) -> String {
     format!("{body}crc32c {:08x}\n", crc32c::crc32c(body.as_bytes()))
 }
 
-/// The error for a file whose `text` cannot be parsed: damage, unless its checksum is right.
+/// The error for a file whose `text` cannot be parsed: an unknown layout if its checksum is valid,
+/// and damage otherwise.
 pub(super) fn unreadable<D: Disk>(disk: &D, name: &str, text: &str, what: &str) -> Error {
     match text.rfind("crc32c ") {
         Some(end) if text == with_checksum(&text[..end]) => {
@@ -102,7 +102,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(directory.path()).expect("a disk");
         replace(&disk, "note", "version 2\nanything\n").expect("writes");
-        let error = read(&disk, "note", 99).expect_err("nobody here knows that format");
+        let error = read(&disk, "note", 99).expect_err("version 2 is unknown");
         assert!(matches!(error, Error::Version { found: 2, supported: 1, .. }), "{error}");
         replace(&disk, "note", "versions\nversion 2\n").expect("writes");
         read(&disk, "note", 99).expect("only the first line counts");
