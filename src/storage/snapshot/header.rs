@@ -1,4 +1,4 @@
-//! The header of a snapshot file: who wrote the file, and which entry it reaches.
+//! The header of a snapshot file, with the writer's identity and the snapshot's metadata.
 
 use std::path::Path;
 
@@ -12,7 +12,7 @@ use crate::storage::wal::record;
 
 const MAGIC: [u8; 4] = *b"RSNP";
 const VERSION: u16 = 1;
-/// Checksum, magic, version, length: the same in every version.
+/// The size of the fields that every format version begins with: checksum, magic, version, length.
 const PREFIX_BYTES: usize = 16;
 /// The length of the fixed part of the header, before the snapshot's metadata.
 const FIXED_BYTES: usize = 32;

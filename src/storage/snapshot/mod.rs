@@ -1,12 +1,12 @@
-//! Snapshot files: the state of the machine as of one entry, in checked chunks.
+//! Snapshot files, which hold the state machine's state as of one log entry in checksummed chunks.
 //!
 //! A file is written under a temporary name, synced, and renamed, so every file with a final name
 //! is complete. The log refers to the current snapshot: that file must exist and be valid, and all
 //! others are removed at start. `docs/internals/snapshot.md` describes the format.
 //!
-//! The core ignores a received snapshot if the log has reached that entry meanwhile, or if another
-//! member leads by then. So it gets its final name only when the log is about to refer to it, and
-//! an ignored one is recognised by its name and gives its space back.
+//! The Raft core ignores a received snapshot if the log has caught up or the leader has changed in
+//! the meantime. So a received snapshot gets its final name only when the log is about to refer to
+//! it. Ignored snapshots can then be recognised by their names, and deleted.
 //!
 //! The content of the chunks is defined by the state machine.
 
@@ -30,21 +30,21 @@ use super::identity::Identity;
 /// The length of every chunk but the last.
 pub const CHUNK_BYTES: usize = 256 << 10;
 
-/// Length and checksum before a chunk's bytes.
+/// The size of a chunk's head, which holds its length and checksum.
 const CHUNK_HEAD_BYTES: usize = 8;
 /// The length of the footer (chunk count and content bytes), which follows the head of the final,
 /// empty chunk.
 const FOOTER_BYTES: usize = 16;
-/// Between two syncs, the disk gets the file in parts of this size, so that it works while the next
-/// part is produced.
+/// Between syncs, writeback is started after every this many bytes, so that the disk writes while
+/// the next part is produced.
 const WRITEBACK_BYTES: u64 = 1 << 20;
-/// A snapshot is abandoned when less space is free, since the log needs it.
-const LEFT_BYTES: u64 = 4 << 20;
+/// A snapshot is abandoned when free space falls below this, so that the log can still be written.
+const FREE_BYTES_MIN: u64 = 4 << 20;
 
 /// A complete snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotInfo {
-    /// Its last entry and configuration.
+    /// The snapshot's last entry and configuration.
     pub meta: SnapshotMeta,
     /// The length of the file.
     pub bytes: u64,
@@ -60,11 +60,11 @@ struct Shared<D: Disk> {
     disk: D,
     identity: Identity,
     _lock: Arc<D::Lock>,
-    /// The one to which the log refers. The lock is held while files are opened or removed.
+    /// The snapshot to which the log refers. This lock is held while files are opened or removed.
     current: Mutex<Option<SnapshotInfo>>,
-    /// Received and not yet loaded, oldest first.
+    /// Received snapshots that have not been loaded yet, oldest first.
     received: Mutex<VecDeque<SnapshotReader<D>>>,
-    /// For temporary names.
+    /// Makes temporary file names unique.
     counter: AtomicU64,
 }
 
@@ -75,8 +75,8 @@ impl<D: Disk> Clone for SnapshotStore<D> {
 }
 
 impl<D: Disk> SnapshotStore<D> {
-    /// The store of a log that begins after `base`, whose file must exist unless `base` is the
-    /// first configuration.
+    /// Opens the store for a log that begins after `base`. The snapshot file of `base` must exist,
+    /// unless the log begins at index 0.
     pub(super) fn open(
         disk: &D,
         identity: Identity,
@@ -113,7 +113,7 @@ impl<D: Disk> SnapshotStore<D> {
         self.current().clone()
     }
 
-    /// Begins the file of the snapshot `meta`. Several may be written at the same time.
+    /// Starts writing the snapshot `meta`. Several snapshots may be written concurrently.
     pub fn create(&self, meta: &SnapshotMeta) -> Result<SnapshotWriter<D>, Error> {
         let disk = &self.shared.disk;
         let number = self.shared.counter.fetch_add(1, Ordering::Relaxed);
@@ -162,10 +162,11 @@ impl<D: Disk> SnapshotStore<D> {
         Ok(reader.info)
     }
 
-    /// Gives the received snapshot `meta` its final name: the log is about to refer to it.
+    /// Renames the received snapshot `meta` to its final name. Call this just before recording the
+    /// snapshot in the log.
     pub fn claim(&self, meta: &SnapshotMeta) -> Result<SnapshotInfo, Error> {
         let disk = &self.shared.disk;
-        // If there is none, an earlier attempt renamed it, and then found the disk full.
+        // The file may already have been renamed by an earlier attempt that failed on a full disk.
         if let Some(received) = self.received_file(meta.last)? {
             let renamed = disk.rename(&received, &file_name(meta.last));
             renamed.context("rename", || disk.path(&received))?;
@@ -174,25 +175,28 @@ impl<D: Disk> SnapshotStore<D> {
         self.finished(meta)
     }
 
-    /// Removes a received snapshot up to `last`, which the core has ignored. If there are several,
-    /// one is removed: the core may take the next.
+    /// Removes a received snapshot that ends at `last`, after the Raft core has ignored it. If
+    /// there are several such files, only one is removed, because the core may accept the next.
     pub fn remove_received(&self, last: EntryId) -> Result<(), Error> {
-        let (disk, _current) = (&self.shared.disk, self.current());
+        let disk = &self.shared.disk;
+        let _current = self.current();
         let Some(name) = self.received_file(last)? else { return Ok(()) };
         disk.remove(&name).context("remove", || disk.path(&name))?;
         disk.sync_dir().context("sync the directory", || disk.path(""))
     }
 
     fn received_file(&self, last: EntryId) -> Result<Option<String>, Error> {
-        let (disk, start) = (&self.shared.disk, file_name(last) + RECEIVED);
+        let disk = &self.shared.disk;
+        let start = file_name(last) + RECEIVED;
         let mut names = disk.list().context("list", || disk.path(""))?.into_iter();
         Ok(names.find(|name| name.starts_with(&start)))
     }
 
-    /// Removes received snapshots up to `index` that the log does not refer to. The state machine
-    /// has all of that, so the log never will.
+    /// Removes unclaimed received snapshots that end at or before `index`. The state machine has
+    /// already reached `index`, so the log will never refer to them.
     pub fn remove_ignored(&self, index: Index) -> Result<(), Error> {
-        let (disk, _current) = (&self.shared.disk, self.current());
+        let disk = &self.shared.disk;
+        let _current = self.current();
         for name in disk.list().context("list", || disk.path(""))? {
             let last = name.split_once(RECEIVED).and_then(|(last, _)| parse_file_name(last));
             if last.is_some_and(|last| last.index <= index) {
@@ -202,7 +206,7 @@ impl<D: Disk> SnapshotStore<D> {
         Ok(())
     }
 
-    /// Makes `info` the current snapshot and removes older ones. By now the log refers to it,
+    /// Makes `info` the current snapshot and removes older ones. The log must already refer to it
     /// durably.
     pub fn adopt(&self, info: SnapshotInfo) -> Result<(), Error> {
         let mut current = self.current();
@@ -222,8 +226,8 @@ impl<D: Disk> SnapshotStore<D> {
         self.remove_where(|last| last != kept && last.index <= index)
     }
 
-    /// As [`adopt`](Self::adopt), for a snapshot that another member sent. It is opened now, to be
-    /// loaded later: by then a newer one may have replaced it.
+    /// Like [`adopt`](Self::adopt), for a snapshot that another member sent. The file is opened
+    /// now, because a newer snapshot may replace it before it is loaded.
     pub fn adopt_received(&self, info: SnapshotInfo) -> Result<(), Error> {
         let reader = self.reader(&file_name(info.meta.last))?;
         let mut received = self.received();
@@ -235,12 +239,12 @@ impl<D: Disk> SnapshotStore<D> {
         self.adopt(info)
     }
 
-    /// The oldest received snapshot that was not taken yet.
+    /// Takes the oldest received snapshot that is waiting to be loaded.
     pub fn take_received(&self) -> Option<SnapshotReader<D>> {
         self.received().pop_front()
     }
 
-    /// Removes everything but the current snapshot, at start.
+    /// Removes all snapshot files except the current one. Called at startup.
     pub(super) fn remove_leftovers(&self) -> Result<(), Error> {
         let current = self.current();
         let kept = current.as_ref().map(|info| info.meta.last);
@@ -281,11 +285,12 @@ impl<D: Disk> SnapshotStore<D> {
 
 const PREFIX: &str = "snapshot-";
 const TEMPORARY: &str = ".tmp-";
-/// Takes the place of [`TEMPORARY`] in the name of a received snapshot to which the log does not
-/// refer. So each transfer has its own file. Every release removes such names at start.
+/// Replaces [`TEMPORARY`] in the name of a snapshot that was received but not yet claimed. The name
+/// keeps its unique number, so each transfer has its own file. Every release removes such files at
+/// startup.
 const RECEIVED: &str = ".tmp-received-";
 
-/// The name of the snapshot up to `last`.
+/// The file name of the snapshot that ends at `last`.
 pub(super) fn file_name(last: EntryId) -> String {
     format!("{PREFIX}{:020}-{:010}", last.index.0, last.term.0)
 }
@@ -295,12 +300,12 @@ pub(super) fn is_snapshot(name: &str) -> bool {
     is_provisional(name) || parse_file_name(name).is_some()
 }
 
-/// Whether `name` is that of a snapshot that is being written, or was received.
+/// Whether `name` belongs to a snapshot that is being written, or was received but not yet claimed.
 fn is_provisional(name: &str) -> bool {
     name.split_once(TEMPORARY).is_some_and(|(last, _)| parse_file_name(last).is_some())
 }
 
-/// The last entry of the snapshot with that name.
+/// Parses the snapshot's last entry from its final file name.
 pub(super) fn parse_file_name(name: &str) -> Option<EntryId> {
     let (index, term) = name.strip_prefix(PREFIX)?.split_once('-')?;
     let number = |digits: &str| {
@@ -314,7 +319,7 @@ pub(super) fn parse_file_name(name: &str) -> Option<EntryId> {
     (file_name(last) == name).then_some(last)
 }
 
-/// The checksum of a chunk, which covers the one before it.
+/// The checksum of a chunk. It includes the `previous` checksum, which chains the chunks together.
 fn chunk_link(previous: u32, length: u32, bytes: &[u8]) -> u32 {
     let crc = crc32c::crc32c(&previous.to_le_bytes());
     let crc = crc32c::crc32c_append(crc, &length.to_le_bytes());
@@ -326,12 +331,12 @@ fn chunk_link(previous: u32, length: u32, bytes: &[u8]) -> u32 {
 pub struct SnapshotWriter<D: Disk> {
     store: SnapshotStore<D>,
     meta: SnapshotMeta,
-    /// The temporary name; `None` once it was renamed.
+    /// The temporary file name. `None` after the file was renamed.
     name: Option<String>,
     file: D::File,
     bytes: u64,
     synced_bytes: u64,
-    /// The disk has begun to write this much.
+    /// The offset up to which writeback has been started.
     submitted_bytes: u64,
     sync_interval_bytes: u64,
     link: u32,
@@ -342,8 +347,8 @@ pub struct SnapshotWriter<D: Disk> {
 }
 
 impl<D: Disk> SnapshotWriter<D> {
-    /// From now on, syncs after this many bytes instead of after each chunk. A sync of the log may
-    /// have to wait for as much.
+    /// Makes the writer sync after every `bytes` bytes instead of after each chunk. A sync of the
+    /// log may then have to wait until that many bytes are flushed.
     pub(crate) fn set_sync_interval(&mut self, bytes: u64) {
         self.sync_interval_bytes = bytes;
     }
@@ -424,14 +429,15 @@ impl<D: Disk> SnapshotWriter<D> {
         self.bytes += bytes.len() as u64;
         if self.bytes - self.synced_bytes >= self.sync_interval_bytes {
             self.file.sync_data().context("sync", path)?;
-            (self.synced_bytes, self.submitted_bytes) = (self.bytes, self.bytes);
+            self.synced_bytes = self.bytes;
+            self.submitted_bytes = self.bytes;
         } else if self.bytes - self.submitted_bytes >= WRITEBACK_BYTES {
             self.file.start_writeback(self.submitted_bytes..self.bytes);
             self.submitted_bytes = self.bytes;
         }
         if bytes.len() >= CHUNK_BYTES {
             let free_bytes = self.store.shared.disk.free_bytes();
-            if free_bytes.context("get the free space for", path)? < LEFT_BYTES {
+            if free_bytes.context("get the free space for", path)? < FREE_BYTES_MIN {
                 let source = std::io::ErrorKind::StorageFull.into();
                 return Err(Error::NoRoom { path: path(), source });
             }
@@ -444,7 +450,7 @@ impl<D: Disk> Drop for SnapshotWriter<D> {
     fn drop(&mut self) {
         if let Some(name) = &self.name {
             mark(Mark::SnapshotAbandoned);
-            // If this fails the next start removes it.
+            // Ignore errors: the next start removes leftover files.
             self.store.shared.disk.remove(name).ok();
         }
     }
@@ -463,7 +469,7 @@ pub struct SnapshotReader<D: Disk> {
 }
 
 impl<D: Disk> SnapshotReader<D> {
-    /// The snapshot file `name`, and the member that wrote it.
+    /// Opens the snapshot file `name`. Also returns the identity of the member that wrote it.
     pub(super) fn open(disk: &D, name: &str) -> Result<(Self, Identity), Error> {
         let path = disk.path(name);
         let file = disk.open(name, Access::Read).map_err(|source| {
@@ -491,13 +497,13 @@ impl<D: Disk> SnapshotReader<D> {
         Ok((reader, writer))
     }
 
-    /// The snapshot.
+    /// The snapshot's metadata and file size.
     pub fn info(&self) -> &SnapshotInfo {
         &self.info
     }
 
-    /// The next chunk of the content, at most [`CHUNK_BYTES`]. `None` at the end, which is verified
-    /// too: only then is the snapshot known to be complete.
+    /// Reads the next chunk, of at most [`CHUNK_BYTES`]. Returns `None` after verifying the footer.
+    /// Only then is the snapshot known to be complete.
     pub fn next_chunk(&mut self) -> Result<Option<Bytes>, Error> {
         if self.ended {
             return Ok(None);
@@ -529,7 +535,7 @@ impl<D: Disk> SnapshotReader<D> {
         let mut expected = self.chunks.to_le_bytes().to_vec();
         expected.extend_from_slice(&self.content_bytes.to_le_bytes());
         if totals != expected {
-            return Err(self.corrupt("the totals differ"));
+            return Err(self.corrupt("the totals in the footer do not match the chunks"));
         }
         if self.at_bytes + (CHUNK_HEAD_BYTES + FOOTER_BYTES) as u64 != self.info.bytes {
             return Err(self.corrupt("the file has trailing bytes"));
