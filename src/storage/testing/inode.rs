@@ -1,4 +1,4 @@
-//! The content of a simulated file: as the running system reads it, and as it is on the disk.
+//! The content of a simulated file, both in the page cache and on the disk.
 
 use std::collections::BTreeMap;
 
@@ -7,16 +7,16 @@ use super::rng::Rng;
 /// The unit that is written atomically.
 pub(super) const SECTOR_BYTES: usize = 512;
 
-/// The fault of a sector's next sync.
+/// A silent fault that affects the next sync of a sector.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Lie {
-    /// It is reported as done, but nothing is written.
+    /// The sync succeeds, but the sector is not written.
     Lost,
-    /// It goes to another sector of the file.
+    /// The data is written to another sector of the file.
     Misdirected { to_sector: u64 },
 }
 
-/// A file without its names.
+/// The data of a file, independent of its names.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Inode {
     /// The content that reads return.
@@ -27,7 +27,7 @@ pub(super) struct Inode {
     /// sync: any of them may have reached the disk.
     dirty: BTreeMap<u64, Vec<Vec<u8>>>,
     lies: BTreeMap<u64, Lie>,
-    /// Open handles.
+    /// The number of open handles.
     pub handles: usize,
 }
 
@@ -36,7 +36,7 @@ pub(super) struct Inode {
 pub(super) enum Keep {
     Nothing,
     Everything,
-    /// Each sector with a probability of one half.
+    /// Each sector survives with a probability of one half.
     Some,
 }
 
@@ -56,7 +56,7 @@ impl Inode {
         self.content[offset..end].copy_from_slice(bytes);
     }
 
-    /// Plants a fault in the sectors of a write.
+    /// Injects a silent fault into each sector of the given range.
     pub(super) fn lie(&mut self, offset: usize, length: usize, lie: impl Fn(u64) -> Lie) {
         for sector in sectors(offset, length) {
             self.lies.insert(sector, lie(sector));
@@ -77,8 +77,8 @@ impl Inode {
         }
     }
 
-    /// Fails a sync as Linux does: some sectors arrive, the others do not, and all count as clean
-    /// from now on, so that the next sync has nothing to do and succeeds.
+    /// Fails a sync as Linux does: only some sectors reach the disk, but all are marked clean. The
+    /// next sync then has nothing to write, and succeeds.
     pub(super) fn fail_sync(&mut self, rng: &mut Rng) {
         for sector in std::mem::take(&mut self.dirty).into_keys() {
             if rng.one_in(2) {
@@ -97,7 +97,8 @@ impl Inode {
                 Keep::Some => rng.one_in(2),
             };
             if kept {
-                // Mostly the last version, sometimes one that was overwritten before any sync.
+                // Usually keep the sector's last version, but sometimes an earlier unsynced
+                // version.
                 let older = matches!(keep, Keep::Some) && rng.one_in(4);
                 let at = if older {
                     rng.below(versions.len() as u64) as usize

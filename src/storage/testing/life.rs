@@ -1,7 +1,7 @@
-//! Random operations of a member on its disk, and what must be replayed afterwards.
+//! Runs random storage operations of a member, and checks the state that a restart recovers.
 //!
-//! `history` contains every state of the log, including attempted ones; `floor` is the latest that
-//! must survive. After a crash the disk must contain one from `floor` on.
+//! `history` contains every state of the log, including those of unfinished writes. `floor` points
+//! to the latest durable state. After a crash, the disk must contain that state or a later one.
 
 use bytes::Bytes;
 
@@ -13,14 +13,14 @@ use crate::storage::{DataDir, Error, Options, SnapshotInfo, SpareJob, SpareSegme
 
 /// A member across restarts, and everything that it has written.
 pub struct Life {
-    /// Its disk.
+    /// The member's disk.
     pub disk: SimDisk,
-    /// Chooses its operations.
+    /// Chooses the random operations.
     pub rng: Rng,
-    /// The sizes of its log.
+    /// The sizes of the log's files.
     pub options: Options,
     dir: Option<DataDir<SimDisk>>,
-    /// A job that stands for the preallocation thread, and is not yet handed over.
+    /// A preallocation job that has not run yet. It simulates the preallocation thread.
     job: Option<SpareJob<SimDisk>>,
     spare: Option<SpareSegment<SimDisk>>,
     /// Every state since the last start, including attempted ones.
@@ -48,7 +48,7 @@ impl Life {
     ///
     /// # Panics
     ///
-    /// If the disk has lost what was durable.
+    /// If the disk has lost durable data.
     pub fn start(&mut self) -> Result<(), Error> {
         let (dir, found) = reopen(&self.disk.for_process(), self.options)?;
         let written = self.accept(&found).unwrap_or_else(|what| panic!("{what}"));
@@ -60,7 +60,8 @@ impl Life {
         Ok(())
     }
 
-    /// The state that was written, if `found` is one that may be replayed now.
+    /// Finds the state in `history` that matches the recovered state `found`. Fails if there is no
+    /// match from `floor` on.
     pub fn accept(&self, found: &Model) -> Result<&Model, String> {
         let fitting = self.history.iter().rposition(|state| found.matches(state));
         if let Some(at) = fitting.filter(|at| *at >= self.floor) {
@@ -68,12 +69,14 @@ impl Life {
         }
         let floor = self.history[self.floor].last();
         let what = format!("found a log up to {}, which is state {fitting:?}", found.last());
-        Err(format!("{what}, but durable was state {} up to {floor}", self.floor))
+        Err(format!("{what}, but state {} with a log up to {floor} was durable", self.floor))
     }
 
-    /// Closes its files.
+    /// Stops the member by closing its files.
     pub fn stop(&mut self) {
-        (self.dir, self.job, self.spare) = (None, None, None);
+        self.dir = None;
+        self.job = None;
+        self.spare = None;
     }
 
     /// The state that was written last.
@@ -86,7 +89,7 @@ impl Life {
         self.dir.as_mut().expect("the member runs")
     }
 
-    /// One random operation.
+    /// Performs one random operation.
     pub fn step(&mut self) -> Result<(), Error> {
         match self.rng.below(20) {
             0..=7 => self.append(),
@@ -124,7 +127,7 @@ impl Life {
         let last = state.last();
         let mut first = last.index.0 + 1;
         if self.rng.one_in(5) {
-            // A new leader, whose log has another tail.
+            // Simulate a new leader, which may overwrite uncommitted entries.
             state.hard_state.term.0 += 1;
             state.hard_state.vote = None;
             let fixed = state.hard_state.commit.max(state.base.last.index).0;
@@ -144,7 +147,7 @@ impl Life {
         self.dir().wal.append(hard_state, None, &entries)
     }
 
-    /// A value: random, or such that its sectors are blank or nearly so.
+    /// Generates a value that is random, all zeros, or almost all zeros.
     fn data(&mut self, bytes_max: u64) -> Bytes {
         let length = self.rng.below(bytes_max) as usize;
         match self.rng.below(4) {
@@ -163,7 +166,7 @@ impl Life {
         self.dir().wal.append(hard_state, None, &[])
     }
 
-    /// Several local snapshots, all written before the first is released.
+    /// Writes up to `count` local snapshots, and only then adopts them in order.
     fn snapshot(&mut self, count: usize) -> Result<(), Error> {
         let mut infos: Vec<SnapshotInfo> = Vec::new();
         for _ in 0..count {
@@ -174,8 +177,9 @@ impl Life {
         infos.into_iter().try_for_each(|info| self.adopt_snapshot(info))
     }
 
-    /// Writes a snapshot of our own up to an applied entry after `after`; `None` if there is none.
-    /// The log does not refer to it yet. The log must begin at `after` or before.
+    /// Writes a local snapshot that ends at a random applied entry after `after`, without recording
+    /// it in the log. Returns `None` if there is no such entry. The log must begin at `after` or
+    /// before.
     pub fn finish_snapshot(&mut self, after: Index) -> Result<Option<SnapshotInfo>, Error> {
         let applied = self.now().hard_state.commit.min(self.now().last().index);
         if applied <= after {
@@ -187,7 +191,7 @@ impl Life {
         write_snapshot(&self.dir().snapshots, &meta(index.0, term.0)).map(Some)
     }
 
-    /// Lets the log begin after a finished snapshot, unless a newer one has taken its place.
+    /// Makes a finished snapshot the log's base snapshot, unless the log already has a newer one.
     pub fn adopt_snapshot(&mut self, info: SnapshotInfo) -> Result<(), Error> {
         let mut state = self.now().clone();
         let is_newer = info.meta.last.index > state.base.last.index;
@@ -202,7 +206,7 @@ impl Life {
         self.dir().snapshots.adopt(info)
     }
 
-    /// A snapshot from the leader: the log restarts.
+    /// Installs a snapshot from the leader, which replaces the log.
     pub fn install(&mut self) -> Result<(), Error> {
         let mut state = self.now().clone();
         state.hard_state.term.0 += self.rng.below(2);
@@ -227,7 +231,8 @@ impl Life {
         store.adopt(info)
     }
 
-    /// Advances the creation of a segment by one stage: requested, created, handed over.
+    /// Performs the next step of preallocating a segment: requests the job, runs it, or passes its
+    /// result to the log.
     fn spare(&mut self) -> Result<(), Error> {
         if let Some(spare) = self.spare.take() {
             self.dir().wal.add_spare(spare);

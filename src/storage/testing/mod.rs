@@ -1,5 +1,5 @@
-//! A simulated disk with all its faults, for the tests of this module and for simulated members.
-//! [`Life`] is a member that writes to it at random.
+//! A simulated disk with fault injection, for storage tests and simulated members. [`Life`] runs a
+//! member's storage operations on it in random order.
 
 mod inode;
 mod life;
@@ -12,6 +12,6 @@ pub use model::{Model, command, reopen};
 pub use rng::Rng;
 pub use sim_disk::{Fault, SimDisk, SimFile, SimLock};
 
-// The names of release 0.1.0.
+// Keeps the name that release 0.1.0 exported.
 #[doc(hidden)]
 pub use model::reopen as recover;

@@ -1,4 +1,4 @@
-//! A simple model of the log, and short functions to build one.
+//! An in-memory model of the log, and helpers that build entries and snapshots for tests.
 
 use bytes::Bytes;
 
@@ -26,7 +26,7 @@ pub fn id(index: u64, term: u64) -> EntryId {
     EntryId { index: Index(index), term: Term(term) }
 }
 
-/// An entry with a command of another member.
+/// A command entry that member 2 proposed.
 pub fn command(index: u64, term: u64, data: impl Into<Bytes>) -> Entry {
     let request = RequestId { origin: node(2), sequence: 1000 + index };
     Entry {
@@ -35,7 +35,7 @@ pub fn command(index: u64, term: u64, data: impl Into<Bytes>) -> Entry {
     }
 }
 
-fn said(name: &str, client_addr: &str) -> Attributes {
+fn attributes(name: &str, client_addr: &str) -> Attributes {
     Attributes { name: name.to_owned(), client_addr: client_addr.to_owned() }
 }
 
@@ -46,8 +46,9 @@ pub fn meta(index: u64, term: u64) -> SnapshotMeta {
         removed: [node(7), node(8)].into(),
         removed_upto: 6,
         addresses: [(node(1), "one:5001".to_owned()), (node(9), String::new())].into(),
-        attributes: [(node(1), said("one", "one:2379")), (node(9), said("", ""))].into(),
-        // Both with and without directories, since the two are encoded differently.
+        attributes: [(node(1), attributes("one", "one:2379")), (node(9), attributes("", ""))]
+            .into(),
+        // Include directory ids only at odd indexes, to cover both configuration encodings.
         directories: (index % 2 == 1)
             .then_some((node(2), DirectoryId(u64::MAX)))
             .into_iter()
@@ -75,7 +76,7 @@ pub struct Model {
     pub hard_state: HardState,
     /// The snapshot after which the log begins.
     pub base: SnapshotMeta,
-    /// The entries after that.
+    /// The entries after the base snapshot.
     pub entries: Vec<Entry>,
 }
 
@@ -115,13 +116,13 @@ impl Model {
         self.entries.retain(|entry| entry.id.index > base.last.index);
     }
 
-    /// Follows a record as a caller would.
+    /// Applies a replayed record to the model.
     fn replay(&mut self, record: Record) {
         match record {
             Record::Entry(entry) => {
                 let index = entry.id.index;
                 self.entries.retain(|held| held.id.index < index);
-                assert_eq!(self.last().index.next(), index, "no gap is handed out");
+                assert_eq!(self.last().index.next(), index, "replayed entries must have no gap");
                 self.entries.push(entry);
             }
             Record::HardState(hard_state) => self.hard_state = hard_state,
@@ -129,7 +130,7 @@ impl Model {
         }
     }
 
-    /// Equal but for the commit index, which may lag.
+    /// Whether the two models are equal, ignoring the commit index, which may lag.
     pub(in crate::storage) fn matches(&self, other: &Self) -> bool {
         let lasting = |model: &Self| (model.hard_state.term, model.hard_state.vote);
         self.base == other.base && self.entries == other.entries && lasting(self) == lasting(other)
@@ -165,7 +166,7 @@ pub fn reopen<D: Disk>(disk: &D, options: Options) -> Result<(DataDir<D>, Model)
     Ok((dir, model))
 }
 
-/// The content of the tests' state machine as of `meta`.
+/// Deterministic test content for the snapshot `meta`.
 pub fn snapshot_content(meta: &SnapshotMeta) -> Vec<u8> {
     let word = meta.last.index.0 * 31 + meta.last.term.0;
     (0..200 + word % 700).flat_map(|at| (word ^ at).to_le_bytes()).collect()

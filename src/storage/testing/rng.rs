@@ -1,11 +1,11 @@
-//! Random numbers from a seed: the same seed, the same numbers (`SplitMix64`).
+//! A deterministic random number generator (`SplitMix64`).
 
 /// A stream of pseudo-random numbers.
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
 
 impl Rng {
-    /// The stream of `seed`.
+    /// Creates a generator from `seed`.
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
@@ -14,7 +14,7 @@ impl Rng {
         crate::storage::wal::frame::split_mix(&mut self.0)
     }
 
-    /// A number below `bound`, which is not 0.
+    /// A random number below `bound`. `bound` must not be 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }

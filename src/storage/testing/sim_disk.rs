@@ -1,10 +1,10 @@
-//! A directory in memory that loses, tears and reorders whatever was not synced, returns errors,
-//! fills up, and corrupts data; all of it determined by a seed.
+//! An in-memory directory that loses, tears and reorders unsynced writes, returns errors, fills up,
+//! and corrupts data. A seed determines all random choices.
 //!
-//! There are two kinds of crash. [`SimDisk::kill`] ends the process and keeps what the operating
-//! system had in memory. [`SimDisk::power_cut`] keeps what was synced, and a random part of the
-//! rest: each sector in any version that it had, and each name or not. Neither leaves an open file
-//! usable.
+//! There are two kinds of crash, and both invalidate all open files. [`SimDisk::kill`] ends the
+//! process but keeps the page cache. [`SimDisk::power_cut`] keeps the synced data and a random part
+//! of the rest: a sector may revert to any version since the last sync, and a directory change may
+//! be lost.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,7 +19,7 @@ use crate::storage::disk::{Access, Disk, DiskFile};
 /// A fault of one operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// It fails, perhaps half done.
+    /// The operation fails, possibly after partial completion.
     Fail(io::ErrorKind),
     /// The power fails during the operation. Nothing works until [`SimDisk::power_cut`].
     PowerCut,
@@ -36,7 +36,8 @@ pub enum Fault {
 #[derive(Clone, Debug)]
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
-    /// The generation of the process that holds this clone. `None` for the test itself.
+    /// The generation of the simulated process that owns this handle. `None` for the test's own
+    /// handle, which survives crashes.
     life: Option<u64>,
 }
 
@@ -45,12 +46,12 @@ struct State {
     rng: Rng,
     inodes: BTreeMap<u64, Inode>,
     inodes_made: u64,
-    /// As the running system sees it.
+    /// The directory entries that the running system sees, as a map from name to inode.
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
     /// The changes of names that are not durable yet.
     pending_names: Vec<NameChange>,
-    /// The generation of the process. Handles of earlier generations are dead.
+    /// The generation of the current process. Handles of earlier generations fail all calls.
     life: u64,
     powered: bool,
     locked: bool,
@@ -92,19 +93,20 @@ impl SimDisk {
         }
     }
 
-    /// A handle for one process. It and its files die with the process.
+    /// A handle for the current simulated process. The next crash invalidates the handle and its
+    /// files.
     #[must_use]
     pub fn for_process(&self) -> Self {
         Self { state: Arc::clone(&self.state), life: Some(self.state().life) }
     }
 
-    /// How many operations changed something, or tried: creations, writes, syncs, renamings,
-    /// removals. The next one has this number.
+    /// The number of attempted creations, writes, syncs, renames and removals so far. This is also
+    /// the number of the next such operation.
     pub fn operations(&self) -> u64 {
         self.state().operations
     }
 
-    /// How many reads there were.
+    /// The number of reads so far.
     pub fn reads(&self) -> u64 {
         self.state().reads
     }
@@ -119,7 +121,7 @@ impl SimDisk {
         self.state().read_faults.insert(read, kind);
     }
 
-    /// Forgets all faults that have not happened.
+    /// Cancels all injected faults that have not happened yet.
     pub fn clear_faults(&self) {
         let mut state = self.state();
         state.faults.clear();
@@ -163,7 +165,7 @@ impl SimDisk {
         self.state().powered
     }
 
-    /// Bytes that all files take.
+    /// The total size of all files, in bytes.
     pub fn used_bytes(&self) -> u64 {
         self.state().used_bytes()
     }
@@ -183,7 +185,7 @@ impl SimDisk {
     /// Flips a bit, durably.
     pub fn flip_bit(&self, name: &str, bit: usize) {
         self.rot(name, |content| {
-            // Unsynced data may not be on the disk at all.
+            // The durable copy can be too short to contain the bit, if data is unsynced.
             if let Some(byte) = content.get_mut(bit / 8) {
                 *byte ^= 1 << (bit % 8);
             }
@@ -209,7 +211,7 @@ impl SimDisk {
         });
     }
 
-    /// An independent copy.
+    /// Creates an independent copy of the disk.
     #[must_use]
     pub fn fork(&self) -> Self {
         let state = self.state();
@@ -230,8 +232,8 @@ impl SimDisk {
         }
     }
 
-    /// The state, if this handle's process lives.
-    fn living(&self) -> io::Result<MutexGuard<'_, State>> {
+    /// Locks the state. Fails if the process that owns this handle has crashed.
+    fn live_state(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.state();
         if self.life.is_none_or(|life| life == state.life) {
             Ok(state)
@@ -241,7 +243,7 @@ impl SimDisk {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // A test that panicked while holding the lock has failed already.
+        // Ignore lock poisoning: a test that panicked with the lock held has already failed.
         self.state.locked()
     }
 }
@@ -260,7 +262,7 @@ impl State {
         Ok(fault)
     }
 
-    /// Runs an atomic operation, unless it has a fault.
+    /// Counts an atomic operation, and fails if an error was injected for it.
     fn operate_whole(&mut self) -> io::Result<()> {
         match self.operate()? {
             Some(Fault::Fail(kind)) => Err(kind.into()),
@@ -271,8 +273,8 @@ impl State {
     }
 
     /// Fails if the power was cut during the last operation.
-    fn survive(&self) -> io::Result<()> {
-        if self.powered { Ok(()) } else { Err(io::Error::other("the power went")) }
+    fn check_power(&self) -> io::Result<()> {
+        if self.powered { Ok(()) } else { Err(io::Error::other("the power was cut")) }
     }
 
     fn change_name(&mut self, change: NameChange) {
@@ -280,13 +282,13 @@ impl State {
         self.pending_names.push(change);
     }
 
-    /// After a power cut: some of the pending changes are durable.
+    /// Randomly decides which pending directory changes survive a power cut.
     fn settle_names(&mut self) {
         let pending = std::mem::take(&mut self.pending_names);
         let ordered = self.rng.one_in(2);
         let kept = self.rng.below(pending.len() as u64 + 1) as usize;
-        // Changes that share no name may become durable in any order. A lost one blocks later
-        // changes of its names.
+        // Changes to different names may become durable in any order. If a change is lost, later
+        // changes to the same names are lost too.
         let mut lost: Vec<String> = Vec::new();
         for (at, change) in pending.iter().enumerate() {
             let names = match change {
@@ -305,7 +307,7 @@ impl State {
         self.collect();
     }
 
-    /// Forgets files that no process can reach.
+    /// Drops the inodes that have neither a name nor an open handle.
     fn collect(&mut self) {
         let (names, durable) = (&self.names, &self.durable_names);
         let reachable = |inode: &u64| {
@@ -345,7 +347,7 @@ impl Disk for SimDisk {
     type Lock = SimLock;
 
     fn open(&self, name: &str, access: Access) -> io::Result<SimFile> {
-        let mut state = self.living()?;
+        let mut state = self.live_state()?;
         let found = state.names.get(name).copied();
         let inode = match (access, found) {
             (Access::Read | Access::Write, Some(inode)) => inode,
@@ -360,7 +362,7 @@ impl Disk for SimDisk {
                 inode
             }
         };
-        state.survive()?;
+        state.check_power()?;
         state.inodes.get_mut(&inode).expect("names lead to inodes").handles += 1;
         let (disk, life) = (self.clone(), state.life);
         drop(state);
@@ -368,36 +370,36 @@ impl Disk for SimDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let mut state = self.living()?;
+        let mut state = self.live_state()?;
         state.operate_whole()?;
         if !state.names.contains_key(from) {
             return Err(State::not_found(from));
         }
         state.change_name(NameChange::Rename(from.to_owned(), to.to_owned()));
-        state.survive()
+        state.check_power()
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        let mut state = self.living()?;
+        let mut state = self.live_state()?;
         if !state.names.contains_key(name) {
-            state.survive()?;
+            state.check_power()?;
             return Err(State::not_found(name));
         }
         state.operate_whole()?;
         state.change_name(NameChange::Remove(name.to_owned()));
-        state.survive()
+        state.check_power()
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
-        let state = self.living()?;
-        state.survive()?;
+        let state = self.live_state()?;
+        state.check_power()?;
         Ok(state.names.keys().cloned().collect())
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        let mut state = self.living()?;
+        let mut state = self.live_state()?;
         state.operate_whole()?;
-        state.survive()?;
+        state.check_power()?;
         state.durable_names = state.names.clone();
         state.pending_names.clear();
         state.collect();
@@ -405,12 +407,12 @@ impl Disk for SimDisk {
     }
 
     fn lock(&self, name: &str) -> io::Result<Option<SimLock>> {
-        let missing = !self.living()?.names.contains_key(name);
+        let missing = !self.live_state()?.names.contains_key(name);
         if missing {
             drop(self.open(name, Access::Create)?);
         }
-        let mut state = self.living()?;
-        state.survive()?;
+        let mut state = self.live_state()?;
+        state.check_power()?;
         if std::mem::replace(&mut state.locked, true) {
             return Ok(None);
         }
@@ -418,8 +420,8 @@ impl Disk for SimDisk {
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
-        let state = self.living()?;
-        state.survive()?;
+        let state = self.live_state()?;
+        state.check_power()?;
         Ok(state.capacity_bytes.map_or(1 << 40, |all| all.saturating_sub(state.used_bytes())))
     }
 
@@ -438,8 +440,8 @@ pub struct SimFile {
 }
 
 impl SimFile {
-    /// The state, if this handle is of the current generation.
-    fn living(&self) -> io::Result<MutexGuard<'_, State>> {
+    /// Locks the disk's state. Fails if this file was opened before the last crash.
+    fn live_state(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.disk.state();
         if state.life == self.life { Ok(state) } else { Err(io::Error::other("a dead handle")) }
     }
@@ -453,8 +455,8 @@ impl State {
 
 impl DiskFile for SimFile {
     fn read_at(&self, buffer: &mut [u8], offset_bytes: u64) -> io::Result<usize> {
-        let mut state = self.living()?;
-        state.survive()?;
+        let mut state = self.live_state()?;
+        state.check_power()?;
         let read = state.reads;
         state.reads += 1;
         if let Some(kind) = state.read_faults.remove(&read) {
@@ -469,7 +471,7 @@ impl DiskFile for SimFile {
 
     fn write_at(&self, bytes: &[u8], offset_bytes: u64) -> io::Result<()> {
         assert!(self.writable, "a file opened for reading is not written to");
-        let state = &mut *self.living()?;
+        let state = &mut *self.live_state()?;
         let offset = offset_bytes as usize;
         let fault = state.operate()?;
         let grows = (offset + bytes.len()).saturating_sub(state.inode(self.inode).content.len());
@@ -500,7 +502,7 @@ impl DiskFile for SimFile {
             }
             None | Some(Fault::PowerCut) => {}
         }
-        state.survive()
+        state.check_power()
     }
 
     fn allocate_zeros(&self, bytes: u64) -> io::Result<()> {
@@ -508,9 +510,9 @@ impl DiskFile for SimFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let state = &mut *self.living()?;
+        let state = &mut *self.live_state()?;
         let fault = state.operate()?;
-        state.survive()?;
+        state.check_power()?;
         let inode = state.inodes.get_mut(&self.inode).expect("an open file is kept");
         if let Some(Fault::Fail(kind)) = fault {
             inode.fail_sync(&mut state.rng);
@@ -521,8 +523,8 @@ impl DiskFile for SimFile {
     }
 
     fn len_bytes(&self) -> io::Result<u64> {
-        let mut state = self.living()?;
-        state.survive()?;
+        let mut state = self.live_state()?;
+        state.check_power()?;
         Ok(state.inode(self.inode).content.len() as u64)
     }
 }
@@ -538,7 +540,7 @@ impl Drop for SimFile {
     }
 }
 
-/// Holds a [`SimDisk`] for one simulated process.
+/// The directory lock of a [`SimDisk`], held by one simulated process.
 #[derive(Debug)]
 pub struct SimLock {
     disk: SimDisk,
