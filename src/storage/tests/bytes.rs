@@ -1,5 +1,5 @@
-//! The code writes the dumps in `testdata/dumps.md` byte for byte, and the tables in
-//! `docs/internals/wal.md` and `docs/internals/snapshot.md` match the dumps.
+//! Checks that the written files match the dumps in `testdata/dumps.md` byte for byte, and that the
+//! tables in `docs/internals/wal.md` and `docs/internals/snapshot.md` match the dumps.
 
 use crate::raft::types::{Configuration, Entry, Payload, SnapshotMeta};
 use crate::storage::testing::SimDisk;
@@ -12,7 +12,7 @@ const DUMPS: &str = include_str!("testdata/dumps.md");
 const WAL: &str = include_str!("../../../docs/internals/wal.md");
 const SNAPSHOT: &str = include_str!("../../../docs/internals/snapshot.md");
 
-/// The little log that the dumps show.
+/// Writes the example log that the dumps show.
 fn example() -> (SimDisk, DataDir<SimDisk>) {
     let disk = SimDisk::new(0);
     let options = Options { urgent_segment_bytes: 2048, ..Options::default() };
@@ -57,7 +57,7 @@ fn release_and_received_snapshot_match_their_dump() {
     dir.snapshots.adopt(info).unwrap();
     let content = disk.content("wal-0000000001").unwrap();
     let shown = dump("wal-0000000001, later");
-    assert_eq!(shown[0].0, end, "the dump goes on where the other one ended");
+    assert_eq!(shown[0].0, end, "the second dump must begin where the first ends");
     assert_bytes(&shown, &content);
 }
 
@@ -101,8 +101,8 @@ fn snapshot_matches_its_dump() {
     compare("snapshot-00000000000000000002-0000000002", &disk);
 }
 
-/// The tables give every field's place and size; fields follow each other without a gap, and the
-/// dumps show the same sizes under the same names.
+/// The fields in each table must be contiguous, and must have the same offset, size and name as in
+/// the dump.
 #[test]
 fn the_tables_of_the_docs_agree_with_their_dumps() {
     let header = table(WAL, "The header of a group");
@@ -130,7 +130,8 @@ fn compare(name: &str, disk: &SimDisk) {
     assert_bytes(&shown, &content);
 }
 
-/// The dump shows all bytes written from its first offset on.
+/// Asserts that the dump `shown` equals all written bytes of `content` from the dump's first offset
+/// on.
 fn assert_bytes(shown: &[(usize, Vec<u8>, String)], content: &[u8]) {
     let from = shown[0].0;
     let bytes: Vec<u8> = shown.iter().flat_map(|line| line.1.clone()).collect();

@@ -1,4 +1,4 @@
-//! Crashes at special moments. `tests/sim/crashes.rs` has the sweeps over all moments.
+//! Tests of crashes at specific points. `tests/sim/crashes.rs` sweeps over all crash points.
 
 use super::model::*;
 use crate::storage::testing::{Fault, Life, SimDisk};

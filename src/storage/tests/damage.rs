@@ -11,8 +11,9 @@ use super::model::*;
 
 const LAST_GROUPS: [usize; 3] = [3, 300, 1100];
 
-/// A log of some segments, a snapshot, and an acknowledged last group of `last_bytes`, with or
-/// without a durability marker. Also returns the log's content before and after that group.
+/// Writes a log with several segments, a snapshot, and a synced last group with values of
+/// `last_bytes`. If `marked`, a durability marker follows. Returns the disk, and the log's content
+/// before and after the last group.
 fn small_log(last_bytes: usize, marked: bool) -> (SimDisk, Model, Model) {
     let disk = SimDisk::new(1);
     let (mut dir, mut model) = reopen(&disk, small()).unwrap();
@@ -50,7 +51,7 @@ fn is_damage(error: &Error) -> bool {
 
 #[test]
 fn flipped_bit_is_detected_or_harmless() {
-    // Odd, so that a sample flips every bit position of a byte.
+    // The stride is odd, so that the sample covers every bit position within a byte.
     let stride = if sweep::is_whole() { 1 } else { 61 };
     for last_bytes in LAST_GROUPS {
         for marked in [true, false] {
@@ -59,18 +60,19 @@ fn flipped_bit_is_detected_or_harmless() {
             let segments = names.iter().filter(|name| name.starts_with("wal-")).count();
             assert!(segments >= 2 && names.len() == segments + 3, "{names:?}");
             for name in names {
-                // All of them are equal up to the last group.
+                // Test the older files in one variant only: the variants differ only in the last
+                // group.
                 if name != newest(&disk) && (last_bytes, marked) != (300, true) {
                     continue;
                 }
                 let content = disk.content(&name).unwrap();
-                // A seal is not data: a start writes it again.
+                // Damage to a seal need not be reported, because a start rewrites the seal.
                 let is_sealed = name.starts_with("wal-") && name != newest(&disk);
                 let data = &content[..content.len() - if is_sealed { 64 } else { 0 }];
                 let used = data.iter().rposition(|byte| *byte != 0).unwrap() + 1;
                 let mut found = 0;
                 for bit in (0..content.len() * 8).step_by(stride) {
-                    // Deep in the blank part, all bits are equivalent.
+                    // Sample only some bits far into the blank part, where all bits are equivalent.
                     if bit > (used + 1024) * 8 && bit % 37 != 0 {
                         continue;
                     }
@@ -88,14 +90,14 @@ fn flipped_bit_is_detected_or_harmless() {
                         }
                     }
                 }
-                assert!(found >= used * 8 / stride, "{name}: every bit of content counts");
+                assert!(found >= used * 8 / stride, "{name}: a flipped content bit was missed");
             }
         }
     }
 }
 
-/// Whole sectors of zeros look like a torn write. With a durability marker they count as damage,
-/// and without one they are cut (`docs/internals/wal.md`).
+/// A zeroed sector looks like a torn write. It is reported as damage if a durability marker
+/// follows, and otherwise its group is discarded (`docs/internals/wal.md`).
 #[test]
 fn marker_distinguishes_a_zeroed_sector_from_a_torn_write() {
     for (marked, found) in [(true, true), (false, false)] {
@@ -121,7 +123,7 @@ fn lost_acknowledged_write_is_detected() {
         (Fault::LoseWrite, true),
         (Fault::MisdirectWrite { sectors: 4 }, true),
         (Fault::MisdirectWrite { sectors: 1 }, true),
-        // At its wrong position, the group is not accepted either.
+        // Even without a marker, a group at the wrong position must not be replayed.
         (Fault::MisdirectWrite { sectors: 2 }, false),
     ] {
         let disk = SimDisk::new(3);
@@ -154,8 +156,8 @@ fn lost_acknowledged_write_is_detected() {
 }
 
 #[test]
-fn an_old_group_does_not_resurface_behind_new_ones() {
-    // Three groups, unsynced; the first one is lost, and with it the two behind it.
+fn discarded_groups_are_not_replayed_after_new_appends() {
+    // Write three groups without a sync, and lose the first. The restart must discard all three.
     let disk = SimDisk::new(4);
     let (mut dir, _) = reopen(&disk, small()).unwrap();
     dir.wal.append(hard_state(1, 1, 0), None, &[]).unwrap();
@@ -174,15 +176,15 @@ fn an_old_group_does_not_resurface_behind_new_ones() {
     let (mut dir, model) = reopen(&disk, small()).unwrap();
     assert!(model.entries.is_empty());
     let rest = &disk.content(&name).unwrap()[end..];
-    assert!(frame::is_blank(&rest[128..]), "nothing is left behind the end but the marker");
+    assert!(frame::is_blank(&rest[128..]), "everything after the marker must be zeroed");
 
-    // Another group takes the place of the first, of the same length.
+    // Append a new group of the same length as the lost group.
     dir.wal.append(hard_state(2, 2, 0), None, &[command(1, 2, vec![6; 150])]).unwrap();
     dir.wal.sync().unwrap();
     drop(dir);
     let (_, model) = reopen(&disk, small()).unwrap();
     assert_eq!(model.last(), id(1, 2));
-    // Even if the zeros are lost, the old groups are not accepted as successors of the new one.
+    // Undo the zeroing. The old groups must still not be accepted after the new group.
     disk.rot(&name, |content| {
         let now = content.iter().rposition(|byte| *byte != 0).unwrap() + 1;
         let now = now.next_multiple_of(64);
@@ -194,7 +196,8 @@ fn an_old_group_does_not_resurface_behind_new_ones() {
     }
 }
 
-/// Two histories mixed in one log: every group is valid and at its own position.
+/// Mixes two diverged logs. Every group is valid and at its original position, so only the checksum
+/// chain reveals the mix.
 #[test]
 fn groups_of_another_history_are_detected() {
     let base = SimDisk::new(2);
@@ -213,16 +216,16 @@ fn groups_of_another_history_are_detected() {
         disk
     });
     let first = "wal-0000000001";
-    let one = histories[0].content(first).unwrap();
+    let foreign = histories[0].content(first).unwrap();
     let mixed = histories[1].fork();
-    mixed.rot(first, |content| content.clone_from(&one));
+    mixed.rot(first, |content| content.clone_from(&foreign));
     assert_corrupt(&mixed, "wal-0000000002", "does not continue the one before");
 
     let mixed = histories[1].fork();
     let last = newest(&mixed);
-    let one = histories[0].content(&last).unwrap();
-    let (at, _) = groups(&one).last().unwrap();
-    mixed.rot(&last, |content| content[at..].copy_from_slice(&one[at..]));
+    let foreign = histories[0].content(&last).unwrap();
+    let (at, _) = groups(&foreign).last().unwrap();
+    mixed.rot(&last, |content| content[at..].copy_from_slice(&foreign[at..]));
     assert_corrupt(&mixed, &last, "does not continue the one before");
 }
 
@@ -262,7 +265,8 @@ fn missing_or_foreign_file_is_detected() {
     assert_corrupt(&short, newest, "the file was");
 }
 
-/// A crash can leave a blank newest segment, so the loss must not pass for the end of the log.
+/// A blank newest segment is normal after a crash. If its predecessor is missing too, the log must
+/// not appear to simply end earlier.
 #[test]
 fn lost_segment_before_a_blank_one_is_detected() {
     let disk = SimDisk::new(1);
@@ -291,7 +295,7 @@ fn zeroed_start_of_the_newest_segment_is_detected() {
 }
 
 #[test]
-fn directory_of_a_newer_release_is_refused_as_such() {
+fn directory_of_a_newer_release_gives_a_version_error() {
     let (disk, ..) = small_log(30, true);
     let name = newest(&disk);
     disk.rot(&name, |content| {
@@ -315,7 +319,7 @@ fn directory_of_a_newer_release_is_refused_as_such() {
     assert!(matches!(error, Error::Version { found: 2, .. }), "{error}");
 }
 
-/// A buggy writer or a forger: the checksums are valid, but the records are not.
+/// Simulates a buggy writer or a forged file: the checksums are valid, but the records are not.
 #[test]
 fn invalid_record_with_a_valid_checksum_is_an_error() {
     let (disk, _, model) = small_log(1100, false);
@@ -338,7 +342,7 @@ fn invalid_record_with_a_valid_checksum_is_an_error() {
             forged.rot(&name, |content| {
                 content[group.0..group.0 + bytes.len()].copy_from_slice(&bytes);
             });
-            // Any result is acceptable, but no panic.
+            // Any result is acceptable as long as nothing panics.
             match crate::storage::open(&forged, small(), identity(), &members()) {
                 Err(_) => refused += 1,
                 Ok(opening) => match opening.replay(|_| Ok::<(), Error>(())) {
@@ -348,10 +352,10 @@ fn invalid_record_with_a_valid_checksum_is_an_error() {
             }
         }
     }
-    assert!(refused > sweep::size(1000), "{refused} of them were told from {model:?}");
+    assert!(refused > sweep::size(1000), "only {refused} forgeries of {model:?} were refused");
 }
 
-/// Where the groups of a segment are, with their headers.
+/// The offsets and headers of a segment's unmasked groups.
 fn groups(content: &[u8]) -> impl Iterator<Item = (usize, frame::Header)> + Clone + '_ {
     (0..content.len()).step_by(64).filter_map(|at| {
         match frame::Header::decode(content[at..at + 64].try_into().unwrap()) {

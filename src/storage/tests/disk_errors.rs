@@ -1,4 +1,4 @@
-//! Disk errors: the log accepts nothing after the first one.
+//! Tests of disk errors. After a failed write or sync, the log accepts no more writes.
 
 use std::io::ErrorKind;
 
@@ -76,7 +76,7 @@ fn full_disk_is_reported_and_restart_succeeds_with_space() {
     assert!(error.is_full(), "{error}");
     life.stop();
     life.disk.kill();
-    // A start needs a few free bytes.
+    // The restart fails too, because it needs a few free bytes.
     assert!(life.start().unwrap_err().is_full());
     life.stop();
     life.disk.set_capacity(None);
@@ -99,7 +99,7 @@ fn read_error_is_not_reported_as_corruption() {
         disk.fail_read_at(disk.reads() + read, ErrorKind::Other);
         match reopen(&disk, small()) {
             Ok(_) => {
-                assert!(read > 5, "a start reads more than that");
+                assert!(read > 5, "a start must make more than five reads");
                 break;
             }
             Err(error) => assert!(matches!(error, Error::Io { op: "read" | "rewrite", .. })),

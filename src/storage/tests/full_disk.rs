@@ -1,4 +1,5 @@
-//! A full disk: the log continues in its reserve, then waits, and uses no space that others need.
+//! Tests of a full disk. The log first uses its reserve file and then waits for space.
+//! Preallocation never takes the last free space.
 
 use crate::raft::peer_claim::{Claim, ClaimCheck};
 use crate::raft::types::{DirectoryId, Term};
@@ -7,7 +8,7 @@ use crate::storage::{self, DataDir, Error, Options, PeerDirectories, Rejoined};
 
 use super::model::*;
 
-/// A log with its next segment and its reserve made.
+/// Opens a log, and preallocates its next segment and its reserve file.
 fn ready(disk: &SimDisk) -> DataDir<SimDisk> {
     let (mut dir, _) = reopen(disk, small()).unwrap();
     while let Some(job) = dir.wal.spare_job() {
@@ -18,7 +19,7 @@ fn ready(disk: &SimDisk) -> DataDir<SimDisk> {
     dir
 }
 
-/// Appends entries until the disk is full. Returns their number.
+/// Appends entries until the disk is full. Returns the index of the last appended entry.
 fn fill(dir: &mut DataDir<SimDisk>) -> u64 {
     for index in dir.wal.last().index.0 + 1.. {
         let entry = [command(index, 1, "x".repeat(200))];
@@ -40,7 +41,7 @@ fn full_disk_uses_the_reserve_and_then_waits() {
     disk.set_capacity(Some(disk.used_bytes()));
     let count = fill(&mut dir);
     assert!(!dir.wal.has_reserve() && !disk.names().contains(&"reserve".to_owned()));
-    assert_eq!(fill(&mut dir), count, "and it is not broken");
+    assert_eq!(fill(&mut dir), count, "a retry must fail in the same way");
     // Every acknowledged entry is durable.
     let after_cut = disk.fork();
     after_cut.power_cut();
@@ -69,10 +70,10 @@ fn spare_segment_never_takes_the_last_free_space() {
     assert_eq!(
         (disk.operations(), disk.used_bytes()),
         (operations, used_bytes),
-        "nothing is tried"
+        "the job must not write to the disk"
     );
     dir.wal.spare_failed();
-    // The reserve comes first then.
+    // After the spare segment has failed, the next job creates the reserve file.
     let reserve = dir.wal.spare_job().unwrap().run().unwrap();
     dir.wal.add_spare(reserve);
     assert!(dir.wal.has_reserve() && !dir.wal.has_spare());
@@ -126,7 +127,7 @@ fn recording_a_peer_is_retried_after_disk_full() {
     disk.set_capacity(Some(disk.used_bytes()));
     let error = directories.verify(&member(20)).unwrap_err();
     assert!(error.is_full(), "{error}");
-    // The peer is not recorded yet.
+    // The failed call recorded nothing, so another directory id is still accepted.
     disk.set_capacity(None);
     assert_eq!(directories.verify(&member(21)).unwrap(), ClaimCheck::Current);
     assert_eq!(directories.verify(&member(20)).unwrap(), ClaimCheck::Other);

@@ -1,4 +1,4 @@
-//! The sizes that a member ships with: its files begin small, and grow with what it writes.
+//! Tests of the default file sizes: the log's files begin small, and grow as the member writes.
 
 use crate::storage::testing::SimDisk;
 use crate::storage::{DataDir, Disk as _, DiskFile as _, Options, disk::Access};
@@ -32,7 +32,7 @@ fn lengths(disk: &SimDisk, prefix: &str) -> Vec<u64> {
 }
 
 #[test]
-fn new_member_is_small_and_stays_so_while_idle() {
+fn idle_member_uses_little_disk_space_across_restarts() {
     let disk = SimDisk::new(1);
     for _ in 0..4 {
         let mut dir = started(&disk, Options::default());
@@ -72,7 +72,7 @@ fn spare_that_is_too_short_for_the_groups_is_extended() {
 }
 
 #[test]
-fn received_snapshot_brings_the_full_reserve() {
+fn reserve_grows_to_its_full_size_after_a_received_snapshot() {
     let disk = SimDisk::new(1);
     let mut dir = started(&disk, Options::default());
     dir.wal.append(hard_state(1, 1, 9), Some(&meta(9, 1)), &[]).unwrap();
@@ -94,10 +94,10 @@ fn reserve_without_room_to_grow_is_kept_and_used() {
     assert_eq!((lengths(&disk, "wal-"), lengths(&disk, "reserve")), (vec![1, 2, 2], vec![]));
 }
 
-/// Earlier releases make both files at their full length. A segment that recorded less than the
-/// length of its file would count as damaged.
+/// Earlier releases create the spare and the reserve at their maximum length. A segment must record
+/// the actual length of its file, or the next start reports it as damaged.
 #[test]
-fn longer_blank_files_are_used_whole() {
+fn oversized_spare_file_is_used_at_its_full_length() {
     let (disk, options) = (SimDisk::new(1), Options::for_disk(64 * MIB));
     drop(started(&disk, options));
     for name in disk.names().iter().filter(|name| name.starts_with("spare-") || *name == "reserve")

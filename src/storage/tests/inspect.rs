@@ -9,7 +9,7 @@ fn inspected(disk: &SimDisk) -> DirectoryReport {
     inspect::directory(&disk.for_process()).expect("the directory can be read")
 }
 
-/// Some segments, a snapshot, and entries after it.
+/// Writes a directory with several segments, a snapshot, and entries after the snapshot.
 fn filled() -> (SimDisk, Model) {
     let disk = SimDisk::new(1);
     let (mut dir, mut model) = reopen(&disk, small()).unwrap();
@@ -74,7 +74,7 @@ fn inspect_and_startup_find_the_same_damage() {
 }
 
 #[test]
-fn a_missing_file_is_named() {
+fn inspect_reports_a_missing_file_by_name() {
     let (disk, _) = filled();
     for name in disk.names() {
         let without = disk.fork();

@@ -9,7 +9,8 @@ use crate::storage::{Error, inspect};
 
 use super::model::*;
 
-/// Voter 1, with these removed members and addresses; and its bytes in the short layout.
+/// Builds a configuration with voter 1 and the given removed members and addresses. Also returns
+/// its encoding in the old, short layout.
 fn short(removed: &[u64], addresses: &[u64], sequence: u64) -> (Configuration, Vec<u8>) {
     const ADDRESS: &str = "node:5001";
     let count = |count: usize| u16::try_from(count).unwrap().to_le_bytes();
@@ -30,7 +31,8 @@ fn short(removed: &[u64], addresses: &[u64], sequence: u64) -> (Configuration, V
     (config, bytes)
 }
 
-/// The bytes after a configuration decide whether the wrong layout would also parse.
+/// Varies the bytes after a configuration, because they determine whether it also parses in the
+/// wrong layout.
 #[test]
 fn both_layouts_are_read_despite_trailing_bytes() {
     let shapes: [(&[u64], &[u64]); 4] = [(&[3], &[]), (&[], &[4]), (&[3], &[1, 4]), (&[], &[])];
@@ -106,7 +108,8 @@ fn unknown_layout_is_not_damage() {
     }
 }
 
-/// The ids of requests contain the number of the start, and those in the log must not repeat.
+/// The count must not reset: request ids contain it, and must not repeat the ids already in the
+/// log.
 #[test]
 fn restart_count_continues_from_the_legacy_file() {
     let disk = SimDisk::new(1);

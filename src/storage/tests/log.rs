@@ -35,7 +35,7 @@ fn received_snapshot_resets_the_log_and_frees_old_segments() {
         dir.wal.sync().unwrap();
     }
     assert!(segments(&disk) > 5);
-    // A snapshot below the end of the log, whose tail conflicts with the leader's.
+    // Receive a snapshot that ends before the log does, and that conflicts with the log's tail.
     let snapshot = meta(7, 2);
     let info = write_snapshot(&dir.snapshots, &snapshot).unwrap();
     let after = [command(8, 2, "after")];
@@ -43,7 +43,7 @@ fn received_snapshot_resets_the_log_and_frees_old_segments() {
     model.append(hard_state(2, 0, 7), Some(&snapshot), &after);
     dir.wal.sync().unwrap();
     dir.snapshots.adopt(info).unwrap();
-    assert!(segments(&disk) <= 2, "the segment being written, or the one before it as well");
+    assert!(segments(&disk) <= 2, "only the active segment and its predecessor may remain");
     assert!(dir.wal.bytes_since_snapshot() < 1000);
     drop(dir);
     let (dir, replayed) = reopen(&disk, small()).unwrap();
@@ -61,23 +61,23 @@ fn log_keeps_the_membership_of_the_first_start() {
     assert!(!opening.is_first_start());
 }
 
-/// A member without data knows no peer, and no peer relies on it.
+/// A member that has only voted and logged the first entry holds nothing worth keeping.
 #[test]
 fn vote_and_first_entry_do_not_count_as_data() {
     let disk = SimDisk::new(1);
     let has_data = || crate::storage::has_data(&disk);
     assert!(!has_data(), "it is empty");
     let (mut dir, _) = reopen(&disk, small()).unwrap();
-    assert!(!has_data(), "it was formed");
+    assert!(!has_data(), "a newly initialised directory has no data");
     let first = Entry { id: id(1, 1), payload: Payload::Noop };
     dir.wal.append(hard_state(1, 2, 0), None, &[first]).unwrap();
     dir.wal.sync().unwrap();
     assert!(!has_data());
     let damaged = disk.fork();
     damaged.flip_bit("wal-0000000001", 100);
-    assert!(crate::storage::has_data(&damaged), "nobody knows what it was");
+    assert!(crate::storage::has_data(&damaged), "an unreadable file counts as data");
     take_snapshot(&mut dir.wal, &dir.snapshots, &meta(1, 1)).unwrap();
-    assert!(!has_data(), "the backup with which a cluster begins");
+    assert!(!has_data(), "a snapshot at index 1 is only the initial backup");
     dir.wal.append(hard_state(1, 2, 1), None, &[command(2, 1, "a")]).unwrap();
     dir.wal.sync().unwrap();
     assert!(has_data());
@@ -179,7 +179,10 @@ fn a_recycled_segment_is_blank_before_it_is_written() {
     disk.sync_dir().unwrap();
     drop(file);
     reopen(&disk, small()).unwrap();
-    assert!(!disk.names().contains(&"spare-0000000042".to_owned()), "a first start takes no gifts");
+    assert!(
+        !disk.names().contains(&"spare-0000000042".to_owned()),
+        "a first start must remove existing spare files"
+    );
 
     let file = disk.open("spare-0000000042", Access::Create).unwrap();
     file.write_at(&[0xaa; 4096], 0).unwrap();
@@ -206,7 +209,7 @@ fn replay_stops_at_the_visitors_first_error() {
     struct Unknown;
     impl From<Error> for Unknown {
         fn from(error: Error) -> Self {
-            panic!("the disk is well: {error}")
+            panic!("unexpected storage error: {error}")
         }
     }
     let disk = SimDisk::new(1);
@@ -251,7 +254,7 @@ fn bytes_since_the_snapshot_survive_a_restart() {
 
 #[test]
 #[should_panic(expected = "one vote in a term")]
-fn a_second_vote_in_a_term_is_a_bug() {
+fn appending_a_second_vote_in_a_term_panics() {
     let (mut dir, _) = reopen(&SimDisk::new(1), small()).unwrap();
     dir.wal.append(hard_state(4, 1, 0), None, &[]).unwrap();
     dir.wal.append(hard_state(4, 2, 0), None, &[]).ok();
@@ -259,7 +262,7 @@ fn a_second_vote_in_a_term_is_a_bug() {
 
 #[test]
 #[should_panic(expected = "entries continue the log")]
-fn a_gap_in_the_log_is_a_bug() {
+fn appending_after_a_gap_in_the_log_panics() {
     let (mut dir, _) = reopen(&SimDisk::new(1), small()).unwrap();
     dir.wal.append(hard_state(1, 1, 0), None, &[command(2, 1, "")]).ok();
 }

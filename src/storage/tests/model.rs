@@ -1,4 +1,4 @@
-//! The model of the log, and short functions for single tests.
+//! Re-exports the model of the log, and adds helpers for these tests.
 
 use crate::raft::types::{HardState, Index, NodeId, SnapshotMeta, Term};
 use crate::storage::{Disk, Error, SnapshotStore, Wal};
@@ -9,7 +9,7 @@ pub(super) fn hard_state(term: u64, vote: u64, commit: u64) -> HardState {
     HardState { term: Term(term), vote: NodeId::new(vote), commit: Index(commit) }
 }
 
-/// A snapshot of our own, from start to end.
+/// Takes a local snapshot: writes it, records it in the log, and adopts it.
 pub(super) fn take_snapshot<D: Disk>(
     wal: &mut Wal<D>,
     store: &SnapshotStore<D>,

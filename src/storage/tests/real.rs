@@ -1,4 +1,4 @@
-//! Tests on the real file system, for what the simulated disk cannot show.
+//! Tests on the real file system, for behaviour that the simulated disk does not cover.
 
 use std::fs;
 use std::io::{ErrorKind, read_to_string};
@@ -42,14 +42,14 @@ fn log_survives_a_restart() {
         }
         if round % 7 == 6 {
             drop(data);
-            let replayed;
-            (data, replayed) = reopen(&disk, options).unwrap();
+            let (reopened, replayed) = reopen(&disk, options).unwrap();
+            data = reopened;
             assert_eq!(replayed, model);
         }
     }
 }
 
-/// The second directory is in memory, where Linux cannot allocate zeros.
+/// `/dev/shm` tests the fallback to written zeros, because Linux cannot allocate zeros there.
 #[test]
 fn a_spare_with_allocated_zeros_is_blank_on_every_file_system() {
     for parent in [std::env::temp_dir(), "/dev/shm".into()] {
@@ -72,7 +72,7 @@ fn a_directory_in_use_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(dir.path()).unwrap();
     let (data, _) = reopen(&disk, small()).unwrap();
-    // One part of the open directory is enough to keep it locked.
+    // A clone of the snapshot store is enough to keep the directory locked.
     let snapshots = data.snapshots.clone();
     drop(data);
     let error = open(&disk, small()).err().unwrap();
@@ -99,7 +99,8 @@ fn directory_of_another_member_is_refused() {
     reopen(&disk, small()).unwrap();
 }
 
-/// It would count as damaged, and its data would be removed.
+/// The directory must be reported as foreign. If it were reported as damaged, its data would be
+/// removed.
 #[test]
 fn replacement_directory_of_another_member_is_refused() {
     let dir = tempfile::tempdir().unwrap();
@@ -118,7 +119,7 @@ fn permission_error_names_the_directory() {
     let disk = RealDisk::open(dir.path()).unwrap();
     reopen(&disk, small()).unwrap();
     fs::set_permissions(dir.path().join("identity"), fs::Permissions::from_mode(0o000)).unwrap();
-    // Root can read it regardless.
+    // Opening succeeds if the test runs as root, which ignores file permissions.
     if let Err(error) = open(&disk, small()) {
         let Error::Io { path, op, source } = &error else { panic!("{error}") };
         assert_eq!((source.kind(), *op), (ErrorKind::PermissionDenied, "open"));
@@ -131,7 +132,7 @@ fn permission_error_names_the_directory() {
 }
 
 #[test]
-fn damaged_identity_is_read_from_other_files() {
+fn cluster_id_is_read_from_other_files_if_the_identity_file_is_damaged() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(dir.path()).unwrap();
     assert_eq!(storage::cluster(&disk).unwrap(), None, "it is empty");
@@ -185,5 +186,5 @@ fn removed_file_is_unlinked_at_once_and_freed_by_the_receiver() {
     assert_eq!(disk.remove("first").unwrap_err().kind(), ErrorKind::NotFound);
     let open: Vec<_> = files.try_iter().map(|file| read_to_string(file).unwrap()).collect();
     let is_ample = disk.free_bytes().unwrap() > storage::disk::AMPLE_FREE_BYTES;
-    assert_eq!(open, Vec::from_iter(is_ample.then_some("first")), "the second found no room");
+    assert_eq!(open, Vec::from_iter(is_ample.then_some("first")), "the channel holds one file");
 }

@@ -24,7 +24,8 @@ fn log_of(entries: u64) -> SimDisk {
     disk
 }
 
-/// Both a start and an inspection report it, and the start changes nothing.
+/// Asserts that both a start and an inspection report `file` as damaged, and that the start adds or
+/// removes no files.
 fn assert_damaged(disk: &SimDisk, file: &str) {
     let report = inspect::directory(disk).unwrap();
     assert!(report.all_damages().any(|error| error.to_string().contains(file)), "{report:?}");

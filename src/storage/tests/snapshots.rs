@@ -1,4 +1,4 @@
-//! Snapshot files are complete, or absent.
+//! Tests of writing, reading and removing snapshot files.
 
 use super::model::*;
 use crate::raft::types::Index;
@@ -70,7 +70,7 @@ fn snapshot_unknown_to_the_log_is_removed() {
     model.append(hard_state(1, 1, 9), None, &entries);
     take_snapshot(&mut dir.wal, &dir.snapshots, &meta(4, 1)).unwrap();
     model.release(&meta(4, 1));
-    // One that the log never referred to, and one that is half written.
+    // Leave two extra snapshots: a finished one that the log never refers to, and a partial one.
     write_snapshot(&dir.snapshots, &meta(6, 1)).unwrap();
     let mut half = dir.snapshots.create(&meta(7, 1)).unwrap();
     half.write(&[1; 10]).unwrap();
@@ -115,14 +115,14 @@ fn received_snapshot_is_kept_if_claimed_and_removed_if_ignored() {
         writer.finish_received().unwrap();
     }
     dir.snapshots.remove_ignored(Index(6)).unwrap();
-    assert_eq!(files(), 3, "the log had reached the first");
+    assert_eq!(files(), 3, "only the snapshot at index 5 is removed");
     let are_temporary = disk.names().iter().filter(|name| name.contains(".tmp-")).count();
-    assert_eq!(are_temporary, 3, "the first release removes what has such a name at start");
+    assert_eq!(are_temporary, 3, "the names need `.tmp-`, so that old releases clean them up");
     let claimed = meta(8, 1);
     dir.snapshots.remove_received(claimed.last).unwrap();
-    assert_eq!(files(), 2, "the core has ignored it once, and may take what came again");
+    assert_eq!(files(), 2, "only one of the two copies at index 8 is removed");
     let info = dir.snapshots.claim(&claimed).unwrap();
-    assert_eq!(dir.snapshots.claim(&claimed).unwrap(), info, "again, if the log had no room");
+    assert_eq!(dir.snapshots.claim(&claimed).unwrap(), info, "claiming is idempotent");
     dir.wal.append(hard_state(1, 1, 8), Some(&claimed), &[]).unwrap();
     dir.wal.sync().unwrap();
     dir.snapshots.adopt_received(info).unwrap();
@@ -130,7 +130,7 @@ fn received_snapshot_is_kept_if_claimed_and_removed_if_ignored() {
     disk.kill();
     let (dir, _) = reopen(&disk, small()).unwrap();
     assert_eq!(dir.snapshots.latest().unwrap().meta, claimed);
-    assert_eq!(files(), 1, "a start removes the last");
+    assert_eq!(files(), 1, "a start removes the unclaimed snapshot");
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn snapshot_of_another_member_is_refused() {
     assert!(matches!(error, Error::ForeignDirectory { .. }), "{error}");
 }
 
-/// The name can be durable without the content only if a sync is missing.
+/// Detects a missing sync, which could make the file's name durable without its content.
 #[test]
 fn a_finished_snapshot_survives_a_power_cut() {
     for seed in 0..40 {
