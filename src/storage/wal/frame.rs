@@ -21,15 +21,17 @@ use crate::testpoints::{Mark, mark, mutate};
 pub(crate) const SECTOR_BYTES: usize = 512;
 /// The alignment of groups. It divides a sector, and is the size of a header.
 pub(crate) const ALIGN_BYTES: usize = 64;
-/// The header of a group.
+/// The size of a group's header.
 pub(crate) const HEADER_BYTES: usize = 64;
-/// The format of this program.
+/// The log format version that this release reads and writes.
 pub(crate) const VERSION: u16 = 1;
-/// The largest body: far above any batch, far below what a damaged length could claim.
+/// The maximum size of a group's body. It is far above any real batch, but far below the values
+/// that a damaged length field could have.
 pub(super) const BODY_BYTES_MAX: usize = 1 << 30;
 
 const MAGIC: [u8; 4] = *b"RWAL";
-/// With fewer set bits than this, a few flipped bits could make a sector look blank.
+/// The minimum number of set bits in a stored sector. With fewer, a few bit flips could make the
+/// sector look blank.
 const SECTOR_BITS_MIN: u32 = 8;
 
 const _: () = assert!(SECTOR_BYTES.is_multiple_of(ALIGN_BYTES) && ALIGN_BYTES == HEADER_BYTES);
@@ -39,31 +41,32 @@ const _: () = assert!(SECTOR_BYTES.is_multiple_of(ALIGN_BYTES) && ALIGN_BYTES ==
 pub(crate) struct Place {
     /// The number of the segment.
     pub segment: u64,
-    /// The offset in it.
+    /// The offset within the segment.
     pub offset_bytes: u64,
-    /// The checksum of the header before.
+    /// The checksum of the previous group's header.
     pub previous: u32,
 }
 
 /// The header of a group, decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
-    /// Its own checksum: the link that the next group names.
+    /// The checksum of this header. The next group stores it as `place.previous`.
     pub link: u32,
     pub place: Place,
-    /// All of the segment below this offset, and all earlier segments, were durable.
+    /// The offset up to which the segment was durable when this group was written. All earlier
+    /// segments were durable too.
     pub durable_bytes: u64,
     pub body_bytes: u32,
     pub body_crc: u32,
     pub mask: u32,
 }
 
-/// The classification of the 64 bytes at a position.
+/// The result of decoding 64 bytes as a group header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HeaderBytes {
     /// Nothing was written, or the write is incomplete.
     Blank,
-    /// A header of this program's version.
+    /// A valid header in the supported format version.
     Valid(Header),
     /// A header with a good checksum, of a later version.
     Future(u16),
@@ -125,14 +128,14 @@ impl Header {
     }
 }
 
-/// The classification of a body.
+/// The result of verifying a group's body.
 #[derive(Debug)]
 pub(crate) enum Body {
-    /// As written.
+    /// The checksum matches. Contains the unmasked body.
     Valid(Bytes),
-    /// A sector of it was never written.
+    /// The checksum differs and a sector is blank, so the write was interrupted.
     Torn,
-    /// It is damaged.
+    /// The checksum differs although no sector is blank.
     Damaged,
 }
 
@@ -146,14 +149,15 @@ pub(super) fn open_body(header: &Header, stored: &[u8]) -> Body {
         }
         return Body::Valid(Bytes::from(body));
     }
-    // The part in the header's sector was written with it; only later sectors can be missing.
+    // Check only the later sectors: the first was written atomically with the valid header.
     let torn = later_sectors(header.place.offset_bytes, stored).any(is_blank);
     mutate!(DamageTakenForTear => let torn = true);
     if torn { Body::Torn } else { Body::Damaged }
 }
 
-/// Finishes the group in `buffer`, which holds space for the header and then the body: pads it,
-/// leaves no sector blank, and fills in the header. Returns the link for the next group.
+/// Completes the group in `buffer`, which holds space for the header followed by the body. Pads the
+/// body, masks it if a sector would be blank, and fills in the header. Returns the header's
+/// checksum, to which the next group links.
 pub(crate) fn seal(buffer: &mut Vec<u8>, place: Place, durable_bytes: u64) -> u32 {
     let body_bytes = buffer.len() - HEADER_BYTES;
     assert!(body_bytes <= BODY_BYTES_MAX, "batches are bounded far below a gigabyte");
@@ -173,7 +177,7 @@ pub(crate) fn seal(buffer: &mut Vec<u8>, place: Place, durable_bytes: u64) -> u3
     header.link
 }
 
-/// How many bytes a body takes with its header.
+/// The size of a group on disk, including its header and padding.
 pub(super) fn group_bytes(body_bytes: usize) -> u64 {
     (HEADER_BYTES + body_bytes.next_multiple_of(ALIGN_BYTES)) as u64
 }
@@ -182,7 +186,8 @@ pub(crate) fn is_blank(bytes: &[u8]) -> bool {
     bytes.iter().fold(0, |sum, byte| sum | byte) == 0
 }
 
-/// Masks the body if one of its sectors would be blank, or nearly; returns the mask, 0 for none.
+/// Masks the body if any of its sectors would be blank or nearly blank. Returns the mask, or 0 if
+/// none was needed.
 fn unblank(offset_bytes: u64, stored: &mut [u8]) -> u32 {
     if !later_sectors(offset_bytes, stored).any(is_nearly_blank) {
         return 0;
@@ -198,7 +203,7 @@ fn unblank(offset_bytes: u64, stored: &mut [u8]) -> u32 {
     unreachable!("a pseudo-random mask leaves 64 bytes nearly blank once in 2^400")
 }
 
-/// The parts of a body in sectors after the header's own.
+/// Splits a body into sectors, skipping the part that shares a sector with the header.
 fn later_sectors(offset_bytes: u64, stored: &[u8]) -> std::slice::Chunks<'_, u8> {
     let beside_header_bytes =
         SECTOR_BYTES - (offset_bytes + HEADER_BYTES as u64 - 1) as usize % SECTOR_BYTES - 1;
@@ -216,8 +221,8 @@ fn is_nearly_blank(part: &[u8]) -> bool {
     true
 }
 
-/// XORs a fixed pseudo-random stream (`SplitMix64`, seeded by the mask) over `bytes`; its own
-/// inverse.
+/// XORs `bytes` with a pseudo-random stream (`SplitMix64`, seeded by `mask`). Applying the same
+/// mask again restores the bytes.
 fn apply_mask(bytes: &mut [u8], mask: u32) {
     let mut state = u64::from(mask);
     for chunk in bytes.chunks_mut(8) {
@@ -227,7 +232,8 @@ fn apply_mask(bytes: &mut [u8], mask: u32) {
     }
 }
 
-/// The next number of `SplitMix64`. Part of the format, so it cannot come from a library.
+/// The next `SplitMix64` number. It is implemented here because the file format depends on its
+/// exact output.
 pub(in crate::storage) fn split_mix(state: &mut u64) -> u64 {
     *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let mut word = *state;

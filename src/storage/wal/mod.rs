@@ -5,14 +5,15 @@
 //! full the next is begun, and those that a snapshot covers are recycled
 //! ([`release`](Wal::release)). `docs/internals/wal.md` describes the format and its guarantees.
 //!
-//! On a full disk the log continues in a file that is kept for that, the *reserve*, so deletions,
-//! votes and everything that frees space still work. When that is full too, an append fails with
-//! [`Error::NoRoom`] before anything is written, and may be repeated.
+//! On a full disk the log continues in the *reserve*, a file preallocated for this case, so that
+//! votes and requests that free space still work. When the reserve is full too, an append fails
+//! with [`Error::NoRoom`] before anything is written, and may be retried.
 //!
-//! Deliberately absent: reading. The log is read once, by [`WalReader`](super::WalReader), and the
-//! core keeps in memory what it needs later. Also absent: a retry after any other error. After a
-//! failed write or sync the content of the disk is unknown, so the log is *poisoned* and the
-//! process must end.
+//! No other error is retried. After a failed write or sync the content of the disk is unknown, so
+//! the log is *poisoned* and the process must end.
+//!
+//! [`Wal`] cannot read. [`WalReader`](super::WalReader) reads the log once at startup, and the Raft
+//! core keeps the entries that it needs in memory.
 
 pub(crate) mod frame;
 pub(crate) mod options;
@@ -40,7 +41,7 @@ use segment::{SEAL_BYTES, Unsealed};
 use spare::{RecentSyncs, SpareJob, SpareSegment};
 use state::{LogState, Volume};
 
-/// A group that holds a hard state and nothing else.
+/// The size of a durability marker, which is a group with only a hard state.
 const MARKER_BYTES: u64 = 128;
 
 /// The log, open for appending. Dropping it unlocks the directory.
@@ -66,13 +67,13 @@ pub(super) struct Active<D: Disk> {
     pub file_bytes: u64,
     /// Where the next group goes.
     pub place: Place,
-    /// Below this a sync succeeded.
+    /// The offset up to which the segment has been synced.
     pub durable_bytes: u64,
-    /// Below this a written group marks the segment as durable.
+    /// The highest offset that a written group header records as durable.
     pub marked_bytes: u64,
-    /// The end of the last group that holds more than such a marker.
+    /// The end of the last group that is not just a durability marker.
     pub content_bytes: u64,
-    /// The segment before, until the first sync of this one.
+    /// The previous segment, which is sealed after the first sync of this segment.
     pub predecessor: Option<Unsealed<D>>,
 }
 
@@ -87,7 +88,7 @@ impl<D: Disk> Active<D> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sealed {
     pub number: u64,
-    /// The last entry of the log when the segment was full.
+    /// The log's last index at the time when the segment became full.
     pub last: Index,
     pub file_bytes: u64,
 }
@@ -95,19 +96,19 @@ pub(super) struct Sealed {
 /// The files that will become segments.
 pub(super) struct SpareSegments<D: Disk> {
     pub ready: Option<SpareSegment<D>>,
-    /// Used when there is no other.
+    /// The file that becomes the next segment if the disk has no room for another.
     pub reserve: Option<SpareSegment<D>>,
-    /// The file of the reserve exists.
+    /// Whether the reserve file exists on disk.
     pub reserve_exists: bool,
-    /// The log has outgrown the reserve, which stays in use until a job extends it.
+    /// Whether the reserve should be longer. It stays usable until a job extends it.
     pub reserve_is_short: bool,
-    /// A job that makes one of them is in progress.
+    /// The kind of file that the running [`SpareJob`] creates, if there is such a job.
     pub awaited: Option<SpareKind>,
-    /// Which is made first, if both are missing.
+    /// The kind of file to create first if both the next segment and the reserve are missing.
     pub preferred: SpareKind,
     /// Decides how the next segment is zeroed.
     pub recent_syncs: RecentSyncs,
-    /// Files to be zeroed again.
+    /// The names of old files that can be zeroed and reused as segments.
     pub recyclable: Vec<String>,
     /// A counter for file names.
     pub counter: u64,
@@ -150,16 +151,17 @@ impl<D: Disk> Wal<D> {
         self.state.last
     }
 
-    /// Bytes of log after the base, to about a megabyte.
+    /// The size of the log after the base snapshot, accurate to about a megabyte.
     pub fn bytes_since_snapshot(&self) -> u64 {
         self.volume.held_bytes()
     }
 
-    /// Writes one group: the log restarts at `snapshot` if there is one (its file is durable by
-    /// now), `entries` follow, replacing from the first one's index on, and `hard_state` holds
-    /// after them. Durable after the next [`sync`](Self::sync).
+    /// Writes one group, which is durable after the next [`sync`](Self::sync). It contains:
+    /// - `snapshot`, if given, which replaces the log. Its file must already be durable.
+    /// - `entries`, which overwrite the log from the index of the first entry on.
+    /// - `hard_state`.
     ///
-    /// The commit index alone is no reason to write: such a call writes nothing.
+    /// A call that changes only the commit index writes nothing.
     pub fn append(
         &mut self,
         hard_state: HardState,
@@ -177,21 +179,21 @@ impl<D: Disk> Wal<D> {
         })
     }
 
-    /// Whether a group with `payload_bytes` of entries goes into the segment that is open, so that
-    /// appending it makes no file.
+    /// Whether entries of `payload_bytes` fit into the active segment, so that appending them
+    /// creates no file.
     pub fn has_room_for(&self, payload_bytes: usize) -> bool {
         let room = self.active.room_bytes();
         frame::group_bytes(2 * payload_bytes + HEADER_BYTES) <= room && !self.poisoned
     }
 
-    /// Whether appends wait for a sync.
+    /// Whether some appended data has not been synced yet.
     pub fn is_dirty(&self) -> bool {
         self.active.place.offset_bytes > self.active.durable_bytes
     }
 
-    /// Makes the snapshot `base`, whose file is durable and whose last entry is in the log, the
-    /// base of the log, durably, and recycles the segments that it covers. A base older than the
-    /// present one changes nothing.
+    /// Durably makes `base` the log's base snapshot, and recycles the segments that it covers. The
+    /// snapshot's file must be durable, and its last entry must be in the log. Does nothing if the
+    /// current base snapshot is at least as new.
     pub fn release(&mut self, base: &SnapshotMeta) -> Result<(), Error> {
         if base.last.index <= self.state.base.last.index {
             return Ok(());
@@ -208,20 +210,20 @@ impl<D: Disk> Wal<D> {
             record::put_hard_state(&mut wal.buffer, wal.state.hard_state);
             wal.write_group()?;
             wal.active.content_bytes = wal.active.place.offset_bytes;
-            wal.follow(&LogRecord::Release { base: base.clone(), keep_from });
+            wal.apply_record(&LogRecord::Release { base: base.clone(), keep_from });
             wal.volume.release(base.last.index);
             wal.sync_active()?;
             wal.recycle()
         })
     }
 
-    /// Writes a marker, without a sync, that the last sync succeeded, if no group contains that
-    /// yet. So damage to the last acknowledged group shows as damage (`docs/internals/wal.md`).
-    /// Costs a write of 128 bytes beside the next group; to be called when no append is waiting.
+    /// Writes a 128-byte marker that records the last successful sync, unless a group already does.
+    /// With the marker, damage to the last acknowledged group is not mistaken for a torn write
+    /// (`docs/internals/wal.md`). Does not sync. Call this when no append is waiting.
     pub fn write_durability_marker(&mut self) -> Result<(), Error> {
         let active = &self.active;
         let marked = active.marked_bytes >= active.content_bytes;
-        // A full segment needs none: the next one marks all of it as durable.
+        // A full segment needs no marker: the next segment marks all of it as durable.
         let room = MARKER_BYTES <= active.room_bytes();
         if marked || !room || active.durable_bytes < active.content_bytes {
             return Ok(());
@@ -233,9 +235,10 @@ impl<D: Disk> Wal<D> {
         })
     }
 
-    /// The job that creates the next segment or the reserve, if one is needed and none is in
-    /// progress. To be run on another thread and completed by [`add_spare`](Self::add_spare) or
-    /// [`spare_failed`](Self::spare_failed). Without it, an append creates a small segment itself.
+    /// Returns a job that creates the next segment or the reserve, if either is needed and no job
+    /// is running. Run it on another thread, and then call [`add_spare`](Self::add_spare) or
+    /// [`spare_failed`](Self::spare_failed). If no spare is ready in time, an append creates a
+    /// small segment itself.
     pub fn spare_job(&mut self) -> Option<SpareJob<D>> {
         let spares = &self.spares;
         if spares.awaited.is_some() || self.poisoned {
@@ -250,7 +253,8 @@ impl<D: Disk> Wal<D> {
         };
         self.spares.awaited = Some(wanted);
         if wanted == SpareKind::Reserve {
-            (self.spares.reserve, self.spares.reserve_is_short) = (None, false);
+            self.spares.reserve = None;
+            self.spares.reserve_is_short = false;
             let job = SpareJob::new(&self.disk, segment::RESERVE.into(), self.reserve_bytes());
             return Some(SpareJob { reuse: self.spares.reserve_exists, ..job });
         }
@@ -276,15 +280,15 @@ impl<D: Disk> Wal<D> {
         let reserve = spare.name == segment::RESERVE;
         self.spares.reserve_exists |= reserve;
         let place = if reserve { &mut self.spares.reserve } else { &mut self.spares.ready };
-        assert!(place.is_none(), "one spare at a time is asked for");
+        assert!(place.is_none(), "only one spare of each kind may be requested");
         *place = Some(spare);
         self.spares.awaited = None;
         self.spares.preferred = SpareKind::Next;
     }
 
-    /// A [`SpareJob`] failed; the next call of [`spare_job`](Self::spare_job) repeats it.
+    /// Records that a [`SpareJob`] failed, so that [`spare_job`](Self::spare_job) can retry it.
     pub fn spare_failed(&mut self) {
-        // If one kind does not fit on the disk, the other may.
+        // Try the other kind of file next, since it may still fit on the disk.
         self.spares.preferred = match self.spares.awaited.take() {
             Some(SpareKind::Next) => SpareKind::Reserve,
             Some(SpareKind::Reserve) => {
@@ -342,8 +346,8 @@ impl<D: Disk> Wal<D> {
         let hard_state = self.checked_hard_state(hard_state);
         self.check_entries(snapshot, entries);
         let before = self.state.hard_state;
-        let lasting = (hard_state.term, hard_state.vote) != (before.term, before.vote);
-        if snapshot.is_none() && entries.is_empty() && !lasting {
+        let term_or_vote_changed = (hard_state.term, hard_state.vote) != (before.term, before.vote);
+        if snapshot.is_none() && entries.is_empty() && !term_or_vote_changed {
             self.state.hard_state = hard_state;
             return Ok(());
         }
@@ -359,7 +363,7 @@ impl<D: Disk> Wal<D> {
         self.active.content_bytes = self.active.place.offset_bytes;
 
         if let Some(base) = snapshot {
-            self.follow(&LogRecord::Snapshot(base.clone()));
+            self.apply_record(&LogRecord::Snapshot(base.clone()));
             self.volume.restart();
             self.renew_short_spares();
         }
@@ -367,11 +371,11 @@ impl<D: Disk> Wal<D> {
             self.state.last = last.id;
             self.volume.add(Some(first.id.index), group_bytes);
         }
-        self.follow(&LogRecord::HardState(hard_state));
+        self.apply_record(&LogRecord::HardState(hard_state));
         Ok(())
     }
 
-    /// Enforces the rules of §5.1 on the caller, and keeps the commit index from decreasing.
+    /// Asserts Raft's rules for term and vote (§5.1), and keeps the commit index from decreasing.
     fn checked_hard_state(&self, next: HardState) -> HardState {
         let before = self.state.hard_state;
         assert!(next.term >= before.term, "the term never goes back");
@@ -394,10 +398,10 @@ impl<D: Disk> Wal<D> {
         assert!(consecutive, "a batch is consecutive");
     }
 
-    fn follow(&mut self, record: &LogRecord) {
+    fn apply_record(&mut self, record: &LogRecord) {
         self.state
             .apply(record, self.active.place.segment)
-            .expect("what was checked before the write is believed after it");
+            .expect("the record was validated before it was written");
     }
 
     fn begin_group(&mut self) {
@@ -428,7 +432,7 @@ impl<D: Disk> Wal<D> {
         let start = self.state.start(self.identity, self.active.place.offset_bytes);
         let start_bytes = frame::group_bytes(start_group(&start).len() - HEADER_BYTES);
         let room_bytes = start_bytes + group_bytes + SEAL_BYTES;
-        // The spare comes first, so that a failure leaves nothing written.
+        // Get the next segment's file first, so that a failure leaves nothing written.
         let blank = self.next_segment(room_bytes)?;
         mark(Mark::SegmentRolled);
         self.sync_active()?;
@@ -454,8 +458,8 @@ impl<D: Disk> Wal<D> {
         self.options.reserve_bytes_at(self.active.place.segment, has_snapshot)
     }
 
-    /// Leaves the blank files that the log has outgrown to the next jobs, which extend them. A
-    /// spare that is too short for the usual group would otherwise never be replaced.
+    /// Schedules the spare and the reserve to be extended if they are now too short. Otherwise a
+    /// spare that is too short for typical groups would never be used or replaced.
     fn renew_short_spares(&mut self) {
         let spare_bytes = self.options.spare_bytes(self.active.place.segment);
         let short = self.spares.ready.take_if(|spare| spare.bytes < spare_bytes);
@@ -512,7 +516,7 @@ impl<D: Disk> Wal<D> {
         if count == 0 {
             return Ok(());
         }
-        assert!(!self.is_dirty(), "what releases a segment is durable first");
+        assert!(!self.is_dirty(), "the log must be synced before segments are recycled");
         let files: Vec<_> = self
             .sealed
             .drain(..count)
@@ -549,19 +553,19 @@ pub(super) fn recycle_files<D: Disk>(
     disk.sync_dir().context("sync the directory", || disk.path(""))
 }
 
-/// Makes `spare` the segment at `place` and writes its first group, which waits for the next sync.
+/// Turns `spare` into the segment at `place`, and writes its first group without syncing it.
 pub(super) fn begin_segment<D: Disk>(
     disk: &D,
     spare: SpareSegment<D>,
     place: Place,
     start: Start,
 ) -> Result<Active<D>, Error> {
-    assert_eq!(place.offset_bytes, 0, "a segment begins at its beginning");
+    assert_eq!(place.offset_bytes, 0, "a new segment must begin at offset 0");
     let name = segment::name(place.segment);
     rename_durably(disk, &spare.name, &name)?;
     let mut group = start_group(&Start { segment_bytes: spare.bytes, ..start });
     let link = frame::seal(&mut group, place, 0);
-    assert!(group.len() as u64 <= spare.bytes, "a segment has room for its beginning");
+    assert!(group.len() as u64 <= spare.bytes, "the start record must fit into the segment");
     spare.file.write_at(&group, 0).context("write", || disk.path(&name))?;
     let end_bytes = group.len() as u64;
     Ok(Active {
@@ -581,7 +585,7 @@ fn rename_durably<D: Disk>(disk: &D, from: &str, to: &str) -> Result<(), Error> 
     disk.sync_dir().context("sync the directory", || disk.path(""))
 }
 
-/// The first group of a segment, not yet sealed.
+/// Encodes the first group of a segment, with a blank header for `frame::seal` to fill in.
 fn start_group(start: &Start) -> Vec<u8> {
     let mut group = vec![0; HEADER_BYTES];
     record::put_start(&mut group, start);

@@ -6,24 +6,24 @@
 
 use super::frame::SECTOR_BYTES;
 
-/// The full length of the reserve, as a multiple of an urgent segment.
+/// The maximum length of the reserve, as a multiple of `urgent_segment_bytes`.
 const RESERVE_URGENT_SEGMENTS: u64 = 4;
 
-/// The length of the first segment, unless urgent ones are shorter.
+/// The length of the first segment, unless `urgent_segment_bytes` is smaller.
 const FIRST_SEGMENT_BYTES: u64 = 1 << 20;
 
-/// Sizes of the log.
+/// The sizes of the log's files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
     /// The length to which preallocated segments grow. A multiple of 512.
     pub segment_bytes: u64,
-    /// The shortest segment made by an append, when no spare is ready. Small, since the append
-    /// waits for it. A multiple of 512.
+    /// The minimum length of a segment that an append creates itself because no spare is ready. It
+    /// is small, since the append waits for it. A multiple of 512.
     pub urgent_segment_bytes: u64,
-    /// Released segments that are kept for reuse.
+    /// The maximum number of released segments that are kept for reuse.
     pub recycled_max: usize,
-    /// If the recent syncs had this many bytes on average, the zeros of the next spare are
-    /// allocated and not written.
+    /// The average sync size from which a spare segment is zeroed by allocating blank blocks
+    /// instead of writing zeros.
     pub large_sync_bytes: u64,
 }
 
@@ -39,8 +39,8 @@ impl Default for Options {
 }
 
 impl Options {
-    /// Sizes for a file system of `total_bytes`: a segment takes at most a sixteenth of it, since
-    /// several exist at a time, and only whole ones are freed.
+    /// The sizes for a file system of `total_bytes`. A segment is limited to a sixteenth of the
+    /// disk, because several segments exist at a time and space is freed only in whole segments.
     pub fn for_disk(total_bytes: u64) -> Self {
         let sizes = Self::default();
         let part_bytes = (total_bytes / 16).next_multiple_of(1 << 20);
@@ -63,8 +63,9 @@ impl Options {
         self.doubled_bytes(active).min(self.segment_bytes)
     }
 
-    /// The length of the reserve while segment `active` is written. Deletions need space in
-    /// proportion to the data, and a snapshot may hold any amount of that.
+    /// The length of the reserve while segment `active` is written. It grows with the log, because
+    /// deleting more data needs more log space. With a snapshot, which may hold any amount of data,
+    /// it has its maximum length.
     pub(super) fn reserve_bytes_at(&self, active: u64, has_snapshot: bool) -> u64 {
         let needed_bytes = if has_snapshot { u64::MAX } else { self.doubled_bytes(active) };
         needed_bytes.min(self.reserve_bytes())

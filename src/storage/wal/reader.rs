@@ -1,12 +1,12 @@
 //! Reading the log at start: finding its end, detecting damage, and returning its records.
 //!
 //! There are two passes. Opening reads the first group of each segment and all of the last segment,
-//! which gives the base, the hard state and the end. [`WalReader::replay`] then streams the needed
-//! segments, in order, through one block of memory, and cuts a torn tail.
+//! to find the base snapshot, the hard state and the end of the log. [`WalReader::replay`] then
+//! streams the needed segments in order through one buffer, and discards a torn write at the end.
 //!
-//! Only data that was never acknowledged is cut: the end of the last segment, if a sector is blank
-//! that a complete write would have filled, and no later group marks it as durable. Everything else
-//! is reported as damage (`docs/internals/wal.md` has the full reasoning).
+//! Only data that was never acknowledged is discarded. A write at the end of the last segment
+//! counts as torn if one of its sectors is blank and no later group marks it as durable. Every
+//! other defect is reported as damage (`docs/internals/wal.md` has the full reasoning).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,14 +25,14 @@ use super::spare::{self, RecentSyncs};
 use super::state::{LogState, Volume};
 use super::{Active, Sealed, SpareKind, SpareSegments, Wal};
 
-/// A record of the log. Entries at or below the base are left out.
+/// A replayed log record. Entries that the base snapshot covers are omitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
-    /// An entry. If its index is not above the last one's, it replaces the tail from there on.
+    /// An entry. It replaces all earlier replayed entries with the same or a higher index.
     Entry(Entry),
     /// Term, vote and commit index. No later record replaces entries up to `commit`.
     HardState(HardState),
-    /// The log restarts: none of the entries so far are in it.
+    /// All entries replayed so far must be discarded.
     Restart,
 }
 
@@ -42,17 +42,17 @@ pub struct WalReader<D: Disk> {
     options: Options,
     identity: Identity,
     lock: Arc<D::Lock>,
-    /// As of the end of the log.
+    /// The state at the end of the log.
     state: LogState,
-    /// The beginnings of the needed segments, the last one's included.
+    /// The start records of all needed segments, including the active segment.
     starts: Vec<Start>,
     /// The end of the log.
     end: Place,
-    /// Whether unacknowledged remains lie after the end.
+    /// Whether a torn, unacknowledged write follows `end`.
     torn: bool,
     marked_bytes: u64,
     content_bytes: u64,
-    /// Segments that were released, or never begun.
+    /// The numbers of unneeded segments, which were released or never got a start record.
     leftovers: Vec<u64>,
     spare_names: Vec<String>,
     reserve_exists: bool,
@@ -104,7 +104,7 @@ impl<D: Disk> WalReader<D> {
         }))
     }
 
-    /// Term, vote and commit as of the end.
+    /// The term, vote and commit index at the end of the log.
     pub fn hard_state(&self) -> HardState {
         self.state.hard_state
     }
@@ -119,8 +119,8 @@ impl<D: Disk> WalReader<D> {
         self.state.last
     }
 
-    /// Passes every record to `visit`, in order. Then prepares the log for appending: cuts a torn
-    /// tail and makes everything that was found durable.
+    /// Passes every record to `visit`, in order. Then prepares the log for appending: discards a
+    /// torn write at the end, and makes all replayed data durable.
     pub fn replay<E: From<Error>>(
         self,
         visit: impl FnMut(Record) -> Result<(), E>,
@@ -148,7 +148,8 @@ impl<D: Disk> WalReader<D> {
                 let file_bytes = start.segment_bytes;
                 let full = Sealed { number, last: replay.state.last.index, file_bytes };
                 sealed.push_back(full);
-                // The seal is missing after a crash, or because an older release wrote the segment.
+                // Remember to add a missing seal. A crash or an older release can leave a full
+                // segment without one.
                 if !reader.is_sealed() && expected_end_bytes + SEAL_BYTES <= file_bytes {
                     unsealed.push(full);
                 }
@@ -163,7 +164,7 @@ impl<D: Disk> WalReader<D> {
         let Replay { mut volume, .. } = replay;
         volume.release(self.state.base.last.index);
         let wal = self.finish(sealed, volume)?;
-        // Only now is the start of the newest segment known to be durable.
+        // Write the missing seals only now that the start of the newest segment is durable.
         for Sealed { number, file_bytes, .. } in unsealed {
             let name = segment::name(number);
             let file =
@@ -186,7 +187,7 @@ impl<D: Disk> WalReader<D> {
         }
         mutate!(TailNotBlanked => let torn = false);
         if torn {
-            // An old group must never be read after new ones.
+            // Zero the rest of the segment, so that no stale group is read after new groups.
             spare::blank(&file, end_bytes, file_bytes).context("zero", path)?;
         }
         let unsynced_from = self.marked_bytes;
@@ -246,8 +247,8 @@ impl<D: Disk> WalReader<D> {
     }
 }
 
-/// Writes the bytes `from..to` again. If a sync failed before the restart, the system may still
-/// have them in memory, marked as written; a page that is written again is synced again.
+/// Rewrites the bytes `from..to`, so that the next sync flushes them. If a sync failed before the
+/// restart, their pages may be cached and marked clean without being on the disk.
 fn rewrite(file: &impl DiskFile, from: u64, to: u64) -> std::io::Result<()> {
     let mut block = vec![0; 256 << 10];
     let mut at = from;
@@ -262,13 +263,15 @@ fn rewrite(file: &impl DiskFile, from: u64, to: u64) -> std::io::Result<()> {
     Ok(())
 }
 
-/// The newest segment that was begun, and those after it that were not.
+/// Finds the active segment, which is the newest one with a start record. Also returns the numbers
+/// of any later segments.
 fn find_active<D: Disk>(disk: &D, newest: u64, numbers: &[u64]) -> Result<(u64, Vec<u64>), Error> {
     let mut reader = GroupReader::open(disk, newest)?;
     if let Next::Group(_) = reader.next()? {
         return Ok((newest, Vec::new()));
     }
-    // A crash between naming a segment and its first sync. Its predecessor is whole and the last.
+    // The newest segment has no start record: a crash came between its rename and its first sync.
+    // The log then ends with the previous segment, which is complete.
     reader.examine_rest()?;
     let before = newest.checked_sub(1).filter(|before| numbers.contains(before));
     match before {
@@ -300,7 +303,7 @@ fn scan_active<D: Disk>(disk: &D, number: u64, identity: Identity) -> Result<Act
     while let Next::Group(group) = reader.next()? {
         let before = state.hard_state;
         let at = group.header.place.offset_bytes;
-        // The first group was handled already.
+        // Skip the records of the first group, which `read_start` has already read.
         let mut content = at == 0;
         for record in if at == 0 { Vec::new() } else { group.records } {
             state.apply(&record, number).map_err(|what| reader.corrupt(at, what))?;
@@ -317,7 +320,7 @@ fn scan_active<D: Disk>(disk: &D, number: u64, identity: Identity) -> Result<Act
     Ok(ActiveScan { start, state, end, torn, marked_bytes, content_bytes })
 }
 
-/// The beginning of segment `number`, which must be there.
+/// Reads and validates the start record of segment `number`. A missing segment is damage.
 fn read_start<D: Disk>(disk: &D, number: u64, identity: Identity) -> Result<Start, Error> {
     let mut reader = GroupReader::open(disk, number).map_err(|error| match error {
         Error::Io { path, source, .. } if source.kind() == std::io::ErrorKind::NotFound => {
@@ -336,16 +339,17 @@ fn read_start<D: Disk>(disk: &D, number: u64, identity: Identity) -> Result<Star
         return Err(reader.corrupt(0, "the segment's start record releases the segment itself"));
     }
     if start.segment_bytes != reader.file_bytes() {
-        let what = format!("the file was {} bytes long", start.segment_bytes);
+        let what =
+            format!("the length has changed: the file was {} bytes long", start.segment_bytes);
         return Err(reader.corrupt(reader.file_bytes(), what));
     }
     Ok(start)
 }
 
-/// The second pass, segment by segment.
+/// The state of the replay, which passes the records of each segment to `visit`.
 struct Replay<V> {
     base: Index,
-    /// The last index that the visitor holds.
+    /// The last index of the log that has been passed to `visit` so far.
     handed_out: Index,
     state: LogState,
     volume: Volume,
@@ -353,7 +357,7 @@ struct Replay<V> {
 }
 
 impl<V> Replay<V> {
-    /// Streams one segment, which must continue the one that ended at `previous` and have its own
+    /// Replays one segment. It must link to `previous`, the end of the preceding segment, and must
     /// end at `expected_end_bytes`.
     fn segment<D: Disk, E: From<Error>>(
         &mut self,
@@ -372,12 +376,14 @@ impl<V> Replay<V> {
         if previous.is_some_and(|previous| previous.previous != first.header.place.previous) {
             return Err(reader.corrupt(0, "the segment does not continue the one before").into());
         }
-        // The commit index may have moved on without a record of its own.
+        // Allow a higher commit index in the start record: a change of only that index is not
+        // logged.
         let commit = start.hard_state.commit;
         let goes_back = commit < self.state.hard_state.commit;
         self.state.hard_state.commit = commit;
         if goes_back || self.state != LogState::of_start(start) {
-            return Err(reader.corrupt(0, "the segment begins with another state").into());
+            let what = "the start record does not match the end of the previous segment";
+            return Err(reader.corrupt(0, what).into());
         }
         (self.visit)(Record::HardState(start.hard_state))?;
 
@@ -400,7 +406,8 @@ impl<V> Replay<V> {
             }
         }
         if reader.place().offset_bytes != expected_end_bytes {
-            return Err(reader.corrupt(expected_end_bytes, "the segment ended here").into());
+            let what = "a group extends past the recorded end of the segment";
+            return Err(reader.corrupt(expected_end_bytes, what).into());
         }
         Ok(())
     }
@@ -411,14 +418,16 @@ impl<V> Replay<V> {
     {
         match record {
             LogRecord::HardState(hard_state) => (self.visit)(Record::HardState(hard_state)),
-            // The entries before this one were in a segment that was removed after a snapshot was
-            // received. This one is skipped: the log restarts at that snapshot further on.
+            // Skip an entry that follows a gap. The missing entries were in a segment that was
+            // removed after a snapshot was received, and that snapshot's record replaces the log
+            // later.
             LogRecord::Entry(entry) if entry.id.index.prev() > self.handed_out => Ok(()),
             LogRecord::Entry(entry) if entry.id.index > self.base => {
                 self.handed_out = entry.id.index;
                 (self.visit)(Record::Entry(entry))
             }
-            // The tail that it replaces may reach beyond the base.
+            // An entry that the base snapshot covers still overwrites all later entries, so discard
+            // the entries replayed so far.
             LogRecord::Entry(_) => self.restart(),
             LogRecord::Snapshot(_) => {
                 self.volume.restart();

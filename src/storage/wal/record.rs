@@ -1,7 +1,8 @@
-//! The records in a group: fixed widths, little endian, a kind in front.
+//! The encoding of the records in a group: a kind byte, followed by fixed-width little-endian
+//! fields.
 //!
-//! The frame around them has the checksums, which were verified before. So bytes that cannot be
-//! decoded are as they were written: they have an unknown layout, and are not damaged.
+//! The frame's checksums are verified before the records are decoded. So a decoding failure means
+//! an unknown layout, not damage.
 
 use std::collections::BTreeSet;
 
@@ -23,13 +24,14 @@ const PAYLOAD_NOOP: u8 = 0;
 const PAYLOAD_COMMAND: u8 = 1;
 const PAYLOAD_CONFIG: u8 = 2;
 
-/// In place of a count: the configuration contains more than voters and learners.
+/// A tag in the position of the voter count. It marks a configuration that contains more than
+/// voters and learners.
 const FULL_CONFIG: u16 = u16::MAX;
-/// Like [`FULL_CONFIG`], followed by the data directories of members that lost an earlier one.
+/// Like [`FULL_CONFIG`], for a configuration that also lists the directory ids of rejoined members.
 const REJOINED_CONFIG: u16 = u16::MAX - 1;
 
-/// The first record of a segment: the state of the log at its start, so that earlier segments can
-/// be removed.
+/// The first record of a segment. It repeats the state of the log at that point, so that earlier
+/// segments can be removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Start {
     pub identity: Identity,
@@ -53,7 +55,7 @@ pub(crate) enum LogRecord {
     Entry(Entry),
     /// The log restarts after a snapshot that another member sent; no earlier segment is needed.
     Snapshot(SnapshotMeta),
-    /// An own snapshot covers the log up to `base`; no segment before `keep_from` is needed.
+    /// A local snapshot covers the log up to `base`; no segment before `keep_from` is needed.
     Release {
         base: SnapshotMeta,
         keep_from: u64,
@@ -128,7 +130,7 @@ fn put_hard_state_fields(out: &mut Vec<u8>, hard_state: HardState) {
     put_u64(out, hard_state.commit.0);
 }
 
-/// The header of a snapshot file uses it too.
+/// Encodes snapshot metadata, for log records and for the header of a snapshot file.
 pub(crate) fn put_meta(out: &mut Vec<u8>, meta: &SnapshotMeta) {
     put_u64(out, meta.last.index.0);
     put_u64(out, meta.last.term.0);
@@ -212,7 +214,8 @@ fn put_u64(out: &mut Vec<u8>, value: u64) {
     out.extend_from_slice(&value.to_le_bytes());
 }
 
-/// The records of a group, whose entries are slices of `body`; `None` in an unknown layout.
+/// Decodes the records of a group. Entry data is sliced from `body` without copying. Returns `None`
+/// for an unknown layout.
 pub(crate) fn decode(body: &Bytes) -> Option<Vec<LogRecord>> {
     let read = |layout| {
         let mut reader = Reader { body, at: 0, layout };
@@ -234,15 +237,16 @@ pub(crate) fn decode_meta(body: &Bytes) -> Option<SnapshotMeta> {
     in_either_layout(read, |meta| is_plausible(&meta.config))
 }
 
-/// The layouts of a full configuration. Both have the same version and the same tag.
+/// The two encodings of a full configuration. Neither the version nor the tag distinguishes them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Layout {
     Current,
-    /// That of commit 392f18e, without `removed_upto` and `attributes`.
+    /// The layout of commit 392f18e, without `removed_upto` and `attributes`.
     Short,
 }
 
-/// One process wrote all the bytes, so they have one layout: the one that consumes them exactly.
+/// Decodes with the current layout, and tries the short layout if the result is invalid or
+/// implausible. One process wrote all the bytes, so they never mix layouts.
 fn in_either_layout<T>(
     read: impl Fn(Layout) -> Option<T>,
     is_plausible: impl Fn(&T) -> bool,
@@ -253,8 +257,9 @@ fn in_either_layout<T>(
     }
 }
 
-/// Decides where both layouts fit. If the short one is read as the current one, `removed_upto` gets
-/// a member's id times 65536, whereas it is below the ids in `removed` once it is used.
+/// Whether `config` looks correctly decoded, which decides the layout if both layouts parse. A real
+/// `removed_upto` is zero or below the ids in `removed`. Misreading the short layout as the current
+/// one sets it to a member's id times 65536.
 fn is_plausible(config: &Configuration) -> bool {
     config.removed_upto == 0
         || config.removed.first().is_some_and(|id| id.get() > config.removed_upto)
@@ -338,7 +343,8 @@ impl Reader<'_> {
             return Some(config);
         }
         for _ in 0..self.count()? {
-            let (id, replaced) = (self.node_id()?, NodeId::new(self.u64()?));
+            let id = self.node_id()?;
+            let replaced = NodeId::new(self.u64()?);
             if config.promoting.insert(id, replaced).is_some() {
                 return None;
             }
@@ -347,7 +353,8 @@ impl Reader<'_> {
         let is_current = self.layout == Layout::Current;
         config.removed_upto = if is_current { self.u64()? } else { 0 };
         for _ in 0..self.count()? {
-            let (id, address) = (self.node_id()?, self.text()?);
+            let id = self.node_id()?;
+            let address = self.text()?;
             if config.addresses.insert(id, address).is_some() {
                 return None;
             }
@@ -360,11 +367,13 @@ impl Reader<'_> {
                 return None;
             }
         }
-        let (origin, sequence) = (NodeId::new(self.u64()?), self.u64()?);
+        let origin = NodeId::new(self.u64()?);
+        let sequence = self.u64()?;
         config.request = origin.map(|origin| RequestId { origin, sequence });
         if form == REJOINED_CONFIG {
             for _ in 0..self.count()? {
-                let (id, directory) = (self.node_id()?, DirectoryId(self.u64()?));
+                let id = self.node_id()?;
+                let directory = DirectoryId(self.u64()?);
                 if config.directories.insert(id, directory).is_some() {
                     return None;
                 }

@@ -1,9 +1,9 @@
-//! One file of the log: its name, and reading it group by group.
+//! Names the log's segment files, and reads a segment group by group.
 //!
 //! A [`GroupReader`] verifies everything that it returns, and holds one block of the file at a
-//! time. At the end of the groups it distinguishes space that was never written from a torn write,
-//! and reports everything that no crash explains as damage. Whether the log may end here is checked
-//! by the reader, which sees the other segments.
+//! time. After the last group it distinguishes unwritten space from a torn write. Any defect that a
+//! crash cannot explain is reported as damage. `WalReader`, which sees all segments, decides
+//! whether the log may end in this segment.
 //!
 //! A full segment ends with a *seal*, which is written once the next segment is durable. So a log
 //! whose newest segment is sealed has lost a file (`docs/adr/0030-sealed-segments.md`).
@@ -24,7 +24,7 @@ pub(crate) const RESERVE: &str = "reserve";
 /// The size of one read. A replay needs no more memory, unless a group is larger.
 const BLOCK_BYTES: usize = 256 << 10;
 
-/// The end of a segment that is kept for its seal.
+/// The number of bytes at the end of a segment that are reserved for its seal.
 pub(crate) const SEAL_BYTES: u64 = 64;
 const SEAL_MAGIC: [u8; 8] = *b"RWALSEAL";
 
@@ -51,7 +51,8 @@ impl<D: Disk> Unsealed<D> {
     }
 }
 
-/// The error for a log that ends with the sealed segment `number`.
+/// The error for a log whose last segment `number` is sealed, which proves that its successor was
+/// lost.
 pub(crate) fn successor_lost<D: Disk>(disk: &D, number: u64) -> Error {
     let what = "the segment is missing or blank, but the one before is sealed";
     Error::corrupt(disk.path(&name(number.saturating_add(1))), 0, what)
@@ -186,7 +187,7 @@ impl<D: Disk> GroupReader<D> {
             return Err(self.corrupt(at, displaced(header.place, expected)));
         }
         if header.durable_bytes > at || header.end_bytes() > self.file_bytes {
-            return Err(self.corrupt(at, "a header contradicts its file"));
+            return Err(self.corrupt(at, "a group header has an impossible length or offset"));
         }
         let stored_bytes = header.stored_bytes() as usize;
         match frame::open_body(&header, self.bytes_at(at + HEADER_BYTES as u64, stored_bytes)?) {
@@ -203,9 +204,9 @@ impl<D: Disk> GroupReader<D> {
         }
     }
 
-    /// Checks the rest of the segment after the last group: `false` if all is blank, `true` if
-    /// there are remains of writes that were never acknowledged. A group there that marks more as
-    /// durable than was found proves that acknowledged data is lost.
+    /// Checks the rest of the segment after the last group. Returns `false` if it is blank, and
+    /// `true` if it holds remains of unacknowledged writes. Fails if a header there records a
+    /// durable offset past the last group, because acknowledged data is then lost.
     pub(crate) fn examine_rest(&mut self) -> Result<bool, Error> {
         let end = self.place.offset_bytes;
         let mut at = end;
@@ -229,7 +230,9 @@ impl<D: Disk> GroupReader<D> {
                 };
                 mutate!(MarkerIgnored => let proves_more = false);
                 if proves_more {
-                    let what = format!("the group at byte {at} proves that more was durable");
+                    let what = format!(
+                        "synced data is lost: the group at byte {at} proves that more was durable"
+                    );
                     return Err(self.corrupt(end, what));
                 }
                 at += ALIGN_BYTES as u64;

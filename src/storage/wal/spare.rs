@@ -4,8 +4,8 @@
 //! The zeros also have a meaning: a blank sector inside a group proves that a write was torn (see
 //! `frame`). So a recycled file is zeroed completely and synced before it is used again.
 //!
-//! With large syncs, updating the file's block map is cheaper than writing every byte twice. Then
-//! the zeros are only allocated ([`Zeros`]).
+//! If the log's syncs are large, the zeros are only allocated and not written ([`Zeros`]), because
+//! updating the file's block map is then cheaper than writing every byte twice.
 
 use crate::storage::disk::{Access, Disk, DiskFile};
 use crate::storage::error::{Context, Error, is_full};
@@ -14,14 +14,15 @@ use crate::testpoints::{Mark, mark, mutate};
 use super::frame::SECTOR_BYTES;
 use super::options::Options;
 
-/// The size of one write of zeros. Linux caches a file in pieces as large as the writes that made
-/// them, and every later write and sync walks through all blocks of its piece.
+/// The size of one write of zeros. It is small because Linux caches a file in pieces as large as
+/// the writes that created them, and every later write and sync visits all blocks of its piece.
 const STEP_BYTES: u64 = 32 << 10;
-/// Zeros written between two syncs: a sync of the log may have to wait for them.
+/// How many zero bytes are written between two syncs. This limits how long zeroing can delay a sync
+/// of the log.
 const SYNC_BYTES: u64 = 512 << 10;
 static ZEROS: [u8; STEP_BYTES as usize] = [0; STEP_BYTES as usize];
 
-/// A file that is durably blank.
+/// A zeroed and synced file that is ready to become a segment.
 pub struct SpareSegment<D: Disk> {
     pub(crate) name: String,
     pub(crate) file: D::File,
@@ -31,9 +32,10 @@ pub struct SpareSegment<D: Disk> {
 /// How a file is zeroed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Zeros {
-    /// They are written, so that a sync of the log writes nothing but its data.
+    /// The zeros are written, so that later syncs of the log need no metadata updates.
     Written,
-    /// The file system marks the blocks as blank, if it can. Each sync of the log removes marks.
+    /// The file system marks the blocks as blank, if it can. Each sync of the log must then update
+    /// that metadata.
     Allocated,
 }
 
@@ -46,8 +48,8 @@ pub(crate) struct RecentSyncs {
 impl RecentSyncs {
     const WINDOW: u64 = 4;
 
-    /// A sync counts as at most two large ones, so that one large value among small ones does not
-    /// slow down a whole segment.
+    /// Adds a sync of `bytes` to the average. The size is capped at twice `large_sync_bytes`, so
+    /// that one outlier cannot select allocated zeros and slow down a whole segment of small syncs.
     pub(super) fn add(&mut self, bytes: u64, options: &Options) {
         let bytes = bytes.min(options.large_sync_bytes.saturating_mul(2));
         self.average_bytes = (self.average_bytes * (Self::WINDOW - 1) + bytes) / Self::WINDOW;
@@ -62,36 +64,37 @@ impl RecentSyncs {
     }
 }
 
-/// The work of making a blank segment, on any thread: takes as long as writing one.
+/// A job that creates a blank segment. It can run on any thread, and takes as long as writing a
+/// segment.
 #[derive(Debug)]
 pub struct SpareJob<D: Disk> {
     pub(crate) disk: D,
     pub(crate) name: String,
-    /// Whether the file exists, to be written over. It never shrinks, and keeps its length if
-    /// there is no space for `bytes`.
+    /// Whether to overwrite an existing file. Such a file never shrinks, and keeps its length if
+    /// there is no space to extend it to `bytes`.
     pub(crate) reuse: bool,
     pub(crate) bytes: u64,
     pub(crate) zeros: Zeros,
     /// Free space that must remain.
     pub(crate) left_bytes: u64,
-    /// The last full segment. It is read only at startup, so the spare takes its place in the page
-    /// cache, which would otherwise grow with the log.
+    /// The name of the last full segment, which the job evicts from the page cache. Segments are
+    /// read only at startup, and the cache would otherwise grow with the log.
     pub(crate) sealed: Option<String>,
 }
 
 impl<D: Disk> SpareJob<D> {
-    /// For a new file of written zeros, which may take the last free space.
+    /// A job that creates a new file and writes zeros to it. It may use the last free space.
     pub(crate) fn new(disk: &D, name: String, bytes: u64) -> Self {
         let (disk, zeros) = (disk.clone(), Zeros::Written);
         Self { disk, name, reuse: false, bytes, zeros, left_bytes: 0, sealed: None }
     }
 
-    /// Makes the spare. A failure leaves the log as it was.
+    /// Creates the spare file. A failure does not affect the log.
     ///
     /// # Errors
     ///
-    /// [`Error::NoRoom`] without an attempt if too little is free: an attempt would use, for a
-    /// while, the space that appends and snapshots need.
+    /// Returns [`Error::NoRoom`] without writing if too little space is free. Even a failed attempt
+    /// would temporarily take the space that appends and snapshots need.
     pub fn run(self) -> Result<SpareSegment<D>, Error> {
         let path = self.disk.path(&self.name);
         self.make().map_err(|error| match error {
@@ -116,7 +119,7 @@ impl<D: Disk> SpareJob<D> {
         }
         let access = if reuse { Access::Write } else { Access::Create };
         let file = disk.open(&name, access).context("open", path)?;
-        // A crash may have left the file at any length.
+        // Round the length up to whole sectors, since a crash may have left any length.
         let held_bytes = file.len_bytes().context("read", path)?;
         let held_bytes = held_bytes.next_multiple_of(SECTOR_BYTES as u64);
         let grows = held_bytes == 0 || (held_bytes < bytes && has_room(bytes - held_bytes)?);
@@ -127,7 +130,8 @@ impl<D: Disk> SpareJob<D> {
             Zeros::Allocated => allocate(&file, bytes),
         };
         if let Err(error) = zeroed.context("zero", path) {
-            // Frees the space. Only the first error is reported.
+            // Remove the file to free its space. Report the original error even if the removal
+            // fails.
             disk.remove(&name).ok();
             return Err(error);
         }

@@ -1,4 +1,4 @@
-//! The state of the log after each group, which every further record must fit.
+//! Tracks the state of the log, and checks that each new record is consistent with it.
 //!
 //! The writer and reader use the same code, so the reader rejects what the writer would never
 //! write.
@@ -14,7 +14,7 @@ use super::record::{LogRecord, Start};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LogState {
     pub hard_state: HardState,
-    /// The start of the log.
+    /// The snapshot or initial configuration after which the log begins.
     pub base: SnapshotMeta,
     /// The last entry.
     pub last: EntryId,
@@ -32,7 +32,8 @@ impl LogState {
         }
     }
 
-    /// The first record of the next segment. Its length is filled in once its file is known.
+    /// Builds the start record of the next segment. The caller sets `segment_bytes` once the file
+    /// is known.
     pub(crate) fn start(&self, identity: Identity, previous_end_bytes: u64) -> Start {
         Start {
             identity,
@@ -45,7 +46,7 @@ impl LogState {
         }
     }
 
-    /// Follows `record`, which lies in `segment`.
+    /// Applies `record`, which is stored in `segment`. Fails if it contradicts the current state.
     pub(crate) fn apply(&mut self, record: &LogRecord, segment: u64) -> Result<(), &'static str> {
         match record {
             LogRecord::Start(_) => return Err("a segment has two start records"),
@@ -91,19 +92,19 @@ impl LogState {
     }
 }
 
-/// The bytes in the log after an index, to about a megabyte, which is enough to decide when a
-/// snapshot is due.
+/// Tracks the size of the log after the base snapshot. It is accurate to about a megabyte, which is
+/// enough to decide when a snapshot is due.
 #[derive(Debug, Default)]
 pub(crate) struct Volume {
     total_bytes: u64,
-    /// The total before the group that begins with the index; both ascend.
+    /// Sampled groups in ascending order, each as its first index and the `total_bytes` before it.
     points: VecDeque<(Index, u64)>,
 }
 
 impl Volume {
     const STEP_BYTES: u64 = 1 << 20;
 
-    /// A group of `bytes` bytes was written whose first entry, if it has any, is `first`.
+    /// Counts a written group of `bytes`. `first` is the index of its first entry, if it has one.
     pub(super) fn add(&mut self, first: Option<Index>, bytes: u64) {
         if let Some(first) = first {
             while self.points.back().is_some_and(|(index, _)| *index >= first) {
@@ -120,19 +121,19 @@ impl Volume {
         self.total_bytes += bytes;
     }
 
-    /// The log begins after `base` now.
+    /// Stops counting the entries up to `base`, which a snapshot now covers.
     pub(crate) fn release(&mut self, base: Index) {
         while self.points.get(1).is_some_and(|(index, _)| index.prev() <= base) {
             self.points.pop_front();
         }
     }
 
-    /// The log restarts.
+    /// Stops counting all entries so far, because a received snapshot has replaced the log.
     pub(super) fn restart(&mut self) {
         self.points.clear();
     }
 
-    /// The bytes from the first point on.
+    /// The approximate size of the log after the base snapshot.
     pub(super) fn held_bytes(&self) -> u64 {
         self.points.front().map_or(0, |(_, before)| self.total_bytes - before)
     }
