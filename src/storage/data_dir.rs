@@ -1,4 +1,5 @@
-//! Opening a data directory: lock, identity, log, snapshot, records, in this order.
+//! Opens a data directory: takes the lock, checks the identity, opens the log and the snapshot, and
+//! then replays the records.
 //!
 //! ```text
 //! let opening = storage::open(&disk, Options::default(), identity, &first_members)?;
@@ -30,8 +31,8 @@ use super::wal::{self, Wal};
 
 const LOCK: &str = "lock";
 
-/// An open data directory. It stays locked until both parts, and all clones of the store, are
-/// dropped.
+/// An open data directory. It stays locked until `wal`, `snapshots` and all clones of `snapshots`
+/// are dropped.
 pub struct DataDir<D: Disk> {
     /// The log.
     pub wal: Wal<D>,
@@ -47,8 +48,8 @@ pub struct OpenedDataDir<D: Disk> {
     restarts: u64,
 }
 
-/// Opens the data directory of `identity`. An empty one is initialised with the configuration
-/// `first`, which is ignored otherwise.
+/// Opens the data directory of `identity`. If the directory is empty, it is initialised with the
+/// configuration `first`. Otherwise `first` is ignored.
 pub fn open<D: Disk>(
     disk: &D,
     options: Options,
@@ -60,20 +61,22 @@ pub fn open<D: Disk>(
     let lock = Arc::new(lock(disk)?);
     let found = identity_file::read(disk)?;
     if let Some(found) = found {
-        // The directory of another member may be healthy.
+        // Report an interrupted `begin_again` as damage, but only in this member's own directory:
+        // another member's directory may be healthy.
         let is_own = found.node_id == identity.node_id;
         if is_own && found != identity && peer_directories::rejoined(disk)?.is_some() {
-            let what = "the directory was about to be emptied";
+            let what = "an interrupted rejoin did not finish emptying the directory";
             return Err(Error::corrupt(disk.path(identity_file::FILE), 0, what));
         }
         identity.check(disk, identity_file::FILE, found)?;
     } else {
-        form(disk, options, identity, first)?;
+        initialise(disk, options, identity, first)?;
     }
     let reader = WalReader::open(disk, options, identity, Arc::clone(&lock))?
         .ok_or_else(|| Error::corrupt(directory(), 0, "the log is missing"))?;
     let snapshots = SnapshotStore::open(disk, identity, reader.base(), lock)?;
-    // The reserve makes a start possible on a full disk, so that data can be deleted.
+    // Use the reserved space if the disk is full: the member must start so that data can be
+    // deleted.
     let restarts = with_reserve(disk, || restart_count::count(disk))?;
     Ok(OpenedDataDir { reader, snapshots, formed: found.is_none(), restarts })
 }
@@ -104,18 +107,18 @@ impl<D: Disk> OpenedDataDir<D> {
         self.reader.last()
     }
 
-    /// The snapshot at the base; `None` if the log begins at index 0.
+    /// The base snapshot, after which the log begins. `None` if the log begins at index 0.
     pub fn snapshot(&self) -> Option<SnapshotInfo> {
         self.snapshots.latest()
     }
 
-    /// Opens that snapshot. To be loaded before the records are applied.
+    /// Opens the base snapshot. The caller must load it before applying the log's records.
     pub fn read_snapshot(&self) -> Result<Option<SnapshotReader<D>>, Error> {
         self.snapshots.read()
     }
 
-    /// Passes every record after the base to `visit`, in order. Then cuts a torn tail, removes
-    /// files that are not needed, and returns the directory.
+    /// Passes every record after the base snapshot to `visit`, in order. Then discards a torn write
+    /// at the end of the log, removes unneeded files, and returns the directory.
     pub fn replay<E: From<Error>>(
         self,
         visit: impl FnMut(Record) -> Result<(), E>,
@@ -126,13 +129,14 @@ impl<D: Disk> OpenedDataDir<D> {
     }
 }
 
-/// The cluster whose data the directory holds, as far as that can be read: the one that its member
-/// formed alone, that took the member back, or that the directory began with.
+/// The id of the cluster whose data the directory holds, if it can be read. In order of precedence,
+/// this is the cluster that the member forced, that it rejoined, or for which the directory was
+/// created.
 ///
 /// # Errors
 ///
-/// If the record of a cluster that the member formed alone cannot be read: perhaps no other
-/// directory has the data of that cluster.
+/// Fails if the record of a forced new cluster cannot be read, because this directory may hold the
+/// only copy of that cluster's data.
 pub fn cluster<D: Disk>(disk: &D) -> Result<Option<u64>, Error> {
     if let Some(alone) = new_cluster::read(disk)? {
         return Ok(Some(alone.cluster_id));
@@ -143,7 +147,7 @@ pub fn cluster<D: Disk>(disk: &D) -> Result<Option<u64>, Error> {
     Ok(rejoined.map(|rejoined| rejoined.cluster_id).or_else(began))
 }
 
-/// The member that wrote the log and the snapshots, if any of their files still says so.
+/// The identity recorded in the first readable log segment or snapshot.
 fn writer<D: Disk>(disk: &D) -> Option<Identity> {
     let names = disk.list().ok()?;
     let of_log = names.iter().filter_map(|name| inspect::segment(disk, name)?.identity);
@@ -162,7 +166,7 @@ pub fn has_data<D: Disk>(disk: &D) -> bool {
     })
 }
 
-/// Whether segment `number` has any entry after the first one of the log.
+/// Whether segment `number` has an entry with an index above 1.
 fn has_second_entry<D: Disk>(disk: &D, number: u64) -> Result<bool, Error> {
     let mut reader = GroupReader::open(disk, number)?;
     while let Next::Group(group) = reader.next()? {
@@ -175,22 +179,22 @@ fn has_second_entry<D: Disk>(disk: &D, number: u64) -> Result<bool, Error> {
     Ok(false)
 }
 
-/// Removes the member's data from a directory that was lost or damaged. From then on it counts as
-/// another directory, with the id `own`, in which the member begins again as `rejoined` says. Other
-/// files in it stay.
+/// Removes the member's data from a lost or damaged directory, so that the member can rejoin with
+/// the cluster and term in `rejoined`. The directory gets the new id `own`. Unrelated files are
+/// kept.
 ///
 /// The new id is recorded first. Then the files that identify the owner are removed, and then the
 /// data. If this is interrupted, the next start finds an empty directory, a damaged one, or a valid
 /// prefix of the log, which is harmless (see `raft::rejoin`).
 pub fn begin_again<D: Disk>(disk: &D, own: DirectoryId, rejoined: Rejoined) -> Result<(), Error> {
     let _lock = lock(disk)?;
-    // Without the new id nothing may be removed.
+    // The new id must be durable before any file is removed.
     with_reserve(disk, || PeerDirectories::begin_again(disk, own, rejoined))?;
     remove_data(disk)
 }
 
-/// Makes a directory that holds no client's write as good as new. A caller that was interrupted
-/// has to repeat the call.
+/// Removes the member's data from a directory that holds no client writes. If the call is
+/// interrupted, the caller must repeat it.
 pub(crate) fn clear<D: Disk>(disk: &D) -> Result<(), Error> {
     let _lock = lock(disk)?;
     remove_data(disk)
@@ -201,7 +205,8 @@ fn lock<D: Disk>(disk: &D) -> Result<D::Lock, Error> {
     lock.ok_or_else(|| Error::Locked { path: disk.path("") })
 }
 
-/// The fence goes last, because it says why the rest may be removed.
+/// Removes the files that identify the owner, then the data, and then the fence. The fence is
+/// removed last, because it records why the other files may be removed.
 fn remove_data<D: Disk>(disk: &D) -> Result<(), Error> {
     let directory = || disk.path("");
     let mut data = disk.list().context("list", directory)?;
@@ -240,7 +245,7 @@ fn is_data(name: &str) -> bool {
 
 /// Initialises an empty directory for `identity`. The identity file comes last: until it is
 /// durable, the next start initialises the directory again.
-fn form<D: Disk>(
+fn initialise<D: Disk>(
     disk: &D,
     options: Options,
     identity: Identity,
@@ -260,16 +265,16 @@ fn form<D: Disk>(
             return Err(Error::corrupt(disk.path(identity_file::FILE), 0, what));
         }
     }
-    // A directory id without an identity means that the data are gone, while peers still rely on
-    // them.
+    // Remove a leftover directory id, unless `begin_again` wrote it. Without an identity file the
+    // data are gone, and the old id would let peers keep relying on them.
     let is_directory_id = |name: &str| name == peer_directories::FILE;
     let begins_again = peer_directories::rejoined(disk)?.is_some();
-    let ours = |name: &&String| {
+    let is_leftover = |name: &&String| {
         segment::parse_name(name).is_some()
             || segment::parse_spare_name(name).is_some()
             || (is_directory_id(name) && !begins_again)
     };
-    for name in names.iter().filter(ours) {
+    for name in names.iter().filter(is_leftover) {
         disk.remove(name).context("remove", || disk.path(name))?;
     }
     let state = LogState {
@@ -287,7 +292,8 @@ fn form<D: Disk>(
     identity_file::write(disk, identity)
 }
 
-/// Whether segment `number` is what an interrupted first start leaves: at most its first group.
+/// Whether segment `number` could be left from an interrupted first start: it is segment 1 and
+/// holds at most one group.
 fn is_unformed<D: Disk>(disk: &D, number: u64) -> Result<bool, Error> {
     let mut reader = GroupReader::open(disk, number)?;
     let begun = matches!(reader.next()?, Next::Group(_));

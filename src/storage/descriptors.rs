@@ -1,8 +1,9 @@
 //! Opening files when the process has no descriptor left.
 //!
-//! Opening a file may be retried, since nothing is written yet. So connections that use up all
-//! descriptors must not end the process. A few descriptors are held in reserve and closed for a
-//! file that needs one; when they are used up too, the thread waits until one is free.
+//! The process must not exit just because connections have used up all descriptors. Opening a file
+//! is safe to retry, since nothing is written yet. So a few descriptors are held in reserve, and
+//! one is closed when a file needs it. When the reserve is empty, the thread waits for a free
+//! descriptor.
 
 use std::fs::File;
 use std::io;
@@ -16,14 +17,14 @@ use crate::os::sync::MutexExt;
 
 /// How many descriptors are held in reserve.
 const RESERVED_MAX: usize = 4;
-/// How long a file may wait for a descriptor.
+/// How long `open` waits for a free descriptor.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// Descriptors that are held in reserve for the files of one directory.
 #[derive(Debug)]
 pub(super) struct DescriptorReserve {
-    /// The held descriptors are copies of this one.
+    /// The file whose descriptor is duplicated to fill the reserve.
     of: Arc<File>,
     held: Mutex<Vec<File>>,
     wait_max: Duration,
@@ -36,12 +37,12 @@ impl DescriptorReserve {
         reserve
     }
 
-    /// The result of `open`, which is repeated while it fails because no descriptor is left.
+    /// Calls `open`, and retries it while it fails for lack of descriptors, for at most `wait_max`.
     pub(super) fn open<T>(&self, mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         let mut deadline = None;
         loop {
             match open() {
-                Err(error) if is_for_want_of_descriptors(&error) => {
+                Err(error) if is_out_of_descriptors(&error) => {
                     let spare = self.held.locked().pop();
                     if spare.is_some() {
                         continue;
@@ -70,7 +71,7 @@ impl DescriptorReserve {
     }
 }
 
-fn is_for_want_of_descriptors(error: &io::Error) -> bool {
+fn is_out_of_descriptors(error: &io::Error) -> bool {
     let errno = Errno::from_io_error(error);
     matches!(errno, Some(Errno::MFILE | Errno::NFILE))
 }

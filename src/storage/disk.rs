@@ -1,11 +1,12 @@
-//! The interface to the file system: one flat directory of files that are written at positions.
+//! The interface to the file system: one flat directory of files, written at explicit offsets.
 //!
 //! The traits are small, so that tests can simulate a disk with all its faults: nothing is durable
 //! before [`DiskFile::sync_data`], no name is durable before [`Disk::sync_dir`], and each call may
 //! fail.
 //!
-//! Deliberately absent: appending (positions make torn writes visible), truncation (segments are
-//! of fixed size), and retries, except when the process has no descriptor left (`descriptors`).
+//! The interface deliberately has no append, since explicit offsets make torn writes visible, and
+//! no truncation, since segments have a fixed size. Calls are retried only when the process is out
+//! of descriptors (see `descriptors`).
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
@@ -21,7 +22,8 @@ use crate::os::{self, Space};
 use super::descriptors::DescriptorReserve;
 use super::error::{Context, Error};
 
-/// With less free space, a removed file is freed at once: the next write may need its blocks.
+/// Freeing a removed file is deferred only while more than this much space is free. Otherwise the
+/// next write may need the file's blocks.
 pub(super) const AMPLE_FREE_BYTES: u64 = 4 << 30;
 
 /// How a file is opened.
@@ -39,27 +41,28 @@ pub enum Access {
 pub trait Disk: Clone + Send + Sync + 'static {
     /// An open file.
     type File: DiskFile;
-    /// Holds the directory for this process until dropped.
+    /// A lock on the directory, which is released when dropped.
     type Lock: Send + Sync + 'static;
 
     /// Opens the file `name`.
     fn open(&self, name: &str, access: Access) -> io::Result<Self::File>;
-    /// Gives the file `from` the name `to`, replacing what had that name.
+    /// Renames the file `from` to `to`, replacing any existing file of that name.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
-    /// Removes the name. An open file stays usable.
+    /// Unlinks the file `name`. Open handles stay usable.
     fn remove(&self, name: &str) -> io::Result<()>;
     /// The names of all files, in no order.
     fn list(&self) -> io::Result<Vec<String>>;
     /// Makes every creation, renaming and removal so far durable.
     fn sync_dir(&self) -> io::Result<()>;
-    /// Locks the directory for this process, by a file `name`; `None` if another process holds it.
+    /// Locks the directory with the lock file `name`. Returns `None` if another process holds the
+    /// lock.
     fn lock(&self, name: &str) -> io::Result<Option<Self::Lock>>;
     /// Drops the file `name` from the page cache, so that the next reads hit the disk. Dirty pages
     /// stay. This is advice, and may have no effect.
     fn forget_cached(&self, _name: &str) {}
-    /// Bytes that may still be written.
+    /// The free space on the disk, in bytes.
     fn free_bytes(&self) -> io::Result<u64>;
-    /// The path of the file `name`, for messages; that of the directory for the empty name.
+    /// The path of the file `name`, for messages. An empty name gives the path of the directory.
     fn path(&self, name: &str) -> PathBuf;
 }
 
@@ -70,11 +73,10 @@ pub trait DiskFile: Send + 'static {
     fn read_at(&self, buffer: &mut [u8], offset_bytes: u64) -> io::Result<usize>;
     /// Writes all of `bytes` at `offset_bytes`, extending the file if it must.
     fn write_at(&self, bytes: &[u8], offset_bytes: u64) -> io::Result<()>;
-    /// Has the effect of writing the given number of zeros at the beginning, but the file system
-    /// only marks the blocks as blank. Fails with [`io::ErrorKind::Unsupported`] if it cannot do
-    /// that.
+    /// Zeroes the first `bytes` bytes by having the file system mark the blocks as blank, without
+    /// writing them. Fails with [`io::ErrorKind::Unsupported`] if the file system cannot do that.
     fn allocate_zeros(&self, bytes: u64) -> io::Result<()>;
-    /// Has the disk begin to write these bytes, and does not wait. This is advice, and makes
+    /// Starts writing this range to the disk, without waiting. This is only a hint, and makes
     /// nothing durable.
     fn start_writeback(&self, _bytes: Range<u64>) {}
     /// Makes everything written so far, and the length, durable.
@@ -87,14 +89,14 @@ pub trait DiskFile: Send + 'static {
 #[derive(Clone, Debug)]
 pub struct RealDisk {
     root: Arc<PathBuf>,
-    /// Held open, so that a sync needs no descriptor.
+    /// The directory, kept open so that syncing it needs no new descriptor.
     directory: Arc<File>,
     descriptors: Arc<DescriptorReserve>,
     removed: Option<SyncSender<File>>,
 }
 
 impl RealDisk {
-    /// The directory `root`, made with its parents (mode 0700) if it does not exist.
+    /// Opens the directory `root`. Creates it and its parents with mode 0700 if necessary.
     pub fn open(root: impl Into<PathBuf>) -> Result<Self, Error> {
         let root = root.into();
         let missing: Vec<PathBuf> = root
@@ -120,15 +122,15 @@ impl RealDisk {
         Ok(Self { root: Arc::new(root), directory, descriptors, removed: None })
     }
 
-    /// Sends removed files to `removed`, still open, unless that channel is full. The system frees
-    /// the blocks of a file when it is closed, which takes up to half a second for a gigabyte. So
-    /// the receiver waits for that, and the log does not.
+    /// Sends an open handle of each removed file to `removed`, unless that channel is full. Closing
+    /// the handle frees the file's blocks, which takes up to half a second per gigabyte. That delay
+    /// then blocks the receiver instead of the log.
     #[must_use]
     pub fn with_deferred_freeing(self, removed: SyncSender<File>) -> Self {
         Self { removed: Some(removed), ..self }
     }
 
-    /// Bytes of the whole file system.
+    /// The total size of the file system, in bytes.
     pub fn total_bytes(&self) -> Result<u64, Error> {
         let space = Space::of(&self.root).context("get the size of", || self.path(""))?;
         Ok(space.total_bytes)
@@ -171,7 +173,7 @@ impl Disk for RealDisk {
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for item in self.descriptors.open(|| fs::read_dir(self.root.as_path()))? {
-            // No file of this program has a name that is not UTF-8.
+            // Skip names that are not UTF-8: raft-node creates no such files.
             if let Ok(name) = item?.file_name().into_string() {
                 names.push(name);
             }
@@ -191,7 +193,7 @@ impl Disk for RealDisk {
             .truncate(false)
             .mode(0o600)
             .open(self.root.join(name))?;
-        // flock(2): released by the kernel however the process ends.
+        // This uses flock(2), so the kernel releases the lock however the process ends.
         match file.try_lock() {
             Ok(()) => Ok(Some(RealLock { _file: file })),
             Err(TryLockError::WouldBlock) => Ok(None),

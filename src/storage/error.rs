@@ -9,11 +9,11 @@ use std::path::PathBuf;
 
 use super::identity::Identity;
 
-/// An error of the disk. All of them end the process, with two exceptions: without space for
-/// another segment, writes wait, and a snapshot that cannot be written is abandoned.
+/// A storage error. It ends the process, with two exceptions: writes wait if there is no space for
+/// another segment, and a snapshot that cannot be written is abandoned.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The operating system refused or failed.
+    /// A system call failed.
     #[error("cannot {op} {}: {source}", path.display())]
     Io {
         /// The file.
@@ -23,10 +23,10 @@ pub enum Error {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// There is no space for another segment of the log. Nothing was written: it may be retried.
+    /// There is no space for another log segment. Nothing was written, so the call may be retried.
     #[error("not enough disk space for {}: {source}", path.display())]
     NoRoom {
-        /// The file that was to be made.
+        /// The file that could not be created.
         path: PathBuf,
         /// The error of the operating system.
         source: io::Error,
@@ -38,18 +38,19 @@ pub enum Error {
         path: PathBuf,
         /// The offset of the damage.
         offset_bytes: u64,
-        /// The evidence.
+        /// A description of the damage.
         what: String,
     },
-    /// Another release wrote this file. If the two versions are equal, its checksums are right and
-    /// its layout is unknown. That is no damage, so nothing may be removed because of it.
+    /// Another release wrote this file in an unknown format. If `found` equals `supported`, the
+    /// checksums are valid but the layout is unknown. The file is not damaged, so this error must
+    /// never cause data to be removed.
     #[error("{} has {}", path.display(), unknown_format(*found, *supported))]
     Version {
         /// The file.
         path: PathBuf,
-        /// Its version.
+        /// The file's format version.
         found: u32,
-        /// The newest version known here.
+        /// The newest format version that this release supports.
         supported: u32,
     },
     /// The directory belongs to another member or another cluster.
@@ -68,7 +69,8 @@ pub enum Error {
         /// The directory.
         path: PathBuf,
     },
-    /// The log failed before. The content of the disk is unknown until the process is restarted.
+    /// An earlier log operation failed. The content of the disk is unknown until the process
+    /// restarts.
     #[error("the log in {} failed earlier and accepts no more writes", path.display())]
     Poisoned {
         /// The segment that was being written.

@@ -1,8 +1,8 @@
 //! Reads a data directory without a lock and without changes, and reports its content and all
 //! damage.
 //!
-//! Unlike [`WalReader`], it continues after damage: it reads each file separately, and then checks
-//! whether the files form one log. The rules, and the code that reads a single file, are the same.
+//! Unlike [`WalReader`], this module continues after damage: it reads each file separately, and
+//! then checks whether the files form one log. Both use the same rules and the same file parsers.
 //!
 //! The directory may be in use. A file that is written, renamed or removed at that moment can look
 //! damaged, so the caller reads again, and reports only damage that it finds twice.
@@ -27,40 +27,44 @@ use super::wal::state::LogState;
 /// A segment of the log.
 #[derive(Debug)]
 pub struct SegmentReport {
-    /// The name of its file.
+    /// The name of the segment's file.
     pub name: String,
-    /// Its number.
+    /// The segment's sequence number.
     pub number: u64,
     /// The length of the file.
     pub file_bytes: u64,
     /// The length of the part that is written.
     pub used_bytes: u64,
-    /// The member whose log it is.
+    /// The member that wrote the segment.
     pub identity: Option<Identity>,
-    /// The first entry in it.
+    /// The first entry in the segment.
     pub first: Option<EntryId>,
-    /// The entry that was written to it last.
+    /// The entry that was written to the segment last.
     pub last: Option<EntryId>,
-    /// Entries with commands.
+    /// The number of command entries.
     pub commands: u64,
-    /// Entries with a membership.
+    /// The number of configuration entries.
     pub configurations: u64,
-    /// Empty entries: one for each leader.
+    /// The number of no-op entries. Each new leader appends one.
     pub noops: u64,
-    /// Whether it ends with an incomplete write, as a crash leaves it.
+    /// Whether the segment ends with a torn write, as after a crash.
     pub torn: bool,
-    /// Whether the log needs it: others are removed or reused at the next start.
+    /// Whether the log needs this segment. Unneeded segments are removed or reused at the next
+    /// start.
     pub needed: bool,
     /// Damage that would prevent a start.
     pub damage: Option<Error>,
-    /// The configurations in it that no later entry of it has replaced.
+    /// The segment's configuration entries, except those overwritten later in the same segment.
     memberships: Vec<(Index, Configuration)>,
-    /// The lowest index in it: this segment replaces earlier entries from there on.
+    /// The lowest entry index in the segment. Entries of earlier segments are overwritten from this
+    /// index on.
     lowest: Option<Index>,
-    /// The state of the log at its end.
+    /// The state of the log at the end of the segment.
     state: Option<LogState>,
-    /// The link that its first group names, and the one that the next segment has to name.
-    links: (u32, u32),
+    /// The checksum by which the first group links to the previous segment.
+    first_link: u32,
+    /// The checksum by which the next segment must link to this one.
+    last_link: u32,
     previous_end_bytes: u64,
     is_sealed: bool,
 }
@@ -70,15 +74,15 @@ pub struct SegmentReport {
 pub struct SnapshotReport {
     /// The name of the file.
     pub name: String,
-    /// Its length.
+    /// The length of the file.
     pub file_bytes: u64,
-    /// The member that wrote it.
+    /// The member that wrote the snapshot.
     pub identity: Option<Identity>,
-    /// Its last entry and configuration.
+    /// The snapshot's last entry and configuration.
     pub meta: Option<SnapshotMeta>,
-    /// The length of the state in it, as far as it could be read.
+    /// How many bytes of state machine data could be read.
     pub content_bytes: u64,
-    /// Whether the log needs it: others are removed at the next start.
+    /// Whether the log needs this snapshot. Unneeded snapshots are removed at the next start.
     pub needed: bool,
     /// Damage that would prevent a start.
     pub damage: Option<Error>,
@@ -89,42 +93,42 @@ pub struct SnapshotReport {
 pub struct LogReport {
     /// Term, vote and commit index.
     pub hard_state: HardState,
-    /// The snapshot or first configuration after which it begins.
+    /// The snapshot or initial configuration after which the log begins.
     pub base: SnapshotMeta,
-    /// Its last entry.
+    /// The log's last entry.
     pub last: EntryId,
     /// The first segment that is needed.
     pub keep_from: u64,
-    /// The membership in force.
+    /// The latest membership.
     pub configuration: Configuration,
 }
 
 /// A data directory.
 #[derive(Debug, Default)]
 pub struct DirectoryReport {
-    /// Its owner.
+    /// The member that owns the directory.
     pub identity: Option<Identity>,
-    /// The cluster that the member formed alone, if it did.
+    /// The new cluster that this member has forced, if any.
     pub new_cluster: Option<NewCluster>,
-    /// The fingerprint of the backup, if its cluster was restored from one.
+    /// The fingerprint of the backup from which the cluster was restored, if any.
     pub restored_from: Option<u64>,
-    /// Why it must not be served.
+    /// The fence that keeps the directory from being served, if any.
     pub fence: Option<Fence>,
-    /// How often it was opened.
+    /// How many times a member has started with this directory.
     pub restarts: u64,
-    /// Its own id, and those of the directories of the peers that it knows.
+    /// The id of this directory, and the recorded ids of the peers' directories.
     pub directories: Option<DirectoriesFile>,
     /// The log, if its newest segment can be read.
     pub log: Option<LogReport>,
-    /// How far the data reach, if the member is a replica and has recorded that.
+    /// How up to date the data are, if the member is a replica and has recorded its progress.
     pub replica_progress: Option<ReplicaProgress>,
     /// The segments, oldest first.
     pub segments: Vec<SegmentReport>,
     /// The snapshots, oldest first.
     pub snapshots: Vec<SnapshotReport>,
-    /// The number of blank files that are kept for the log, and their bytes.
+    /// The number and the total size of the files that are preallocated for the log.
     pub spares: (usize, u64),
-    /// Damage beside that of single segments and snapshots.
+    /// Damage that is not listed under a single segment or snapshot.
     pub damages: Vec<Error>,
 }
 
@@ -148,22 +152,24 @@ impl DirectoryReport {
         for snapshot in &mut self.snapshots {
             snapshot.needed = snapshot.name == base;
         }
-        // The next segment records where a full one ends. Nothing is read beyond that.
+        // Ignore damage past the end of a finished segment, which the next segment records. A start
+        // reads nothing beyond that end.
         for at in 1..self.segments.len() {
             let end_bytes = self.segments[at].previous_end_bytes;
             let full = &mut self.segments[at - 1];
-            let behind = |error: &mut Error| match error {
+            let is_past_end = |error: &mut Error| match error {
                 Error::Corrupt { offset_bytes, .. } => *offset_bytes >= end_bytes,
                 _ => false,
             };
             if full.used_bytes == end_bytes && end_bytes > 0 {
-                full.damage.take_if(behind);
+                full.damage.take_if(is_past_end);
             }
         }
     }
 }
 
-/// Reads the segment of this name, to its end or to the first damage. `None` for other names.
+/// Reads the segment `name` up to its end or the first damage. Returns `None` if `name` is not a
+/// segment name.
 pub fn segment<D: Disk>(disk: &D, name: &str) -> Option<SegmentReport> {
     let number = segment::parse_name(name)?;
     let mut report = SegmentReport {
@@ -183,7 +189,8 @@ pub fn segment<D: Disk>(disk: &D, name: &str) -> Option<SegmentReport> {
         memberships: Vec::new(),
         lowest: None,
         state: None,
-        links: (0, 0),
+        first_link: 0,
+        last_link: 0,
         previous_end_bytes: 0,
         is_sealed: false,
     };
@@ -200,13 +207,13 @@ impl SegmentReport {
             let at = reader.place().offset_bytes;
             let Next::Group(group) = reader.next()? else { break };
             if at == 0 {
-                self.links.0 = group.header.place.previous;
+                self.first_link = group.header.place.previous;
             }
             for record in group.records {
                 self.take(&record).map_err(|what| reader.corrupt(at, what))?;
             }
             self.used_bytes = reader.place().offset_bytes;
-            self.links.1 = reader.place().previous;
+            self.last_link = reader.place().previous;
         }
         self.torn = reader.examine_rest()?;
         Ok(())
@@ -243,16 +250,18 @@ impl SegmentReport {
         Ok(())
     }
 
-    /// Whether it continues `previous`, which is the segment before it.
+    /// Whether this segment continues exactly where the `previous` segment ends.
     fn follows(&self, previous: &Self) -> bool {
-        // Damage is reported already.
+        // Skip the check if either segment is unreadable: such damage is reported separately.
         self.state.is_none()
             || previous.damage.is_some()
-            || (self.links.0, self.previous_end_bytes) == (previous.links.1, previous.used_bytes)
+            || (self.first_link == previous.last_link
+                && self.previous_end_bytes == previous.used_bytes)
     }
 }
 
-/// Reads the snapshot of this name, to its end or to the first damage. `None` for other names.
+/// Reads the snapshot `name` up to its end or the first damage. Returns `None` if `name` is not a
+/// snapshot name.
 pub fn snapshot<D: Disk>(disk: &D, name: &str) -> Option<SnapshotReport> {
     snapshot::parse_file_name(name)?;
     let mut report = SnapshotReport {
@@ -287,17 +296,17 @@ pub fn directory<D: Disk>(disk: &D) -> Result<DirectoryReport, Error> {
     names.sort_unstable();
     let mut report = DirectoryReport::default();
     let mut damages = Vec::new();
-    let mut sound = |error: Error| damages.push(error);
-    report.identity = identity_file::read(disk).map_err(&mut sound).ok().flatten();
-    report.new_cluster = new_cluster::read(disk).map_err(&mut sound).ok().flatten();
-    report.fence = Fence::read(disk).map_err(&mut sound).ok().flatten();
-    report.restored_from = restored::read(disk).map_err(&mut sound).ok().flatten();
-    report.restarts = restart_count::read(disk).map_err(&mut sound).unwrap_or_default();
-    report.directories = peer_directories::read(disk).map_err(&mut sound).ok().flatten();
+    let mut note_damage = |error: Error| damages.push(error);
+    report.identity = identity_file::read(disk).map_err(&mut note_damage).ok().flatten();
+    report.new_cluster = new_cluster::read(disk).map_err(&mut note_damage).ok().flatten();
+    report.fence = Fence::read(disk).map_err(&mut note_damage).ok().flatten();
+    report.restored_from = restored::read(disk).map_err(&mut note_damage).ok().flatten();
+    report.restarts = restart_count::read(disk).map_err(&mut note_damage).unwrap_or_default();
+    report.directories = peer_directories::read(disk).map_err(&mut note_damage).ok().flatten();
     report.damages = damages;
     for name in &names {
         if segment::parse_spare_name(name).is_some() || name == segment::RESERVE {
-            // It may have become a segment since.
+            // Ignore errors: a running member may have renamed the spare file to a segment.
             let bytes = disk.open(name, Access::Read).and_then(|file| file.len_bytes());
             report.spares.0 += 1;
             report.spares.1 += bytes.unwrap_or_default();
@@ -316,7 +325,7 @@ pub fn directory<D: Disk>(disk: &D) -> Result<DirectoryReport, Error> {
 
 /// The state of the log at the end of its newest segment.
 fn log(segments: &[SegmentReport]) -> Option<LogReport> {
-    // A segment that was never begun is not part of the log.
+    // Skip segments without a start record, which are not part of the log.
     let state = segments.iter().rev().find_map(|segment| segment.state.as_ref())?;
     let LogState { hard_state, base, last, keep_from } = state.clone();
     let mut memberships: Vec<&(Index, Configuration)> = Vec::new();
@@ -329,10 +338,10 @@ fn log(segments: &[SegmentReport]) -> Option<LogReport> {
     Some(LogReport { hard_state, base, last, keep_from, configuration })
 }
 
-/// Damage that shows only across files.
+/// Finds inconsistencies between files, such as a missing segment or snapshot.
 fn contradictions<D: Disk>(disk: &D, report: &DirectoryReport) -> Vec<Error> {
     let mut found = Vec::new();
-    // The files that the log needs may be in a format that this program cannot read.
+    // Skip these checks if a file has an unknown format: the log may then only appear incomplete.
     if report.all_damages().any(|error| matches!(error, Error::Version { .. })) {
         return found;
     }
@@ -362,7 +371,7 @@ fn contradictions<D: Disk>(disk: &D, report: &DirectoryReport) -> Vec<Error> {
     if let Some(newest) = newest.filter(|newest| newest.is_sealed) {
         found.push(segment::successor_lost(disk, newest.number));
     }
-    // A first start writes the identity before any term.
+    // A log with a nonzero term must have an identity file, which the first start writes earlier.
     if report.identity.is_none() && report.damages.is_empty() && log.hard_state.term.0 > 0 {
         found.push(Error::corrupt(disk.path(identity_file::FILE), 0, "the identity is missing"));
     }

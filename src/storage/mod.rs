@@ -1,21 +1,27 @@
 //! The data directory of a member: its write-ahead log and its snapshots.
 //!
-//! Reading order: [`disk`] is the interface to the file system, which tests simulate; `frame` and
-//! `record` are the format of the log; `segment`, `spare` and `state` its parts; [`Wal`] writes it
-//! and [`WalReader`] reads it; [`SnapshotStore`] keeps the snapshots; all other durable state is in
-//! small text files (`small_file`); [`open()`] opens all of them. The formats and their guarantees
-//! are in `docs/internals/wal.md` and `docs/internals/snapshot.md`.
+//! Suggested reading order:
+//! - [`disk`] is the interface to the file system, which tests simulate.
+//! - `frame` and `record` define the format of the log.
+//! - `segment`, `spare` and `state` manage the log's files and state.
+//! - [`Wal`] writes the log, and [`WalReader`] reads it.
+//! - [`SnapshotStore`] keeps the snapshots.
+//! - `small_file` stores all other durable state in small text files.
+//! - [`open()`] opens the whole directory.
 //!
-//! The caller must keep this order:
-//! - a vote, a term, an entry: [`Wal::append`], [`Wal::sync`], *then* messages that reveal it;
-//! - an own snapshot: [`SnapshotWriter::finish`], [`Wal::release`],
-//!   [`SnapshotStore::adopt`];
-//! - a received snapshot: [`SnapshotWriter::finish_received`], [`SnapshotStore::claim`],
-//!   [`Wal::append`] with it, [`Wal::sync`], [`SnapshotStore::adopt_received`]; or
-//!   [`SnapshotStore::remove_received`], if the core ignores it.
+//! `docs/internals/wal.md` and `docs/internals/snapshot.md` describe the formats and guarantees.
 //!
-//! This module uses the types of consensus, not its rules, and does not interpret commands. It has
-//! no thread, no clock and no randomness of its own.
+//! The caller must make its calls in this order:
+//! - For a vote, a term or an entry: [`Wal::append`], [`Wal::sync`], and only *then* send the
+//!   messages that depend on it.
+//! - For a local snapshot: [`SnapshotWriter::finish`], [`Wal::release`], [`SnapshotStore::adopt`].
+//! - For a received snapshot: [`SnapshotWriter::finish_received`], [`SnapshotStore::claim`],
+//!   [`Wal::append`] with the snapshot, [`Wal::sync`], [`SnapshotStore::adopt_received`]. If the
+//!   Raft core ignores the snapshot, call [`SnapshotStore::remove_received`] instead of claiming
+//!   it.
+//!
+//! This module uses Raft's types but none of its logic, and does not interpret commands. It has no
+//! thread, no clock and no randomness of its own.
 
 pub mod disk;
 
@@ -56,6 +62,6 @@ pub use wal::options::Options;
 pub use wal::reader::{Record, WalReader};
 pub use wal::spare::{SpareJob, SpareSegment};
 
-// The names of release 0.1.0.
+// Keeps the name that release 0.1.0 exported.
 #[doc(hidden)]
 pub use wal::reader::WalReader as Recovery;

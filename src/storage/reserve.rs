@@ -4,7 +4,8 @@ use super::disk::Disk;
 use super::error::Error;
 use super::wal::segment;
 
-/// Runs `write`, which needs a few bytes. On a full disk they come from the reserve.
+/// Runs the small `write`. If the disk is full, deletes the reserve file to free space, and retries
+/// once.
 pub(super) fn with_reserve<D: Disk, T>(
     disk: &D,
     write: impl Fn() -> Result<T, Error>,
