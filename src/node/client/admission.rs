@@ -4,7 +4,7 @@
 //! many requests". So clients with large writes are slowed down to the speed of the cluster. The
 //! waiting writes are limited too, since their requests are in memory.
 //!
-//! A large write may be paced before that ([`LargeWrites`]).
+//! A large write may also be paced before it is admitted ([`LargeWrites`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub struct Admission {
     waiting_room: Arc<Semaphore>,
     large_writes: LargeWrites,
     /// The timeout of a request that had to wait, counted from its arrival.
-    patience: Duration,
+    timeout: Duration,
 }
 
 /// An admitted command. Dropping this frees its share of the budget.
@@ -45,19 +45,20 @@ pub struct Admitted {
 }
 
 impl Admission {
-    /// A request that has to wait fails if it has no reply within `patience` of its arrival.
-    pub fn new(patience: Duration) -> Self {
-        Self::of_bytes(ADMITTED_BYTES_MAX, patience)
+    /// Creates the admission control. A request that has to wait fails if it has no reply within
+    /// `timeout` of its arrival.
+    pub fn new(timeout: Duration) -> Self {
+        Self::of_bytes(ADMITTED_BYTES_MAX, timeout)
     }
 
     /// Like [`new`](Self::new) with a lower limit, for a member with little memory.
-    pub(super) fn of_bytes(bytes_max: usize, patience: Duration) -> Self {
+    pub(super) fn of_bytes(bytes_max: usize, timeout: Duration) -> Self {
         Self {
             bytes_max,
             room: Arc::new(Semaphore::new(bytes_max)),
             waiting_room: Arc::new(Semaphore::new(WAITING_FACTOR * bytes_max)),
             large_writes: LargeWrites::default(),
-            patience,
+            timeout,
         }
     }
 
@@ -79,7 +80,7 @@ impl Admission {
         if !needs_turn && let Ok(permit) = Arc::clone(&self.room).try_acquire_many_owned(permits) {
             return Ok(Admitted { _permit: permit, _turn: None, deadline: None });
         }
-        let deadline = Instant::now() + self.patience;
+        let deadline = Instant::now() + self.timeout;
         let Ok(_place) = self.waiting_room.try_acquire_many(permits) else {
             return Err(RequestError::TooManyRequests);
         };
@@ -116,7 +117,7 @@ mod tests {
         let gate = gate();
         let first = gate.admit(LARGE).await.expect("there is room");
         let second = gate.admit(LARGE).await.expect("there is room");
-        assert!(first.deadline.is_none(), "nobody waits without need");
+        assert!(first.deadline.is_none(), "a write within the budget does not wait");
         let third = tokio::spawn({
             let gate = gate.clone();
             async move { gate.admit(LARGE).await }
@@ -143,23 +144,23 @@ mod tests {
     async fn small_write_overtakes_waiting_large_writes() {
         let gate = gate();
         gate.large_writes().note_small_request();
-        let first = gate.admit(1 << 20).await.expect("it has the turn");
+        let first = gate.admit(1 << 20).await.expect("the first write is admitted");
         let mut second = pin!(gate.admit(1 << 20));
-        assert!(second.as_mut().now_or_never().is_none(), "the first one has the turn");
-        gate.admit(1).now_or_never().expect("it does not wait").expect("there is room");
+        assert!(second.as_mut().now_or_never().is_none(), "the second write waits for the first");
+        gate.admit(1).now_or_never().expect("a small write does not wait").expect("there is room");
         drop(first);
-        second.await.expect("it is next");
+        second.await.expect("the second write is admitted after the first");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn pacing_fails_no_write() {
+    async fn pacing_does_not_make_writes_fail() {
         let gate = gate();
         gate.large_writes().note_small_request();
         let mut writers = JoinSet::new();
         for _ in 0..(WAITING_FACTOR + 1) * ADMITTED_BYTES_MAX / LARGE {
             let gate = gate.clone();
             writers.spawn(async move {
-                let _admitted = gate.admit(LARGE).await.expect("it would be without turns");
+                let _admitted = gate.admit(LARGE).await.expect("pacing rejects no write");
                 tokio::time::sleep(Duration::from_secs(1)).await;
             });
         }

@@ -1,14 +1,14 @@
-//! The state of a member between the announcement of its removal and the removal (ADR 51).
+//! Tracks whether a member is draining: its removal is announced, but has not happened (ADR 51).
 
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use crate::os::sync::MutexExt;
 
-/// A drain ends by itself, because the leader may refuse the removal.
+/// How long a drain lasts. It has to expire, because the leader may refuse the removal.
 const DURATION: Duration = Duration::from_secs(5);
 
-/// When the latest drain began. Empty until the first, so that an ordinary call takes no lock.
+/// When the latest drain began. Unset until the first drain, so that ordinary calls take no lock.
 #[derive(Default)]
 pub(super) struct Drain(OnceLock<Mutex<Instant>>);
 

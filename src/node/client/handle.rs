@@ -1,5 +1,4 @@
-//! The interface of the node for the rest of the process, independent of protocols. It is cheap to
-//! clone.
+//! The node's protocol-independent interface for the rest of the process. It is cheap to clone.
 
 use std::panic::catch_unwind;
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
@@ -35,7 +34,7 @@ use super::reply::{Applied, ReplyChannels};
 use super::store_gate::{StoreGate, assert_may_lock};
 use super::{proposal_batcher, read_batcher};
 
-/// How often a drain looks for the end of the writes in progress.
+/// How often a drain checks whether the writes in flight have finished.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Limits on clients' requests.
@@ -52,8 +51,8 @@ pub struct Limits {
 /// The store of a [`Handle`]. A long command holds its lock for seconds.
 pub type SharedStore = Arc<RwLock<kv::Machine>>;
 
-/// Takes the place of the store in the handles of the consensus thread, which must never wait for
-/// its lock: heartbeats would stop.
+/// Replaces the store in the handles of the consensus thread. That thread must never wait for the
+/// store's lock, because heartbeats would stop.
 #[derive(Clone, Copy, Debug)]
 pub struct NoStore;
 
@@ -85,11 +84,11 @@ pub struct Handle<S = SharedStore> {
     created: Instant,
 }
 
-// Since release 0.1.0, callers may hold a handle across `catch_unwind`.
+// Checks at compile time that a handle is unwind safe, as it has been since release 0.1.0.
 const _: fn(Handle) = |handle| drop(catch_unwind(move || drop(handle)));
 
 impl Handle {
-    /// A handle of the driver behind `requests`.
+    /// Creates a handle that sends its requests to the driver through `requests`.
     pub fn new(
         requests: mpsc::Sender<Event<ReplyChannels>>,
         status: watch::Receiver<Arc<Status>>,
@@ -100,7 +99,7 @@ impl Handle {
     ) -> Self {
         let members = Members::new(members);
         let admission = Admission::new(limits.request_timeout);
-        // A placeholder that never changes.
+        // A placeholder until `with_revisions` sets the real channel.
         let revisions = watch::channel(0).1;
         let (auth, figures) = {
             let machine = machine.read_locked();
@@ -195,7 +194,7 @@ impl Handle {
         if data.len() > request_bytes_max {
             return Err(RequestError::TooLarge);
         }
-        // As a rule, only the encoded copy is kept while the request waits.
+        // This consumes the command, so a waiting request usually keeps only the encoded copy.
         let claim = Claim::of(envelope.command, request_bytes_max);
         let mut admitted = self.admission.admit(data.len()).await?;
         let charged =
@@ -252,8 +251,8 @@ impl Handle {
         self.status.borrow().applied.max(applied)
     }
 
-    /// Ends the long reads that keep the oldest compacted history, if that is too much. True if it
-    /// did.
+    /// Aborts the long reads that pin the oldest compacted history, if pinned history takes too
+    /// much space. Returns whether it aborted any.
     pub(crate) fn free_held_history(&self, is_memory_short: bool) -> bool {
         assert_may_lock();
         self.space.level().ends_reader(is_memory_short)
@@ -272,7 +271,7 @@ impl Replicated for Handle {
 }
 
 impl<S> Handle<S> {
-    /// The same node, for the consensus thread.
+    /// A copy of this handle without access to the store, for the consensus thread.
     pub(crate) fn without_store(&self) -> Handle<NoStore> {
         Handle {
             requests: self.requests.clone(),
@@ -300,12 +299,12 @@ impl<S> Handle<S> {
         }
     }
 
-    /// The owner of the question whether there is room.
+    /// The space accounting, which decides whether a write fits.
     pub(crate) fn space(&self) -> &Space {
         &self.space
     }
 
-    /// What is known of the store without its lock.
+    /// The store's statistics, which can be read without its lock.
     pub(crate) fn figures(&self) -> &kv::StoreFigures {
         &self.figures
     }
@@ -360,7 +359,7 @@ impl<S> Handle<S> {
         outcome
     }
 
-    /// Whether requests need an identity, as of what this member has applied.
+    /// Whether authentication is enabled, as of this member's applied index.
     pub fn auth(&self) -> &kv::AuthSwitch {
         &self.auth
     }
@@ -376,7 +375,7 @@ impl<S> Handle<S> {
                 status
             };
         }
-        // The driver hangs, so this is out of date.
+        // The driver hangs, so the status that it last published is stale.
         Arc::new(Status {
             alive: false,
             ready: false,
@@ -385,9 +384,9 @@ impl<S> Handle<S> {
         })
     }
 
-    /// Wakes when the status changes, except for indexes and counts. The driver wakes each task
-    /// that waits here, so their number must not depend on clients. A hung driver wakes none, so
-    /// also poll [`status`](Self::status).
+    /// Subscribes to status changes other than indexes and counts. Do not subscribe per client,
+    /// because the driver has to wake every subscriber. A hung driver publishes nothing, so also
+    /// poll [`status`](Self::status).
     pub fn watch_status(&self) -> watch::Receiver<Arc<Status>> {
         self.status.clone()
     }
@@ -474,7 +473,7 @@ impl<S> Handle<S> {
         self.limits
     }
 
-    /// Hands leadership to `to`, or to the most caught-up voter. Resolves once another member
+    /// Transfers leadership to `to`, or to the most caught-up voter. Resolves once another member
     /// leads.
     ///
     /// # Errors
@@ -484,7 +483,8 @@ impl<S> Handle<S> {
         self.request_leadership_transfer(to, false).await
     }
 
-    /// The same. `is_outranked`: `to` has asked for its priority, and no operator.
+    /// Transfers leadership. `is_outranked` is set if the cause is the higher priority of `to`,
+    /// rather than an operator's request.
     pub(crate) async fn request_leadership_transfer(
         &self,
         to: Option<NodeId>,
@@ -503,8 +503,8 @@ impl<S> Handle<S> {
     ///
     /// # Errors
     ///
-    /// [`RequestError::Change`] says why the membership stays as it is; after a timeout it may
-    /// still change.
+    /// [`RequestError::Change`] if the change was refused. After a timeout, the change may still
+    /// take effect.
     pub async fn change_membership(&self, changes: Vec<Change>) -> Result<(), RequestError> {
         stages::enter(Stage::Commit);
         let (reply, outcome) = oneshot::channel();
@@ -528,7 +528,7 @@ impl<S> Handle<S> {
         outcome.await.unwrap_or(Err(RequestError::Stopped))
     }
 
-    /// Begins to stop: goes unready, hands leadership over. Does not wait.
+    /// Begins the shutdown: the member becomes unready and transfers leadership. Does not wait.
     ///
     /// # Errors
     ///
@@ -545,7 +545,7 @@ impl<S> Handle<S> {
         while self.is_draining() && self.status().proposals_pending > 0 {
             sleep(DRAIN_INTERVAL).await;
         }
-        // After an error, the earlier reads have failed too.
+        // Wait for earlier reads by queueing one more. If it fails, they have failed too.
         let _ = self.read_index().await;
     }
 
@@ -562,7 +562,7 @@ impl<S> Handle<S> {
         self.requests.try_send(event).map_err(|refused| unsent(&refused))
     }
 
-    /// The queue of requests to the driver, for tasks that send some themselves.
+    /// The driver's request queue, for tasks that send events to it directly.
     pub fn requests(&self) -> mpsc::Sender<Event<ReplyChannels>> {
         self.requests.clone()
     }
@@ -584,10 +584,10 @@ mod tests {
         const TIMEOUT: Duration = Duration::from_mins(1);
         let machine = Arc::new(RwLock::new(kv::Machine::new()));
         let (handle, _ends) = Handle::for_tests(Arc::clone(&machine), vec![]);
-        let mut applying = machine.write().expect("no test panics with it");
+        let mut applying = machine.write().expect("the lock is not poisoned");
         let put = kv::PutRequest { key: "k".into(), value: "v".into(), ..Default::default() };
         let at = kv::LogPosition { term: 1, index: 1 };
-        applying.apply(at, kv::Command::Put(put)).expect("it is valid");
+        applying.apply(at, kv::Command::Put(put)).expect("the put is valid");
         applying.compact_step(1);
         let (reply, reported) = std::sync::mpsc::channel();
         std::thread::spawn(move || drop(reply.send(handle.report())));

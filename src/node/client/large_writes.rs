@@ -22,37 +22,37 @@ use crate::node::workers::throttle::{Demand, pause_after};
 use crate::os::sync::MutexExt;
 use crate::raft::{Entry, Payload};
 
-/// The size from which a command is large, and the size up to which it is small. Commands in
-/// between are not paced and cause no pacing: a client whose values vary a little is not slowed
-/// down.
+/// Commands of at least `LARGE_BYTES` are large, and commands of at most `SMALL_BYTES` are small.
+/// Sizes in between are not paced and cause no pacing, so that a client whose values vary a little
+/// is not slowed down.
 const LARGE_BYTES: usize = 128 << 10;
 const SMALL_BYTES: usize = 16 << 10;
 
-/// Maximum bytes of the commands that have a turn at the same time. A larger command runs alone.
+/// Maximum total bytes of the paced commands in flight. A larger command runs alone.
 const TURN_BYTES: u32 = 1 << 20;
 
 /// How long large writes are paced after a small request.
-const SMALL_LATELY: Duration = Duration::from_secs(1);
+const PACING_PERIOD: Duration = Duration::from_secs(1);
 
-/// The longest wait for a turn: well below the time limits of a request and of `etcdctl`.
+/// The longest that pacing makes a write wait: well below the timeouts of a request and `etcdctl`.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// The turns of a member's large writes. Clones share them.
+/// Paces a member's large writes. Clones share the state.
 #[derive(Clone, Debug)]
 pub struct LargeWrites(Arc<Turns>);
 
 #[derive(Debug)]
 struct Turns {
     free: Arc<Semaphore>,
-    /// When the pause after the latest turn ends.
+    /// When the pause after the latest paced write ends.
     pause_ends: Mutex<Instant>,
     created: Instant,
-    /// Until when large writes take turns, in milliseconds since `created`.
+    /// Until when large writes are paced, in milliseconds since `created`.
     until_ms: AtomicU64,
     demand: Demand,
 }
 
-/// The turn of a write. It ends when this is dropped.
+/// The permit for a large write to proceed. Dropping it starts the pause before the next write.
 #[derive(Debug)]
 pub(crate) struct Turn {
     turns: Arc<Turns>,
@@ -75,12 +75,12 @@ impl Default for LargeWrites {
 impl LargeWrites {
     /// Notes a request that large writes would delay.
     pub(super) fn note_small_request(&self) {
-        let until = self.0.created.elapsed() + SMALL_LATELY;
+        let until = self.0.created.elapsed() + PACING_PERIOD;
         self.0.until_ms.store(until.as_millis() as u64, Ordering::Relaxed);
         self.0.demand.note_request();
     }
 
-    /// The small requests, to which background work gives way too.
+    /// The record of recent small requests, which also throttles background work.
     pub(crate) fn demand(&self) -> &Demand {
         &self.0.demand
     }
@@ -100,7 +100,7 @@ impl LargeWrites {
         }
     }
 
-    /// Whether a command of `bytes` needs a turn now.
+    /// Whether a command of `bytes` must be paced now.
     pub(super) fn needs_turn(&self, bytes: usize) -> bool {
         let now_ms = || self.0.created.elapsed().as_millis() as u64;
         bytes >= LARGE_BYTES && now_ms() < self.0.until_ms.load(Ordering::Relaxed)
@@ -129,7 +129,7 @@ impl Turns {
 }
 
 impl Drop for Turn {
-    /// The permit is dropped after this, so the next write observes the pause.
+    /// Starts the pause. The permit is released only afterwards, so the next write sees the pause.
     fn drop(&mut self) {
         *self.turns.pause_ends() = Instant::now() + pause_after(self.began.elapsed());
     }
@@ -169,27 +169,27 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn large_writes_are_paced_only_beside_small_requests() {
+    async fn large_writes_are_paced_only_after_a_recent_small_request() {
         let writes = LargeWrites::default();
         writes.note_committed([command(MEGABYTE), command(SMALL_BYTES + 1)].iter());
         assert!(!writes.needs_turn(MEGABYTE));
         writes.note_committed([command(MEGABYTE), command(100)].iter());
         assert!(writes.needs_turn(LARGE_BYTES) && !writes.needs_turn(LARGE_BYTES - 1));
-        advance(SMALL_LATELY).await;
+        advance(PACING_PERIOD).await;
         assert!(!writes.needs_turn(MEGABYTE));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn committed_bytes_reach_the_throttle() {
-        let gives_way_beside = |sizes: &[usize]| {
+    async fn throttle_stops_pausing_when_many_bytes_are_committed() {
+        let pauses_after = |sizes: &[usize]| {
             let writes = LargeWrites::default();
             let mut throttle = Throttle::new(writes.demand());
             let entries: Vec<_> = sizes.iter().copied().map(command).collect();
             writes.note_committed(entries.iter());
             throttle.step(MEGABYTE, Duration::from_millis(1)).is_some()
         };
-        assert!(gives_way_beside(&[100, LARGE_BYTES]));
-        assert!(!gives_way_beside(&[100, LARGE_BYTES, LARGE_BYTES]));
+        assert!(pauses_after(&[100, LARGE_BYTES]));
+        assert!(!pauses_after(&[100, LARGE_BYTES, LARGE_BYTES]));
     }
 
     #[tokio::test(start_paused = true)]
@@ -210,7 +210,7 @@ mod tests {
         let writes = LargeWrites::default();
         for _ in 0..3 {
             let arrived = Instant::now();
-            let _turn = writes.turn(MEGABYTE).await.expect("no other write has it");
+            let _turn = writes.turn(MEGABYTE).await.expect("no other write is in flight");
             assert_eq!(arrived.elapsed(), Duration::ZERO);
             sleep(Duration::from_millis(10)).await;
         }

@@ -32,12 +32,13 @@ impl Leadership {
         *self.rank.locked() = rank;
     }
 
-    /// Whether the last transfer was requested by a voter for its priority.
+    /// Whether the last transfer was requested by a voter with a higher priority.
     pub(crate) fn was_outranked(&self) -> bool {
         self.was_outranked.load(Ordering::SeqCst)
     }
 
-    /// Records that an operator has asked for a transfer to `target`, until the result is dropped.
+    /// Records that an operator has asked for a transfer to `target`. The record lasts until the
+    /// returned `Arc` is dropped.
     pub(crate) fn forward(&self, target: NodeId) -> Arc<NodeId> {
         let pending = Arc::new(target);
         *self.forwarded.locked() = Arc::downgrade(&pending);
@@ -49,7 +50,8 @@ impl Leadership {
         self.forwarded.locked().upgrade().map(|target| *target)
     }
 
-    /// Whether a transfer to this member is to be expected soon. None if it never asks.
+    /// Whether a leadership transfer to this member is expected soon. `None` if a member of its
+    /// priority never requests leadership.
     pub(crate) fn is_awaited(&self) -> Option<bool> {
         self.rank().priority.asks().then(|| self.is_awaited.load(Ordering::Relaxed))
     }
@@ -63,7 +65,8 @@ impl Leadership {
         self.transfers.load(Ordering::SeqCst)
     }
 
-    /// Counts `transfer` before it begins, so that its effect is never seen without it.
+    /// Runs `transfer`, and counts it unless it fails. The counter is incremented first, so that an
+    /// observer of the leader change also sees the new count.
     pub(crate) async fn count<E>(
         &self,
         is_outranked: bool,

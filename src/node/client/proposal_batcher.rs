@@ -1,8 +1,8 @@
 //! Batches concurrent commands into one driver event.
 //!
 //! If each caller woke the driver, the driver would send and write the first command of a burst
-//! while the others are still being decoded. A task of the callers' runtime runs after all of them.
-//! It waits for nothing else, so a single command is not delayed.
+//! while the others are still being decoded. The batcher is a task on the callers' runtime, so it
+//! runs after the whole burst is decoded. It uses no timer, so a single command is not delayed.
 
 use bytes::Bytes;
 use tokio::sync::mpsc;

@@ -1,7 +1,7 @@
 //! Batches concurrent linearizable reads into one driver event.
 //!
-//! The driver gets one event instead of hundreds, and a task of the callers' runtime wakes them
-//! instead of the driver's thread. The engine paces the read index requests (`pending_reads`).
+//! The driver gets one event instead of hundreds. The callers are woken by a task on their own
+//! runtime, not by the driver's thread. The engine paces the read index requests (`pending_reads`).
 
 use std::time::Instant;
 
@@ -34,7 +34,7 @@ pub(crate) async fn run_counting(
     while reads.recv_many(&mut batch, BATCH_MAX).await > 0 {
         let (reply, outcome) = oneshot::channel();
         let (began, metrics) = (Instant::now(), metrics.clone());
-        // If the driver is gone, so is the reply channel, and the outcome says so.
+        // If the driver has exited, `reply` is dropped and the reads fail with `Stopped` below.
         let _ = driver.send(Event::Read { reply }).await;
         let batch = std::mem::take(&mut batch);
         tokio::spawn(async move {
@@ -67,7 +67,8 @@ mod tests {
             let Some(Event::Read { reply }) = events.recv().await else { panic!("a read") };
             (reply, outcomes)
         };
-        let ((first, early), (second, late)) = (batch().await, batch().await);
+        let (first, early) = batch().await;
+        let (second, late) = batch().await;
         first.send(Ok(())).expect("the batch waits");
         drop(second);
         for (outcomes, expected) in [(early, Ok(())), (late, Err(RequestError::Stopped))] {

@@ -16,11 +16,11 @@ use crate::raft::{Index, Term};
 /// The outcome of an applied command.
 #[derive(Debug)]
 pub struct Applied {
-    /// Its answer; an error of `kv` is an outcome too, the same on every member.
+    /// The state machine's result. Errors are deterministic too: every member gets the same one.
     pub answer: Result<kv::Answer, kv::Error>,
-    /// The index of its entry.
+    /// The index of the command's log entry.
     pub index: Index,
-    /// The term of its entry.
+    /// The term of the command's log entry.
     pub term: Term,
     /// When the state machine began to apply the batch with this command, if that is known.
     pub batch_began: Option<Instant>,
@@ -28,7 +28,7 @@ pub struct Applied {
 
 /// The types of reply channels: those of the real node, of the simulator, or of a test.
 pub trait Replies: Debug {
-    /// For a command: takes the answer of the state machine.
+    /// The channel for a command. It carries the state machine's result.
     type Proposal: Debug;
     /// For requests whose reply has no value: a read index, a leadership transfer, a membership
     /// change.

@@ -1,8 +1,8 @@
 //! Replies to commands that were applied together.
 //!
 //! The state machine applies hundreds of commands at once. If its thread woke the callers, each
-//! would cost a system call, and would send its response before the next one is awake. A task of
-//! the callers' runtime wakes them all, so the responses of one connection leave together.
+//! wake-up would cost a system call, and each caller would send its response separately. Instead, a
+//! task on the callers' runtime wakes them all, so the responses of one connection leave together.
 
 use tokio::sync::mpsc;
 

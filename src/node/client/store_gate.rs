@@ -2,7 +2,7 @@
 //!
 //! One command can hold the store's lock for seconds, and a blocked thread of the clients' runtime
 //! answers no probe. So the applier's thread closes this gate before it takes the lock, and a task
-//! takes the lock only inside the open gate. There the task meets only writers of bounded work: a
+//! takes the lock only inside the open gate. There the task can be blocked only by short writes: a
 //! few small commands that the driver applies, or one step of compaction.
 
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
@@ -12,14 +12,15 @@ use tokio::sync::Notify;
 
 use crate::os::sync::{MutexExt, RwLockExt};
 
-/// Closed while a write of any length may hold the store. Clones share the state.
+/// A gate that is closed while a possibly long write holds the store's lock. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct StoreGate(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// An asynchronous lock would be handed to a waiting task. That task may never run again, if
-    /// its client has stopped reading, and then the applier would wait for ever.
+    /// Write-locked while the gate is closed. It must not be an async lock, which is granted to a
+    /// waiting task: if the task's client has stopped reading, the task may never be polled again,
+    /// and the applier would wait for ever.
     lock: RwLock<()>,
     opened: Notify,
     closed_at: Mutex<Option<Instant>>,
@@ -32,14 +33,14 @@ pub(crate) struct Closed<'a> {
 }
 
 impl StoreGate {
-    /// Blocks until no task is inside.
+    /// Closes the gate. Blocks until no task is inside.
     pub(crate) fn close(&self) -> Closed<'_> {
         let guard = Some(self.0.lock.write_locked());
         *self.0.closed_at.locked() = Some(Instant::now());
         Closed { gate: &self.0, guard }
     }
 
-    /// Zero while the gate is open.
+    /// How long the gate has been closed. Zero while it is open.
     pub(crate) fn closed_for(&self) -> Duration {
         self.0.closed_at.locked().map_or(Duration::ZERO, |at| at.elapsed())
     }
@@ -98,8 +99,8 @@ fn run_inside<R>(work: impl FnOnce() -> R) -> R {
     result
 }
 
-/// In a build for tests, ends a member whose clients' runtime locks the store outside of the gate.
-/// So every test with real processes checks the rule, without a long write.
+/// In test builds, panics if the clients' runtime locks the store outside of the gate. So every
+/// test with real processes detects such a lock, even if no long write blocks it.
 pub(super) fn assert_may_lock() {
     #[cfg(testpoints)]
     assert!(
@@ -124,7 +125,7 @@ mod tests {
         let mut waiting = pin!(gate.when_open(|| 2));
         assert_eq!((waiting.as_mut().now_or_never(), gate.if_open(|| 3)), (None, None));
         drop(closed);
-        // A task that was woken, and has not run, holds up no writer.
+        // A task that was woken but has not run yet must not block the next writer.
         drop(gate.close());
         assert_eq!((waiting.now_or_never(), gate.if_open(|| 3)), (Some(2), Some(3)));
     }
