@@ -1,9 +1,9 @@
 //! Changes of the membership that callers wait for.
 //!
-//! A change is submitted to the leader of a term, and can enter the log in that term only. Once an
-//! entry of a later term is applied here, it is known whether it did. If it is neither done nor in
-//! progress by then, it never will be, and is submitted again. So a change survives its leader, and
-//! is made once.
+//! A change is submitted to the leader of a term, and can enter the log in that term only. So if a
+//! change is neither done nor in progress when an entry of a later term is applied here, it was
+//! lost, and is submitted again. A change therefore survives a leader change, and is made only
+//! once.
 
 use crate::raft::{Change, ChangeError, Configuration, Refusal, RequestId, Term};
 
@@ -17,9 +17,9 @@ const WAITING_MAX: usize = 64;
 #[derive(Debug)]
 struct Request {
     changes: Vec<Change>,
-    /// The id and the term of its last submission.
+    /// The id and the term of the last submission.
     submitted: Option<(RequestId, Term)>,
-    /// It is not submitted again before this.
+    /// The request is not resubmitted before this tick.
     retry_at: Tick,
     /// The last refusal, if it may be temporary.
     postponed: Option<ChangeError>,
@@ -63,14 +63,15 @@ impl<T> Changes<T> {
         term: Term,
         fresh_id: impl FnOnce() -> RequestId,
     ) -> Option<(RequestId, Vec<Change>)> {
-        let due = |one: &&mut Request| one.submitted.is_none() && one.retry_at <= now;
-        let one = self.0.requests_mut().find(due)?;
+        let due = |request: &&mut Request| request.submitted.is_none() && request.retry_at <= now;
+        let request = self.0.requests_mut().find(due)?;
         let id = fresh_id();
-        one.submitted = Some((id, term));
-        Some((id, one.changes.clone()))
+        request.submitted = Some((id, term));
+        Some((id, request.changes.clone()))
     }
 
-    /// The leader refused a change. Returns the outcome, unless it will be submitted again.
+    /// Handles the leader's refusal of a change. Returns the outcome, or `None` if the change will
+    /// be retried.
     pub fn refused(
         &mut self,
         id: RequestId,
@@ -82,53 +83,56 @@ impl<T> Changes<T> {
             | Refusal::Transferring
             | Refusal::Busy
             | Refusal::Change(ChangeError::InProgress | ChangeError::LeaderNotReady) => {
-                let one = self.0.requests_mut().find(|one| one.is(id))?;
-                (one.submitted, one.retry_at) = (None, now + 1);
+                let request = self.0.requests_mut().find(|request| request.is(id))?;
+                request.submitted = None;
+                request.retry_at = now + 1;
                 if let Refusal::Change(why) = why {
-                    one.postponed = Some(why);
+                    request.postponed = Some(why);
                 }
                 return None;
             }
-            // A caller that repeats a request gets the first outcome again.
+            // A change that is already in effect succeeds, so that retries are idempotent.
             Refusal::Change(ChangeError::NoChange) => Ok(()),
             Refusal::Change(why) => Err(RequestError::Change(why)),
         };
-        self.0.take_first(|one| one.is(id)).map(|reply| (reply, outcome))
+        self.0.take_first(|request| request.is(id)).map(|reply| (reply, outcome))
     }
 
     /// A configuration was applied. Returns the reply channel of the request that led to it.
     pub fn applied(&mut self, config: &Configuration) -> Option<T> {
         let id = config.request.filter(|_| !config.is_joint())?;
-        self.0.take_first(|one| one.is(id))
+        self.0.take_first(|request| request.is(id))
     }
 
-    /// An entry of `term` is about to be applied, and `config` is the configuration there: a change
-    /// that was submitted in an earlier term and is not in progress never took effect.
+    /// Marks lost changes for resubmission, before the first entry of `term` is applied. `config`
+    /// is the configuration at that entry. A change is lost if it was submitted in an earlier term
+    /// and is not in progress.
     pub fn on_new_term(&mut self, term: Term, config: &Configuration) {
-        for one in self.0.requests_mut() {
-            if let Some((id, submitted_in)) = one.submitted
+        for request in self.0.requests_mut() {
+            if let Some((id, submitted_in)) = request.submitted
                 && submitted_in < term
                 && config.request != Some(id)
             {
-                one.submitted = None;
+                request.submitted = None;
             }
         }
     }
 
-    /// A snapshot with `config` replaced entries that were not applied here. Returns the requests
-    /// whose outcome was among them.
+    /// Removes the requests whose outcome is unknown, because a snapshot with `config` replaced
+    /// entries that were not applied here.
     pub fn take_unknown(&mut self, config: &Configuration) -> Vec<T> {
-        let hidden =
-            self.0.take(|one| one.submitted.is_some_and(|(id, _)| config.request != Some(id)));
+        let hidden = self
+            .0
+            .take(|request| request.submitted.is_some_and(|(id, _)| config.request != Some(id)));
         hidden.into_iter().map(|(_, reply)| reply).collect()
     }
 
     /// Returns the requests that have expired, with their errors.
     pub fn expired(&mut self, now: Tick) -> Vec<(T, RequestError)> {
-        let why = |one: &Request| match (one.submitted, one.postponed) {
+        let why = |request: &Request| match (request.submitted, request.postponed) {
             (None, Some(why)) => RequestError::Change(why),
             (Some(_), _) | (None, None) => RequestError::Timeout,
         };
-        self.0.expired(now).into_iter().map(|(one, reply)| (reply, why(&one))).collect()
+        self.0.expired(now).into_iter().map(|(request, reply)| (reply, why(&request))).collect()
     }
 }

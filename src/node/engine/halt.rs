@@ -10,7 +10,8 @@ use super::Engine;
 use super::reads::ReadWaiter;
 
 impl<T: Replies> Engine<T> {
-    /// Nothing beyond `before` is applied for now, so all requests that wait for it fail.
+    /// Handles a halt at the entry `before`. Fails all pending proposals and reads, because no
+    /// further entry will be applied for now.
     pub(super) fn apply_halted(&mut self, before: Index) {
         self.raft.apply_halted(before);
         if self.halted_before().is_none() {

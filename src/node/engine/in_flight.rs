@@ -3,10 +3,10 @@
 //!
 //! How long a batch may take depends on the bytes that are written before it: a large write takes
 //! long on a healthy disk too, and the next leader would have the same load. Ticks in which this
-//! member did not run do not count, since it could not receive the report.
+//! member did not run do not count, since it could not have noticed the write's completion.
 //!
-//! A disk that is always slow does not hang: the limit rises with the time that recent batches
-//! took. Otherwise members with equally slow disks would pass leadership around without end.
+//! A disk that is always slow does not count as hung: the limit rises with the time that recent
+//! batches took. Otherwise members with equally slow disks would pass leadership around for ever.
 
 use std::collections::VecDeque;
 
@@ -14,13 +14,16 @@ use crate::node::workers::persister::GROUP_BYTES_MAX;
 use crate::raft::{Message, PersistSeq, SnapshotMeta};
 use crate::testpoints::mutate;
 
-/// Each multiple of this size adds a small batch's stall limit: by default 3.5 MB/s.
+/// For every this many bytes in flight, the stall limit grows by the limit of a small batch. By
+/// default, this requires the disk to write 3.5 MB/s.
 const STEP_BYTES: u64 = 2 << 20;
 
-/// A batch may wait for the sync before it, and then for its own, which may be slower.
+/// A batch may take this many times as long as recent batches. It may have to wait for the previous
+/// sync, and then for its own sync, which may be slower.
 const RECENT_FACTOR: u64 = 3;
 
-/// Recent batches raise the limit at most by this factor: by default to 7 s, a request's timeout.
+/// Slow recent batches raise the stall limit at most by this factor: by default to 7 s, which is
+/// the request timeout.
 const SLOW_FACTOR_MAX: u64 = 12;
 
 /// The actions that wait until a batch is durable.
@@ -36,11 +39,11 @@ pub struct AfterSync {
 #[derive(Debug, Default)]
 pub struct InFlightBatches {
     batches: VecDeque<Batch>,
-    /// Their bytes.
+    /// The total size of `batches`.
     bytes: u64,
-    /// Counts ticks.
+    /// The current time, in ticks.
     now: u64,
-    /// The ticks that the latest batch took, or half of the previous value if that is more.
+    /// A decaying maximum of the ticks that recent batches took. It halves with each batch.
     recent_ticks: u64,
 }
 
@@ -84,10 +87,11 @@ impl InFlightBatches {
         self.now += 1;
     }
 
-    /// Whether a batch has waited for too long, if a small one may wait for `small_ticks`.
+    /// Whether the oldest batch has exceeded its stall limit. `small_ticks` is the limit for a
+    /// small batch.
     pub fn is_stalled(&self, small_ticks: u32) -> bool {
         self.batches.front().is_some_and(|batch| {
-            // It becomes durable together with the batches that directly follow it.
+            // Count the batches that directly follow too, because they share this batch's sync.
             let behind = (self.bytes - batch.bytes).min(GROUP_BYTES_MAX as u64);
             let bytes = batch.bytes_before + behind;
             let small_ticks = u64::from(small_ticks);
@@ -117,15 +121,15 @@ mod tests {
     }
 
     #[test]
-    fn unsynced_small_batch_is_a_stall_until_progress() {
+    fn overdue_small_batch_is_a_stall_until_it_is_durable() {
         let mut batches = InFlightBatches::default();
-        assert!(!stalls_after(&mut batches, 1000), "nothing is asked of the disk");
+        assert!(!stalls_after(&mut batches, 1000), "an idle disk is not stalled");
         push(&mut batches, 1, 300);
         assert!(!stalls_after(&mut batches, 60));
         push(&mut batches, 2, 300);
         assert!(stalls_after(&mut batches, 41));
         become_durable(&mut batches, 1);
-        assert!(!stalls_after(&mut batches, 262), "the first took 101, the second has waited 303");
+        assert!(!stalls_after(&mut batches, 262), "batch 1 took 101 ticks, so the limit is 303");
         assert!(stalls_after(&mut batches, 1));
         become_durable(&mut batches, 2);
         assert!(!batches.is_stalled(100) && batches.is_empty());
@@ -155,11 +159,11 @@ mod tests {
         }
         assert!(
             !stalls_after(&mut batches, 300),
-            "the first is written with four megabytes after it"
+            "the limit of batch 1 includes the 4 MiB that share its sync"
         );
-        assert!(stalls_after(&mut batches, 1), "which is too long");
+        assert!(stalls_after(&mut batches, 1), "301 ticks exceed the limit");
         become_durable(&mut batches, 5);
-        assert!(!batches.is_stalled(100), "the sixth had to wait for five");
+        assert!(!batches.is_stalled(100), "the limit of batch 6 includes the five before it");
         assert!(stalls_after(&mut batches, 700));
     }
 }

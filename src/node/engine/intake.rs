@@ -9,7 +9,8 @@ use crate::kv::{Command, Envelope, TXN_OPS_CEILING};
 use crate::raft::{Body, Message};
 use crate::testpoints::mutate;
 
-/// The message without invalid proposals, which no correct member sends. `None` if none is left.
+/// Removes invalid proposals from `message`; a correct member never sends any. Returns `None` if no
+/// proposal is left.
 pub fn admitted(mut message: Message) -> Option<Message> {
     mutate!(PoisonProposed => return Some(message));
     if let Body::Propose { proposals } = &mut message.body {
@@ -36,7 +37,7 @@ fn is_sound(data: &Bytes) -> bool {
             | Command::Auth(_),
         ) => true,
         Ok(Command::LeaseRevoke(request)) => request.expired_in.is_none(),
-        // Only a leader proposes these, to itself.
+        // Only the leader proposes checkpoints, so they are never forwarded.
         Ok(Command::LeaseCheckpoint(_)) | Err(_) => false,
     }
 }

@@ -2,11 +2,12 @@
 //!
 //! Such a follower needs every entry after its snapshot. If writes push one of them out of the log
 //! in memory, it needs another snapshot, and under a steady load it never catches up. So the leader
-//! keeps those entries, and once they fill half of the limit, it paces writers so that the other
-//! half lasts. A follower that makes no progress slows nobody (`docs/adr/0004`).
+//! keeps those entries. Once they fill half of the log cache, it paces writers to give the follower
+//! time before the cache is full. Writers are not paced for a follower that makes no progress
+//! (`docs/adr/0004`).
 //!
-//! A replica never slows a writer, and has to make do with the ordinary log cache. Replicas get
-//! their snapshots in turns, so that together they cost the leader no more than one (ADR 50).
+//! Writers are never paced for a replica, which gets only the ordinary log cache. Replicas get
+//! their snapshots one at a time, so that many cost the leader no more than one does (ADR 50).
 
 use crate::node::client::reply::Replies;
 use crate::node::event::Effect;
@@ -16,34 +17,36 @@ use crate::testpoints::mutate;
 use super::Engine;
 use super::pending::Tick;
 
-/// For how many request timeouts half of the log's limit must last, by the number of snapshots that
-/// the follower has received in a row. If the slower pace fails too, the follower is too slow to
-/// wait for, and writers are left alone for six snapshots.
+/// The pace of writers: the number of request timeouts in which they may fill half of the log
+/// cache. Indexed by the number of snapshots that the follower has received in a row. If the slower
+/// pace fails too, the follower is too slow to wait for, and pacing is off for six snapshots.
 const PACES: [Option<u32>; 8] = [Some(2), Some(8), None, None, None, None, None, None];
 
 /// A follower is stuck after this fraction of a request timeout without progress.
 const STUCK_PART: u32 = 2;
 
-/// Maximum number of doublings of a replica's wait between snapshots in a row, which starts from an
-/// election timeout.
-const REST_DOUBLINGS_MAX: usize = 7;
+/// Maximum number of doublings of the backoff between consecutive snapshots for a replica. The
+/// backoff starts from an election timeout.
+const BACKOFF_DOUBLINGS_MAX: usize = 7;
 
 /// A follower that needed a snapshot, and has not caught up since.
 #[derive(Debug, Default)]
 pub(super) struct Laggard {
-    /// It needs the entries after this one.
+    /// The follower needs the entries after this index.
     holds: Index,
     transfer: Transfer,
-    /// The snapshots that arrived.
+    /// The number of snapshots that the follower has received.
     snapshots: usize,
-    /// How many had arrived when the present attempt began.
+    /// The value of `snapshots` when the current attempt began.
     attempt: usize,
-    /// A transfer failed or the follower was stuck, so this attempt may hang as well.
+    /// Whether a transfer failed or the follower was stuck. Writers are then not paced, because
+    /// this attempt may hang as well.
     has_failed: bool,
     progressed_at: Tick,
-    /// When it was last in touch. On a slow link, it acknowledges entries far less often.
+    /// When the follower was last active. On a slow link, this advances far more often than
+    /// `progressed_at`.
     heard_at: Tick,
-    /// It has caught up if it holds this index by this tick.
+    /// The follower has caught up if it reaches this index by this tick.
     goal: (Index, Tick),
     is_pacing_logged: bool,
 }
@@ -57,20 +60,21 @@ enum Transfer {
 }
 
 impl<T: Replies> Engine<T> {
-    /// Whether a snapshot that the log still continues is on its way to `peer`.
+    /// Whether a snapshot is in flight to `peer`, and the log still has every entry after it.
     pub(super) fn is_snapshot_pending(&self, peer: NodeId) -> bool {
         let laggard = self.laggards.get(&peer);
-        laggard
-            .is_some_and(|one| one.transfer == Transfer::Pending && self.log_continues(one.holds))
+        laggard.is_some_and(|laggard| {
+            laggard.transfer == Transfer::Pending && self.log_continues(laggard.holds)
+        })
     }
 
     /// Whether any snapshot is on its way to `peer`.
     pub(super) fn is_being_sent_snapshot(&self, peer: NodeId) -> bool {
-        self.laggards.get(&peer).is_some_and(|one| one.transfer == Transfer::Pending)
+        self.laggards.get(&peer).is_some_and(|laggard| laggard.transfer == Transfer::Pending)
     }
 
     /// Sends a snapshot to the first replica that waits for one, unless another is receiving one.
-    /// A replica that has fallen silent holds up no other.
+    /// A receiving replica that has stopped responding does not block the others.
     pub(super) fn serve_next_replica(&mut self) {
         self.snapshot_turns.retain(|id| self.raft.awaits_snapshot(*id));
         let is_receiving = |(id, laggard): (&NodeId, &Laggard)| {
@@ -80,22 +84,22 @@ impl<T: Replies> Engine<T> {
         };
         let is_taken = self.laggards.iter().any(is_receiving);
         mutate!(ReplicasCatchUpTogether => let is_taken = false);
-        let has_rested = |id: &NodeId| {
+        let is_backoff_over = |id: &NodeId| {
             let repeated = self.laggards.get(id).filter(|laggard| laggard.snapshots > 1);
             repeated.is_none_or(|laggard| {
-                let doublings = (laggard.snapshots - 1).min(REST_DOUBLINGS_MAX);
-                let rest = Tick::from(self.config.raft.election_ticks_max) << doublings;
-                self.now >= laggard.progressed_at + rest
+                let doublings = (laggard.snapshots - 1).min(BACKOFF_DOUBLINGS_MAX);
+                let backoff = Tick::from(self.config.raft.election_ticks_max) << doublings;
+                self.now >= laggard.progressed_at + backoff
             })
         };
-        let next = self.snapshot_turns.iter().position(has_rested).filter(|_| !is_taken);
+        let next = self.snapshot_turns.iter().position(is_backoff_over).filter(|_| !is_taken);
         if let Some(at) = next {
             let replica = self.snapshot_turns.remove(at);
             self.send_snapshot(replica);
         }
     }
 
-    /// Whether a replica is on its way from a snapshot to the end of the log.
+    /// Whether any replica needed a snapshot and has not caught up yet.
     pub(super) fn has_replica_catching_up(&self) -> bool {
         self.laggards.keys().any(|id| self.is_replica(*id))
     }
@@ -109,17 +113,19 @@ impl<T: Replies> Engine<T> {
         index.next() >= self.raft.first_index()
     }
 
-    /// `peer` will get a snapshot that reaches at least `upto`.
+    /// Records that `peer` will get a snapshot that reaches at least `upto`.
     pub(super) fn laggard_awaits(&mut self, peer: NodeId, upto: Index) {
-        let (now, patience) = (self.now, self.stuck_ticks());
+        let (now, stuck_ticks) = (self.now, self.stuck_ticks());
         let laggard = self.laggards.entry(peer).or_default();
         if laggard.snapshots > laggard.attempt {
-            laggard.has_failed = !laggard.progresses(now, patience);
+            laggard.has_failed = !laggard.progresses(now, stuck_ticks);
             let notice = Notice::SnapshotRepeated { follower: peer, received: laggard.snapshots };
             self.effects.push(Effect::Notice(notice));
         }
-        (laggard.holds, laggard.transfer) = (upto, Transfer::Pending);
-        (laggard.attempt, laggard.is_pacing_logged) = (laggard.snapshots, false);
+        laggard.holds = upto;
+        laggard.transfer = Transfer::Pending;
+        laggard.attempt = laggard.snapshots;
+        laggard.is_pacing_logged = false;
     }
 
     /// The transfer of a snapshot to `peer` has ended.
@@ -140,14 +146,17 @@ impl<T: Replies> Engine<T> {
         if self.laggards.is_empty() {
             return;
         }
-        let (status, now, patience) = (self.raft.status(), self.now, self.stuck_ticks());
+        let status = self.raft.status();
+        let now = self.now;
+        let stuck_ticks = self.stuck_ticks();
         let round_ticks = Tick::from(self.config.raft.election_ticks_min);
         self.laggards.retain(|id, laggard| {
             let Some(peer) = status.peers.get(id) else { return false };
             if peer.state == PeerState::Replicate {
                 laggard.transfer = Transfer::Ended;
                 if peer.matched > laggard.holds {
-                    (laggard.holds, laggard.progressed_at) = (peer.matched, now);
+                    laggard.holds = peer.matched;
+                    laggard.progressed_at = now;
                     laggard.has_failed = false;
                 }
                 if now >= laggard.goal.1 {
@@ -160,18 +169,20 @@ impl<T: Replies> Engine<T> {
             if peer.recent_active {
                 laggard.heard_at = now;
             }
-            now < laggard.heard_at + patience || laggard.progresses(now, patience)
+            now < laggard.heard_at + stuck_ticks || laggard.progresses(now, stuck_ticks)
         });
     }
 
-    /// The followers for which the log is kept even if they are silent, each with the entry after
-    /// which it needs the log. Receiving and loading a snapshot may delay a follower's replies.
+    /// Each follower that is catching up, with the index after which it needs the log. These
+    /// entries are kept even if the follower is silent, because receiving and loading a snapshot
+    /// may delay its responses.
     pub(super) fn log_needs(&self) -> Vec<(NodeId, Index)> {
         mutate!(LaggardLogDropped => return Vec::new());
         self.progressing().map(|(id, laggard)| (id, laggard.holds)).collect()
     }
 
-    /// Within how many ticks writers may add half of the log's limit. None if they are not paced.
+    /// The number of ticks in which writers may fill half of the log cache. `None` if writers are
+    /// not paced.
     pub(super) fn pace_ticks(&mut self) -> Option<u64> {
         mutate!(WritersUnpaced => return None);
         mutate!(WriterWaitsForReplica if self.has_replica_catching_up()
@@ -205,7 +216,7 @@ impl<T: Replies> Engine<T> {
 }
 
 impl Laggard {
-    fn progresses(&self, now: Tick, patience: Tick) -> bool {
-        self.transfer == Transfer::Pending || now < self.progressed_at + patience
+    fn progresses(&self, now: Tick, stuck_ticks: Tick) -> bool {
+        self.transfer == Transfer::Pending || now < self.progressed_at + stuck_ticks
     }
 }

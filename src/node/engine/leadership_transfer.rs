@@ -1,5 +1,5 @@
-//! When a leader hands over (thesis §3.10): at its stop, when it cannot serve, and on request.
-//! `app::stop` waits for the first of these.
+//! Leadership transfer (thesis §3.10). A leader transfers leadership when it stops, when it cannot
+//! serve, and on request. `app::stop` waits for the transfer at shutdown.
 
 use crate::node::client::reply::{Replies, Reply};
 use crate::raft::{NodeId, Role};
@@ -15,7 +15,7 @@ impl<T: Replies> Engine<T> {
         self.stopping
     }
 
-    /// Whether `Event::Stop` is complete, so that another member may lead.
+    /// Whether this member has received `Event::Stop` and does not lead any more.
     pub fn stopped(&self) -> bool {
         self.stopping && self.seen.role != Role::Leader
     }
@@ -25,9 +25,9 @@ impl<T: Replies> Engine<T> {
         self.transfer_leadership_if_unfit();
     }
 
-    /// A leader that stops, whose disk hangs, or whose state machine has halted, cannot serve
-    /// clients. The core refuses the transfer when no other member can lead, so each tick repeats
-    /// it.
+    /// Transfers leadership if this leader cannot serve clients: it is stopping, its disk hangs, or
+    /// its state machine has halted. Each tick retries, because the core refuses the transfer while
+    /// no other member can lead.
     pub(super) fn transfer_leadership_if_unfit(&mut self) {
         let unfit = self.disk_stalled() || self.stopping || self.leads_halted();
         if self.seen.role == Role::Leader && unfit {
@@ -38,7 +38,7 @@ impl<T: Replies> Engine<T> {
         }
     }
 
-    /// The caller waits until another member leads.
+    /// Starts a requested leadership transfer. `reply` is answered once another member leads.
     pub(super) fn transfer(&mut self, to: Option<NodeId>, reply: T::Done) {
         if self.seen.role != Role::Leader {
             return self.fail([Reply::Done(reply)], RequestError::NotLeader);
@@ -49,7 +49,7 @@ impl<T: Replies> Engine<T> {
         }
         match self.raft.transfer_leadership(to) {
             Ok(()) => {
-                // The core has aborted the transfer by this deadline.
+                // By this deadline, the core will have aborted an unfinished transfer.
                 let deadline = self.now + 2 * u64::from(self.config.raft.election_ticks_max);
                 self.transfers.add((), reply, deadline);
             }

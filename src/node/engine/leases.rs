@@ -1,13 +1,14 @@
 //! Leases: proposals of the lessor, and requests for the remaining time of leases.
 //!
-//! Such a request waits for a read index, like a read of the store. If the term is still the same
-//! once that is confirmed and applied, no other leader had been elected when the request arrived,
-//! and one elected since gives every lease its remaining time plus an election timeout. So a reply
-//! is valid within that timeout of the request. Later the request fails, and its sender repeats it.
-//! If a follower's request confirms the leader, the same holds from when that follower sent it.
+//! A request for lease times waits for a read index, like a read of the store. If the term is
+//! unchanged once that index is applied, no other leader had been elected when the request arrived.
+//! Any later leader extends every lease by an election timeout. So a reply is valid if it is given
+//! within an election timeout of the request. After that the request fails, and its sender retries.
+//! If a follower's request itself confirms the leader, the same argument holds from the time at
+//! which the follower sent it.
 //!
 //! The lessor's expiries and checkpoints are proposed to the core directly, before the proposals of
-//! clients, and only on the leader itself: another leader has its own clock.
+//! clients. They are never forwarded, because another leader has its own lease deadlines.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +33,7 @@ const CHECKPOINTS_MAX: usize = 256;
 #[derive(Debug)]
 pub(super) struct AwaitingCheckpoint {
     answers: Vec<Option<LeaseTime>>,
-    /// The answers that are missing.
+    /// The leases that still wait, each with its position in `answers`.
     open: Vec<(usize, LeaseId)>,
 }
 
@@ -43,13 +44,13 @@ enum Proposed {
     Checkpoints(Vec<LeaseId>),
 }
 
-/// Whether a new leader has started its lease clock. Its log may contain commands of earlier
-/// leaders that it has not applied: a keep-alive may have reset a checkpoint.
+/// Whether a new leader has started its lease clock. It must first apply the entries of earlier
+/// leaders, because one of them may reset a checkpoint after a keep-alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Clock {
-    /// No entry of its own term is committed.
+    /// No entry of the leader's term is committed yet.
     Uncommitted,
-    /// This first entry of its own term is to be applied.
+    /// The clock starts once this index, the first of the leader's term, is applied.
     Until(Index),
     /// The clock runs.
     Running,
@@ -63,8 +64,9 @@ pub(super) struct LeaseWork<T: Replies> {
     /// earlier leaders are applied.
     clock: Clock,
     proposed: BTreeMap<RequestId, Proposed>,
-    /// Changes of leases, and requests with their read index, since the last flush.
+    /// The changes of leases since the last flush.
     changes: Vec<LeaseChange>,
+    /// The requests whose read index was applied since the last flush.
     confirmed: Vec<PendingLeaseRequest<T>>,
     pub(super) awaiting_checkpoint: Pending<AwaitingCheckpoint, T::LeaseTimes>,
 }
@@ -90,7 +92,7 @@ impl<T: Replies> LeaseWork<T> {
         }
     }
 
-    /// The state machine has changed leases.
+    /// Queues the state machine's lease changes for the next flush.
     pub(super) fn changed(&mut self, changes: Vec<LeaseChange>) {
         self.changes.extend(changes);
     }
@@ -101,13 +103,13 @@ impl<T: Replies> LeaseWork<T> {
         self.confirmed.push(pending);
     }
 
-    /// An entry is committed, and will be applied.
+    /// Records that `entry` is committed, before it is applied.
     pub(super) fn committed(&mut self, entry: &Entry) {
         if self.clock == Clock::Uncommitted && self.lessor.term() == Some(entry.id.term) {
             self.clock = Clock::Until(entry.id.index);
         }
         if let Payload::Command(proposal) = &entry.payload {
-            // It cannot be refused any more.
+            // Stop tracking the proposal: once committed, it cannot be refused.
             self.proposed.remove(&proposal.id);
         }
     }
@@ -126,8 +128,8 @@ impl<T: Replies> Engine<T> {
         self.leases.lessor.renewed()
     }
 
-    /// A caller requests the remaining time of leases. A follower's request may bring its own
-    /// `read_index`.
+    /// Handles a request for the remaining time of leases. `read_index` is set if the request came
+    /// from a follower and has itself confirmed this leader.
     pub(super) fn lease_times(
         &mut self,
         requests: Vec<LeaseRequest>,
@@ -149,9 +151,10 @@ impl<T: Replies> Engine<T> {
         self.add_read(ReadWaiter::Leases(pending));
     }
 
-    /// Handles the changes and requests since the last flush. Not earlier: after a pause, a member
-    /// handles the events that arrived meanwhile, then its ticks, and then flushes; no lease may
-    /// lose those ticks.
+    /// Handles the lease changes and requests since the last flush.
+    ///
+    /// They are deferred to the flush because, after a process pause, a member handles queued
+    /// events before the overdue ticks. A lease renewed before those ticks would expire too early.
     pub(super) fn settle_leases(&mut self) {
         for change in std::mem::take(&mut self.leases.changes) {
             self.lease_changed(change);
@@ -203,14 +206,14 @@ impl<T: Replies> Engine<T> {
         self.decide_leases();
     }
 
-    /// The state machine has changed a lease.
+    /// Passes a lease change to the lessor, and answers the requests that waited for it.
     fn lease_changed(&mut self, change: LeaseChange) {
         let now = self.now;
         let LeaseWork { lessor, awaiting_checkpoint, .. } = &mut self.leases;
         lessor.applied(change, now);
-        for one in awaiting_checkpoint.requests_mut() {
-            let answers = &mut one.answers;
-            one.open.retain(|(at, lease)| match lessor.settled(*lease, now) {
+        for request in awaiting_checkpoint.requests_mut() {
+            let answers = &mut request.answers;
+            request.open.retain(|(at, lease)| match lessor.settled(*lease, now) {
                 Renewal::Done(time) => {
                     answers[*at] = Some(time);
                     false
@@ -219,12 +222,12 @@ impl<T: Replies> Engine<T> {
                 Renewal::Waits => true,
             });
         }
-        for (settled, reply) in awaiting_checkpoint.take(|one| one.open.is_empty()) {
+        for (settled, reply) in awaiting_checkpoint.take(|request| request.open.is_empty()) {
             self.effects.push(Effect::LeaseTimes(reply, settled.answers));
         }
     }
 
-    /// Term, role or leader has changed.
+    /// Starts or stops the lessor after a change of term, role or leader.
     pub(super) fn leases_follow(&mut self, now: SoftState) {
         let leads = (now.role == Role::Leader).then_some(now.term);
         if self.leases.lessor.term() == leads {
@@ -263,9 +266,10 @@ impl<T: Replies> Engine<T> {
             let what = Proposed::Expiry(id);
             proposals.push(self.lease_proposal(&Command::LeaseRevoke(request), what));
         }
-        for some in checkpoints.chunks(CHECKPOINTS_MAX) {
-            let request = LeaseCheckpointRequest { term: term.0, leases: some.to_vec() };
-            let what = Proposed::Checkpoints(some.iter().map(|one| one.id).collect());
+        for chunk in checkpoints.chunks(CHECKPOINTS_MAX) {
+            let request = LeaseCheckpointRequest { term: term.0, leases: chunk.to_vec() };
+            let what =
+                Proposed::Checkpoints(chunk.iter().map(|checkpoint| checkpoint.id).collect());
             proposals.push(self.lease_proposal(&Command::LeaseCheckpoint(request), what));
         }
         if !proposals.is_empty() {
@@ -279,7 +283,7 @@ impl<T: Replies> Engine<T> {
         Proposal { id, data: command.encode() }
     }
 
-    /// The core refused a proposal. False if it is not the lessor's.
+    /// Handles the core's refusal of proposal `id`. Returns false if it is not the lessor's.
     pub(super) fn lease_proposal_refused(&mut self, id: RequestId) -> bool {
         let Some(what) = self.leases.proposed.remove(&id) else { return false };
         let (lessor, now) = (&mut self.leases.lessor, self.now);

@@ -1,8 +1,8 @@
 //! The table of peers, membership changes, and the removal of this member.
 //!
-//! A peer is needed from the append of a configuration with it until the commit of one without it.
-//! So the table of peers is made from the configuration in force *and* the committed one. It is
-//! made here only, where the simulation covers it; the transport follows it.
+//! A peer is needed from the time a configuration that adds it is appended until a configuration
+//! that removes it is committed. So the peer table is built from both the configuration in force
+//! and the committed one. It is built here, not in the transport, so that the simulation covers it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use super::changes::Changes;
 use super::pending::Tick;
 use super::{Engine, EngineConfig};
 
-/// The state of the membership in addition to the core's.
+/// The membership state that the engine keeps in addition to the Raft core's.
 #[derive(Debug)]
 pub(super) struct MembershipWork<T> {
     pub(super) changes: Changes<T>,
@@ -23,7 +23,7 @@ pub(super) struct MembershipWork<T> {
     parting: BTreeMap<NodeId, (Option<String>, Tick)>,
     /// The table that was last reported.
     table: PeerTable,
-    /// Whether its configuration was committed by then.
+    /// Whether the configuration in `table` was committed when the table was built.
     settled: bool,
     /// The removal of this member was reported.
     removed: bool,
@@ -45,7 +45,8 @@ impl<T> MembershipWork<T> {
         &self.table.peers
     }
 
-    /// Whether nothing waits for a later tick, given whether this member `is_removed`.
+    /// Whether no membership work is left for a later tick. `is_removed` says whether this member
+    /// has been removed.
     pub(super) fn is_settled(&self, is_removed: bool) -> bool {
         let unreported = is_removed && !self.removed;
         self.settled && !unreported && self.parting.is_empty() && self.changes.count() == 0
@@ -80,7 +81,7 @@ impl<T: Replies> Engine<T> {
         }
     }
 
-    /// Submits changes that wait to the leader.
+    /// Submits the pending membership changes to the leader.
     pub(super) fn submit_changes(&mut self) {
         let (now, term) = (self.now, self.raft.term());
         let pending_proposals = &mut self.pending_proposals;
@@ -91,7 +92,7 @@ impl<T: Replies> Engine<T> {
         }
     }
 
-    /// Another configuration is in force.
+    /// Updates the peers for a new configuration. Removed members are still dialled for a while.
     pub(super) fn configuration_changed(&mut self) {
         let until = self.now + 4 * u64::from(self.config.raft.election_ticks_max);
         for id in self.membership.table.configuration.members() {
@@ -101,8 +102,8 @@ impl<T: Replies> Engine<T> {
         self.update_peers();
     }
 
-    /// Members that were removed some time ago are no longer dialled, and a new address is used
-    /// once it is committed.
+    /// Stops dialling members that were removed some time ago, switches to a new address once it is
+    /// committed, and reports this member's own removal.
     pub(super) fn tick_membership(&mut self) {
         let (now, work) = (self.now, &mut self.membership);
         let before = work.parting.len();
@@ -120,12 +121,12 @@ impl<T: Replies> Engine<T> {
     /// Reports the table of peers, if it changed. A node that joins has no configuration yet, and
     /// dials the members to which it sent its request.
     pub(super) fn update_peers(&mut self) {
-        let own = self.config.raft.id;
+        let own_id = self.config.raft.id;
         let configuration = self.raft.membership().clone();
         let committed = self.raft.membership_at(self.raft.committed()).clone();
         let mut peers = BTreeMap::new();
         let mut reach = |id: NodeId, address: Option<String>| {
-            if let Some(address) = address.filter(|_| id != own) {
+            if let Some(address) = address.filter(|_| id != own_id) {
                 peers.insert(id, address);
             }
         };
@@ -138,8 +139,8 @@ impl<T: Replies> Engine<T> {
             reach(id, self.config.address_of(id, &configuration, &committed));
         }
         if configuration.members().is_empty() {
-            // With the overrides already: a change of address closes the connection, and the first
-            // forwarded writes would be lost with it.
+            // Apply the address overrides from the start. Changing an address later would close the
+            // connection, and lose the first forwarded writes.
             for &id in self.config.raft.addresses.keys() {
                 reach(id, self.config.address_of(id, &configuration, &committed));
             }
@@ -158,7 +159,8 @@ impl<T: Replies> Engine<T> {
         }
     }
 
-    /// A snapshot was installed: the outcome of changes may be among the entries that it replaces.
+    /// Resolves the pending changes after a snapshot was installed. Those whose outcome the
+    /// snapshot does not show fail.
     pub(super) fn membership_skipped_to(&mut self, meta: &SnapshotMeta) {
         let done = self.membership.changes.applied(&meta.config);
         self.effects.extend(done.map(Effect::ChangeDone));

@@ -64,13 +64,13 @@ const READ_SPACING_PART: u32 = 5;
 pub struct EngineConfig {
     /// The settings of the core.
     pub raft: raft::Config,
-    /// Exceeds every request sequence of this member's earlier runs.
+    /// The first request sequence number. It must exceed all those of this member's earlier runs.
     pub first_sequence: u64,
     /// The timeout of a request.
     pub request_ticks: u32,
-    /// The maximum wait of a request for a leader.
+    /// How long a request may wait for a leader to be elected.
     pub queue_ticks: u32,
-    /// A small batch not durable after this long means that the disk hangs.
+    /// The disk counts as stalled if a small batch is not durable after this many ticks.
     pub disk_stall_ticks: u32,
     /// Maximum number of waiting proposals. More are refused.
     pub proposals_max: usize,
@@ -79,8 +79,8 @@ pub struct EngineConfig {
     /// Maximum number of waiting reads. More are refused.
     pub reads_max: usize,
     /// Limits on the log kept in memory for lagging followers. Those further behind get a snapshot.
-    /// Never more than the larger of the data and `snapshot_log_bytes_min`, since a snapshot is
-    /// shorter then.
+    /// The log kept is also limited to the data size or `snapshot_log_bytes_min`, whichever is
+    /// larger, because beyond that a snapshot is cheaper to send.
     pub log_cache_limits: LogCacheLimits,
     /// A snapshot is due when the log exceeds this and the size of the data, so that snapshots cost
     /// a constant factor of what is written.
@@ -92,13 +92,13 @@ pub struct EngineConfig {
 /// Whether this member has applied everything that was committed when it started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CatchUp {
-    /// A read index is needed, to learn that commit index.
+    /// A read index must be requested, to learn the commit index.
     Wanted,
     /// The read index was first requested at this tick.
     Requested(RequestId, Tick, Repeats),
-    /// It is known, and not applied yet.
+    /// The read index is known, but not applied yet.
     Until(Index),
-    /// It is applied.
+    /// The read index is applied.
     Done,
 }
 
@@ -111,7 +111,7 @@ pub struct Engine<T: Replies> {
     seen: SoftState,
     /// When the last leader was lost.
     leaderless_since: Tick,
-    /// Refused requests are not repeated before this, unless the leader changes.
+    /// Refused requests are not retried before this tick, unless the leader changes.
     retry_at: Tick,
     /// Proposals that a busy leader refused are not retried before this, unless an entry is applied
     /// here.
@@ -131,7 +131,7 @@ pub struct Engine<T: Replies> {
     snapshot_turns: Vec<NodeId>,
     pacer: Pacer,
     membership: MembershipWork<T::Done>,
-    /// See `rebuild`.
+    /// Whether this member is still rebuilding its lost data. See the `rebuild` module.
     rebuilding: bool,
     gate: Gate,
     stopping: bool,
@@ -139,24 +139,25 @@ pub struct Engine<T: Replies> {
 }
 
 impl<T: Replies> Engine<T> {
-    /// A member as restored from its disk. `log_bytes` is the log since the snapshot at
-    /// `latest_snapshot`.
+    /// Creates the engine from the state restored from disk. `log_bytes` is the size of the log
+    /// since the snapshot at `latest_snapshot`.
     pub fn new(
         config: EngineConfig,
         restored: Restored,
         latest_snapshot: Index,
         log_bytes: u64,
     ) -> Self {
-        let (applied, rebuilding) = (restored.applied, restored.rejoined_in.is_some());
+        let applied = restored.applied;
+        let rebuilding = restored.rejoined_in.is_some();
         let pending_proposals = PendingProposals::new(
             config.raft.id,
             config.first_sequence,
             config.proposals_max,
             config.proposal_bytes_max,
         );
-        let patience_min = Tick::from(config.raft.election_ticks_min);
+        let timeout_min = Tick::from(config.raft.election_ticks_min);
         let spacing = Tick::from(config.raft.heartbeat_ticks.div_ceil(READ_SPACING_PART));
-        let reads = Reads::new(config.reads_max, patience_min, spacing);
+        let reads = Reads::new(config.reads_max, timeout_min, spacing);
         let raft = RaftNode::new(config.raft.clone(), restored);
         let status = raft.status();
         let mut engine = Self {
@@ -229,7 +230,7 @@ impl<T: Replies> Engine<T> {
         (self.raft.election_ticks_min(), self.raft.election_ticks_max())
     }
 
-    /// Proposals that wait for their outcome.
+    /// The number of proposals that wait for their outcome.
     pub fn proposals_pending(&self) -> usize {
         self.pending_proposals.count()
     }
@@ -269,7 +270,7 @@ impl<T: Replies> Engine<T> {
                 self.lease_times(requests, reply, read_index);
             }
             Event::ApplyHalted { before } => self.apply_halted(before),
-            Event::Shrunk { data_bytes } => self.data_is(data_bytes),
+            Event::Shrunk { data_bytes } => self.set_data_bytes(data_bytes),
             Event::DiskSpaceShort(short) => self.snapshots.disk_space_short = short,
             Event::SnapshotSaved { meta } => self.snapshot_saved(&meta),
             Event::SaveSnapshot => self.save_snapshot(),
@@ -301,8 +302,8 @@ impl<T: Replies> Engine<T> {
 
     fn tick(&mut self, late: bool) {
         self.now += 1;
-        // Time in which no election may begin does not count as leaderless, so the first requests
-        // wait for the election.
+        // While this member may not start an election, the time does not count as leaderless. So
+        // early requests wait for the first election instead of failing.
         if self.is_waiting() {
             self.leaderless_since = self.now;
         }
@@ -456,8 +457,8 @@ impl<T: Replies> Engine<T> {
             self.effects.extend(messages.into_iter().map(Effect::Send));
             if let Some(meta) = restore {
                 self.snapshots.latest = meta.last.index;
-                // Its entries are not applied here, so the outcome of proposals among them is
-                // unknown.
+                // The entries that the snapshot covers are never applied here, so fail the
+                // proposals that may be among them: their outcome is unknown.
                 let unknown = self.pending_proposals.take_unknown(meta.last.term);
                 let why = RequestError::LeaderChanged;
                 mutate!(SkippedDenied => let why = RequestError::NoLeader);
@@ -475,7 +476,7 @@ impl<T: Replies> Engine<T> {
             if entry.id.term > self.applying_term {
                 self.applying_term = entry.id.term;
                 self.pending_proposals.on_new_term(entry.id.term);
-                // Not the latest in the log: that may be of a change after this entry.
+                // Use the configuration at this entry. The latest one may come from a later entry.
                 let config = self.raft.membership_at(entry.id.index);
                 self.membership.changes.on_new_term(entry.id.term, config);
             }
@@ -506,7 +507,7 @@ impl<T: Replies> Engine<T> {
         {
             self.catch_up = CatchUp::Done;
         }
-        self.data_is(data_bytes);
+        self.set_data_bytes(data_bytes);
     }
 
     fn refused(&mut self, id: RequestId, why: Refusal) {
@@ -528,7 +529,7 @@ impl<T: Replies> Engine<T> {
             return;
         }
         match why {
-            // `changes` has handled those.
+            // `changes.refused` above has handled refused membership changes.
             Refusal::Change(_) => {}
             // The request had no effect, and a leader may accept it soon.
             Refusal::NotLeader | Refusal::Transferring => {
@@ -537,7 +538,8 @@ impl<T: Replies> Engine<T> {
                     self.reads.refused(id);
                 }
             }
-            // No effect either. The leader has capacity again once an entry is applied.
+            // A proposal that a busy leader refused had no effect, and is retried. The leader has
+            // capacity again once an entry is applied.
             Refusal::Busy if self.pending_proposals.refused(id) => self.leader_is_busy(),
             Refusal::Busy => {
                 let reads = self.reads.dismiss(id).into_iter().map(ReadWaiter::into_reply);
@@ -547,6 +549,6 @@ impl<T: Replies> Engine<T> {
     }
 }
 
-// The names of release 0.1.0.
+// These aliases keep the type names of release 0.1.0 working.
 #[doc(hidden)]
 pub use self::{Engine as Replica, EngineConfig as ReplicaConfig};

@@ -1,7 +1,8 @@
 //! The queue in which writes wait while a leader paces them (see `laggards`).
 //!
-//! Forwarded proposals wait here too. A refusal would make their member send them again and again,
-//! and the leader's own clients would always come first. To the core, the wait is a slow network.
+//! Forwarded proposals wait here too. If they were refused instead, the follower would have to keep
+//! resending them, and the leader's own clients would always come first. To the core, the wait
+//! looks like network delay.
 
 use std::collections::VecDeque;
 
@@ -13,9 +14,9 @@ const OVERHEAD_BYTES: usize = 64;
 /// Whose proposals go to the core next.
 #[derive(Debug)]
 pub(super) enum Turn {
-    /// Those of this member's clients.
+    /// The proposals of this member's clients.
     Own,
-    /// Those in this message.
+    /// The proposals that another member forwarded in this message.
     Forwarded(Message),
 }
 
@@ -28,7 +29,7 @@ pub(super) struct Pace {
     pub(super) pause_ticks_max: u64,
 }
 
-/// Turns in order of arrival, and the time of the next.
+/// The queue of paced writes in order of arrival, and when the next may proceed.
 #[derive(Debug, Default)]
 pub(super) struct Pacer {
     turns: VecDeque<Turn>,
@@ -53,7 +54,7 @@ impl Pacer {
         self.turns.push_back(Turn::Forwarded(message));
     }
 
-    /// This member's clients wait. They have one place in the queue.
+    /// Queues a turn for this member's clients, unless they have one queued already.
     pub(super) fn request_own_turn(&mut self) {
         if !std::mem::replace(&mut self.has_own_turn, true) {
             self.turns.push_back(Turn::Own);

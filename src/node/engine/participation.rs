@@ -1,5 +1,5 @@
-//! The engine's side of [`survey`](crate::node::survey): it takes part in Raft only as far as
-//! that allows, and provides the view of its log that a survey needs.
+//! The engine's side of the [`survey`](crate::node::survey). The engine takes part in Raft only as
+//! far as the survey allows, and provides the view of its log that the survey needs.
 
 use std::collections::BTreeMap;
 
@@ -14,13 +14,13 @@ use super::Engine;
 #[derive(Debug)]
 pub(super) struct Gate {
     participation: Participation,
-    /// The oldest log for which the member votes.
+    /// The member votes only for a log that is at least as up to date as this entry.
     floor: EntryId,
     contradicted_by: Option<NodeId>,
     /// The log had no history at the start.
     began_empty: bool,
-    /// The latest committed entry that each peer acknowledged on a connection that has broken, and
-    /// the directory that the configuration named for the peer then.
+    /// For each peer whose connection has broken: its data directory according to the configuration
+    /// at that time, and the latest committed entry that it had acknowledged.
     acknowledged: BTreeMap<NodeId, (Option<DirectoryId>, EntryId)>,
 }
 
@@ -44,22 +44,22 @@ impl<T: Replies> Engine<T> {
         self
     }
 
-    /// Whether the store may differ from every state of the cluster that a client can have seen
-    /// here, so that no request for data may be answered.
+    /// Whether requests for data must be refused, because the store may be incomplete or may not
+    /// belong to the cluster's history.
     pub fn lacks_data(&self) -> bool {
         mutate!(EmptyStoreServed => return false);
         !self.is_intact() || !self.takes_part() || self.only_replicates()
     }
 
-    /// Whether the member needs no rebuild: it has begun with data, or has caught up.
+    /// Whether the member needs no rebuild: it started with data, or has caught up.
     pub(crate) fn is_intact(&self) -> bool {
         let has_no_members = || self.raft.membership_at(self.applied).voters.is_empty();
         let is_incomplete = !self.caught_up() && (self.gate.began_empty || has_no_members());
         !is_incomplete && !self.rebuilding
     }
 
-    /// The log and the membership now, with the entry at `probe`, or at the commit index if that is
-    /// lower.
+    /// A summary of the log and the membership for the survey. It includes a checksum of the entry
+    /// at `probe`, or at the commit index if that is lower.
     pub fn view(&self, probe: Index) -> LogView {
         let raft = &self.raft;
         let (committed, config) = (raft.committed_id(), raft.membership());
@@ -108,7 +108,8 @@ impl<T: Replies> Engine<T> {
         if self.is_fenced() {
             return;
         }
-        (self.gate.participation, self.gate.floor) = (participation, floor);
+        self.gate.participation = participation;
+        self.gate.floor = floor;
         let is_idle = matches!(self.raft.role(), Role::Follower | Role::PreCandidate);
         let may_lead = self.raft.leader().is_none() && self.raft.last_id() >= floor;
         if participation == Participation::Campaigning && is_idle && may_lead {
@@ -120,7 +121,9 @@ impl<T: Replies> Engine<T> {
         }
     }
 
-    /// A sole voter requests no votes, so [`passes`](Self::passes) cannot hold it back.
+    /// Whether this member is a leaderless sole voter whose log is behind the vote floor. Its
+    /// election timer must then stop: it sends no vote requests that [`passes`](Self::passes) could
+    /// block.
     pub(super) fn would_elect_itself_below_floor(&self) -> bool {
         mutate!(SoleVoterBelowFloor => return false);
         let raft = &self.raft;
@@ -129,7 +132,8 @@ impl<T: Replies> Engine<T> {
             && is_quorum(raft.membership(), |voter| voter == raft.id())
     }
 
-    /// A leader's entries contradict committed ones. This directory may be the only copy of those.
+    /// Fences this member, because the entries of `leader` contradict entries that are committed
+    /// here. This data directory may hold the only copy of the committed entries.
     pub(super) fn stop_contradicted(&mut self, leader: NodeId) {
         mutate!(ContradictionIgnored => return);
         self.gate.contradicted_by = Some(leader);
@@ -149,7 +153,7 @@ impl<T: Replies> Engine<T> {
         self.gate.participation == Participation::Stopped
     }
 
-    /// Whether the core's clock runs.
+    /// Whether this member takes part in Raft, so that the core gets ticks and messages.
     pub(super) fn takes_part(&self) -> bool {
         !matches!(self.gate.participation, Participation::Waiting | Participation::Stopped)
     }
@@ -157,8 +161,8 @@ impl<T: Replies> Engine<T> {
     /// Whether `message` may reach the core, or leave it.
     pub(super) fn passes(&self, message: &Message) -> bool {
         match (self.gate.participation, &message.body) {
-            // Only a candidate that is ahead can have the cluster's data. This member's own
-            // requests are not ahead of itself.
+            // Pass a vote request only if the candidate's log is ahead, since only then can it have
+            // the cluster's data. This also blocks this member's own vote requests.
             (Participation::Following, Body::RequestVote { last, .. }) => {
                 mutate!(FollowingCampaigns => return true);
                 *last > self.raft.last_id()

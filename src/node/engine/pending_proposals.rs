@@ -1,6 +1,6 @@
 //! The proposals of this member's clients, from arrival to outcome.
 //!
-//! Each is submitted under a fresh [`RequestId`] and recognised by it when it is applied here.
+//! Each proposal is submitted under a fresh [`RequestId`], which identifies it when it is applied.
 //!
 //! Proposals survive a failover: once an entry of a later term is applied here, a proposal that was
 //! submitted in an earlier term and not applied by then is in no log that can still win an election
@@ -33,11 +33,11 @@ const OVERHEAD_BYTES: usize = 64;
 struct Waiter<T> {
     reply: T,
     data: Bytes,
-    /// Its position in the order of arrival.
+    /// The proposal's position in the order of arrival.
     arrival: u64,
     /// When the caller stops waiting.
     gives_up: Tick,
-    /// At most `gives_up`; earlier once the leader that holds the proposal may be lost.
+    /// When the submitted proposal expires: at `gives_up`, or earlier if its leader may be lost.
     deadline: Tick,
 }
 
@@ -155,12 +155,12 @@ impl<T> PendingProposals<T> {
 
     /// Queues a proposal again, at its old position.
     fn requeue(&mut self, waiter: Waiter<T>) {
-        let at = self.queued.partition_point(|one| one.arrival < waiter.arrival);
+        let at = self.queued.partition_point(|queued| queued.arrival < waiter.arrival);
         self.queued.insert(at, waiter);
     }
 
-    /// The reply channel of `id`, if a caller here waits for it: it is being applied, or has
-    /// failed.
+    /// Removes the submitted proposal `id` and returns its reply channel. `None` if no caller on
+    /// this member waits for it.
     pub fn resolve(&mut self, id: RequestId) -> Option<T> {
         if id.origin != self.origin {
             return None;
@@ -170,15 +170,16 @@ impl<T> PendingProposals<T> {
         Some(waiter.reply)
     }
 
-    /// `id` was refused: it had no effect, and waits again. False if `id` is not a proposal.
+    /// Requeues the refused proposal `id`, which had no effect. Returns false if `id` is not a
+    /// submitted proposal.
     pub fn refused(&mut self, id: RequestId) -> bool {
         let Some(waiter) = self.withdraw(id.sequence) else { return false };
         self.requeue(waiter);
         true
     }
 
-    /// The first entry of `term` is being applied: proposals that were submitted in an earlier term
-    /// and not applied certainly have no effect, and wait again, at their old places.
+    /// Requeues the proposals that were submitted before `term`. Called when the first entry of
+    /// `term` is applied: an earlier proposal that is not applied by then never will be.
     pub fn on_new_term(&mut self, term: Term) {
         let lost: Vec<u64> = self
             .submitted
@@ -194,8 +195,8 @@ impl<T> PendingProposals<T> {
         }
     }
 
-    /// A snapshot replaces entries up to `term`, so the outcome of proposals among them will not be
-    /// known here. Returns those that were submitted in `term` or earlier.
+    /// Removes the proposals that were submitted in `term` or earlier. Called when a snapshot
+    /// replaces the entries up to `term`, so that their outcome will never be known here.
     pub fn take_unknown(&mut self, term: Term) -> Vec<T> {
         let (gone, kept) = std::mem::take(&mut self.submitted)
             .into_iter()
@@ -211,7 +212,7 @@ impl<T> PendingProposals<T> {
             .collect()
     }
 
-    /// The leader that holds the submitted proposals may be lost: they expire by `deadline`.
+    /// Makes all submitted proposals expire by `deadline`. Called when their leader may be lost.
     pub fn shorten_deadlines(&mut self, deadline: Tick) {
         for (_, waiter) in self.submitted.values_mut() {
             waiter.deadline = waiter.deadline.min(deadline);
@@ -230,7 +231,8 @@ impl<T> PendingProposals<T> {
         let mut all = self.give_up_queued();
         let submitted = std::mem::take(&mut self.submitted);
         all.extend(submitted.into_values().map(|(_, waiter)| waiter.reply));
-        (self.bytes, self.submitted_bytes) = (0, 0);
+        self.bytes = 0;
+        self.submitted_bytes = 0;
         all
     }
 

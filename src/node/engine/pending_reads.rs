@@ -4,10 +4,10 @@
 //! next one, so the cluster pays one round of heartbeats for all of them. A read has no effect, so
 //! a request that was refused is made again, under a new id.
 //!
-//! A request without a reply is repeated under the *same* id, with exponential backoff: the request
-//! or its reply may be lost, or the network may be slow. A reply to any of the repetitions is valid
-//! for all reads of the request, since they arrived before the first, and for those of earlier
-//! requests. So a round trip may take longer than any timeout here.
+//! A request without a reply is retried under the *same* id, with exponential backoff: the request
+//! or its reply may be lost, or the network may be slow. A reply to any attempt is valid for all
+//! reads of that request and of earlier requests, because they arrived before the first attempt. So
+//! reads succeed even if a round trip takes longer than the retry timeout.
 
 use std::collections::BTreeMap;
 
@@ -16,9 +16,9 @@ use crate::testpoints::{Mark, mark, mutate};
 
 use super::pending::{Pending, Tick};
 
-/// Maximum number of requests in flight. On a fast network there is one: a second would halve the
-/// batch size and double the cost. On a slow network, a read that has just missed a request need
-/// not wait for its reply.
+/// Maximum number of read index requests in flight. On a fast network only one is in flight, since
+/// a second would halve the batch size and double the cost. On a slow network, requests overlap, so
+/// that a new read need not wait for the reply to the previous request.
 const REQUESTS_MAX: usize = 32;
 /// The retry timeout, as a multiple of the usual reply time.
 const RETRY_REPLY_TIMES: Tick = 2;
@@ -28,11 +28,11 @@ const RETRY_GROWTH_MAX: Tick = 8;
 /// The progress of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// It shares the next request for a read index.
+    /// The read waits for the next read index request.
     Queued,
-    /// Its read index is requested.
+    /// The read waits for the reply to this request.
     Requested(RequestId),
-    /// It may proceed once this index is applied.
+    /// The read may proceed once this index is applied.
     Until(Index),
 }
 
@@ -52,12 +52,12 @@ pub struct Repeats {
 }
 
 impl Repeats {
-    /// For a request sent now, with `wait` before the first repetition.
+    /// The schedule for a request sent at `now`. The first retry is due after `wait`.
     pub fn new(now: Tick, wait: Tick) -> Self {
         Self { due: now + wait, wait, wait_max: wait * RETRY_GROWTH_MAX }
     }
 
-    /// Whether the request is to be repeated now; then the next wait is longer.
+    /// Whether a retry is due now. If so, schedules the next retry with a longer backoff.
     pub fn due(&mut self, now: Tick) -> bool {
         if now < self.due {
             return false;
@@ -76,7 +76,7 @@ pub struct Reads<T> {
     count_max: usize,
     requests_max: usize,
     /// The minimum retry timeout.
-    patience_min: Tick,
+    timeout_min: Tick,
     /// The shortest time between two requests while the first has no reply.
     spacing: Tick,
     /// When the latest request was sent.
@@ -86,22 +86,22 @@ pub struct Reads<T> {
 }
 
 impl<T> Reads<T> {
-    /// An empty table for at most `count_max` reads. A request is not repeated within
-    /// `patience_min`, and overlapping requests are at least `spacing` apart.
-    pub fn new(count_max: usize, patience_min: Tick, spacing: Tick) -> Self {
+    /// An empty table for at most `count_max` reads. A request is not retried within `timeout_min`,
+    /// and overlapping requests are at least `spacing` apart.
+    pub fn new(count_max: usize, timeout_min: Tick, spacing: Tick) -> Self {
         Self {
             pending: Pending::default(),
             requests: BTreeMap::new(),
             count_max,
             requests_max: (count_max / 4).clamp(1, REQUESTS_MAX),
-            patience_min,
+            timeout_min,
             spacing,
             latest: 0,
             reply_ticks: 0,
         }
     }
 
-    /// The number of waiting reads plus that of requests that may be retried.
+    /// The number of waiting reads plus the number of read index requests in flight.
     pub fn count(&self) -> usize {
         self.pending.count() + self.requests.len()
     }
@@ -128,10 +128,10 @@ impl<T> Reads<T> {
 
     /// The retry timeout.
     pub fn patience(&self) -> Tick {
-        self.patience_min.max(RETRY_REPLY_TIMES * self.reply_ticks)
+        self.timeout_min.max(RETRY_REPLY_TIMES * self.reply_ticks)
     }
 
-    /// A request that was first sent at `sent` has its reply.
+    /// Updates the estimated reply time with a reply to a request that was first sent at `sent`.
     pub fn replied_after(&mut self, sent: Tick, now: Tick) {
         let took = now - sent;
         self.reply_ticks = took.max(self.reply_ticks - self.reply_ticks.div_ceil(8));
@@ -145,8 +145,8 @@ impl<T> Reads<T> {
         self.requests.insert(id, Request { sent: now, repeats });
     }
 
-    /// The read index of `id` is `index`. Returns its reads, and those of earlier requests without
-    /// a reply, if that is applied.
+    /// Assigns the read index `index` to the reads of request `id` and of all earlier requests.
+    /// Returns these reads if `index` is already applied. Otherwise they keep waiting for it.
     pub fn granted(&mut self, id: RequestId, index: Index, applied: Index, now: Tick) -> Vec<T> {
         let Some(request) = self.requests.remove(&id) else { return Vec::new() };
         self.replied_after(request.sent, now);
@@ -168,25 +168,25 @@ impl<T> Reads<T> {
         self.take(|stage| matches!(stage, Stage::Until(until) if until <= index))
     }
 
-    /// The request `id` was refused, and is made again.
+    /// Requeues the reads of the refused request `id`.
     pub fn refused(&mut self, id: RequestId) {
         self.requests.remove(&id);
         self.move_all(|stage| stage == Stage::Requested(id), Stage::Queued);
     }
 
-    /// The request `id` was refused for good. Returns its reads.
+    /// Removes and returns the reads of the refused request `id`, which will not be retried.
     pub fn dismiss(&mut self, id: RequestId) -> Vec<T> {
         self.requests.remove(&id);
         self.take(|stage| stage == Stage::Requested(id))
     }
 
-    /// The leader is lost, and with it the replies to all requests.
+    /// Requeues the reads of all requests in flight. Called when the leader is lost.
     pub fn requeue(&mut self) {
         self.requests.clear();
         self.move_all(|stage| matches!(stage, Stage::Requested(_)), Stage::Queued);
     }
 
-    /// The requests that are to be repeated now. One for which no caller waits any more is dropped.
+    /// Returns the requests to retry now. Drops the requests for which no caller waits any more.
     pub fn overdue(&mut self, now: Tick) -> Vec<RequestId> {
         let pending = &self.pending;
         let is_awaited = |id| pending.requests().any(|stage| *stage == Stage::Requested(id));
@@ -206,7 +206,8 @@ impl<T> Reads<T> {
         overdue
     }
 
-    /// There is no leader: returns the reads for which no read index is requested.
+    /// Removes and returns the reads that have no read index request yet, for when there is no
+    /// leader.
     pub fn give_up_queued(&mut self) -> Vec<T> {
         self.take(|stage| stage == Stage::Queued)
     }
@@ -247,12 +248,12 @@ mod tests {
         reads.add('a', 1000).unwrap();
         reads.requested(id(1), 0);
         let repeated: Vec<Tick> = (1..=60).filter(|now| reads.overdue(*now) == [id(1)]).collect();
-        assert_eq!(repeated, [15, 45], "under the same id, after ever longer waits");
+        assert_eq!(repeated, [15, 45], "retries keep the id, and back off");
         assert_eq!(reads.granted(id(1), Index(1), Index(1), 60), ['a']);
         assert_eq!(
             reads.granted(id(1), Index(1), Index(1), 61),
             [],
-            "the other replies have no effect"
+            "a duplicate reply has no effect"
         );
         assert_eq!(reads.patience(), 120);
     }
@@ -268,8 +269,12 @@ mod tests {
         reads.requested(id(2), 15);
         reads.add('c', 1000).unwrap();
         reads.requested(id(3), 20);
-        assert_eq!(reads.granted(id(2), Index(1), Index(1), 40), ['a', 'b'], "both came before");
-        assert_eq!(reads.granted(id(1), Index(1), Index(1), 41), [], "it has served");
+        assert_eq!(
+            reads.granted(id(2), Index(1), Index(1), 40),
+            ['a', 'b'],
+            "both reads arrived before request 2"
+        );
+        assert_eq!(reads.granted(id(1), Index(1), Index(1), 41), [], "'a' is already served");
         assert_eq!(reads.granted(id(3), Index(1), Index(1), 42), ['c']);
     }
 }

@@ -23,7 +23,8 @@ const BUSY_TICKS: Tick = 2;
 /// While writes are paced, the next one waits for at most this fraction of a request timeout.
 const PAUSE_PART: u32 = 8;
 
-/// While writes are paced, a turn of this member's clients is this fraction of a message.
+/// While writes are paced, this member's clients submit at most this fraction of the maximum
+/// message size at a time.
 const TURN_PART: usize = 16;
 
 impl<T: Replies> Engine<T> {
@@ -66,7 +67,7 @@ impl<T: Replies> Engine<T> {
         }
     }
 
-    /// This member may have stopped taking part while the message waited.
+    /// Passes a delayed message to the core, unless this member has since stopped taking part.
     fn step_held(&mut self, message: Message) {
         if self.passes(&message) {
             self.raft.step(message);
@@ -119,7 +120,7 @@ impl<T: Replies> Engine<T> {
             replicas => members - replicas,
         };
         let window_bytes = self.config.raft.uncommitted_bytes_max / shares.max(1);
-        // The messages carry the core's term. That of `seen` may be older.
+        // Use the core's term, which the messages will carry. `self.seen.term` may be stale.
         let term = self.raft.term();
         mutate!(SubmitStale => let term = self.seen.term);
         let limits = SubmitLimits { window_bytes, message_bytes };
@@ -131,7 +132,8 @@ impl<T: Replies> Engine<T> {
         bytes
     }
 
-    /// The leader refused a proposal as busy. It has capacity again once an entry is applied.
+    /// Pauses submissions after a busy leader refused a proposal. Applying an entry ends the pause
+    /// early, because the leader then has capacity again.
     pub(super) fn leader_is_busy(&mut self) {
         self.busy_until = self.now + BUSY_TICKS;
     }

@@ -13,9 +13,9 @@ use super::{CatchUp, Engine};
 /// A caller that waits for a read index.
 #[derive(Debug)]
 pub(super) enum ReadWaiter<T: Replies> {
-    /// It reads the store.
+    /// A linearizable read of the store.
     Store(T::Done),
-    /// It reads or extends leases.
+    /// A request that reads or renews leases.
     Leases(Box<PendingLeaseRequest<T>>),
 }
 
@@ -24,13 +24,14 @@ pub(super) enum ReadWaiter<T: Replies> {
 pub(super) struct PendingLeaseRequest<T: Replies> {
     pub(super) requests: Vec<LeaseRequest>,
     pub(super) reply: T::LeaseTimes,
-    /// When it arrived, and in which term this member led then.
+    /// When the request arrived.
     pub(super) asked: Tick,
+    /// The term in which this member led when the request arrived.
     pub(super) term: Term,
 }
 
 impl<T: Replies> ReadWaiter<T> {
-    /// Its reply channel, if its request fails.
+    /// Returns the reply channel, in order to fail the request.
     pub(super) fn into_reply(self) -> Reply<T> {
         match self {
             Self::Store(reply) => Reply::Done(reply),

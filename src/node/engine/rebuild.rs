@@ -1,8 +1,8 @@
 //! A member that lost its disk takes no requests before it has applied the entry that names its new
 //! data directory (ADR 21).
 //!
-//! Its request numbers restart. Before that entry, the log may contain requests of the old
-//! directory with the same numbers, which it would mistake for its own.
+//! The member's request numbers restart with the new directory. Before that entry, the log may
+//! contain its old requests with the same numbers, which it would mistake for new ones.
 
 use crate::node::client::reply::{Replies, Reply};
 use crate::raft::Index;
@@ -18,7 +18,8 @@ impl<T: Replies> Engine<T> {
         self.rebuilding
     }
 
-    /// Whether clients' requests must not be numbered yet.
+    /// Whether clients' requests must be refused: the member is rebuilding, is fenced, or only
+    /// replicates.
     pub(super) fn holds_requests(&self) -> bool {
         mutate!(OldRequestsClaimed => return self.is_fenced());
         self.rebuilding || self.is_fenced() || self.only_replicates()
@@ -41,7 +42,7 @@ impl<T: Replies> Engine<T> {
         None
     }
 
-    /// Everything up to `applied` is applied.
+    /// Ends the rebuild once the configuration at `applied` names this member's data directory.
     pub(super) fn update_rebuilding(&mut self, applied: Index) {
         let raft = &self.config.raft;
         let named = self.raft.membership_at(applied).directories.get(&raft.id);

@@ -17,7 +17,7 @@ pub(super) struct SnapshotWork {
     pub(super) data_bytes: Option<u64>,
     /// `log_bytes` when the snapshot in progress began.
     pub(super) saving: Option<u64>,
-    /// The last index of the latest one; 0 if there is none that can be read.
+    /// The last index of the latest snapshot; 0 if there is no readable snapshot.
     pub(super) latest: Index,
     /// The disk is almost full: snapshots are made earlier, so that the log is shorter.
     pub(super) disk_space_short: bool,
@@ -25,16 +25,16 @@ pub(super) struct SnapshotWork {
     pub(super) failures: u32,
     /// No snapshot begins before this tick.
     pub(super) retry_at: Tick,
-    /// The last entries of snapshots that arrived since the last flush. Once the core has taken one
-    /// of them, that is removed from here.
+    /// The last entry of each snapshot that arrived since the last flush, and that the core has not
+    /// accepted.
     pub(super) received: Vec<EntryId>,
 }
 
-/// On an almost full disk, a snapshot is due after this fraction of the usual log.
+/// On an almost full disk, the minimum log size for a snapshot is divided by this.
 const SHORT_PART: u64 = 16;
 
-/// While no member is known to need old entries, the log in memory is this fraction of the data. It
-/// serves followers that are a little behind when this member becomes their leader.
+/// While no member is known to need old entries, the log in memory is limited to this fraction of
+/// the data size. It is kept for followers that lag a little when this member becomes leader.
 const UNNEEDED_PART: usize = 32;
 
 /// Maximum number of doublings of the retry delay, which starts from an election timeout.
@@ -46,14 +46,14 @@ impl SnapshotWork {
         self.failures > 0 || self.disk_space_short
     }
 
-    /// A message arrived, which the core has not seen yet.
+    /// Records the snapshot in `message`, if any. Called before the core sees the message.
     pub(super) fn note_received(&mut self, message: &Message) {
         if let Body::InstallSnapshot { meta } = &message.body {
             self.received.push(meta.last);
         }
     }
 
-    /// The log restarts after `last`.
+    /// Records that the core has accepted the received snapshot that ends at `last`.
     pub(super) fn taken(&mut self, last: EntryId) {
         if let Some(at) = self.received.iter().position(|received| *received == last) {
             self.received.swap_remove(at);
@@ -67,7 +67,8 @@ impl<T: Replies> Engine<T> {
         self.snapshots.log_bytes
     }
 
-    /// A replica waits for its turn, unless the core only repeats its request.
+    /// Handles the core's request to send `peer` a snapshot. A replica is queued, unless its
+    /// transfer is already running. Other members are served at once.
     pub(super) fn snapshot_wanted(&mut self, peer: NodeId) {
         mark(Mark::SnapshotAwaited);
         if !self.is_replica(peer) || self.is_being_sent_snapshot(peer) {
@@ -79,21 +80,23 @@ impl<T: Replies> Engine<T> {
         self.serve_next_replica();
     }
 
-    /// The follower gets the applied state, and then the log after it.
+    /// Starts sending the applied state to `peer`, which then gets the log after it.
     pub(super) fn send_snapshot(&mut self, peer: NodeId) {
-        // A new leader may still be loading a snapshot itself. The core repeats a failed request.
+        // Report a failure if the applied state cannot be sent yet, as on a new leader that is
+        // still loading a snapshot itself. The core will retry.
         if self.applied == Index(0) || !self.log_continues(self.applied) || !self.knows_members() {
             self.raft.snapshot_sent(peer, false, Index(0));
             return;
         }
-        // The core also repeats its request during a long transfer.
+        // Record a new attempt only once: the core repeats its request during a long transfer.
         if !self.is_snapshot_pending(peer) {
             self.laggard_awaits(peer, self.applied);
         }
         self.effects.push(Effect::SendSnapshot { to: peer });
     }
 
-    /// Starts a new snapshot at once, because the next start could not load the unreadable one.
+    /// Starts a new snapshot at once if the latest one is unreadable, because the next start would
+    /// fail to load it.
     pub(super) fn snapshot_unreadable(&mut self, upto: Index) {
         if upto == self.snapshots.latest {
             self.snapshots.latest = Index(0);
@@ -101,15 +104,16 @@ impl<T: Replies> Engine<T> {
         }
     }
 
-    /// The core ignores a snapshot that arrives when another member leads, or when the log already
-    /// reaches its index. Its file may be as large as all data, and the next one needs the space.
+    /// Removes the files of received snapshots that the core ignored, because the next snapshot
+    /// needs the disk space. The core ignores a snapshot if its sender no longer leads, or if the
+    /// log already reaches its index.
     pub(super) fn remove_ignored_snapshots(&mut self) {
         let ignored = self.snapshots.received.drain(..);
         self.effects.extend(ignored.map(Effect::RemoveReceived));
     }
 
-    /// The size of the data was reported.
-    pub(super) fn data_is(&mut self, data_bytes: u64) {
+    /// Records the size of the data, trims the log in memory, and starts a snapshot if one is due.
+    pub(super) fn set_data_bytes(&mut self, data_bytes: u64) {
         self.snapshots.data_bytes = Some(data_bytes);
         self.shrink_log();
         if self.snapshots.log_bytes > self.enough_log_bytes() {
@@ -117,7 +121,7 @@ impl<T: Replies> Engine<T> {
         }
     }
 
-    /// The size of the log at which a snapshot is due. No more log is kept in memory either.
+    /// The size of the log at which a snapshot is due. It also limits the log kept in memory.
     fn enough_log_bytes(&self) -> u64 {
         let least = self.config.snapshot_log_bytes_min;
         let least = if self.snapshots.disk_space_short { least / SHORT_PART } else { least };
@@ -137,23 +141,24 @@ impl<T: Replies> Engine<T> {
         self.raft.shrink_log_for(LogCacheLimits { bytes_max, lagging_bytes_max }, &needs);
     }
 
-    /// A member that joined has an empty configuration before the first one in its log: a snapshot
-    /// of such an index would have no members.
+    /// Whether the applied configuration has voters, which a snapshot requires. A member that
+    /// joined has an empty configuration until it applies the first one in its log.
     fn knows_members(&self) -> bool {
         !self.raft.membership_at(self.applied).voters.is_empty()
     }
 
     pub(super) fn save_snapshot(&mut self) {
-        let rested = self.now >= self.snapshots.retry_at;
+        let is_backoff_over = self.now >= self.snapshots.retry_at;
         // While the state machine is halted, one snapshot is enough.
         let same = self.halted_before().is_some() && self.applied <= self.snapshots.latest;
-        if self.knows_members() && rested && !same && self.snapshots.saving.is_none() {
+        if self.knows_members() && is_backoff_over && !same && self.snapshots.saving.is_none() {
             self.snapshots.saving = Some(self.snapshots.log_bytes);
             self.effects.push(Effect::SaveSnapshot);
         }
     }
 
-    /// Retries with backoff, because each attempt fills up a nearly full disk.
+    /// Schedules the retry of a failed snapshot. It backs off, because each attempt fills up a
+    /// nearly full disk.
     pub(super) fn snapshot_failed(&mut self) {
         let work = &mut self.snapshots;
         work.saving = None;
@@ -173,7 +178,8 @@ impl<T: Replies> Engine<T> {
     }
 
     pub(super) fn snapshot_saved(&mut self, meta: &SnapshotMeta) {
-        (self.snapshots.failures, self.snapshots.retry_at) = (0, 0);
+        self.snapshots.failures = 0;
+        self.snapshots.retry_at = 0;
         if let Some(covered) = self.snapshots.saving.take() {
             self.snapshots.log_bytes = self.snapshots.log_bytes.saturating_sub(covered);
         }

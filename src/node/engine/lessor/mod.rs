@@ -1,10 +1,10 @@
 //! Lease expiry (etcd's `lessor`).
 //!
-//! The log contains all leases, but no deadlines: those exist on the leader only. They begin to
-//! count when the member leads and has applied everything that earlier leaders committed. A new
-//! leader gives each lease the remaining time in the log plus an election timeout, in which the old
-//! leader may still have replied to a keep-alive. Time is counted in ticks, and a paused member has
-//! none, so a lease may live longer than its time, and never shorter.
+//! The log contains all leases, but only the leader has their deadlines. Its lease clock starts
+//! once it has applied everything that earlier leaders committed. A new leader gives each lease the
+//! remaining time in the log plus an election timeout, during which the old leader may still have
+//! replied to a keep-alive. Time is counted in ticks, which stop while the process is paused. So a
+//! lease may outlive its TTL, but never expires early.
 //!
 //! # Cost
 //!
@@ -14,9 +14,9 @@
 //!
 //! # Log entries
 //!
-//! - *An expiry*. Once is enough, since a leader's entry is committed unless its term ends. It is
-//!   proposed again only if the core refuses it (it is full, or transfers leadership), or the state
-//!   machine does (under an alarm).
+//! - *An expiry*. It is normally proposed once, since a leader's entry is committed unless its term
+//!   ends. It is retried only if the core refuses it (when busy, or during a leadership transfer),
+//!   or if the state machine refuses it (under an alarm).
 //! - *A checkpoint*: the remaining time of a lease that was neither granted nor kept alive for a
 //!   while, so that a later leader does not start with the full TTL. A keep-alive of such a lease
 //!   first resets the checkpoint through the log, and gets its reply when that is applied.
@@ -47,7 +47,7 @@ const ALARM_RETRY_S: u64 = 60;
 pub struct LessorConfig {
     /// How long a tick lasts.
     pub tick_us: u64,
-    /// The extension of every lease by a new leader: an election timeout.
+    /// How much a new leader extends every lease: an election timeout.
     pub extension_ticks: u32,
     /// A checkpoint is due this long after the last checkpoint, grant or keep-alive.
     pub checkpoint_interval_s: u64,
@@ -84,7 +84,7 @@ pub enum Renewal {
 pub struct Due {
     /// These leases have expired.
     pub expired: Vec<LeaseId>,
-    /// These leases, with their remaining time.
+    /// The leases to checkpoint, with their remaining time.
     pub checkpoints: Vec<LeaseCheckpoint>,
 }
 
@@ -93,27 +93,28 @@ struct Lease {
     ttl_s: i64,
     /// The remaining time in the log; 0 means the full TTL.
     checkpoint_s: i64,
-    /// Only valid while this member leads, like the fields below.
+    /// When the lease expires. This and the fields below are valid only while this member leads.
     expires: Tick,
     /// The tick of the last grant, keep-alive or checkpoint.
     noted: Tick,
-    /// The log has, or will have, a checkpoint with less than the remaining time.
+    /// Whether a checkpoint is in the log or proposed, so that a keep-alive has to reset it.
     checkpointed: bool,
     stage: Stage,
-    /// Its tick in the queue.
+    /// The tick under which the lease is stored in the lessor's queue.
     queued: Tick,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Live,
-    /// It was kept alive, so its checkpoint has to be reset. Holds the tick of the next attempt, or
-    /// `None` while the reset is proposed.
+    /// The lease was renewed, so its checkpoint has to be reset. Holds the tick of the next
+    /// attempt, or `None` while the proposal is in flight.
     Restoring(Option<Tick>),
-    /// It has expired. Holds the tick of the next attempt to revoke it, or `None` while that is
-    /// proposed.
+    /// The lease has expired. Holds the tick of the next attempt to revoke it, or `None` while the
+    /// proposal is in flight.
     Expiring(Option<Tick>),
-    /// It has expired, but an alarm blocks its revocation. Holds the tick of the next attempt.
+    /// The lease has expired, but an alarm blocks its revocation. Holds the tick of the next
+    /// attempt.
     Expired(Tick),
 }
 
@@ -167,11 +168,11 @@ impl Lease {
 pub struct Lessor {
     config: LessorConfig,
     leases: BTreeMap<LeaseId, Lease>,
-    /// While this member leads: the next tick of each lease.
+    /// The next tick at which each lease may need work. Empty unless this member leads.
     queue: BTreeSet<(Tick, LeaseId)>,
     /// In which term this member leads, if it does.
     term: Option<Term>,
-    /// Keep-alives so far.
+    /// The number of keep-alives so far.
     renewed: u64,
 }
 
@@ -183,7 +184,7 @@ impl Lessor {
         Self { config, leases, queue: BTreeSet::new(), term: None, renewed: 0 }
     }
 
-    /// Keep-alives so far.
+    /// The number of keep-alives so far.
     pub fn renewed(&self) -> u64 {
         self.renewed
     }
@@ -193,7 +194,7 @@ impl Lessor {
         self.term
     }
 
-    /// The member leads from now on, in `term`: every lease gets a deadline.
+    /// Gives every lease a deadline. Called when this member becomes the leader of `term`.
     pub fn begin(&mut self, term: Term, now: Tick) {
         self.end();
         self.term = Some(term);
@@ -210,22 +211,23 @@ impl Lessor {
             let expires = now.saturating_add(left).saturating_add(extension);
             mutate!(LeaseNotExtended => let expires = lease.expires);
             lease.expires = expires;
-            (lease.noted, lease.stage) = (now, Stage::Live);
+            lease.noted = now;
+            lease.stage = Stage::Live;
             lease.checkpointed = lease.checkpoint_s != 0;
-            lease.queued = lease.next(&self.config).expect("a live lease is due some day");
+            lease.queued = lease.next(&self.config).expect("a live lease has a deadline");
             queue.push((lease.queued, *id));
         }
         queue.sort_unstable();
         self.queue = queue.into_iter().collect();
     }
 
-    /// The member does not lead any more.
+    /// Stops expiring leases. Called when this member loses leadership.
     pub fn end(&mut self) {
         self.term = None;
         self.queue.clear();
     }
 
-    /// The state machine has changed a lease.
+    /// Records a lease change that the state machine has applied.
     pub fn applied(&mut self, change: LeaseChange, now: Tick) {
         match change {
             LeaseChange::Granted(state) => {
@@ -249,10 +251,12 @@ impl Lessor {
             LeaseChange::Checkpointed(LeaseCheckpoint { id, remaining_s }) => {
                 let Some(lease) = self.leases.get_mut(&id) else { return };
                 lease.checkpoint_s = remaining_s;
-                // The change may be from an earlier leader.
+                // Set the flag here too, because an earlier leader may have proposed the
+                // checkpoint.
                 lease.checkpointed |= remaining_s != 0;
                 if remaining_s == 0 && lease.stage == Stage::Restoring(None) {
-                    (lease.stage, lease.checkpointed) = (Stage::Live, false);
+                    lease.stage = Stage::Live;
+                    lease.checkpointed = false;
                     self.queue_again(id);
                 }
             }
@@ -280,8 +284,8 @@ impl Lessor {
                 break;
             };
             self.queue.remove(&(at, id));
-            let lease = self.leases.get_mut(&id).expect("what is queued exists");
-            // A keep-alive may have moved it since.
+            let lease = self.leases.get_mut(&id).expect("every queued lease exists");
+            // Check the deadline again: a keep-alive may have extended it since it was queued.
             if lease.next(&self.config).is_some_and(|next| next <= now) {
                 match lease.stage {
                     Stage::Expiring(_) | Stage::Expired(_) => {
@@ -311,7 +315,7 @@ impl Lessor {
         due
     }
 
-    /// Keeps a lease alive. A quorum has confirmed that this member leads.
+    /// Renews a lease. The caller must have confirmed this member's leadership with a quorum.
     pub fn renew(&mut self, id: LeaseId, now: Tick) -> Renewal {
         let config = self.config;
         let Some(lease) = self.leases.get_mut(&id) else { return Renewal::Missing };
@@ -349,7 +353,7 @@ impl Lessor {
         self.leases.get(&id).map(|lease| lease.time(&self.config, now))
     }
 
-    /// The core refused an expiry: it is proposed again.
+    /// Schedules the retry of an expiry that the core refused.
     pub fn expiry_refused(&mut self, id: LeaseId, now: Tick) {
         mark(Mark::ExpiryRefused);
         mutate!(ExpiryForgotten => return);
@@ -360,8 +364,8 @@ impl Lessor {
         }
     }
 
-    /// The core refused a checkpoint. One that resets another is proposed again; any other is
-    /// repeated when it is due.
+    /// Handles a checkpoint that the core refused. The reset of a checkpoint is retried soon. An
+    /// ordinary checkpoint waits for the next interval.
     pub fn checkpoint_refused(&mut self, id: LeaseId, now: Tick) {
         let Some(lease) = self.leases.get_mut(&id) else { return };
         if lease.stage == Stage::Restoring(None) {

@@ -13,14 +13,14 @@ fn lease(id: i64, ttl_s: i64, remaining_s: i64) -> LeaseState {
     LeaseState { id: LeaseId(id), ttl_s, remaining_s }
 }
 
-/// A leader since tick 0 of a store without leases.
+/// A lessor without leases, whose member has led since tick 0.
 fn leader() -> Lessor {
     let mut lessor = Lessor::new(config(), []);
     lessor.begin(Term(1), 0);
     lessor
 }
 
-/// The first tick at which something is due, from `now` on, and what.
+/// Advances from `now` until work is due. Returns that tick and the work.
 fn next(lessor: &mut Lessor, now: Tick) -> (Tick, Due) {
     (now..now + 100_000)
         .map(|tick| (tick, lessor.due(tick)))
@@ -43,7 +43,7 @@ fn lease_expires_exactly_at_its_deadline() {
     lessor.applied(LeaseChange::Granted(lease(2, 2, 0)), 3);
     assert_eq!(next(&mut lessor, 3), (3 + 2 * SECOND, expired(&[2])));
     assert_eq!(next(&mut lessor, 24), (3 + 5 * SECOND, expired(&[1])));
-    assert_eq!(lessor.due(100_000), Due::default(), "proposed once");
+    assert_eq!(lessor.due(100_000), Due::default(), "each expiry is proposed only once");
 }
 
 #[test]
@@ -55,9 +55,9 @@ fn keep_alive_extends_the_lease() {
         let time = LeaseTime { granted_ttl_s: 5, remaining_s: 5 };
         assert_eq!(lessor.renew(LeaseId(1), now), Renewal::Done(time));
     }
-    assert_eq!(lessor.time(LeaseId(1), 991).unwrap().remaining_s, 4, "the rest is cut");
+    assert_eq!(lessor.time(LeaseId(1), 991).unwrap().remaining_s, 4, "seconds are rounded down");
     assert_eq!(next(&mut lessor, 990), (990 + 5 * SECOND, expired(&[1])));
-    assert_eq!(lessor.renew(LeaseId(1), 1041), Renewal::Waits, "its end is on its way");
+    assert_eq!(lessor.renew(LeaseId(1), 1041), Renewal::Waits, "the revocation is in flight");
     lessor.applied(LeaseChange::Revoked(LeaseId(1)), 1042);
     assert_eq!(lessor.settled(LeaseId(1), 1042), Renewal::Missing);
     assert_eq!(lessor.renew(LeaseId(1), 1043), Renewal::Missing);
@@ -66,13 +66,17 @@ fn keep_alive_extends_the_lease() {
 #[test]
 fn new_leader_extends_leases_by_an_election_timeout() {
     let mut lessor = Lessor::new(config(), [lease(1, 5, 0), lease(2, 1000, 3)]);
-    assert_eq!(lessor.due(1 << 40), Due::default(), "only a leader's clock counts");
+    assert_eq!(lessor.due(1 << 40), Due::default(), "a follower expires no lease");
     lessor.begin(Term(3), 100);
     assert_eq!(next(&mut lessor, 100), (100 + 3 * SECOND + EXTENSION, expired(&[2])));
     assert_eq!(next(&mut lessor, 100), (100 + 5 * SECOND + EXTENSION, expired(&[1])));
     lessor.end();
     lessor.begin(Term(5), 1000);
-    assert_eq!(next(&mut lessor, 1000).0, 1000 + 3 * SECOND + EXTENSION, "and so does the next");
+    assert_eq!(
+        next(&mut lessor, 1000).0,
+        1000 + 3 * SECOND + EXTENSION,
+        "each new term extends the lease again"
+    );
 }
 
 #[test]
@@ -98,8 +102,8 @@ fn expiry_blocked_by_an_alarm_is_reported_and_retried() {
         assert_eq!(lessor.settled(LeaseId(1), at), Renewal::Missing);
         assert_eq!(lessor.renew(LeaseId(1), at), Renewal::Missing);
         let refused = at;
-        (at, _) = next(&mut lessor, refused);
-        assert!(at > refused + SECOND, "not at once");
+        at = next(&mut lessor, refused).0;
+        assert!(at > refused + SECOND, "the retry is delayed");
     }
 }
 
@@ -110,7 +114,7 @@ fn long_lease_is_checkpointed_and_keep_alive_clears_it() {
     let (at, due) = next(&mut lessor, 0);
     let written = checkpoint(1, 940);
     assert_eq!((at, &due.checkpoints[..]), (60 * SECOND, &[written][..]));
-    // A checkpoint that is already proposed counts too.
+    // A keep-alive must reset the checkpoint even if it is only proposed, and not yet applied.
     assert_eq!(lessor.renew(LeaseId(1), at + 1), Renewal::Waits);
     assert_eq!(lessor.due(at + 1).checkpoints, [checkpoint(1, 0)]);
     lessor.applied(LeaseChange::Checkpointed(written), at + 2);
@@ -120,7 +124,10 @@ fn long_lease_is_checkpointed_and_keep_alive_clears_it() {
     assert_eq!(due.checkpoints, [checkpoint(1, 0)]);
     lessor.applied(LeaseChange::Checkpointed(checkpoint(1, 0)), at + 1);
     assert!(matches!(lessor.settled(LeaseId(1), at + 1), Renewal::Done(_)));
-    assert!(matches!(lessor.renew(LeaseId(1), at + 2), Renewal::Done(_)), "without the log");
+    assert!(
+        matches!(lessor.renew(LeaseId(1), at + 2), Renewal::Done(_)),
+        "the next keep-alive needs no log entry"
+    );
 }
 
 #[test]
@@ -142,7 +149,7 @@ fn maximum_ttl_does_not_overflow() {
     assert!(matches!(lessor.renew(LeaseId(1), 2), Renewal::Done(_)));
     assert_eq!(lessor.time(LeaseId(1), 2).unwrap().remaining_s, 9_000_000_000);
     lessor.begin(Term(2), 3);
-    assert_eq!(lessor.time(LeaseId(1), 3).unwrap().remaining_s, 9_000_000_000, "and no more");
+    assert_eq!(lessor.time(LeaseId(1), 3).unwrap().remaining_s, 9_000_000_000, "capped at the TTL");
     assert_eq!(next(&mut lessor, 3).1.checkpoints, [checkpoint(1, 9_000_000_000 - 59)]);
 }
 
