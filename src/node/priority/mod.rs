@@ -1,9 +1,9 @@
-//! Which voter should lead. No I/O, no clock.
+//! Decides which voter should lead. It does no I/O and reads no clock.
 //!
-//! Priorities play no part in an election, since any voter may have the only newest log. They move
-//! leadership afterwards, by a transfer. A voter above the default asks for it when its
-//! [`Preference`] is due and [`may_ask`] agrees. A leader with priority 0 hands over to its
-//! [`successor`].
+//! Priorities play no part in an election, since any voter may be the only one with the newest log.
+//! They move leadership afterwards, by a transfer. A voter with a priority above the default
+//! requests leadership when its [`Preference`] is due and [`may_ask`] agrees. A leader with
+//! priority 0 transfers leadership to its [`successor`].
 
 mod preference;
 
@@ -16,11 +16,11 @@ use crate::testpoints::mutate;
 
 pub use preference::{Observation, Preference};
 
-/// `RAFT_LEADER_PRIORITY`.
+/// A member's priority for leadership (`RAFT_LEADER_PRIORITY`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Priority(pub u16);
 
-/// Also that of a member of an earlier release.
+/// The default priority also applies to members of earlier releases, which report none.
 impl Default for Priority {
     fn default() -> Self {
         Self(1)
@@ -28,42 +28,44 @@ impl Default for Priority {
 }
 
 impl Priority {
-    /// Whether such a voter asks for leadership.
+    /// Whether a voter with this priority requests leadership.
     pub fn asks(self) -> bool {
         self > Self::default()
     }
 
-    /// Whether such a leader hands over at once.
+    /// Whether a leader with this priority transfers leadership at once.
     pub fn hands_over(self) -> bool {
         self.0 == 0
     }
 }
 
-/// What a member tells the others about its wish to lead.
+/// A member's priority and the state of its leadership requests, as reported to its peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Rank {
-    /// Its priority.
+    /// The member's configured priority.
     pub priority: Priority,
-    /// It will not ask soon, after faults or requests that failed.
+    /// The member will not request leadership soon, because of earlier faults or failed requests.
     pub is_backing_off: bool,
-    /// An operator has moved leadership away from it.
+    /// An operator has moved leadership away from the member.
     pub has_yielded: bool,
 }
 
-/// A voter that has just answered.
+/// Another voter, as described by the report that it has just sent.
 #[derive(Clone, Copy, Debug)]
 pub struct Voter {
-    /// Its id.
+    /// The voter's id.
     pub id: NodeId,
-    /// It could serve as the leader.
+    /// Whether the voter could serve as the leader.
     pub is_ready: bool,
-    /// Its wish to lead.
+    /// The voter's priority, and the state of its leadership requests.
     pub rank: Rank,
 }
 
-/// Whether the voter `own` asks `leader` for leadership. It leaves that to a better one among the
-/// `others`, and does not undo an operator's move away from one that is as good.
+/// Whether the voter `own` may request leadership from `leader`, which must have a lower priority.
+///
+/// It may not if a ready voter among `others` ranks higher. Nor may it if an operator has moved
+/// leadership away from a ready voter of at least its priority, since that would undo the move.
 pub fn may_ask(own: NodeId, priority: Priority, leader: NodeId, others: &[Voter]) -> bool {
     let is_lower = |other: &Voter| {
         mutate!(EqualPriorityAsks => return other.rank.priority <= priority);
@@ -79,10 +81,12 @@ pub fn may_ask(own: NodeId, priority: Priority, leader: NodeId, others: &[Voter]
         && !others.iter().any(|other| other.id != leader && other.is_ready && precedes(other))
 }
 
-/// The voter to which a leader with priority 0 hands over. None if all that are ready have 0 too.
+/// The voter to which a leader with priority 0 transfers leadership. `None` if all ready voters
+/// have priority 0 too.
 pub fn successor(others: &[Voter]) -> Option<NodeId> {
     let fit = others.iter().filter(|other| other.is_ready && !other.rank.priority.hands_over());
-    let order = |one: &&Voter| (!one.rank.is_backing_off, one.rank.priority, Reverse(one.id));
+    let order =
+        |voter: &&Voter| (!voter.rank.is_backing_off, voter.rank.priority, Reverse(voter.id));
     fit.max_by_key(order).map(|voter| voter.id)
 }
 
@@ -101,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_best_ready_voter_asks_and_only_a_lower_leader() {
+    fn only_the_best_ready_voter_requests_leadership_from_a_lower_priority_leader() {
         for (leader, (third, priority, state), asks) in [
             (4, (3, 1, ""), true),
             (5, (3, 1, ""), false),

@@ -1,9 +1,9 @@
 //! When a voter with a raised priority asks for leadership. Pure: time is an argument.
 //!
-//! It asks after its start, after it has lost contact, and after it has lost leadership without
-//! being asked to transfer it. It does not ask after an operator has moved leadership elsewhere. It
-//! asks only once it has been ready in one term for [`STABLE`], so a member that fails again and
-//! again, or a cluster that is electing, is left alone.
+//! The voter asks after its start, after it has lost contact, and after a *fault*: a loss of
+//! leadership without a requested transfer. It does not ask after an operator has moved leadership
+//! elsewhere. It must first have been ready in one term for [`STABLE`], so it never asks while it
+//! keeps failing or while the cluster is electing.
 //!
 //! Each fault of a leader is an outage for all clients. So the wait also grows with the faults that
 //! ended this member's leadership, and neither an absence nor a crash resets that count.
@@ -12,21 +12,22 @@ use std::time::Duration;
 
 use crate::raft::Term;
 
-/// The minimum time of readiness before the first request. Doubles with each further one.
+/// How long a member must be ready before its first request. Doubles with each further request.
 const STABLE: Duration = Duration::from_secs(2);
 const DOUBLINGS_MAX: u32 = 8;
 
 /// A wait of up to this many doublings counts as short.
 const SOON_DOUBLINGS: u32 = 2;
 
-/// So many faults cost nothing, since a drill injects several in a row. Each further one quadruples
-/// the wait, which soon exceeds the time for which a flapping link is up.
+/// This many losses of leadership cause no backoff, since a drill injects several faults in a row.
+/// Each further loss quadruples the wait, which soon exceeds the uptime of a flapping link.
 const FAULTS_FREE: u32 = 3;
 
 /// Leadership for this long clears the count of faults.
 const PROVEN: Duration = Duration::from_mins(5);
 
-/// An election, or a stall of a busy host, is shorter than both this and two election timeouts.
+/// A member counts as absent after being unready or paused for this long, or for two election
+/// timeouts if that is longer. An election or a stall of a busy host takes less time.
 const ABSENCE_MIN: Duration = Duration::from_secs(1);
 
 /// The state of the member at one moment.
@@ -34,43 +35,43 @@ const ABSENCE_MIN: Duration = Duration::from_secs(1);
 pub struct Observation {
     /// The time since the previous observation. A long time means that the process was paused.
     pub elapsed: Duration,
-    /// Its term.
+    /// The member's term.
     pub term: Term,
-    /// It leads, as a quorum confirms.
+    /// Whether the member leads, as confirmed by a quorum.
     pub leads: bool,
-    /// It could serve as the leader.
+    /// Whether the member could serve as the leader.
     pub is_ready: bool,
     /// How many transfers of its own leadership were requested and have not failed.
     pub transfers: u64,
-    /// The last of those was requested by a voter of a higher priority, and not by an operator.
+    /// Whether the last transfer was requested by a voter of a higher priority, not by an operator.
     pub was_outranked: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// It wants to lead; the number of its requests.
+    /// The member wants to lead, and has requested leadership `requests` times.
     Wanting {
         requests: u32,
     },
     Leading,
-    /// It has given leadership away on request.
+    /// The member has transferred leadership at an operator's request.
     Yielded,
 }
 
-/// The preference of one member.
+/// Decides when one member requests leadership.
 #[derive(Clone, Debug)]
 pub struct Preference {
     /// The time without contact after which a member counts as absent.
     absence_max: Duration,
     state: State,
     term: Term,
-    /// The count of transfers, without one that is in progress.
+    /// The number of leadership transfers seen so far, excluding any that is in progress.
     transfers: u64,
     absent: Duration,
     stable: Duration,
-    /// The term in which it last led, until it has lost or yielded that leadership.
+    /// The term in which the member last led. Cleared once it has lost or yielded that leadership.
     led_in: Option<Term>,
-    /// How often it has lost leadership without being asked to transfer it.
+    /// How often the member has lost leadership without being asked to transfer it.
     faults: u32,
     /// The last request that was due was not sent.
     is_deferring: bool,
@@ -92,7 +93,7 @@ impl Preference {
         }
     }
 
-    /// Whether to ask for leadership now.
+    /// Records an observation, and returns whether to request leadership now.
     pub fn observe(&mut self, seen: Observation) -> bool {
         let is_present = seen.is_ready && seen.elapsed < self.absence_max;
         let is_same_term = std::mem::replace(&mut self.term, seen.term) == seen.term;
@@ -119,13 +120,14 @@ impl Preference {
         let is_due = self.stable >= STABLE * (1 << self.doublings(requests));
         if is_due {
             self.state = State::Wanting { requests: requests.saturating_add(1) };
-            (self.stable, self.is_deferring) = (Duration::ZERO, false);
+            self.stable = Duration::ZERO;
+            self.is_deferring = false;
         }
         is_due
     }
 
-    /// The request that was just due is not sent, because of the other voters' priorities. It does
-    /// not count for the backoff.
+    /// Records that the due request was not sent, because of the other voters' priorities. It then
+    /// does not count towards the backoff.
     pub fn defer(&mut self) {
         if let State::Wanting { requests } = &mut self.state {
             *requests = requests.saturating_sub(1);
@@ -138,8 +140,8 @@ impl Preference {
         self.state == State::Yielded
     }
 
-    /// Whether its next request is far off. True from the third request on: the leader's version
-    /// may not support these requests.
+    /// Whether the member is in a long backoff, after many faults or from its third request on.
+    /// Requests may keep failing because the leader's version does not support them.
     pub fn is_backing_off(&self) -> bool {
         let State::Wanting { requests } = self.state else { return false };
         requests > SOON_DOUBLINGS || self.doublings(0) > SOON_DOUBLINGS
@@ -154,7 +156,8 @@ impl Preference {
                 }
             }
             State::Yielded => self.led_in = None,
-            // Within its term, a leader may only have missed a confirmation by its quorum.
+            // Count a fault only once the term has advanced. In the same term, the member may still
+            // lead, and merely have missed a confirmation by its quorum.
             State::Wanting { .. } => {
                 if self.led_in.take_if(|led_in| *led_in < term).is_some() {
                     self.faults = self.faults.saturating_add(1);
@@ -168,8 +171,8 @@ impl Preference {
         for_faults.saturating_add(requests).min(DOUBLINGS_MAX)
     }
 
-    /// The count of faults with which the next run begins, if this process crashes now. A request
-    /// counts like leadership, which may be what crashes the member.
+    /// The fault count for the next run, should this process crash now. The crash counts as a fault
+    /// if the member leads or has requested leadership, because leading may be what crashes it.
     pub fn faults_after_crash(&self) -> u32 {
         let has_asked = matches!(self.state, State::Wanting { requests: 1.. });
         self.faults.saturating_add(u32::from(has_asked || self.led_in.is_some()))
@@ -233,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn flapping_member_and_electing_cluster_are_left_alone() {
+    fn no_request_is_made_while_readiness_or_the_term_keeps_changing() {
         let mut preference = started();
         for term in 2..20 {
             assert_eq!(requests(&mut preference, FOLLOWS, 15), [0; 0]);
@@ -244,8 +247,9 @@ mod tests {
     }
 
     #[test]
-    fn outranked_member_keeps_its_wish_without_backoff_or_fault() {
-        let (mut preference, outranked) = (leading(), Observation { was_outranked: true, ..MOVED });
+    fn transfer_to_a_higher_priority_causes_no_backoff_and_is_no_fault() {
+        let mut preference = leading();
+        let outranked = Observation { was_outranked: true, ..MOVED };
         preference.observe(outranked);
         for _ in 0..10 {
             assert_eq!(requests(&mut preference, outranked, 20), [19]);
@@ -270,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn wait_grows_with_faults_until_leadership_has_lasted() {
+    fn backoff_grows_with_faults_and_resets_after_long_leadership() {
         let mut preference = started();
         let waits = [1, 3, 5, 7, 9, 11, 13, 15].map(|at| wait_after_fault(&mut preference, at, 20));
         assert_eq!(waits, [2, 2, 2, 8, 32, 128, 512, 512]);
@@ -325,12 +329,12 @@ mod tests {
     }
 
     #[test]
-    fn transfer_counts_before_leadership_was_seen() {
+    fn operator_transfer_is_respected_even_if_leadership_was_never_observed() {
         assert_eq!(requests(&mut started(), MOVED, 100), [0; 0]);
     }
 
     #[test]
-    fn partition_or_pause_renews_the_preference() {
+    fn yielded_member_requests_leadership_again_after_a_partition_or_pause() {
         let mut cut_off = yielded();
         requests(&mut cut_off, Observation { is_ready: false, ..MOVED }, 10);
         assert_eq!(requests(&mut cut_off, MOVED, 30), [19]);
