@@ -1,11 +1,11 @@
 //! Recovery from the loss of a majority: one member continues alone with its own data.
 //!
 //! Every entry of its log counts as committed from then on. etcd discards the entries that were not
-//! known to be committed, but any of them may have been acknowledged: the leader that knew is lost.
-//! One that was not acknowledged is a request whose client never learned the outcome.
+//! known to be committed, but the lost leader may have acknowledged any of them. Committing an
+//! unacknowledged entry is safe, because its client never learned the outcome.
 //!
-//! The lost members may have acknowledged further revisions, so the revision is bumped. No command
-//! does that: the new cluster begins with a snapshot, which members of every release can load.
+//! The lost members may have acknowledged further revisions, so the revision is bumped. The bump is
+//! stored in a snapshot rather than in a command, so that members of every release can load it.
 
 use std::time::Duration;
 
@@ -21,13 +21,14 @@ impl<D: Disk> Replayed<D> {
         EntryId { index: self.wal.last().index.next(), term: self.wal.hard_state().term.next() }
     }
 
-    /// Makes `id` the only voter, and commits all of the log. Durable when this returns. The
-    /// directory is to be replayed again afterwards. If it is the member's second `directory`, it
-    /// may vote from here on, whether the leader had rebuilt it or not.
+    /// Makes `id` the only voter, and durably commits all of the log. The caller must replay the
+    /// directory again afterwards. If `directory` replaces one that the member lost, the member may
+    /// vote from now on, even if its rebuild was not finished.
     ///
     /// # Errors
     ///
-    /// Those of the disk, and a command of a later release. The next start has to repeat the call.
+    /// Fails on a disk error, or if the log has a command of a later release. The next start then
+    /// has to repeat the call.
     pub fn continue_alone(
         &mut self,
         id: NodeId,
@@ -36,7 +37,8 @@ impl<D: Disk> Replayed<D> {
         self.continue_alone_at(id, directory, Duration::ZERO)
     }
 
-    /// Like [`continue_alone`](Self::continue_alone). The bump grows with the Unix time `now`.
+    /// Like [`continue_alone`](Self::continue_alone), with a revision bump that grows with the Unix
+    /// time `now`.
     pub(crate) fn continue_alone_at(
         &mut self,
         id: NodeId,
@@ -44,9 +46,11 @@ impl<D: Disk> Replayed<D> {
         now: Duration,
     ) -> Result<(), storage::Error> {
         let mut machine = std::mem::take(&mut self.machine);
-        for entry in self.restored.entries.iter().filter(|one| one.id.index > self.applied.index) {
+        for entry in
+            self.restored.entries.iter().filter(|entry| entry.id.index > self.applied.index)
+        {
             if let Some(command) = command_of(entry).map_err(|_| self.wal.of_later_release())? {
-                // A refusal is an outcome like any other.
+                // Ignore the result: a command that the store rejects still counts as applied.
                 let _ = machine.apply(position_of(entry.id), command);
             }
         }

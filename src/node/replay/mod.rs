@@ -27,7 +27,7 @@ mod feed;
 #[cfg(test)]
 mod tests;
 
-// The names of release 0.1.0.
+// These aliases keep the names of release 0.1.0 working.
 #[doc(hidden)]
 pub use self::{Replayed as Recovered, replay as recover};
 
@@ -35,13 +35,13 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 /// A member as read from its data directory.
 pub struct Replayed<D: Disk> {
-    /// The state.
+    /// The state machine.
     pub machine: Machine,
-    /// The last entry that the state holds.
+    /// The last entry applied to `machine`.
     pub applied: EntryId,
-    /// The membership as of that entry.
+    /// The membership as of `applied`.
     pub config: Configuration,
-    /// For the core.
+    /// The state from which the Raft core starts.
     pub restored: Restored,
     /// The log, ready for appends.
     pub wal: Wal<D>,
@@ -53,20 +53,20 @@ pub struct Replayed<D: Disk> {
     pub log_bytes: u64,
     /// The restart counter of the directory.
     pub restarts: u64,
-    /// The revision before the entries in `restored`, and after each of them that is applied.
+    /// The store's revision before the first entry in `restored`, then after each applied entry.
     pub revisions: Vec<i64>,
 }
 
 /// Why a member cannot be read from its directory.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The disk fails, or holds damage, or belongs to another member.
+    /// The disk failed, or the directory is damaged or belongs to another member.
     #[error(transparent)]
     Storage(#[from] storage::Error),
     /// The snapshot's checksum is right, but its content is invalid.
     #[error("snapshot {id} cannot be loaded: {source}")]
     Snapshot {
-        /// Its last entry.
+        /// The snapshot's last entry.
         id: EntryId,
         /// The reason.
         source: SnapshotError,
@@ -74,19 +74,19 @@ pub enum Error {
 }
 
 impl<D: Disk> Replayed<D> {
-    /// Whether it is new: no vote, no term, no entry.
+    /// Whether the member is new: it has no vote, no term and no entry.
     pub fn is_blank(&self) -> bool {
         let Restored { hard_state, base, entries, .. } = &self.restored;
         *hard_state == HardState::default() && base.last == EntryId::default() && entries.is_empty()
     }
 
     /// Gives a new member a snapshot to start with, in place of the first entry of its log.
-    /// `produce` passes the chunks of the snapshot to the function that it gets. The directory is
-    /// to be replayed again afterwards.
+    /// `produce` passes the chunks of the snapshot to its callback. The caller must replay the
+    /// directory again afterwards.
     ///
     /// # Errors
     ///
-    /// Those of `produce` and of the disk; the member is blank as before.
+    /// Fails if `produce` or the disk fails. The member then stays blank.
     pub fn begin_with<E: From<storage::Error>>(
         &mut self,
         produce: impl FnOnce(&mut dyn FnMut(&Bytes) -> Result<(), storage::Error>) -> Result<(), E>,
@@ -104,7 +104,9 @@ impl<D: Disk> Replayed<D> {
         let store = machine.store();
         let mut cursor = SnapshotCursor::new(store);
         self.restart_at(last, |write| {
-            while let Some(chunk) = cursor.next_chunk(store, CHUNK_BYTES).expect("it is borrowed") {
+            while let Some(chunk) =
+                cursor.next_chunk(store, CHUNK_BYTES).expect("a borrowed store cannot change")
+            {
                 write(&chunk)?;
             }
             Ok(())
@@ -131,7 +133,7 @@ impl<D: Disk> Replayed<D> {
     }
 }
 
-/// Opens the data directory and replays the member in it. An empty directory becomes that of
+/// Opens the data directory and replays the member in it. An empty directory is initialised for
 /// `identity`, with `first` as its members. About `cache_bytes_max` of the log stay in memory.
 ///
 /// # Errors
@@ -150,7 +152,7 @@ pub fn replay<D: Disk>(
     mutate!(VoteForgotten => hard_state.vote = None);
     let base = opening.base().clone();
     let machine = match opening.read_snapshot()? {
-        Some(reader) => load(reader, || true)?.expect("it goes on to the end"),
+        Some(reader) => load(reader, || true)?.expect("this load is never cancelled"),
         None => Machine::new(),
     };
     let mut replay = Replay {
@@ -213,8 +215,8 @@ fn free_compacted(machine: &mut Machine) {
     const STEP_CHANGES: usize = 1000;
     while machine.store().compaction_pending() {
         let is_held = machine.compact_step(STEP_CHANGES) && machine.store().compaction_pending();
-        // The only reader is the scan of a hash check. Without it this member does not report, as
-        // after a snapshot.
+        // Only the scan of a hash check can block the compaction here, so drop that scan. This
+        // member then reports no hash, just as if it had loaded a snapshot.
         if is_held && machine.take_hash_check().is_none() {
             return;
         }
@@ -231,7 +233,7 @@ struct Replay {
     /// Where `entries` begin.
     base: SnapshotMeta,
     entries: VecDeque<Entry>,
-    /// As [`Replayed::revisions`].
+    /// Becomes [`Replayed::revisions`].
     revisions: VecDeque<i64>,
     entry_bytes: usize,
     commit: Index,
@@ -259,7 +261,7 @@ impl Replay {
     fn cut(&mut self, from: Index) {
         while self.entries.back().is_some_and(|last| last.id.index >= from) {
             let entry = self.entries.pop_back().expect("the back was just seen");
-            assert!(entry.id.index > self.applied.index, "what is committed is never replaced");
+            assert!(entry.id.index > self.applied.index, "a committed entry is never replaced");
             self.entry_bytes -= entry.size_bytes();
         }
     }
@@ -278,7 +280,7 @@ impl Replay {
             }
             let Ok(command) = command_of(entry) else { break };
             if let Some(command) = command {
-                // A refusal is an outcome like any other.
+                // Ignore the result: a command that the store rejects still counts as applied.
                 let _ = self.machine.apply(position_of(entry.id), command);
             }
             if let Payload::Config(config) = &entry.payload {
@@ -289,7 +291,7 @@ impl Replay {
             free_compacted(&mut self.machine);
         }
         while self.entry_bytes > self.cache_bytes_max
-            // By index: an entry of an older term may lie beyond what is applied.
+            // Compare indexes, not entry ids: an unapplied entry may have an older term.
             && self.entries.front().is_some_and(|first| first.id.index <= self.applied.index)
         {
             let entry = self.entries.pop_front().expect("the front was just seen");

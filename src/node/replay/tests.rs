@@ -12,12 +12,12 @@ use crate::storage::testing::SimDisk;
 
 use super::*;
 
-/// The only member of its cluster.
+/// The id of the test cluster's only member.
 fn node_id() -> NodeId {
     NodeId::new(1).expect("not zero")
 }
 
-/// Restores that member.
+/// Replays the data directory on `disk`.
 fn open(disk: &SimDisk) -> Replayed<SimDisk> {
     let identity = Identity { cluster_id: 7, node_id: node_id() };
     let first = Configuration::of_voters([node_id()]);
@@ -40,32 +40,34 @@ fn batch(seq: u64, term: u64, commit: u64, entries: &[EntryId]) -> Persist {
     }
 }
 
-/// A leader of term 1 was alone with its entries; the next one's snapshot covers all but the last.
+/// The leader of term 1 wrote entries 1 to 3 but never replicated them. It then receives the next
+/// leader's snapshot, which ends at index 2.
 #[test]
 fn stale_entry_beyond_the_snapshot_is_not_applied() {
     let disk = SimDisk::new(1);
     let found = open(&disk);
     let mut log = Persister::new(found.wal, found.snapshots.clone());
-    log.take(Job::Write(batch(1, 1, 0, &[id(1, 1), id(2, 1), id(3, 1)]))).expect("room");
-    log.take(Job::Write(batch(2, 2, 0, &[]))).expect("room");
+    log.take(Job::Write(batch(1, 1, 0, &[id(1, 1), id(2, 1), id(3, 1)])))
+        .expect("the disk has space");
+    log.take(Job::Write(batch(2, 2, 0, &[]))).expect("the disk has space");
 
     let meta = SnapshotMeta { last: id(2, 2), config: found.config };
     let cursor = SnapshotCursor::new(found.machine.store());
     let machine = RwLock::new(found.machine);
     let job = snapshotter::Job { meta: meta.clone(), cursor };
-    let mut saving = Saving::begin(job, &found.snapshots).expect("room");
-    while saving.write(&machine).expect("room") {}
-    saving.finish().expect("room");
+    let mut saving = Saving::begin(job, &found.snapshots).expect("the disk has space");
+    while saving.write(&machine).expect("the disk has space") {}
+    saving.finish().expect("the disk has space");
     let restart = Persist { snapshot: Some(meta), ..batch(3, 2, 2, &[id(3, 2)]) };
-    log.take(Job::Write(restart)).expect("room");
-    log.sync().expect("a sound disk");
+    log.take(Job::Write(restart)).expect("the disk has space");
+    log.sync().expect("the disk works");
     drop((log, found.snapshots));
 
     let found = open(&disk);
     assert_eq!(found.applied, id(2, 2));
     assert_eq!(found.wal.last(), id(3, 2));
     let kept: Vec<EntryId> = found.restored.entries.iter().map(|entry| entry.id).collect();
-    assert_eq!(kept, [id(3, 2)], "what the old leader wrote is gone");
+    assert_eq!(kept, [id(3, 2)], "the old leader's entries are discarded");
     assert_eq!(found.restored.base.last, id(2, 2));
 }
 
@@ -86,8 +88,8 @@ fn compacted_history_is_freed_during_the_replay() {
         let disk = SimDisk::new(1);
         let mut found = open(&disk);
         let hard_state = batch(1, 1, entries.len() as u64, &[]).hard_state;
-        found.wal.append(hard_state, None, &entries).expect("room");
-        found.wal.sync().expect("a sound disk");
+        found.wal.append(hard_state, None, &entries).expect("the disk has space");
+        found.wal.sync().expect("the disk works");
         drop(found);
 
         let machine = open(&disk).machine;
@@ -96,7 +98,8 @@ fn compacted_history_is_freed_during_the_replay() {
     }
 }
 
-/// An emptied member of a restored cluster begins with the backup again.
+/// A member of a restored cluster that loses its volume loads the backup again, and must still
+/// count as empty.
 #[test]
 fn initial_backup_does_not_count_as_data() {
     let disk = SimDisk::new(1);
@@ -104,12 +107,14 @@ fn initial_backup_does_not_count_as_data() {
     let backup = RwLock::new(Machine::new());
     let mut cursor = SnapshotCursor::new(backup.read().expect("no panic").store());
     let begun = found.begin_with(|write| {
-        while let Some(chunk) = snapshot_stream::next_chunk(&backup, &mut cursor).expect("whole") {
+        while let Some(chunk) =
+            snapshot_stream::next_chunk(&backup, &mut cursor).expect("the snapshot is complete")
+        {
             write(&chunk)?;
         }
         Ok::<_, storage::Error>(())
     });
-    begun.expect("a sound disk");
+    begun.expect("the disk works");
     drop(found);
     assert!(!storage::has_data(&disk));
     assert_eq!(open(&disk).applied, id(1, 1));
@@ -127,9 +132,9 @@ fn replay_halts_before_an_unknown_command_and_keeps_the_rest() {
     let put = Command::Put(PutRequest { key: "a".into(), ..PutRequest::default() }).encode();
     let entries =
         vec![command(1, put.clone()), command(2, Bytes::from_static(&[9, 9, 9])), command(3, put)];
-    log.take(Job::Write(Persist { entries, ..batch(1, 1, 0, &[]) })).expect("room");
-    log.take(Job::Write(batch(2, 2, 3, &[]))).expect("room");
-    log.sync().expect("a sound disk");
+    log.take(Job::Write(Persist { entries, ..batch(1, 1, 0, &[]) })).expect("the disk has space");
+    log.take(Job::Write(batch(2, 2, 3, &[]))).expect("the disk has space");
+    log.sync().expect("the disk works");
     drop((log, found.snapshots));
 
     for start in 1..3 {
@@ -137,7 +142,7 @@ fn replay_halts_before_an_unknown_command_and_keeps_the_rest() {
         assert_eq!(found.applied, id(1, 1), "start {start}");
         assert_eq!(found.machine.store().revision(), 2);
         let kept: Vec<EntryId> = found.restored.entries.iter().map(|entry| entry.id).collect();
-        assert_eq!(kept, [id(2, 1), id(3, 1)], "the applier meets it next");
+        assert_eq!(kept, [id(2, 1), id(3, 1)], "the unapplied entries are kept for the applier");
         assert_eq!(found.restored.hard_state.commit, Index(3));
     }
 }
@@ -162,19 +167,19 @@ fn forced_single_member_keeps_its_whole_log() {
         Entry { id: id(index, 1), payload: Payload::Command(proposal) }
     };
     let entries = (1..=3).map(command).collect();
-    log.take(Job::Write(Persist { entries, ..batch(1, 1, 1, &[]) })).expect("room");
-    log.take(Job::Write(batch(2, 5, 1, &[]))).expect("room");
-    log.sync().expect("a sound disk");
+    log.take(Job::Write(Persist { entries, ..batch(1, 1, 1, &[]) })).expect("the disk has space");
+    log.take(Job::Write(batch(2, 5, 1, &[]))).expect("the disk has space");
+    log.sync().expect("the disk works");
     drop((log, found.snapshots));
 
     let mut found = open();
-    assert_eq!(found.machine.store().revision(), 2, "one is known to be committed");
-    found.continue_alone(ids[0], DirectoryId(7)).expect("a sound disk");
+    assert_eq!(found.machine.store().revision(), 2, "only the first put is known to be committed");
+    found.continue_alone(ids[0], DirectoryId(7)).expect("the disk works");
     drop(found);
     let found = open();
     assert_eq!(found.machine.store().revision(), 1_000_000_004);
     assert_eq!((found.applied, found.restored.hard_state.term), (id(4, 6), Term(6)));
     assert_eq!(found.config.voters, [ids[0]].into());
-    assert_eq!(found.config.learners, [ids[1], ids[2]].into(), "they may come back");
+    assert_eq!(found.config.learners, [ids[1], ids[2]].into(), "the lost voters become learners");
     assert_eq!(found.restored.membership(), &found.config);
 }
