@@ -1,5 +1,5 @@
-//! Runs the [archive](crate::archive)'s uploader on a thread of its own, because it compresses and
-//! encrypts.
+//! Runs the [archive](crate::archive)'s uploader. It gets its own thread, because compression and
+//! encryption are CPU-intensive.
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
@@ -26,17 +26,19 @@ use crate::start::StartError;
 use crate::storage::{self, Disk, RealDisk};
 use crate::telemetry::metrics::Metrics;
 
-/// The size of the feed: a 32nd of the memory limit, within these bounds.
-const FEED_BYTES: (u64, u64) = (2 << 20, 64 << 20);
-/// The largest store that a verification replays where the memory has no known limit.
+/// The minimum size of the feed, which normally gets 1/32 of the memory limit.
+const FEED_BYTES_MIN: u64 = 2 << 20;
+const FEED_BYTES_MAX: u64 = 64 << 20;
+/// The size of the largest store that a verification replays if no memory limit is known.
 const REPLAY_BYTES_UNLIMITED: u64 = 256 << 20;
-/// The disk space that a spooled base leaves for the log, besides that for a snapshot: a quarter of
-/// the disk, and at most this.
+/// The cap on the disk space reserved for the log while a base snapshot waits on disk for its
+/// upload. Below the cap, the reserve is a quarter of the disk. Space for a local snapshot is
+/// reserved in addition.
 const LOG_RESERVE_BYTES: u64 = 256 << 20;
 /// Maximum time for the last upload of a member that stops.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// An archive whose settings are checked.
+/// An archive whose settings are validated, and whose uploader has not started yet.
 pub(crate) struct Prepared {
     archive: Archive<ObjectStorage>,
     archiving: Archiving,
@@ -51,14 +53,15 @@ pub(crate) struct ArchivedMember {
     pub(crate) directory: DirectoryId,
 }
 
-/// The thread. It ends when this is dropped.
+/// The handle of the uploader's thread. Dropping it stops the thread.
 pub(crate) struct Running {
     flush: oneshot::Sender<()>,
     flushed: mpsc::Receiver<()>,
 }
 
 impl Prepared {
-    /// None if the archive is off. A bucket that is down prevents no start; a wrong setting does.
+    /// Validates the archive's settings, or returns `None` if archiving is off. Sends no request,
+    /// so an unreachable bucket does not prevent the start.
     pub(crate) fn new(config: &NodeConfig) -> Result<Option<Self>, StartError> {
         let Some(archiving) = config.archiving.clone() else { return Ok(None) };
         let wrong = |why| StartError::File { variable: "RAFT_ARCHIVE_URL", why };
@@ -71,9 +74,10 @@ impl Prepared {
         Ok(Some(Self { archive, archiving, memory_bytes: config.memory_limit.bytes() }))
     }
 
-    /// The feed for the applier.
+    /// Creates the buffer through which the applier passes entries to the uploader.
     pub(crate) fn feed(&self, replayed: &Replayed<RealDisk>) -> Arc<Feed> {
-        let bytes = (self.memory_bytes.unwrap_or(u64::MAX) / 32).clamp(FEED_BYTES.0, FEED_BYTES.1);
+        let bytes =
+            (self.memory_bytes.unwrap_or(u64::MAX) / 32).clamp(FEED_BYTES_MIN, FEED_BYTES_MAX);
         let clock = || SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         Arc::new(replayed.feed(bytes as usize, clock))
     }
@@ -96,7 +100,8 @@ impl Prepared {
         let (machine, metrics) = (Arc::clone(&source.machine), metrics.archive.clone());
         let uploader = Uploader::new(self.archive, source, machine, feed, settings, metrics);
         let runtime = runtime(Builder::new_current_thread())?;
-        let ((flush, flush_asked), (done, flushed)) = (oneshot::channel(), mpsc::channel());
+        let (flush, flush_asked) = oneshot::channel();
+        let (done, flushed) = mpsc::channel();
         start_thread("archive", move || {
             runtime.block_on(async {
                 let asked = tokio::select! {
@@ -116,55 +121,57 @@ impl Prepared {
 
 /// What is suspicious about the path of an archive's directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Doubt {
-    /// It reads like a bucket's URL without its scheme.
+enum PathProblem {
+    /// The path looks like a bucket's URL without the scheme.
     Url,
     Relative,
-    /// A new archive would begin on the file system of the data or of `/`, as it does if a mount is
-    /// missing.
+    /// A new archive would be on the same file system as the data directory or `/`, which suggests
+    /// a missing mount.
     OwnDisk,
 }
 
-/// `device` returns the file system of a path that exists.
-fn doubt(
+/// Looks for a likely mistake in the archive's `path`. `device` returns the device id of an
+/// existing path.
+fn path_problem(
     path: &Path,
     is_new: bool,
     data_dir: &Path,
     device: impl Fn(&Path) -> Option<u64>,
-) -> Option<Doubt> {
+) -> Option<PathProblem> {
     let text = path.to_string_lossy();
     let first = text.split('/').next().unwrap_or_default().to_ascii_lowercase();
     let is_host = first.contains('.') && !first.starts_with('.');
     if text.contains('/') && (is_host || ["s3", "gs", "az"].contains(&first.as_str())) {
-        return Some(Doubt::Url);
+        return Some(PathProblem::Url);
     }
     if path.is_relative() && !first.starts_with('.') {
-        return Some(Doubt::Relative);
+        return Some(PathProblem::Relative);
     }
-    let [own, data, root] =
+    let [archive_device, data, root] =
         [path, data_dir, Path::new("/")].map(|path| path.ancestors().find_map(&device));
-    (is_new && (own == data || own == root)).then_some(Doubt::OwnDisk)
+    (is_new && (archive_device == data || archive_device == root)).then_some(PathProblem::OwnDisk)
 }
 
-/// Refuses a mistyped URL, unless a directory of that name shows that it is in use.
+/// Warns about a suspicious archive directory. Refuses a path that looks like a mistyped URL,
+/// unless that directory already exists.
 fn check_directory(path: &Path, data_dir: &Path) -> Result<(), String> {
     let directory = std::path::absolute(path).map_err(|error| error.to_string())?;
     let directory = directory.display();
     let is_new = !path.read_dir().is_ok_and(|mut entries| entries.next().is_some());
-    match doubt(path, is_new, data_dir, |path| Some(path.metadata().ok()?.dev())) {
-        Some(Doubt::Url) if !path.is_dir() => {
+    match path_problem(path, is_new, data_dir, |path| Some(path.metadata().ok()?.dev())) {
+        Some(PathProblem::Url) if !path.is_dir() => {
             return Err(format!(
                 "this would be the local directory {directory}. For a bucket, write \
                  s3://BUCKET/PREFIX, and name the server in AWS_ENDPOINT_URL. For a directory, \
                  begin with / or ./"
             ));
         }
-        Some(Doubt::Url | Doubt::Relative) => warn!(
+        Some(PathProblem::Url | PathProblem::Relative) => warn!(
             %directory,
             "RAFT_ARCHIVE_URL has no scheme, so the archive is a local directory and no bucket. If \
              that is meant, begin the path with / or ./"
         ),
-        Some(Doubt::OwnDisk) => warn!(
+        Some(PathProblem::OwnDisk) => warn!(
             %directory,
             "a new archive begins on this machine's own disk, and is lost with that disk. If \
              another file system belongs there, mount it"
@@ -178,9 +185,10 @@ fn check_directory(path: &Path, data_dir: &Path) -> Result<(), String> {
 }
 
 impl Running {
-    /// Uploads the last entries. Clients that have used up the grace period do not prevent that.
+    /// Uploads the last entries. This has its own timeout, so it runs even if draining the clients
+    /// has used up the grace period.
     pub(crate) fn finish(self) {
-        // Errors mean that the thread has ended, or that it will without being awaited.
+        // Ignore errors: either the thread has ended, or it will end in the background.
         let _ = self.flush.send(());
         let _ = self.flushed.recv_timeout(FLUSH_TIMEOUT);
     }
@@ -201,7 +209,8 @@ impl archive::Member for ArchivedMember {
     }
 
     async fn catch_up(&self) -> bool {
-        // Not `Handle::read_index`: background work would give way to this read, as to a client's.
+        // Bypass `Handle::read_index`, which would count this as a client's read and throttle
+        // background work.
         let (reply, outcome) = oneshot::channel();
         self.handle.status().leader.is_some()
             && self.handle.requests().send(Event::Read { reply }).await.is_ok()
@@ -227,10 +236,11 @@ impl archive::Member for ArchivedMember {
     }
 }
 
-/// A directory id authenticates its member, so the archive gets no part of it but a short hash.
+/// Derives the archive's writer id from a directory id. It is a short hash, because the directory
+/// id authenticates its member and must stay secret.
 fn writer(directory: DirectoryId) -> Writer {
     let hash = Sha256::digest(directory.0.to_le_bytes());
-    Writer(u32::from_be_bytes(*hash.first_chunk().expect("a hash is longer")))
+    Writer(u32::from_be_bytes(*hash.first_chunk().expect("SHA-256 has 32 bytes")))
 }
 
 #[cfg(test)]
@@ -238,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_that_may_be_no_directory_raise_a_doubt() {
+    fn url_like_relative_and_unmounted_archive_paths_are_flagged() {
         let device = |path: &Path| match path.to_str()? {
             "/" | "/mnt" => Some(1),
             "/data" => Some(2),
@@ -246,20 +256,20 @@ mod tests {
             _ => None,
         };
         for (path, is_new, expected) in [
-            ("minio.example.com/bucket", true, Some(Doubt::Url)),
-            ("s3//bucket/prod", true, Some(Doubt::Url)),
-            ("S3/bucket", false, Some(Doubt::Url)),
-            ("backups/production", false, Some(Doubt::Relative)),
-            ("archive.d", true, Some(Doubt::Relative)),
-            ("/mnt/unmounted/archive", true, Some(Doubt::OwnDisk)),
-            ("/data/archive", true, Some(Doubt::OwnDisk)),
+            ("minio.example.com/bucket", true, Some(PathProblem::Url)),
+            ("s3//bucket/prod", true, Some(PathProblem::Url)),
+            ("S3/bucket", false, Some(PathProblem::Url)),
+            ("backups/production", false, Some(PathProblem::Relative)),
+            ("archive.d", true, Some(PathProblem::Relative)),
+            ("/mnt/unmounted/archive", true, Some(PathProblem::OwnDisk)),
+            ("/data/archive", true, Some(PathProblem::OwnDisk)),
             ("/mnt/in-use", false, None),
             ("/mnt/nfs/archive", true, None),
             ("./minio.example.com", true, None),
             ("../archive", true, None),
         ] {
             assert_eq!(
-                doubt(path.as_ref(), is_new, "/data/1".as_ref(), device),
+                path_problem(path.as_ref(), is_new, "/data/1".as_ref(), device),
                 expected,
                 "{path}"
             );

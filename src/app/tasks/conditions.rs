@@ -1,4 +1,5 @@
-//! Records what the console needs and no event reports: conditions, and the times of revisions.
+//! Polls the values for the console that change without an event: the member's conditions, and the
+//! time at which the store reached each revision.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -21,7 +22,7 @@ pub(crate) async fn record(
 ) {
     let handle = server.handle();
     loop {
-        // A member that catches up would give old revisions new times.
+        // Record no times while the member catches up: old revisions would get the current time.
         if handle.status().applied_at_start {
             let revision = handle.figures().revision();
             server.revision_times().note(clock::unix_ms(), revision);

@@ -27,7 +27,7 @@ pub(crate) async fn sample(operations: Server, metrics: Arc<Metrics>) {
     }
 }
 
-/// Remembers the calls and syncs that had ended at the last sample.
+/// The totals of completed calls and syncs at the time of the last sample.
 struct Sampler {
     at_ms: u64,
     reads: Durations,
@@ -64,7 +64,8 @@ impl Sampler {
     }
 }
 
-/// `RangeStream` does not count, because its duration depends on the client.
+/// Whether a call counts as a read. `RangeStream` does not, because its duration depends on the
+/// client.
 fn is_read(name: &RpcName) -> bool {
     is_kv(name, &["Range"])
 }
@@ -91,7 +92,7 @@ mod tests {
     use crate::telemetry::metrics::Constants;
 
     #[test]
-    fn a_sample_has_the_calls_and_syncs_since_the_last_one() {
+    fn sample_counts_only_calls_and_syncs_since_the_previous_sample() {
         let metrics = Metrics::of(Constants::default(), api::rpc_names());
         let end = |method, code| {
             let place = api::rpc_names().position(|name| name.method == method);

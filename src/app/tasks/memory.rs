@@ -1,5 +1,5 @@
-//! Logs what the memory limit allows, and returns freed memory to the operating system while the
-//! process is idle.
+//! Logs the budgets that result from the memory limit, and returns freed memory to the operating
+//! system while the process is idle.
 //!
 //! The allocator returns pages that have been free for four seconds, but it looks for them only
 //! while threads allocate. So an idle member would keep its memory after its data has become
@@ -12,19 +12,19 @@ use tracing::info;
 use crate::config::NodeConfig;
 use crate::os::timer::sleep_aligned;
 
-const EVERY: Duration = Duration::from_secs(1);
+const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Below this memory limit, pages must be returned sooner: four seconds of freed pages could be too
-/// large a share of it.
-const PATIENT_FROM_BYTES: u64 = 2 << 30;
+/// Below this memory limit, the allocator uses the short purge delay. The pages freed during the
+/// default delay of four seconds could be too large a share of the limit.
+const SHORT_PURGE_BELOW_BYTES: u64 = 2 << 30;
 const SHORT_PURGE_DELAY_MS: std::ffi::c_long = 10;
 
-/// Adapts the allocator to the memory limit, and logs the budgets if it has lowered their defaults.
+/// If the memory limit has lowered the default budgets, logs them and adapts the allocator.
 pub(crate) fn follow_limit(config: &NodeConfig, write_memory_bytes: usize) {
     if !config.memory_limit.is_tight() {
         return;
     }
-    if config.memory_limit.bytes() < Some(PATIENT_FROM_BYTES) {
+    if config.memory_limit.bytes() < Some(SHORT_PURGE_BELOW_BYTES) {
         mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, SHORT_PURGE_DELAY_MS);
     }
     info!(
@@ -41,9 +41,9 @@ pub(crate) fn follow_limit(config: &NodeConfig, write_memory_bytes: usize) {
 }
 
 /// Makes the allocator purge free pages once a second. Never returns.
-pub(crate) async fn give_back() {
+pub(crate) async fn purge_periodically() {
     loop {
-        sleep_aligned(EVERY).await;
+        sleep_aligned(PURGE_INTERVAL).await;
         mimalloc::collect(false);
     }
 }

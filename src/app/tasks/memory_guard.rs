@@ -1,9 +1,9 @@
 //! Keeps clients from pushing the process over its memory limit.
 //!
 //! The budgets bound each use of memory, but a full store leaves no room for all of them at once,
-//! and the buffers of connections have no budget. So this thread compares the memory in use with
-//! the limit, and sheds connections before the system would kill the member (ADR 43). If the data
-//! themselves do not fit, the log says so first.
+//! and connection buffers have no budget. So this thread compares the memory in use with the limit,
+//! and sheds connections before the system would kill the member (ADR 43). If the data alone exceed
+//! the limit, the thread logs a warning before the member is killed.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -24,42 +24,46 @@ use crate::os::threads::{SystemError, start_thread};
 use crate::start::capacity::IDLE_BYTES;
 use crate::telemetry::log_limit::LogLimit;
 
-/// This fraction of the limit stays free, for the kernel and for the growth between two checks.
-const RESERVE_PART: u64 = 8;
+/// The memory limit divided by this stays free, for the kernel and for growth between two checks.
+const RESERVE_DIVISOR: u64 = 8;
 
-/// Connections may always hold this fraction of the limit, and a few of the largest requests.
-const GRANTED_PART: u64 = 32;
+/// Even in a shortage, connections may hold the memory limit divided by this.
+const GRANTED_DIVISOR: u64 = 32;
+/// The minimum of that allowance for connections: enough for a few of the largest requests.
 const GRANTED_BYTES_MIN: u64 = 8 << 20;
 
-/// The next check comes before memory that grows at this rate has reached the reserve.
+/// The assumed maximum growth rate of memory use. The next check is scheduled before growth at this
+/// rate could reach the reserve.
 const GROWTH_BYTES_PER_MS: u64 = 2 << 20;
 const PAUSE_MS_MIN: u64 = 5;
 const PAUSE_MS_MAX: u64 = 1000;
 
-/// A shortage that grows by this much slows the reading of all connections.
+/// If memory use grows by this much during a shortage, all connections get backpressure.
 const GROWTH_BYTES_MIN: u64 = 1 << 20;
 
-/// The pause in a shortage that connections have not caused. That may last for days.
+/// The pause between checks in a shortage that connections have not caused. Such a shortage may
+/// last for days.
 const LASTING_SHORTAGE_PAUSE_MS: u64 = 25;
 
 /// How often a lasting shortage is logged.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 fn usable_bytes(limit_bytes: u64) -> u64 {
-    limit_bytes - limit_bytes / RESERVE_PART
+    limit_bytes - limit_bytes / RESERVE_DIVISOR
 }
 
 fn pause(ms: u64) -> Duration {
     Duration::from_millis(ms.clamp(PAUSE_MS_MIN, PAUSE_MS_MAX))
 }
 
-/// The memory of the process. If the system does not say, the store's own estimate counts.
+/// The resident memory of the process or, if that is unreadable, an estimate from the store's size.
 fn in_use_bytes(resident: &io::Result<u64>, sizes: &Sizes) -> u64 {
     *resident.as_ref().unwrap_or(&(IDLE_BYTES + sizes.used + sizes.held + sizes.extra_memory))
 }
 
-/// Watches the memory while a start reads the data directory, until the result is dropped. The
-/// start goes on after the error: the limit may be a mere setting, or there may be swap.
+/// Logs an error if memory runs short while the data directory is loaded. Watches until the
+/// returned sender is dropped. The start continues after the error, because the limit may not be
+/// enforced, or the machine may have swap space.
 pub(crate) fn watch_loading(config: &NodeConfig) -> Result<mpsc::Sender<()>, SystemError> {
     let (loading, loaded) = mpsc::channel();
     let Some(limit_bytes) = config.memory_limit.bytes() else { return Ok(loading) };
@@ -92,7 +96,7 @@ pub(crate) fn watch_loading(config: &NodeConfig) -> Result<mpsc::Sender<()>, Sys
     Ok(loading)
 }
 
-/// Starts the thread, if there is a limit. It ends with the client `port`.
+/// Starts the guard thread, if there is a memory limit. The thread ends when `port` is dropped.
 pub(crate) fn start(
     limit: MemoryLimit,
     port: Weak<Connections>,
@@ -105,7 +109,7 @@ pub(crate) fn start(
         resident: Resident::open(),
         is_unreadable: Cell::new(false),
         sockets: SocketMemory::find(read),
-        calm_bytes: 0,
+        baseline_bytes: 0,
         logged: LogLimit::new(1, LOG_INTERVAL),
     };
     let run = move || {
@@ -127,7 +131,7 @@ struct Guard {
     is_unreadable: Cell<bool>,
     sockets: SocketMemory,
     /// The use of memory from which growth is measured.
-    calm_bytes: u64,
+    baseline_bytes: u64,
     logged: LogLimit<()>,
 }
 
@@ -145,26 +149,28 @@ impl Guard {
 
     /// Frees memory if it is short. Returns the milliseconds until the next check.
     fn check(&mut self, port: &Connections) -> u64 {
-        let (usable_bytes, now_bytes) = (usable_bytes(self.limit_bytes), self.used_bytes());
-        self.calm_bytes = now_bytes.min(self.calm_bytes);
+        let usable_bytes = usable_bytes(self.limit_bytes);
+        let now_bytes = self.used_bytes();
+        self.baseline_bytes = now_bytes.min(self.baseline_bytes);
         if let Some(free_bytes) = usable_bytes.checked_sub(now_bytes) {
             return free_bytes / GROWTH_BYTES_PER_MS;
         }
-        // Input that no request has taken yet belongs to no budget, so shedding alone misses it.
-        if now_bytes - self.calm_bytes >= GROWTH_BYTES_MIN {
-            self.calm_bytes = now_bytes;
+        // Apply backpressure while memory grows. Shedding alone is not enough, because buffered
+        // input that no request has consumed yet counts against no budget.
+        if now_bytes - self.baseline_bytes >= GROWTH_BYTES_MIN {
+            self.baseline_bytes = now_bytes;
             port.begin_backpressure();
         }
         mimalloc::collect(true);
         let Some(missing_bytes) = self.used_bytes().checked_sub(usable_bytes) else {
             return PAUSE_MS_MIN;
         };
-        // Before anything that waits for the store: loading a snapshot holds its lock.
+        // Log first: the calls below need the store's lock, which is held while a snapshot loads.
         self.log_shortage(usable_bytes + missing_bytes);
         if self.server.handle().free_held_history(true) {
-            warn!("memory is short: a backup or long read that keeps compacted versions ends");
+            warn!("memory is short: aborted a backup or long read that keeps compacted versions");
         }
-        let granted_bytes = (self.limit_bytes / GRANTED_PART).max(GRANTED_BYTES_MIN);
+        let granted_bytes = (self.limit_bytes / GRANTED_DIVISOR).max(GRANTED_BYTES_MIN);
         let of_watches =
             |client: &ClientConnection| self.server.watches().held_bytes(ConnectionId(client.id()));
         let counts_sockets = self.sockets.bytes(read) > 0;
@@ -194,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unreadable_memory_use_counts_as_the_estimate_of_the_store() {
+    fn memory_use_is_estimated_from_the_store_if_it_cannot_be_read() {
         let sizes = Sizes { used: 100, held: 20, extra_memory: 3, ..Sizes::default() };
         assert_eq!(in_use_bytes(&Ok(7), &sizes), 7);
         assert_eq!(in_use_bytes(&Err(io::ErrorKind::NotFound.into()), &sizes), IDLE_BYTES + 123);

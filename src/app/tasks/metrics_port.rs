@@ -20,15 +20,16 @@ use crate::net::tls;
 use crate::os::threads::SystemError;
 use crate::telemetry::metrics::PortMetrics;
 
-/// The first segment of the paths that are served: etcd's, and `/version`.
+/// The first segments of the served paths: the paths of etcd's metrics port, and `/version`.
 const SERVED: [&str; 5] = ["metrics", "health", "livez", "readyz", "version"];
 
-/// The connection limit per listener. Connections use reserved descriptors; the idlest is evicted.
+/// The connection limit per listener. These connections use reserved file descriptors. At the
+/// limit, an idle connection is evicted.
 const CONNECTIONS_MAX: usize = 32;
 const STREAMS_MAX: u32 = 16;
 
-/// Serves the part of `pages` for probes and metrics until `runtime` ends. Closes count as those
-/// of `clients`.
+/// Serves the probe and metrics routes of `pages` until `runtime` ends. Closed connections are
+/// counted in `clients`, the metrics of the client port.
 pub(crate) fn start(
     runtime: &Runtime,
     listeners: Vec<Endpoint<TcpListener>>,
@@ -48,7 +49,7 @@ pub(crate) fn start(
 
 async fn serve(mut incoming: Incoming<()>, pages: Router) {
     let mut builder = Builder::new(TokioExecutor::new());
-    // Without a timer, headers would have no time limit.
+    // hyper enforces its timeout for reading headers only if it has a timer.
     builder.http1().timer(TokioTimer::new());
     builder.http2().max_concurrent_streams(STREAMS_MAX);
     let service = service_fn(move |request: Request<hyper::body::Incoming>| {

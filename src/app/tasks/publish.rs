@@ -1,7 +1,8 @@
 //! Publishes this member's name and client address to the cluster.
 //!
-//! As in etcd they are in the log, so every member knows those of all others, even of members that
-//! do not run. Each start requests this once. The leader appends nothing if nothing would change.
+//! As in etcd, names and addresses are stored in the log, so they are known even for members that
+//! are down. A member publishes once per start. The leader appends no entry if nothing would
+//! change.
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use crate::node::{Handle, RequestError};
 use crate::raft::{Attributes, Change, ChangeError};
 use crate::telemetry::log_detail::detail;
 
-/// The backoff after a refusal: only one change of the membership can be in progress.
+/// The initial backoff after a refusal. Refusals are normal, because only one membership change can
+/// be in progress.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
@@ -23,17 +25,18 @@ pub(crate) async fn publish(handle: Handle, attributes: Attributes, joins_as_rep
     let mut claims_role = joins_as_replica;
     let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     loop {
-        let turned = status.wait_for(|status| {
+        let ready_or_stopping = status.wait_for(|status| {
             status.shutting_down
                 || status.removed
                 || status.leader.is_some() && status.applied_at_start
         });
-        match turned.await {
+        match ready_or_stopping.await {
             Ok(status) if !status.shutting_down && !status.removed => {}
             Ok(_) | Err(_) => return,
         }
-        // Release 0.2.0 drops the mark when its leader accepts a name without one. So a replica
-        // repeats the mark, and gets it back after it has run as that release itself.
+        // A replica includes its replica mark every time, because a leader of release 0.2.0 drops
+        // the mark when it accepts attributes without it. This also restores the mark after the
+        // replica itself has run release 0.2.0.
         let is_replica =
             handle.status().replica || (claims_role && handle.membership().stays_learner(id));
         let marked = if is_replica { attributes.clone().of_replica() } else { attributes.clone() };
@@ -47,13 +50,14 @@ pub(crate) async fn publish(handle: Handle, attributes: Attributes, joins_as_rep
             }
             Err(RequestError::Change(ChangeError::NoChange) | RequestError::Stopped) => return,
             Err(RequestError::Change(ChangeError::TooMany)) => claims_role = false,
-            Err(why) => debug!(%why, "not published yet"),
+            Err(why) => debug!(%why, "could not publish this member's name and address; retrying"),
         }
         tokio::time::sleep(backoff.wait()).await;
     }
 }
 
-/// Only a member that has caught up knows its role: it may have been promoted while it was away.
+/// Warns if `RAFT_ROLE` differs from the member's role in the log. Call this only after the member
+/// has caught up, because it may have been promoted while it was down.
 fn warn_of_other_role(is_replica: bool, joins_as_replica: bool) {
     let why = match (is_replica, joins_as_replica) {
         (true, false) => {

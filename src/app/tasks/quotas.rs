@@ -1,4 +1,4 @@
-//! Tells `node::space` who votes, and the quota of each other member.
+//! Keeps `node::space` up to date with the set of voters and the other members' quotas.
 //!
 //! A quota changes only with a restart. So the members are asked when the configuration changes or
 //! a connection is made, and not regularly.
@@ -15,18 +15,20 @@ use crate::node::space::Quota;
 use crate::node::{Handle, LoadHistory};
 use crate::raft::NodeId;
 
-/// Changes come in bursts: at a start, and while a new member applies the log.
+/// The delay between a change and the requests for quotas. Changes come in bursts: at a start, and
+/// while a new member applies the log.
 const DEBOUNCE: Duration = Duration::from_millis(10);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_mins(1);
 
 pub(crate) async fn learn(handle: Handle, peers: Arc<dyn PeerReports>) {
-    let (own, mut changes) = (handle.status().node_id, handle.member_registry().changes());
+    let local_id = handle.status().node_id;
+    let mut changes = handle.member_registry().changes();
     loop {
         let config = handle.membership();
-        handle.space().follow(own, &config);
-        let others = config.members().into_iter().filter(|id| *id != own);
+        handle.space().follow(local_id, &config);
+        let others = config.members().into_iter().filter(|id| *id != local_id);
         let asking = async {
             sleep(DEBOUNCE).await;
             join_all(others.map(|id| ask(&handle, &*peers, id))).await;
@@ -47,7 +49,8 @@ async fn ask(handle: &Handle, peers: &dyn PeerReports, id: NodeId) {
             Ok(Err(_)) | Err(_) => sleep(backoff.wait()).await,
         }
     };
-    // Release 0.2.0 reports only the present size of its quota, and 0.1.0 nothing.
+    // Fall back to a fixed quota for release 0.2.0, which reports only the quota's current size.
+    // Release 0.1.0 reports no quota.
     let fixed = (report.quota_bytes > 0).then(|| Quota::fixed(report.quota_bytes));
     if let Some(quota) = report.conditions.quota.or(fixed) {
         handle.space().learn(id, quota);

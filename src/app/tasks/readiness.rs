@@ -9,8 +9,8 @@ use crate::config::NodeConfig;
 use crate::node::Handle;
 use crate::os::socket_address;
 
-/// As in etcd, a member has started once it knows a leader and has applied its log. That includes a
-/// learner, which is promoted only after its unit has started.
+/// Announces readiness once the member knows a leader and has applied its log, as etcd does. A
+/// learner announces it too, because it is promoted only after its systemd unit has started.
 pub(crate) fn announce(
     config: &NodeConfig,
     handle: Handle,
@@ -20,7 +20,8 @@ pub(crate) fn announce(
     run(handle, addresses, console, config.notifies_systemd)
 }
 
-/// The advertised address as a URL. A browser cannot reach a member with only Unix sockets.
+/// The console's URL at the advertised address. `None` if the member has only Unix sockets, which a
+/// browser cannot reach.
 fn console_url(config: &NodeConfig, bound: &[String]) -> Option<String> {
     let bound = bound.iter().find_map(|address| address.parse::<SocketAddr>().ok())?;
     let scheme = if config.client_tls.is_some() { "https" } else { "http" };
@@ -41,7 +42,7 @@ async fn run(
     });
     if started.await.is_ok_and(|status| !status.shutting_down) {
         for address in addresses {
-            // Test harnesses wait for these words of etcd.
+            // Keep etcd's exact wording, because test harnesses wait for this line.
             info!(address, console, "ready to serve client requests");
         }
         if notifies_systemd {
@@ -53,7 +54,7 @@ async fn run(
     }
 }
 
-/// The protocol of `sd_notify(3)`.
+/// Sends `state` to systemd, using the protocol of `sd_notify(3)`.
 fn notify(state: &str) {
     let Some(name) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let send = |address| UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address);

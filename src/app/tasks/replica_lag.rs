@@ -1,4 +1,4 @@
-//! While this member is a replica: measures the age of its data, and records how far they reach.
+//! Measures how stale a replica's data are, and saves the replica's progress to disk.
 
 use std::time::{Duration, Instant};
 
@@ -16,76 +16,87 @@ use crate::storage::{RealDisk, ReplicaProgress};
 /// The time between two measurements. Each costs the leader a round of heartbeats.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// The time between two records while the replica keeps up. Each costs two syncs.
+/// How often a replica that keeps up saves its progress. Each save costs two syncs.
 const RECORD_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A replica that was not current for this long says so. An election is shorter.
-const QUIET_MAX: Duration = Duration::from_secs(3);
+/// A replica logs a warning after it has been stale for this long. An election takes less time, so
+/// it causes no warning.
+const STALE_WARNING_DELAY: Duration = Duration::from_secs(3);
 
-/// How far the data reach with which a member starts.
+/// The log positions with which a member starts.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reach {
-    /// The end of the log.
+    /// The index of the last log entry.
     pub(crate) last: Index,
-    /// The end of what the store holds.
+    /// The index of the last entry that was applied to the store.
     pub(crate) applied: Index,
 }
 
 pub(crate) fn start(runtime: &Runtime, config: &NodeConfig, handle: &Handle, reach: Reach) {
-    // An open directory holds descriptors, which a voter must not pay for.
+    // Open the directory only on demand, so that a voter holds no file descriptors for this task.
     let directory = config.data_dir.clone();
     let open = move || RealDisk::open(&directory).ok();
     let mut recorded = open().and_then(|disk| ReplicaProgress::read(&disk, reach.last));
-    if let Some(age) = recorded.and_then(|one| age_at_start(one, reach, clock::unix_ms())) {
+    if let Some(age) = recorded.and_then(|progress| age_at_start(progress, reach, clock::unix_ms()))
+    {
         handle.freshness().note_age(Instant::now(), age);
     }
     let handle = handle.clone();
     runtime.spawn(async move {
         let mut changes = handle.watch_status();
-        let mut knows_role = changes.wait_for(|now| now.replica || now.ready).await.is_ok();
+        let mut knows_role =
+            changes.wait_for(|status| status.replica || status.ready).await.is_ok();
         while knows_role {
             let has_work = handle.status().replica || recorded.is_some();
             if let Some(disk) = has_work.then(&open).flatten() {
                 measure(&handle, &disk, recorded.take()).await;
                 drop(spawn_blocking(move || ReplicaProgress::remove(&disk)).await);
             } else {
-                // Backoff: if a replica cannot open its directory, the wait below returns at once.
+                // Avoid a busy loop: if a replica cannot open its directory, the wait below returns
+                // at once.
                 sleep(INTERVAL).await;
             }
-            // A promotion that is not committed may be undone.
-            knows_role = changes.wait_for(|now| now.replica).await.is_ok();
+            // Wait in case the member becomes a replica again: an uncommitted promotion can be
+            // undone.
+            knows_role = changes.wait_for(|status| status.replica).await.is_ok();
         }
     });
 }
 
-/// The age of the store. Time runs on while no process does, so only the wall clock can tell it.
+/// The age of the store's data at startup. It uses the wall clock, because the age includes the
+/// time in which the process was down.
 fn age_at_start(recorded: ReplicaProgress, reach: Reach, now_ms: u64) -> Option<Duration> {
-    // The log may not say that its last entries are committed. The store then lacks them until a
-    // leader says so.
+    // The saved time is valid only if the store has applied the saved index. After a restart, the
+    // last entries may stay unapplied until a leader confirms that they are committed.
     let age_ms = now_ms.checked_sub(recorded.current_at_ms);
     age_ms.filter(|_| recorded.index <= reach.applied).map(Duration::from_millis)
 }
 
-/// Returns when the member is no replica.
+/// Measures the lag and saves the progress periodically, until the member is no longer a replica.
 async fn measure(handle: &Handle, disk: &RealDisk, mut recorded: Option<ReplicaProgress>) {
-    let (mut latest, mut current_at, mut is_behind) = (recorded, Instant::now(), false);
+    let mut latest = recorded;
+    let mut current_at = Instant::now();
+    let mut is_behind = false;
     while handle.status().replica {
         let (began, current_at_ms) = (Instant::now(), clock::unix_ms());
         let is_current = catch_up(handle).await;
         if is_current {
             handle.freshness().note_age(began, Duration::ZERO);
             let (revision, index) = position(handle);
-            (latest, current_at) =
-                (Some(ReplicaProgress { current_at_ms, revision, index }), began);
+            latest = Some(ReplicaProgress { current_at_ms, revision, index });
+            current_at = began;
             if std::mem::take(&mut is_behind) {
                 info!("this replica is current again");
             }
         } else if let Some(progress) = latest.as_mut().filter(|_| !handle.status().lacks_data) {
             let (revision, index) = position(handle);
             if revision > progress.revision {
-                (progress.revision, progress.index) = (revision, index);
+                progress.revision = revision;
+                progress.index = index;
             }
-            if current_at.elapsed() > QUIET_MAX && !std::mem::replace(&mut is_behind, true) {
+            if current_at.elapsed() > STALE_WARNING_DELAY
+                && !std::mem::replace(&mut is_behind, true)
+            {
                 warn!("this replica is cut off or too slow. It has {progress}");
             }
         }
@@ -97,7 +108,7 @@ async fn measure(handle: &Handle, disk: &RealDisk, mut recorded: Option<ReplicaP
         if let Some(progress) = latest.filter(is_due) {
             let disk = disk.clone();
             if let Ok(Err(error)) = spawn_blocking(move || progress.write(&disk)).await {
-                warn!(%error, "cannot record how far the data of this replica reach");
+                warn!(%error, "could not save this replica's progress");
             }
             recorded = latest;
         }
@@ -105,13 +116,14 @@ async fn measure(handle: &Handle, disk: &RealDisk, mut recorded: Option<ReplicaP
     }
 }
 
-/// The revision of the store, and an entry that includes it.
+/// The store's revision, and a log index at which the store has at least that revision.
 fn position(handle: &Handle) -> (i64, Index) {
     let revision = handle.figures().revision();
     (revision, handle.applied_index())
 }
 
-/// Not `Handle::read_index`: background work would give way to this read, as to a client's.
+/// Makes a linearizable read, and returns whether it succeeded. Bypasses `Handle::read_index`,
+/// which would count it as a client's read and throttle background work.
 async fn catch_up(handle: &Handle) -> bool {
     let (reply, outcome) = oneshot::channel();
     handle.requests().send(Event::Read { reply }).await.is_ok()
@@ -123,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn record_gives_the_age_only_of_a_store_that_reaches_it() {
+    fn age_at_start_is_known_only_if_the_saved_index_is_applied() {
         let recorded = ReplicaProgress { current_at_ms: 1000, revision: 7, index: Index(9) };
         for (applied, now_ms, expected) in [(9, 1500, Some(500)), (8, 1500, None), (9, 999, None)] {
             let reach = Reach { last: Index(9), applied: Index(applied) };

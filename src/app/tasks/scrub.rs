@@ -7,10 +7,10 @@
 //! member restarts before that and this segment is damaged, the other members send it the data
 //! again (`raft::rejoin`).
 //!
-//! The files can also be removed while the member runs. It would not notice, because it has its
-//! files open and all data in memory. So the thread checks whether the files exist more often than
-//! it reads them. It only reports the loss, and leaves the rest to the operator: a restart recovers
-//! the data from the other members, but without them it would destroy the last copy.
+//! The files can also be removed while the member runs. The member would not notice, because it has
+//! its files open and all data in memory. So the thread also checks that the files exist, at a
+//! shorter interval. It reports a loss but does not restart the member: a restart recovers the data
+//! from the other members, but would destroy the last copy if they are gone.
 
 use std::sync::Arc;
 use std::thread;
@@ -28,7 +28,7 @@ use crate::start::StartError;
 use crate::storage::{self, Disk as _, RealDisk, inspect};
 use crate::telemetry::metrics::Metrics;
 
-/// The lowest priority, as `nice` counts it, so that the log has precedence at the disk.
+/// The scrub thread's `nice` value: the lowest priority, so that log writes get the disk first.
 const NICE: i32 = 19;
 
 /// The initial delay before the files are read again after damage was found.
@@ -61,10 +61,11 @@ pub(crate) fn start(
 }
 
 fn scrub(disk: &RealDisk, interval: Duration, requests: &Requests, metrics: &Metrics) {
-    let (mut rest, mut was_damaged) = (interval, false);
+    let mut pause = interval;
+    let mut was_damaged = false;
     loop {
-        // Random, so that members that start together do not read at the same time.
-        if is_emptied_within(disk, rest.mul_f64(random_range(0.75..1.0)), requests) {
+        // Add jitter, so that members that start together do not scrub at the same time.
+        if is_emptied_within(disk, pause.mul_f64(random_range(0.75..1.0)), requests) {
             let data_dir = disk.path("");
             metrics.disk_damages.set(1);
             warn!(
@@ -81,7 +82,8 @@ fn scrub(disk: &RealDisk, interval: Duration, requests: &Requests, metrics: &Met
             if was_damaged {
                 info!("the data directory is sound again");
             }
-            (rest, was_damaged) = (interval, false);
+            pause = interval;
+            was_damaged = false;
             continue;
         }
         for damage in &damages {
@@ -90,30 +92,33 @@ fn scrub(disk: &RealDisk, interval: Duration, requests: &Requests, metrics: &Met
         if requests.blocking_send(Event::SaveSnapshot).is_err() {
             return;
         }
-        (rest, was_damaged) = (rest_after_damage(rest, was_damaged, interval), true);
+        pause = pause_after_damage(pause, was_damaged, interval);
+        was_damaged = true;
     }
 }
 
-/// Waits for `rest`, or until the node ends. True as soon as the files of the running node are
-/// gone.
-fn is_emptied_within(disk: &RealDisk, rest: Duration, requests: &Requests) -> bool {
+/// Sleeps for `pause`, or until the node ends. Returns true early if the files of the running node
+/// are gone.
+fn is_emptied_within(disk: &RealDisk, pause: Duration, requests: &Requests) -> bool {
     let began = Instant::now();
     loop {
-        thread::sleep(rest.saturating_sub(began.elapsed()).min(PRESENCE_INTERVAL));
-        // The identity is written before this thread starts. It is read first: a node that has
-        // ended may begin again with an empty directory.
+        thread::sleep(pause.saturating_sub(began.elapsed()).min(PRESENCE_INTERVAL));
+        // A missing identity file means that the directory was emptied, since the file is written
+        // before this thread starts. Read it before checking that the node runs: after the node has
+        // ended, an empty directory may just be a rebuild.
         let is_emptied = matches!(storage::identity(disk), Ok(None));
         let runs = requests.upgrade().is_some_and(|requests| !requests.is_closed());
-        if !runs || is_emptied || began.elapsed() >= rest {
+        if !runs || is_emptied || began.elapsed() >= pause {
             return runs && is_emptied;
         }
     }
 }
 
-/// The pause after damage was found. It doubles while the damage stays: with few writes the newest
-/// segment is needed for weeks, and each time all files are read and a snapshot is written.
-fn rest_after_damage(rest: Duration, was_damaged: bool, interval: Duration) -> Duration {
-    let next = if was_damaged { 2 * rest } else { REPAIR_TIMEOUT };
+/// The pause before the next scrub after damage was found. It doubles while the damage persists,
+/// because each round reads all files and writes a snapshot. With few writes, a damaged newest
+/// segment stays in use for weeks.
+fn pause_after_damage(pause: Duration, was_damaged: bool, interval: Duration) -> Duration {
+    let next = if was_damaged { 2 * pause } else { REPAIR_TIMEOUT };
     next.min(interval)
 }
 
@@ -141,15 +146,15 @@ mod tests {
     #[test]
     fn scrub_backs_off_while_damage_persists() {
         const DAY: Duration = Duration::from_hours(24);
-        let mut rest = DAY;
-        let rests = (0..30).map(|times| {
-            rest = rest_after_damage(rest, times > 0, DAY);
-            rest
+        let mut pause = DAY;
+        let pauses = (0..30).map(|times| {
+            pause = pause_after_damage(pause, times > 0, DAY);
+            pause
         });
-        let rests: Vec<Duration> = rests.collect();
-        assert_eq!(rests[..3], [REPAIR_TIMEOUT, 2 * REPAIR_TIMEOUT, 4 * REPAIR_TIMEOUT]);
-        assert_eq!(rests.last(), Some(&DAY));
+        let pauses: Vec<Duration> = pauses.collect();
+        assert_eq!(pauses[..3], [REPAIR_TIMEOUT, 2 * REPAIR_TIMEOUT, 4 * REPAIR_TIMEOUT]);
+        assert_eq!(pauses.last(), Some(&DAY));
         let second = Duration::from_secs(1);
-        assert_eq!(rest_after_damage(second, false, second), second, "never after the interval");
+        assert_eq!(pause_after_damage(second, false, second), second, "capped at the interval");
     }
 }

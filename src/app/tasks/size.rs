@@ -1,7 +1,8 @@
-//! Removes the members of surplus pods, when [`size`] says so.
+//! Removes the members of surplus pods after a scale-down. [`size`] decides which are surplus.
 //!
-//! Only a member whose pod is deleted looks, and a leader that misses the last member. So a healthy
-//! cluster sends no query, and the DNS has no answer in its cache when a scale-down begins.
+//! A member looks up the declared size in DNS only if its own pod is deleted, or if it leads and
+//! cannot reach the member of the last pod. So a healthy cluster sends no query, and no stale
+//! answer is cached when a scale-down begins.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::raft::{Change, NodeId};
 use crate::start::pod::declaration::{declared_last, is_deleted};
 use crate::start::pod::size::{self, PodMember, PodState};
 
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) async fn follow(pod: Pod, server: Server, peers: Arc<dyn PeerReports>) {
@@ -27,8 +28,8 @@ pub(crate) async fn follow(pod: Pod, server: Server, peers: Arc<dyn PeerReports>
     let mut known_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
     let mut failure = None;
     loop {
-        let own = pod.clone();
-        let is_deleted = off_loop(move || Ok(is_deleted(&own))).await.unwrap_or(false);
+        let local_pod = pod.clone();
+        let is_deleted = off_loop(move || Ok(is_deleted(&local_pod))).await.unwrap_or(false);
         handle.conditions().is_deleted = is_deleted;
         let members = handle.members().into_iter().filter_map(|member| {
             let (id, ordinal) = (member.id, pod.address.ordinal_of(&member.peer_addr)?);
@@ -36,8 +37,8 @@ pub(crate) async fn follow(pod: Pod, server: Server, peers: Arc<dyn PeerReports>
             Some(PodMember { id, ordinal, known_for, state: None })
         });
         let members: Vec<PodMember> = members.collect();
-        known_since.retain(|id, _| members.iter().any(|one| one.id == *id));
-        let last = members.iter().max_by_key(|one| one.ordinal).map(|one| one.id);
+        known_since.retain(|id, _| members.iter().any(|member| member.id == *id));
+        let last = members.iter().max_by_key(|member| member.ordinal).map(|member| member.id);
         let misses_last = handle.status().leader_confirmed
             && peers.contacts().iter().any(|peer| Some(peer.id) == last && !peer.reached);
         if is_deleted || misses_last {
@@ -48,7 +49,7 @@ pub(crate) async fn follow(pod: Pod, server: Server, peers: Arc<dyn PeerReports>
             }
             failure = latest;
         }
-        sleep(LOOK_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -59,12 +60,15 @@ async fn remove_surplus(
     mut members: Vec<PodMember>,
 ) -> Result<(), RequestError> {
     let handle = server.handle();
-    let declared = declared_last(pod, members.iter().map(|one| one.ordinal).collect()).await;
-    let Some(last) = declared.filter(|last| members.iter().any(|one| one.ordinal > *last)) else {
+    let declared = declared_last(pod, members.iter().map(|member| member.ordinal).collect()).await;
+    let Some(last) = declared.filter(|last| members.iter().any(|member| member.ordinal > *last))
+    else {
         return Ok(());
     };
-    join_all(members.iter_mut().map(async |one| one.state = state(handle, peers, one.id).await))
-        .await;
+    join_all(
+        members.iter_mut().map(async |member| member.state = state(handle, peers, member.id).await),
+    )
+    .await;
     let surplus = size::surplus(last, &members);
     if !surplus.is_empty() {
         join_all(surplus.iter().map(|id| server.drain(*id))).await;

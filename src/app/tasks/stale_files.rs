@@ -16,8 +16,9 @@ use crate::start::import::rollback::{self, Record};
 use crate::start::import::stale::EtcdFiles;
 use crate::start::{Identity, json_file};
 
-/// Changes of users, leases and members make no revision.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// How often the store is checked even without a new revision. Changes of users, leases and members
+/// do not raise the revision.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) fn start(runtime: &Runtime, config: &NodeConfig, identity: &Identity, handle: &Handle) {
     record_settings(config);
@@ -35,7 +36,8 @@ pub(crate) fn start(runtime: &Runtime, config: &NodeConfig, identity: &Identity,
     }
 }
 
-/// Replaces any earlier record, which may name other settings.
+/// Saves the settings that a rollback to etcd needs. An earlier record is removed even if the write
+/// fails, because it may contain outdated settings.
 fn record_settings(config: &NodeConfig) {
     let [record, outdated] =
         [rollback::FILE, rollback::WAL_FLAG].map(|name| config.data_dir.join(name));
@@ -43,7 +45,7 @@ fn record_settings(config: &NodeConfig) {
         Ok(()) => drop(fs::remove_file(outdated)),
         Err(error) => {
             drop(fs::remove_file(record));
-            warn!(%error, "the settings are not recorded, so the way back to etcd needs all flags");
+            warn!(%error, "could not save the settings; a rollback to etcd will need all flags");
         }
     }
 }
@@ -52,7 +54,7 @@ async fn run(files: EtcdFiles<RealFileSystem>, handle: Handle) {
     let mut revisions = handle.revisions();
     let are_stale = || handle.read_store(|store| files.are_stale(store, &handle.membership()));
     while handle.status().lacks_data || !are_stale().await {
-        if let Ok(Err(_)) = timeout(LOOK_EVERY, revisions.changed()).await {
+        if let Ok(Err(_)) = timeout(POLL_INTERVAL, revisions.changed()).await {
             return;
         }
     }

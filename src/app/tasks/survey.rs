@@ -1,5 +1,6 @@
-//! Runs the surveys of [`Survey`], and carries out what it decides: the engine's participation,
-//! the lineage on the disk, and the fence.
+//! The I/O for [`Survey`]: exchanges reports with the other members, and carries out the survey's
+//! decisions. It sets how far the engine takes part in Raft, and writes the lineage and the fence
+//! to disk.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -33,22 +34,25 @@ use crate::transport::{self, CallTimeouts, Callee, PeerClient};
 
 /// The capacity of the task's queues for calls and for changes of connections.
 pub(crate) const QUEUE_MAX: usize = 64;
-/// How often the task looks for due surveys.
-const LOOK_INTERVAL: Duration = Duration::from_millis(SURVEY_RETRY_MS);
-/// The same while the survey is at rest. Events end the rest at once.
-const RESTING_LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a fenced member tries to tell the others why it stops.
-const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long an empty member waits before it says what it waits for.
+/// How often the task checks whether an exchange of reports is due.
+const POLL_INTERVAL: Duration = Duration::from_millis(SURVEY_RETRY_MS);
+/// The poll interval while no exchange is urgent. An event can switch back to [`POLL_INTERVAL`] at
+/// once.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a fenced member tries to send its final report, which says why it stops.
+const FINAL_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a member without data stays stalled before it logs the reason.
 const EMPTY_NOTICE: Duration = Duration::from_secs(3);
-/// The same for a member of a cluster, whose status has reported the lack of a leader by then.
+/// How long a member of an existing cluster stays stalled before it logs the reason. By then its
+/// status has already reported that there is no leader.
 const LEADERLESS_NOTICE: Duration = Duration::from_secs(15);
-/// Maximum number of findings that are remembered as logged. Any host can cause some.
+/// Maximum number of findings remembered to avoid duplicate log lines. The bound is needed because
+/// any host can cause findings.
 const LOGGED_MAX: usize = 256;
 /// A sentinel for the current commit index.
 const LATEST: Index = Index(u64::MAX);
 
-/// What became of the control connection that this member dials to a peer.
+/// A state change of this member's outbound control connection to a peer.
 pub(crate) enum LinkEvent {
     Accepted(NodeId),
     Rejected(NodeId, PeerRejection),
@@ -67,7 +71,8 @@ pub(crate) struct SurveyParts {
 }
 
 impl SurveyParts {
-    /// The parts for the member in `disk`, and where its verdict will arrive.
+    /// Creates the inputs for the member whose directory is `disk`. Also returns the receiver for
+    /// the survey's verdict.
     pub(crate) fn new(
         config: &NodeConfig,
         settings: Settings,
@@ -78,25 +83,27 @@ impl SurveyParts {
     }
 }
 
-/// The running member, as the task sees it.
+/// The parts of the running member that the survey task uses.
 pub(crate) struct Member {
     pub(crate) events: mpsc::Sender<Event<ReplyChannels>>,
     pub(crate) handle: Handle<NoStore>,
     pub(crate) directories: SharedDirectories,
     pub(crate) client: PeerClient,
-    /// For the time limits.
+    /// The transport's settings, which supply the timeout of an exchange.
     pub(crate) transport: transport::Config,
 }
 
 impl Member {
-    /// Its state now, with the entry at `probe`. `None` once the driver has ended.
+    /// Reads this member's current state, including the log entry at `probe`. Returns `None` once
+    /// the driver has ended.
     async fn local(&self, began: Instant, probe: Index) -> Option<Local> {
-        let (tell, log) = oneshot::channel();
-        let reply = ViewReply(Box::new(|log| drop(tell.send(log))));
+        let (sender, log) = oneshot::channel();
+        let reply = ViewReply(Box::new(|log| drop(sender.send(log))));
         self.events.send(Event::View { probe, reply }).await.ok()?;
         let log = log.await.ok()?;
         let met = self.directories.locked().met().clone();
-        let (now_ms, figures) = (began.elapsed().as_millis() as u64, self.handle.figures());
+        let now_ms = began.elapsed().as_millis() as u64;
+        let figures = self.handle.figures();
         Some(Local {
             now_ms,
             log,
@@ -107,7 +114,7 @@ impl Member {
     }
 }
 
-/// An address, and its answer.
+/// A peer's address, and the outcome of the exchange with that peer.
 type Exchanged = (String, Answer);
 
 struct Task {
@@ -122,19 +129,20 @@ struct Task {
     floor: EntryId,
     newcomers: Vec<NodeId>,
     stored: Lineage,
-    /// Each finding is logged once per process.
+    /// The peer process for which each address and finding was last logged. A finding is logged
+    /// again only after that peer has restarted.
     logged: BTreeMap<(String, Finding), u64>,
-    /// Since when the member does not serve, and the reason that was reported.
+    /// While the member is stalled: when the stall began, and the reason that was last logged.
     stalled: Option<(Instant, Option<Stall>)>,
 }
 
-/// Starts the task. Returns the service for the peer port, and where link events go.
+/// Starts the task. Returns the service for the peer port, and the sender for link events.
 pub(crate) fn start(
     parts: SurveyParts,
     member: Member,
 ) -> (SurveyServer<SurveyService>, mpsc::Sender<LinkEvent>) {
-    let ((calls, called), (links, link_events)) =
-        (mpsc::channel(QUEUE_MAX), mpsc::channel(QUEUE_MAX));
+    let (calls, called) = mpsc::channel(QUEUE_MAX);
+    let (links, link_events) = mpsc::channel(QUEUE_MAX);
     tokio::spawn(run(parts, member, called, link_events));
     (SurveyService::server(calls, "stopping"), links)
 }
@@ -147,7 +155,8 @@ async fn run(
     mut links: mpsc::Receiver<LinkEvent>,
 ) -> Option<()> {
     let SurveyParts { config, settings, disk, verdict } = parts;
-    let (stored, began) = (settings.lineage.clone(), Instant::now());
+    let stored = settings.lineage.clone();
+    let began = Instant::now();
     let mut task = Task {
         config,
         survey: Survey::new(settings, &member.local(began, LATEST).await?.log),
@@ -164,18 +173,20 @@ async fn run(
         stalled: None,
     };
     let handle = &task.member.handle;
-    let (mut statuses, mut members) = (handle.watch_status(), handle.member_registry().changes());
-    let (mut next_look, mut is_at_rest) = (began, false);
+    let mut statuses = handle.watch_status();
+    let mut members = handle.member_registry().changes();
+    let mut next_poll = began;
+    let mut is_at_rest = false;
     while task.survey.verdict().is_none() {
         let local = tokio::select! {
-            () = sleep_until(next_look) => {
-                let now = next_look;
-                next_look = next_multiple_since(began, RESTING_LOOK_INTERVAL);
+            () = sleep_until(next_poll) => {
+                let now = next_poll;
+                next_poll = next_multiple_since(began, IDLE_POLL_INTERVAL);
                 task.ask_due(now).await?
             }
             Some(exchanged) = task.exchanges.next() => task.on_exchanged(exchanged).await?,
-            Some((theirs, reply)) = calls.recv() => {
-                let local = task.on_report(ReportSource::Called, &theirs).await?;
+            Some((peer_report, reply)) = calls.recv() => {
+                let local = task.on_report(ReportSource::Called, &peer_report).await?;
                 drop(reply.send(task.survey.report(&local)));
                 local
             }
@@ -183,10 +194,10 @@ async fn run(
             Ok(()) = statuses.changed(), if is_at_rest => task.local(LATEST).await?,
             Ok(()) = members.changed(), if is_at_rest => task.local(LATEST).await?,
         };
-        task.follow(&local).await?;
+        task.apply_decisions(&local).await?;
         is_at_rest = task.survey.is_at_rest(&local.log);
         if !is_at_rest {
-            next_look = next_look.min(next_multiple_since(began, LOOK_INTERVAL));
+            next_poll = next_poll.min(next_multiple_since(began, POLL_INTERVAL));
         }
         task.report_conditions();
         task.report_stall(&local);
@@ -208,29 +219,30 @@ impl Task {
         self.channels.retain(|address, _| addresses.contains(address));
         let now_ms = (now - self.began).as_millis() as u64;
         for Due { address, probe } in self.survey.begin_due(&local.log, now_ms) {
-            let own = self.survey.request(&self.local(probe).await?, &address);
-            self.begin_exchange(address, own);
+            let local_report = self.survey.request(&self.local(probe).await?, &address);
+            self.begin_exchange(address, local_report);
         }
         Some(local)
     }
 
-    fn begin_exchange(&mut self, address: String, own: Report) {
+    fn begin_exchange(&mut self, address: String, local_report: Report) {
         let Ok(host) = address.parse() else { return self.survey.on_silence(&address) };
-        let (client, timeout) = (self.member.client.clone(), self.member.transport.dial_timeout);
+        let client = self.member.client.clone();
+        let timeout = self.member.transport.dial_timeout;
         let channel = self.channels.entry(address.clone());
         let channel = channel.or_insert_with(|| client.channel(&host, timeout)).clone();
         let timeouts = CallTimeouts { dial: timeout, response: timeout };
-        let exchange = move |channel, metadata| survey::exchange(channel, metadata, own);
+        let exchange = move |channel, metadata| survey::exchange(channel, metadata, local_report);
         self.exchanges.push(Box::pin(async move {
-            let theirs = client.call_peer(Callee::Channel(channel), timeouts, exchange).await;
-            (address, theirs.into())
+            let answer = client.call_peer(Callee::Channel(channel), timeouts, exchange).await;
+            (address, answer.into())
         }));
     }
 
-    async fn on_exchanged(&mut self, (address, theirs): Exchanged) -> Option<Local> {
-        match theirs {
-            Answer::Report(theirs) => {
-                return self.on_report(ReportSource::Asked(&address), &theirs).await;
+    async fn on_exchanged(&mut self, (address, answer): Exchanged) -> Option<Local> {
+        match answer {
+            Answer::Report(peer_report) => {
+                return self.on_report(ReportSource::Asked(&address), &peer_report).await;
             }
             Answer::Unsupported => self.survey.on_unsupported(&address),
             Answer::Silence => {
@@ -241,30 +253,33 @@ impl Task {
         self.local(LATEST).await
     }
 
-    async fn on_report(&mut self, from: ReportSource<'_>, theirs: &Report) -> Option<Local> {
-        let local = self.local(theirs.probe.map_or(LATEST, |probe| probe.id.index)).await?;
-        let finding = self.survey.on_report(&local, from, theirs);
-        self.record_fence(finding, theirs);
+    async fn on_report(&mut self, from: ReportSource<'_>, peer_report: &Report) -> Option<Local> {
+        let local = self.local(peer_report.probe.map_or(LATEST, |probe| probe.id.index)).await?;
+        let finding = self.survey.on_report(&local, from, peer_report);
+        self.record_fence(finding, peer_report);
         if let Some(finding) = finding {
-            self.on_finding(finding, theirs);
+            self.on_finding(finding, peer_report);
         }
         if let Some(Verdict::Fenced(fence)) = self.survey.verdict() {
-            let (peer, addr) = (theirs.id.get(), theirs.address.as_str());
-            let (own_last, peer_last) = (local.log.last, theirs.last);
+            let (peer, addr) = (peer_report.id.get(), peer_report.address.as_str());
+            let (own_last, peer_last) = (local.log.last, peer_report.last);
             let reason = fence.reason.as_str();
             detail!(reason, peer, addr, %own_last, %peer_last, "a report fences this directory");
         }
         Some(local)
     }
 
-    /// A fenced member exits, so only its witnesses can tell the console why it is gone.
-    fn record_fence(&self, finding: Option<Finding>, theirs: &Report) {
+    /// Records for the console whether the reporting peer is fenced. A fenced member exits, so only
+    /// the other members can show why it is gone.
+    fn record_fence(&self, finding: Option<Finding>, peer_report: &Report) {
         let handle = &self.member.handle;
         let mut members = handle.members().into_iter();
-        if !members.any(|member| member.id == theirs.id && member.peer_addr == theirs.address) {
+        if !members
+            .any(|member| member.id == peer_report.id && member.peer_addr == peer_report.address)
+        {
             return;
         }
-        let is_apart = theirs.superseded_by.is_some()
+        let must_stop = peer_report.superseded_by.is_some()
             || matches!(
                 finding,
                 Some(
@@ -277,24 +292,24 @@ impl Task {
         let config = handle.membership();
         let fenced = &mut handle.conditions().fenced_peers;
         fenced.retain(|id, _| NodeId::new(*id).is_some_and(|id| !config.was_removed(id)));
-        if is_apart && !theirs.is_unused {
-            fenced.insert(theirs.id.get(), theirs.process);
-        } else if fenced.get(&theirs.id.get()) != Some(&theirs.process) {
-            fenced.remove(&theirs.id.get());
+        if must_stop && !peer_report.is_unused {
+            fenced.insert(peer_report.id.get(), peer_report.process);
+        } else if fenced.get(&peer_report.id.get()) != Some(&peer_report.process) {
+            fenced.remove(&peer_report.id.get());
         }
     }
 
-    fn on_finding(&mut self, finding: Finding, theirs: &Report) {
+    fn on_finding(&mut self, finding: Finding, peer_report: &Report) {
         if finding == Finding::Recreated
-            && let Err(error) = self.member.directories.locked().forget(theirs.id)
+            && let Err(error) = self.member.directories.locked().forget(peer_report.id)
         {
             warn!(%error, "the record of a peer's earlier directory was not deleted");
         }
-        let key = (theirs.address.clone(), finding);
+        let key = (peer_report.address.clone(), finding);
         if (self.logged.len() < LOGGED_MAX || self.logged.contains_key(&key))
-            && self.logged.insert(key, theirs.process) != Some(theirs.process)
+            && self.logged.insert(key, peer_report.process) != Some(peer_report.process)
         {
-            log_finding(&self.config, finding, theirs);
+            log_finding(&self.config, finding, peer_report);
         }
     }
 
@@ -304,7 +319,8 @@ impl Task {
             LinkEvent::Accepted(peer) => drop(self.survey.on_rejection(peer, None)),
             LinkEvent::Rejected(peer, why) => self.on_rejection(peer, why),
             LinkEvent::Ended(peer) => {
-                // The survey's own connection may be dead too, which would cost one attempt.
+                // Drop the survey's own connection to this peer: it may be dead too, and would
+                // waste one attempt.
                 self.channels.retain(|address, _| local.log.peers.get(&peer) != Some(address));
                 self.survey.on_disconnection(peer);
             }
@@ -324,16 +340,21 @@ impl Task {
         }
     }
 
-    /// Carries out what has been decided so far.
-    async fn follow(&mut self, local: &Local) -> Option<()> {
+    /// Carries out the survey's decisions: updates the engine's participation, and saves a changed
+    /// lineage.
+    async fn apply_decisions(&mut self, local: &Local) -> Option<()> {
         self.survey.check(local);
-        let (extent, floor) = (self.survey.participation(local), self.survey.floor(local));
+        let extent = self.survey.participation(local);
+        let floor = self.survey.floor(local);
         let is_removed = self.survey.verdict() == Some(&Verdict::Removed);
         let newcomers = self.survey.newcomers(local);
         let is_change =
             (self.participation, self.floor, &self.newcomers) != (extent, floor, &newcomers);
-        (self.participation, self.floor, self.newcomers) = (extent, floor, newcomers.clone());
-        // The peers may have started since the last campaign.
+        self.participation = extent;
+        self.floor = floor;
+        self.newcomers.clone_from(&newcomers);
+        // Repeat the campaign until this member leads: peers may have started since the last
+        // attempt.
         let campaigns = extent == Participation::Campaigning && !local.log.leads;
         if !is_removed && (is_change || campaigns) {
             self.member.events.send(Event::Participate { extent, floor, newcomers }).await.ok()?;
@@ -356,8 +377,9 @@ impl Task {
         conditions.is_restore_ignored = self.survey.is_restore_ignored();
     }
 
-    /// Logs a lasting stall with its remedy. The advice for a member of a cluster knows more than
-    /// the survey, so it shows only the stall of an empty member.
+    /// Logs a lasting stall with its remedy. Only an empty member also puts the stall into its
+    /// conditions. For a member of a cluster, the operator advice has better information than the
+    /// survey.
     fn report_stall(&mut self, local: &Local) {
         let Some(stall) = self.survey.stall(local) else {
             if self.stalled.take().is_some() {
@@ -375,7 +397,8 @@ impl Task {
         }
     }
 
-    /// Makes a fence durable, and tells the other members of it.
+    /// Returns the verdict. If it is a fence, first writes the fence to disk, and reports a
+    /// superseded or rolled-back directory to the other members.
     async fn end(mut self) -> Option<Verdict> {
         let verdict = self.survey.verdict()?.clone();
         let Verdict::Fenced(fence) = verdict.clone() else { return Some(verdict) };
@@ -385,26 +408,26 @@ impl Task {
             error!(%error, "the fence was not written: a restart would serve this directory");
         }
         let local = self.local(LATEST).await?;
-        let own = self.survey.report(&local);
-        if own.superseded_by.is_some() || own.is_rolled_back {
+        let local_report = self.survey.report(&local);
+        if local_report.superseded_by.is_some() || local_report.is_rolled_back {
             self.exchanges.clear();
             for address in self.survey.addresses(&local.log) {
-                let own = self.survey.request(&local, &address);
-                self.begin_exchange(address, own);
+                let local_report = self.survey.request(&local, &address);
+                self.begin_exchange(address, local_report);
             }
-            drop(tokio::time::timeout(FAREWELL_TIMEOUT, self.exchanges.count()).await);
+            drop(tokio::time::timeout(FINAL_REPORT_TIMEOUT, self.exchanges.count()).await);
         }
         Some(verdict)
     }
 }
 
-fn log_finding(config: &NodeConfig, finding: Finding, theirs: &Report) {
+fn log_finding(config: &NodeConfig, finding: Finding, peer_report: &Report) {
     let what = match finding {
         Finding::Stranger => {
             "a member of another cluster was met: check the addresses in RAFT_PEERS, RAFT_JOIN and \
              `member list` of both. See \"Another cluster\" in docs/recovery.md"
         }
-        Finding::Rival => &Cause::Rival(theirs.address.clone()).explain(config),
+        Finding::Rival => &Cause::Rival(peer_report.address.clone()).explain(config),
         Finding::Clone => "a second process runs on a clone of this data directory, and is refused",
         Finding::Forced => {
             "a process at no member's address has forced a new cluster with a member's data, or \
@@ -429,6 +452,6 @@ fn log_finding(config: &NodeConfig, finding: Finding, theirs: &Report) {
              writes were lost. See \"A rolled-back volume\" in docs/recovery.md"
         }
     };
-    let (peer, cluster) = (theirs.id.get(), format!("{:016x}", theirs.cluster_id));
-    warn!(peer, addr = theirs.address, cluster, peer_last = %theirs.last, "{what}");
+    let (peer, cluster) = (peer_report.id.get(), format!("{:016x}", peer_report.cluster_id));
+    warn!(peer, addr = peer_report.address, cluster, peer_last = %peer_report.last, "{what}");
 }

@@ -1,5 +1,5 @@
-//! Starts the export of traces, and connects it with the members, which know when they wrote and
-//! applied an entry.
+//! Starts the trace exporter, and lets it ask each member when that member wrote and applied an
+//! entry.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -17,13 +17,13 @@ use crate::telemetry::metrics::Metrics;
 use crate::telemetry::trace::{AskMembers, Exporter, MemberTimes, Reporter, Tracer};
 use crate::transport::PeerCalls;
 
-/// How long the connection to the collector may take.
+/// The timeout for connecting to the collector.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The keepalive interval for the collector. Without a reply, it is dialled again.
+/// The keepalive interval for the collector. If a ping gets no reply, the exporter reconnects.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The timeout for a member's entry times.
+/// The timeout for asking a member when it wrote and applied entries.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Starts the exporter, if there is a collector.
@@ -48,7 +48,7 @@ pub(crate) fn start(
     let reporter = Reporter { service, member };
     let (exporter, tracer) =
         Exporter::with_tracer(settings.samples_per_million, reporter, ask, metrics.traces.clone());
-    // The connection is made in a task, since it has tasks of its own.
+    // Connect inside the runtime, because the connection spawns tasks of its own.
     runtime.spawn(async move { exporter.run(dialer.connect_lazily(&endpoint)).await });
     Some(tracer)
 }
@@ -59,13 +59,14 @@ async fn members_times(
     peer_calls: Arc<OnceLock<PeerCalls>>,
     entries: Vec<u64>,
 ) -> Vec<MemberTimes> {
-    let own = handle.status().node_id;
+    let local_id = handle.status().node_id;
     let (handle, peer_calls, entries) = (&handle, peer_calls.get(), &entries);
-    // No write waits for another replica, so neither does its trace.
-    let members = handle.members().into_iter().filter(|one| !one.replica || one.id == own);
+    // Skip the other replicas: a write does not wait for them, so its trace does not either.
+    let members =
+        handle.members().into_iter().filter(|member| !member.replica || member.id == local_id);
     let times = members.map(|member| async move {
         let entries = match peer_calls {
-            _ if member.id == own => handle.entry_times().of(entries),
+            _ if member.id == local_id => handle.entry_times().of(entries),
             Some(calls) => peer_times(calls, member.id, entries.clone()).await,
             None => Vec::new(),
         };
@@ -74,7 +75,7 @@ async fn members_times(
     join_all(times).await
 }
 
-/// The entry times of another member; none if it is down or of an earlier release.
+/// Asks another member for its entry times. Empty if it is down or runs an earlier release.
 async fn peer_times(calls: &PeerCalls, id: NodeId, entries: Vec<u64>) -> Vec<EntryTime> {
     let answer = timeout(ANSWER_TIMEOUT, calls.entry_times(id, entries)).await;
     let times = answer.ok().and_then(Result::ok).unwrap_or_default();

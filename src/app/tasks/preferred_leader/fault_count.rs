@@ -1,5 +1,5 @@
-//! The count of a preferred leader's faults on disk, so that a crash does not reset its backoff.
-//! The count only delays a request, so no error here stops the member.
+//! Stores a preferred leader's fault count on disk, so that a crash does not reset its backoff. The
+//! count only delays a request for leadership, so no error here stops the member.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -9,14 +9,14 @@ use tracing::warn;
 
 use crate::storage::{Disk as _, LEADER_FAULTS, RealDisk};
 
-/// The file, and the number in it.
+/// The fault count, and the directory in which it is stored.
 pub(super) struct FaultCount {
     disk: Option<RealDisk>,
     stored: u32,
 }
 
 impl FaultCount {
-    /// Reads the count of the last run.
+    /// Reads the count that the previous process stored.
     pub(super) fn open(data_dir: &Path) -> Self {
         let disk = RealDisk::open(data_dir).ok();
         let stored = disk.as_ref().and_then(|disk| LEADER_FAULTS.read(disk).ok()).unwrap_or(0);
@@ -27,7 +27,7 @@ impl FaultCount {
         self.stored
     }
 
-    /// Stores `faults`, if that is a change.
+    /// Writes `faults` to disk if the count has changed.
     pub(super) async fn set(&mut self, faults: u32) {
         if std::mem::replace(&mut self.stored, faults) != faults
             && let Some(disk) = self.disk.clone()

@@ -1,4 +1,4 @@
-//! Moves leadership by priority, when [`node::priority`](crate::node::priority) says so.
+//! Carries out the leadership transfers that [`node::priority`](crate::node::priority) decides on.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -23,16 +23,18 @@ mod fault_count;
 use fault_count::FaultCount;
 
 /// The maximum interval between status checks.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The longest wait for the reply of a member.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The backoff after a hand-over that failed. Each attempt holds writes for an election timeout.
+/// The initial backoff after a failed leadership transfer. Each failed attempt blocks writes for an
+/// election timeout.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_mins(1);
 
-/// Starts the work that the priority of this member needs, if any.
+/// Starts a task that gives up leadership if this member's priority is 0, or one that requests
+/// leadership if its priority is raised.
 pub(crate) fn start(
     runtime: &Runtime,
     config: &NodeConfig,
@@ -50,18 +52,19 @@ pub(crate) fn start(
         let faults = FaultCount::open(&config.data_dir);
         let election_timeout_max = Duration::from_millis(config.election_timeout_max_ms);
         let preference = Preference::new(election_timeout_max, faults.get());
-        runtime.spawn(ask(voters, preference, faults));
+        runtime.spawn(request_leadership_when_due(voters, preference, faults));
     }
 }
 
-/// The way to the other voters.
+/// A client for calls to the other voters.
 struct Voters {
     handle: Handle,
     calls: Arc<OnceLock<PeerCalls>>,
 }
 
 impl Voters {
-    /// Asks those that were heard within `silence_max`, so that a dead one delays nothing.
+    /// Fetches the readiness and rank of the other voters. Skips those without contact within
+    /// `silence_max`, so that a dead voter causes no delay.
     async fn poll(&self, silence_max: Duration) -> Vec<Voter> {
         let Some(calls) = self.calls.get() else { return Vec::new() };
         let voters = self.handle.membership().voters;
@@ -86,7 +89,7 @@ impl Voters {
         let outcome = timeout(REQUEST_TIMEOUT, calls.request_leadership(leader)).await;
         let leader = leader.get();
         match outcome {
-            Ok(Ok(())) => detail!(leader, "the leader handed over to this preferred leader"),
+            Ok(Ok(())) => detail!(leader, "leadership was transferred to this preferred leader"),
             Ok(Err(why)) => warn!(leader, why = why.message(), "leadership was refused"),
             Err(_) => warn!(leader, why = "no reply", "leadership was refused"),
         }
@@ -95,17 +98,20 @@ impl Voters {
 
 /// Gives leadership away whenever this member has it.
 async fn transfer_leadership(voters: Voters, election_timeout_min: Duration) {
-    let (handle, mut changes) = (&voters.handle, voters.handle.watch_status());
+    let handle = &voters.handle;
+    let mut changes = handle.watch_status();
     let leads = |status: &Arc<Status>| status.role == Role::Leader && !status.shutting_down;
     while changes.wait_for(leads).await.is_ok() {
-        let (mut backoff, mut pause) = (Backoff::new(RETRY_MIN, RETRY_MAX), Duration::ZERO);
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
+        let mut pause = Duration::ZERO;
         while leads(&handle.status()) {
-            // A voter that returns has to be found soon, and asking for it holds no write.
-            pause = (2 * pause).clamp(LOOK_INTERVAL, RETRY_MIN);
+            // Poll often, to find a returning voter soon. Unlike a transfer, a poll blocks no
+            // write.
+            pause = (2 * pause).clamp(POLL_INTERVAL, RETRY_MIN);
             if let Some(to) = priority::successor(&voters.poll(election_timeout_min).await) {
                 info!(to = to.get(), "this member has priority 0, and hands leadership over");
                 if let Err(why) = handle.transfer_leadership(Some(to)).await {
-                    warn!(to = to.get(), %why, "leadership was not handed over");
+                    warn!(to = to.get(), %why, "the leadership transfer failed");
                     pause = backoff.wait();
                 }
             }
@@ -117,19 +123,24 @@ async fn transfer_leadership(voters: Voters, election_timeout_min: Duration) {
     }
 }
 
-/// Asks for leadership when that is due. Ends when the member stops.
-async fn ask(voters: Voters, mut preference: Preference, mut faults: FaultCount) {
-    let (handle, leadership) = (&voters.handle, voters.handle.leadership());
+/// Requests leadership whenever `preference` decides so. Ends when the member stops.
+async fn request_leadership_when_due(
+    voters: Voters,
+    mut preference: Preference,
+    mut faults: FaultCount,
+) {
+    let handle = &voters.handle;
+    let leadership = handle.leadership();
     let priority = leadership.rank().priority;
     let mut changes = handle.watch_status();
-    let mut looked = Instant::now();
+    let mut observed_at = Instant::now();
     loop {
         let (status, now) = (handle.status(), Instant::now());
         if status.shutting_down || status.removed {
             return faults.clear();
         }
         let is_due = preference.observe(Observation {
-            elapsed: now - std::mem::replace(&mut looked, now),
+            elapsed: now - std::mem::replace(&mut observed_at, now),
             term: status.term,
             leads: status.leader_confirmed,
             is_ready: status.ready && status.alive && !status.disk_stalled && !status.learner,
@@ -146,17 +157,18 @@ async fn ask(voters: Voters, mut preference: Preference, mut faults: FaultCount)
             }
         }
         leadership.set_awaited(preference.is_waiting() && !status.replica);
-        let (is_backing_off, has_yielded) = (preference.is_backing_off(), preference.has_yielded());
+        let is_backing_off = preference.is_backing_off();
+        let has_yielded = preference.has_yielded();
         leadership.set_rank(Rank { priority, is_backing_off, has_yielded });
         faults.set(preference.faults_after_crash()).await;
         if let Some(leader) = asked {
             voters.request_leadership(leader).await;
         }
         if is_due {
-            // The wait for replies must not count as a pause of the process.
-            looked = Instant::now();
+            // Restart the timer, so that the wait for replies is not mistaken for a process pause.
+            observed_at = Instant::now();
         }
-        if let Ok(Err(_)) = timeout(LOOK_INTERVAL, changes.changed()).await
+        if let Ok(Err(_)) = timeout(POLL_INTERVAL, changes.changed()).await
             && !handle.status().shutting_down
         {
             return;

@@ -1,9 +1,9 @@
 //! The files of scheduled backups. A file gets its final name only when it is complete and was read
 //! back.
 //!
-//! Within one history, revisions only grow. So a backup that is ahead of the store has data that
-//! the store has lost. It gets a marker, an empty file beside it, and retention leaves it alone
-//! from then on, whatever revision the store reaches.
+//! Within one history, revisions only grow. So a backup that is *ahead* of the store (has a higher
+//! revision) contains data that the store has lost. Such a backup gets a keep marker, an empty file
+//! beside it. Retention never deletes a marked backup, whatever revision the store reaches later.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -20,13 +20,15 @@ use crate::os::{self, Space};
 
 const EXTENSION: &str = ".db";
 const TEMPORARY: &str = ".tmp";
-/// The extension of a marker, appended to the full name of its backup.
+/// The extension of the marker file that protects a backup from deletion. It is appended to the
+/// backup's full name.
 const KEEP_EXTENSION: &str = "keep";
 
-/// On the data directory's file system, a backup leaves the total size divided by this free.
-const LEFT_PARTS: u64 = 10;
-/// The cap on that free space.
-const LEFT_BYTES_MAX: u64 = 4 << 30;
+/// A backup on the data directory's file system must leave a reserve free: the total size divided
+/// by this.
+const RESERVE_DIVISOR: u64 = 10;
+/// The maximum size of the reserve that a backup must leave free.
+const RESERVE_BYTES_MAX: u64 = 4 << 30;
 
 /// Why a backup failed.
 #[derive(Debug, thiserror::Error)]
@@ -42,10 +44,10 @@ pub(super) enum Error {
         /// The I/O error.
         source: io::Error,
     },
-    /// The backups have a file system of their own.
+    /// The backups' file system, which the data directory does not share, is full.
     #[error("the file system of {} (RAFT_BACKUP_DIR) is full", .0.display())]
     Full(PathBuf),
-    /// The member needs the space that is left.
+    /// The backup would use disk space that is reserved for the data directory.
     #[error(
         "{} (RAFT_BACKUP_DIR) shares the file system of the data directory: {} MiB are left there, \
          and the member needs {} of them",
@@ -60,7 +62,7 @@ pub(super) enum Error {
         needed_bytes: u64,
     },
     /// The file that was read back is damaged.
-    #[error("{}: read back, {source}", .path.display())]
+    #[error("{}: the written backup failed its verification: {source}", .path.display())]
     Damaged {
         /// The file, which was removed.
         path: PathBuf,
@@ -86,7 +88,7 @@ impl<T> At<T> for io::Result<T> {
 }
 
 /// Runs `work`, which waits for the disk, on a thread of its own.
-pub(super) async fn apart<T: Send + 'static>(
+pub(super) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     let done = off_loop(move || Ok(work())).await;
@@ -111,7 +113,7 @@ pub(super) struct Ahead {
 /// The latest existing backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Latest {
-    /// When it was begun, in seconds since 1970.
+    /// When the backup was begun, in seconds since 1970.
     pub(super) unix_s: i64,
     pub(super) bytes: u64,
 }
@@ -160,8 +162,8 @@ impl Names {
         Ok(Some(Latest { unix_s, bytes: fs::metadata(path)?.len() }))
     }
 
-    /// Marks this member's backups that are ahead of `revision`, durably. Returns the one with the
-    /// highest revision.
+    /// Durably creates a keep marker for each of this member's backups with a higher revision than
+    /// `revision`. Returns the backup with the highest revision among them.
     pub(super) fn keep_ahead(&self, dir: &Path, revision: i64) -> Result<Option<Ahead>, Error> {
         let found = match self.list(dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -178,20 +180,22 @@ impl Names {
         Ok(ahead.into_iter().max_by_key(|ahead| ahead.revision))
     }
 
-    /// The backup with the highest revision above `revision` that this member wrote in any cluster.
+    /// Finds this member's backup with the highest revision above `revision`, under any cluster id.
     pub(super) fn ahead_in_any_cluster(&self, dir: &Path, revision: i64) -> Option<Ahead> {
-        let own = |entry: io::Result<fs::DirEntry>| {
+        let own_backup_ahead = |entry: io::Result<fs::DirEntry>| {
             let name = entry.ok()?.file_name().into_string().ok()?;
             let id = name.strip_prefix(&self.node_name)?.get(1..17)?;
             Self::new(&self.node_name, u64::from_str_radix(id, 16).ok()?).parse(&name)?;
             ahead(dir.join(name), revision)
         };
-        fs::read_dir(dir).ok()?.filter_map(own).max_by_key(|ahead| ahead.revision)
+        fs::read_dir(dir).ok()?.filter_map(own_backup_ahead).max_by_key(|ahead| ahead.revision)
     }
 
-    /// Removes all but the latest `keep` backups without a marker. The latest was begun at
-    /// `latest_unix_s`: any with a later time were written while the clock was wrong, and are
-    /// removed first. If one cannot be removed, the others are. Returns the first error.
+    /// Removes old backups until `keep` unmarked backups remain. Continues after an error, and
+    /// returns the first error.
+    ///
+    /// The newest backup was begun at `latest_unix_s`. Backups with a later time were written while
+    /// the clock was wrong, and are removed first.
     fn retain(&self, dir: &Path, keep: usize, latest_unix_s: i64) -> Result<(), Error> {
         let mut found = self.list(dir).at(dir)?;
         found.retain(|(_, path)| matches!(marker(path).try_exists(), Ok(false)));
@@ -200,7 +204,7 @@ impl Names {
         let mut removed = Ok(());
         for (_, path) in &found[..needless] {
             removed = removed.and(match revision_of(path) {
-                // An unreadable backup may be ahead of the store, so it stays.
+                // Keep an unreadable backup, because it may contain data that the store has lost.
                 Err(backup::Error::Io(error)) => Err(error).at(path),
                 Ok(_) | Err(_) => fs::remove_file(path).at(path),
             });
@@ -222,14 +226,14 @@ fn ahead(path: PathBuf, store_revision: i64) -> Option<Ahead> {
     (revision > store_revision).then_some(Ahead { revision, path })
 }
 
-/// A backup that was read back.
+/// A backup that was written and verified.
 #[derive(Debug)]
 pub(super) struct Written {
     pub(super) path: PathBuf,
     pub(super) bytes: u64,
     pub(super) content: Content,
-    /// The result of syncing the name and removing old backups. The backup counts even if that
-    /// failed, since a retry would meet the same error.
+    /// The result of syncing the directory and removing old backups. The backup counts as
+    /// successful even if this failed, since a retry would meet the same error.
     pub(super) cleanup: Result<(), Error>,
 }
 
@@ -243,8 +247,9 @@ pub(super) struct Writing {
     dir: PathBuf,
     unix_s: i64,
     /// How many bytes must stay free on the file system.
-    left_bytes: u64,
-    /// How much is written between two syncs. A sync of the log may have to wait for as much.
+    reserve_bytes: u64,
+    /// How many bytes are written between two syncs. A sync of the log may have to wait until this
+    /// many are flushed.
     pub(super) sync_interval_bytes: u64,
     unsynced_bytes: u64,
     is_finished: bool,
@@ -264,12 +269,13 @@ impl Writing {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true).mode(0o600);
         let file = options.open(&temporary).at(&temporary)?;
-        // A start within the same second must not replace a backup that is kept.
+        // Skip names that have a keep marker, so that a restart within the same second does not
+        // overwrite a protected backup.
         while marker(&dir.join(names.name(unix_s))).exists() {
             unix_s += 1;
         }
         let path = dir.join(names.name(unix_s));
-        let left_bytes = left_bytes(dir, data_dir).at(dir)?;
+        let reserve_bytes = reserve_bytes(dir, data_dir).at(dir)?;
         let dir = dir.to_owned();
         Ok(Self {
             file,
@@ -277,7 +283,7 @@ impl Writing {
             path,
             dir,
             unix_s,
-            left_bytes,
+            reserve_bytes,
             sync_interval_bytes: 0,
             unsynced_bytes: 0,
             is_finished: false,
@@ -287,7 +293,7 @@ impl Writing {
     /// Writes the next piece, and syncs the file if that is due.
     pub(super) fn write(mut self, piece: &[u8]) -> Result<Self, Error> {
         let free_bytes = Space::of(&self.dir).at(&self.dir)?.free_bytes;
-        let needed_bytes = self.left_bytes;
+        let needed_bytes = self.reserve_bytes;
         if free_bytes < needed_bytes + piece.len() as u64 {
             let dir = self.dir.clone();
             return Err(match needed_bytes {
@@ -308,7 +314,8 @@ impl Writing {
     /// backups.
     pub(super) fn finish(mut self, names: &Names, keep: usize) -> Result<Written, Error> {
         self.file.sync_all().at(&self.temporary)?;
-        // So that it is read from the disk and not from memory. Not every file system can do that.
+        // Evict the file from the page cache, so that the check reads the disk. Not every file
+        // system supports this.
         os::forget_cached(&self.file);
         let source = OnDisk::open(&self.temporary).at(&self.temporary)?;
         let bytes = self.file.metadata().at(&self.temporary)?.len();
@@ -339,11 +346,11 @@ impl Drop for Writing {
 }
 
 /// How many bytes a backup in `dir` must leave free.
-fn left_bytes(dir: &Path, data_dir: &Path) -> io::Result<u64> {
+fn reserve_bytes(dir: &Path, data_dir: &Path) -> io::Result<u64> {
     if fs::metadata(dir)?.dev() != fs::metadata(data_dir)?.dev() {
         return Ok(0);
     }
-    Ok((Space::of(dir)?.total_bytes / LEFT_PARTS).min(LEFT_BYTES_MAX))
+    Ok((Space::of(dir)?.total_bytes / RESERVE_DIVISOR).min(RESERVE_BYTES_MAX))
 }
 
 #[cfg(test)]
@@ -407,7 +414,7 @@ mod tests {
             fs::write(dir.join(other), "kept").expect("writes");
         }
         assert_eq!(names.latest(&dir).expect("a directory"), None);
-        // The clock is wrong for a while.
+        // The backup at time 90 stands for a clock that was temporarily ahead.
         let expected = [(10, vec![10]), (90, vec![10, 90]), (20, vec![10, 20]), (30, vec![20, 30])];
         for (unix_s, kept) in expected {
             let file = Writing::begin(&dir, &names, unix_s, root.path()).expect("begins");
@@ -423,10 +430,10 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_counts_although_an_old_one_cannot_be_removed() {
+    fn backup_succeeds_even_if_an_old_backup_cannot_be_removed() {
         let root = tempfile::tempdir().expect("a directory");
         let names = Names::new("a", 1);
-        // Only files are removed.
+        // A directory with a backup's name makes the removal fail.
         fs::create_dir(root.path().join(names.name(5))).expect("a directory");
         fs::write(root.path().join(names.name(6)), "old").expect("writes");
         let file = Writing::begin(root.path(), &names, 10, root.path()).expect("begins");
@@ -459,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn retention_keeps_backups_that_were_ahead_at_the_start() {
+    fn retention_keeps_backups_that_were_ahead_of_the_store_at_startup() {
         let (root, names) = (tempfile::tempdir().expect("a directory"), Names::new("a", 1));
         let dir = root.path();
         assert_eq!(names.keep_ahead(&dir.join("missing"), 1).expect("no error"), None);
@@ -470,7 +477,8 @@ mod tests {
         assert_eq!(names.keep_ahead(dir, 1).expect("readable"), highest);
         assert_eq!(Names::new("a", 2).ahead_in_any_cluster(dir, 1), highest);
         assert_eq!(Names::new("b", 1).ahead_in_any_cluster(dir, 1), None);
-        // The first has the time of one that is kept.
+        // The first of these backups has the same time as a protected backup, and must not replace
+        // it.
         for (unix_s, revision) in [(2, 20), (5, 21), (6, 22)] {
             write(dir, &names, unix_s, revision);
         }
@@ -485,7 +493,7 @@ mod tests {
         let file = whole();
         for missing_bytes in [32, 4096] {
             let cut = begin().write(&file[..file.len() - missing_bytes]).expect("room");
-            let error = cut.finish(&names, 2).expect_err("it is cut off");
+            let error = cut.finish(&names, 2).expect_err("the file is truncated");
             assert!(matches!(error, Error::Damaged { .. }), "{error}");
         }
         drop(begin().write(&file).expect("room"));

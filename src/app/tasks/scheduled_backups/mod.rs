@@ -6,10 +6,10 @@
 //! turns, which are spread evenly over the interval by the clock. So they need no messages to
 //! agree, and a restart neither repeats nor skips a turn.
 //!
-//! A backup must not harm the member. While requests come, it is written in small pieces with
-//! pauses between them, so that the log can use the disk. If it is on the same file system as the
-//! data, it leaves enough room for these. Failures are counted and logged. A backup that was not
-//! written is tried again.
+//! A backup must not harm the member. Under client load, the backup is written in small pieces with
+//! pauses, so that the log can use the disk. If the backup shares a file system with the data
+//! directory, it leaves enough free space for the data. A failed backup is counted, logged and
+//! retried.
 
 mod file;
 
@@ -35,13 +35,13 @@ use file::{Ahead, Error, Names, Writing};
 
 /// The revision of a store before its first change.
 const EMPTY_REVISION: i64 = 1;
-/// The backoff after a failure, and the longest sleep between clock checks, since an operator may
-/// change the clock.
-const LOOK_INTERVAL_MAX: Duration = Duration::from_mins(1);
+/// The maximum backoff after a failure, and the maximum sleep between two readings of the clock.
+/// The sleep is bounded because an operator may change the clock.
+const POLL_INTERVAL_MAX: Duration = Duration::from_mins(1);
 /// The maximum spacing between the members' catch-up backups after a missed turn.
 const CATCH_UP_INTERVAL_MAX: Duration = Duration::from_mins(1);
 
-/// The turns of one member.
+/// One member's backup schedule: one turn per interval, at an offset that depends on its rank.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Turns {
     interval_ms: u64,
@@ -124,7 +124,7 @@ impl Backups {
             let is_due = last_ms.is_none_or(|last_ms| turns.at(last_ms) != turns.at(now_ms));
             let is_held = began.elapsed() < turns.catch_up_after();
             if !is_due || is_held || !is_current(&self.server.handle().status()) {
-                let longest = if is_due { Duration::from_secs(1) } else { LOOK_INTERVAL_MAX };
+                let longest = if is_due { Duration::from_secs(1) } else { POLL_INTERVAL_MAX };
                 sleep(turns.until_next(now_ms).min(longest)).await;
                 continue;
             }
@@ -145,22 +145,25 @@ impl Backups {
         self.server.handle().conditions().backup_error = Some(Conditions::excerpt(error));
         let dir = self.settings.dir.display();
         warn!(%dir, why = %error, "no backup was written; it is tried again");
-        sleep(self.interval().min(LOOK_INTERVAL_MAX)).await;
+        sleep(self.interval().min(POLL_INTERVAL_MAX)).await;
     }
 
-    /// The revision with which the member becomes ready. It includes all that was committed before,
-    /// so no backup of the same history is ahead of it. `None` if the member has ended.
+    /// Waits until the member has caught up, and returns its revision, or `None` if it has stopped.
+    /// The revision includes all earlier commits, so no backup of the same history can have a
+    /// higher one.
     async fn first_revision(&self) -> Option<i64> {
         let handle = self.server.handle();
         handle.watch_status().wait_for(|status| is_current(status)).await.ok()?;
         Some(handle.figures().revision())
     }
 
-    /// Protects the backups that are ahead of `revision` from retention, and warns of them.
+    /// Protects the backups with a higher revision than `revision` from deletion, and warns about
+    /// them.
     async fn keep_ahead(&self, revision: i64) -> Result<(), Error> {
         let (dir, names) = (self.settings.dir.clone(), self.names.clone());
-        let ahead = file::apart(move || match names.keep_ahead(&dir, revision)? {
-            // A cluster that was restored, or forced, has another id than the empty one.
+        let ahead = file::run_blocking(move || match names.keep_ahead(&dir, revision)? {
+            // If the store is empty, also check backups with other cluster ids: the lost cluster
+            // had another id if it was restored or forced.
             None if revision == EMPTY_REVISION => Ok(names.ahead_in_any_cluster(&dir, revision)),
             ahead => Ok(ahead),
         });
@@ -180,7 +183,7 @@ impl Backups {
     /// When the latest existing backup was begun.
     async fn latest(&self) -> Option<u64> {
         let (dir, names) = (self.settings.dir.clone(), self.names.clone());
-        // Faults of the directory are reported when a backup is written.
+        // Ignore errors of the directory here. They are reported when a backup is written.
         let latest = off_loop(move || names.latest(&dir)).await.ok().flatten()?;
         self.metrics.backups.last_success_timestamp_seconds.set(latest.unix_s);
         self.metrics.backups.last_size_bytes.set(latest.bytes);
@@ -188,11 +191,11 @@ impl Backups {
     }
 
     fn turns(&self) -> Turns {
-        let own = self.server.handle().status().node_id;
+        let local_id = self.server.handle().status().node_id;
         let mut members = self.server.handle().members();
-        // The voters' backups are spread evenly, whatever the replicas do.
-        members.retain(|member| !member.replica || member.id == own);
-        let before = members.iter().filter(|member| member.id < own).count();
+        // Leave out the other replicas, so that the voters' backups are spread evenly.
+        members.retain(|member| !member.replica || member.id == local_id);
+        let before = members.iter().filter(|member| member.id < local_id).count();
         Turns {
             interval_ms: self.settings.interval_ms,
             rank: before as u64,
@@ -208,14 +211,16 @@ impl Backups {
         tokio::pin!(messages);
         let (dir, names) = (self.settings.dir.clone(), self.names.clone());
         let data_dir = self.data_dir.clone();
-        let mut file = file::apart(move || Writing::begin(&dir, &names, unix_s, &data_dir)).await?;
+        let mut file =
+            file::run_blocking(move || Writing::begin(&dir, &names, unix_s, &data_dir)).await?;
         let mut throttle = Throttle::new(self.server.handle().large_writes().demand());
         let mut piece = Vec::with_capacity(STEP_BYTES);
         loop {
             let message = match messages.next().await.transpose() {
                 Ok(message) => message,
                 Err(status) => {
-                    // Dropping the unfinished file deletes it, which waits for the disk.
+                    // Drop the unfinished file on a blocking thread, because deleting it waits for
+                    // the disk.
                     drop(tokio::task::spawn_blocking(move || drop(file)).await);
                     return Err(status.into());
                 }
@@ -226,7 +231,7 @@ impl Backups {
                 let writing = Instant::now();
                 let full = std::mem::replace(&mut piece, Vec::with_capacity(STEP_BYTES));
                 file.sync_interval_bytes = throttle.sync_interval_bytes();
-                file = file::apart(move || file.write(&full)).await?;
+                file = file::run_blocking(move || file.write(&full)).await?;
                 if let Some(pause) = throttle.step(STEP_BYTES, writing.elapsed()) {
                     sleep(pause).await;
                 }
@@ -236,7 +241,7 @@ impl Backups {
             }
         }
         let (names, keep) = (self.names.clone(), self.settings.keep);
-        let written = file::apart(move || file.finish(&names, keep)).await?;
+        let written = file::run_blocking(move || file.finish(&names, keep)).await?;
         self.metrics.backups.last_success_timestamp_seconds.set(unix_s);
         self.metrics.backups.last_size_bytes.set(written.bytes);
         self.server.handle().conditions().backup_error = None;
@@ -252,7 +257,7 @@ impl Backups {
             self.metrics.backups.failures.inc();
             warn!(
                 why = %error,
-                "the backup counts, but its name was not synced, or an old backup not removed"
+                "the backup was written, but syncing its directory or removing old backups failed"
             );
         }
         Ok(())
@@ -284,7 +289,7 @@ mod tests {
                 let turns = turns(rank);
                 let now_ms = 1_000 * HOUR_MS + 1;
                 let next_ms = now_ms + turns.until_next(now_ms).as_millis() as u64;
-                assert_eq!(turns.at(next_ms - 1), turns.at(now_ms), "not before");
+                assert_eq!(turns.at(next_ms - 1), turns.at(now_ms), "the next turn began early");
                 assert_eq!(turns.at(next_ms), turns.at(now_ms) + 1);
                 assert_eq!(turns.until_next(next_ms).as_millis() as u64, HOUR_MS);
                 begins.push(next_ms % HOUR_MS);
