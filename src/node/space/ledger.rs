@@ -1,7 +1,7 @@
-//! The charges of this member's commands in flight.
+//! The space that is reserved (charged) for this member's commands in flight.
 //!
 //! A charge lasts until the store's size includes the command, or the command can no longer be
-//! committed. Neither a caller that leaves nor a timeout shows that.
+//! committed. So it outlasts a cancellation or a timeout, after which the command may still commit.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -28,11 +28,13 @@ pub(super) struct Ledger {
 #[derive(Debug, Default)]
 struct State {
     in_flight_bytes: u64,
-    /// The part of that whose outcome is unknown. It counts until this member has caught up.
+    /// The part of `in_flight_bytes` for commands that failed with an unknown outcome. It stays
+    /// reserved until this member has caught up.
     doubtful_bytes: u64,
-    /// Commands whose callers have left, oldest first. They count as in flight, which bounds them.
+    /// Commands whose callers have left, oldest first. They still count as in flight, so this queue
+    /// is bounded.
     abandoned: VecDeque<(oneshot::Receiver<Outcome>, u64)>,
-    /// The commands that wait. New ones queue behind them.
+    /// The number of commands that wait for space. New commands queue behind them.
     waiting: usize,
 }
 
@@ -84,7 +86,7 @@ impl Ledger {
         Charged { ledger: self, bytes: 0, outcome: None }
     }
 
-    /// Counts a command as waiting until the result is dropped.
+    /// Counts a command as waiting until the returned guard is dropped.
     pub(super) fn queue(&self) -> Queued<'_> {
         self.state.locked().waiting += 1;
         Queued(self)
@@ -94,14 +96,14 @@ impl Ledger {
         self.state.locked().doubtful_bytes
     }
 
-    /// The member has caught up since these `bytes` were doubtful.
+    /// Releases `bytes` reserved for commands of unknown outcome, after the member has caught up.
     pub(super) fn resolve(&self, bytes: u64) {
         let mut state = self.state.locked();
         state.doubtful_bytes -= bytes;
         state.in_flight_bytes -= bytes;
     }
 
-    /// Drops the answers that nobody waits for. They may pin history.
+    /// Drops the results that no caller waits for, because they may pin history.
     pub(super) fn sweep(&self) {
         self.state.locked().sweep();
     }
@@ -115,7 +117,7 @@ impl Drop for Queued<'_> {
     }
 }
 
-/// The charge of one command. Dropping it before [`until`](Self::until) withdraws the command.
+/// The space reserved for one command. Dropping this before [`until`](Self::until) releases it.
 #[derive(Debug)]
 pub(crate) struct Charged<'a> {
     ledger: &'a Ledger,
@@ -124,7 +126,8 @@ pub(crate) struct Charged<'a> {
 }
 
 impl Charged<'_> {
-    /// Waits for the `outcome` of the proposed command. The charge outlives a cancellation.
+    /// Waits for the `outcome` of the proposed command. If this future is cancelled, the space
+    /// stays reserved until the outcome arrives.
     pub(crate) async fn until(mut self, outcome: oneshot::Receiver<Outcome>) -> Outcome {
         let outcome = self.outcome.insert(outcome).await.unwrap_or(Err(RequestError::Stopped));
         self.outcome = None;

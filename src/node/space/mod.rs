@@ -1,8 +1,9 @@
-//! Answers "is there room for this?": for a command, for the alarm, and for the history that a
-//! reader keeps (ADR 46).
+//! Space accounting: decides whether a command fits the quota, when the `NOSPACE` alarm is raised
+//! and cleared, and how much compacted history readers may pin (ADR 46).
 //!
 //! Members may have different quotas, so the state machine cannot refuse a command for its size.
-//! Each member charges the commands of its own clients before it proposes them.
+//! Instead, each member *charges* its own clients' commands: it reserves their space before it
+//! proposes them.
 //!
 //! | file | subject |
 //! |---|---|
@@ -39,23 +40,24 @@ pub(crate) use peers::{Capacity, TooSmall};
 pub(crate) use quota::Quota;
 pub(crate) use rules::{Level, Raiser};
 
-/// No event tells a waiting command of a compaction's progress, or of an abandoned command's end.
+/// How often a waiting command checks for space again. It has to poll, because no event signals
+/// that a compaction has progressed or that an abandoned command has finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// What a charge needs of the member.
+/// The operations of the member that are needed to reserve space for a command.
 pub(crate) trait Replicated {
-    /// What `command` adds to the store, with the present values of its keys.
+    /// How many bytes `command` adds to the store, given the current values of its keys.
     fn charge_bytes(&self, command: &Command) -> impl Future<Output = u64> + Send;
 
     /// Waits until the store has everything that is committed now.
     fn catch_up(&self) -> impl Future<Output = Result<(), RequestError>> + Send;
 }
 
-/// The room that a command asks for.
+/// The space that a command needs.
 pub(crate) enum Claim {
     Bytes(u64),
-    /// The command keeps values, so its charge depends on the store. No request carries a value of
-    /// more than `value_bytes_max`.
+    /// The command reuses the existing values of keys, so its size depends on the store. No request
+    /// carries a value of more than `value_bytes_max`.
     KeptValues {
         command: Box<Command>,
         value_bytes_max: u64,
@@ -86,7 +88,7 @@ impl Claim {
     }
 }
 
-/// The space of one member. Clones share the state.
+/// The space accounting of one member. Clones share the state.
 #[derive(Clone, Debug)]
 pub(crate) struct Space {
     pub(super) quota: Quota,
@@ -98,10 +100,10 @@ pub(crate) struct Space {
 #[derive(Debug, Default)]
 struct Shared {
     ledger: Ledger,
-    /// Commands wait in order of arrival.
+    /// A fair lock that makes commands wait for space in order of arrival.
     queue: Mutex<()>,
-    /// Few commands that keep values fit into the window at once. Only one of them is in the queue,
-    /// so that a flood of them does not hold up the other writes.
+    /// Lets only one [`Claim::KeptValues`] command at a time into `queue`. Few of them may be in
+    /// flight at once, so a flood of them would otherwise hold up the other writes.
     kept_values_queue: Mutex<()>,
     refused: Notify,
     peers: std::sync::Mutex<Peers>,
@@ -119,12 +121,13 @@ impl Space {
         let (sizes, has_alarm) = self.figures.space();
         let quota_bytes = self.quota.bytes(&sizes);
         let peers = self.shared.peers.locked();
-        let (limit, is_replica) = (peers.limit(self.quota, &sizes), peers.is_replica);
+        let limit = peers.limit(self.quota, &sizes);
+        let is_replica = peers.is_replica;
         let is_disk_short = self.disk.is_short();
         Level { sizes, quota_bytes, limit, has_alarm, is_disk_short, is_replica }
     }
 
-    /// Sets the members, and so the quotas that count. `own` is this member.
+    /// Updates the membership, which determines whose quotas apply. `own` is this member's id.
     pub(crate) fn follow(&self, own: NodeId, config: &Configuration) {
         self.shared.peers.locked().follow(own, config);
     }
@@ -134,13 +137,15 @@ impl Space {
         self.shared.peers.locked().learn(id, quota);
     }
 
-    /// Checks that the data fit a node that joins or is rebuilt, and that perhaps `votes`.
+    /// Checks that the data fit on a node that joins or is rebuilt. `votes` says whether it will be
+    /// a voter.
     pub(crate) fn check_node(&self, capacity: Capacity, votes: bool) -> Result<(), TooSmall> {
         let Level { sizes, limit, .. } = self.level();
         capacity.check(votes, &sizes, limit)
     }
 
-    /// Whether the learner `id` is known to stop all writes once it votes. `own` is this member.
+    /// Whether the learner `id` is known to have so small a quota that promoting it would stop all
+    /// writes. `own` is this member's id.
     pub(crate) fn is_too_small(&self, id: NodeId, own: NodeId) -> bool {
         let quota = if id == own { Some(self.quota) } else { self.shared.peers.locked().quota(id) };
         let capacity = quota.map(|quota| Capacity { quota, memory_bytes: None });
@@ -152,23 +157,25 @@ impl Space {
         &self.shared.refused
     }
 
-    /// To be called now and then, since no command may follow an abandoned one.
+    /// Cleans up finished commands whose callers have left. Call this periodically: otherwise only
+    /// the next command does it, and there may be none.
     pub(crate) fn sweep(&self) {
         self.shared.ledger.sweep();
     }
 
-    /// Charges a command. One that adds nothing is never refused, since it may free space. If the
-    /// command has to wait, it gets a `deadline` after `patience`, unless it has one.
+    /// Reserves space for a command. A command that adds nothing is never refused, since it may
+    /// free space. If the command has to wait and `deadline` is unset, it is set to `wait_max` from
+    /// now.
     pub(crate) async fn charge(
         &self,
         claim: Claim,
         member: &impl Replicated,
         deadline: &mut Option<Instant>,
-        patience: Duration,
+        wait_max: Duration,
     ) -> Result<Charged<'_>, RequestError> {
         let ledger = &self.shared.ledger;
-        // This member may not yet have applied the entries that freed the space, cleared the alarm
-        // or enlarged a value.
+        // Catch up before refusing a command or measuring stored values. This member may not yet
+        // have applied the entries that freed the space, cleared the alarm or enlarged a value.
         let may_lag = match claim {
             Claim::Bytes(0) => return Ok(ledger.free_of_charge()),
             Claim::Bytes(bytes) => {
@@ -179,7 +186,7 @@ impl Space {
             }
             Claim::KeptValues { .. } => true,
         };
-        let deadline = *deadline.get_or_insert_with(|| Instant::now() + patience);
+        let deadline = *deadline.get_or_insert_with(|| Instant::now() + wait_max);
         // Boxed, so that the future of an ordinary write stays small.
         Box::pin(async move {
             if may_lag && !self.disk.is_short() {

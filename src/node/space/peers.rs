@@ -15,8 +15,8 @@ use super::rules::Limit;
 /// differs a little.
 const EQUAL_PART: u64 = 32;
 
-/// What this member has learned since its start. A member that is away keeps its quota, because it
-/// has to hold the data when it returns.
+/// The peers' quotas that this member has learned since its start. The quota of a peer that is down
+/// still applies, because the peer has to hold the data when it returns.
 #[derive(Debug, Default)]
 pub(super) struct Peers {
     quotas: BTreeMap<NodeId, Quota>,
@@ -31,7 +31,7 @@ pub(crate) struct Capacity {
     pub(crate) memory_bytes: Option<u64>,
 }
 
-/// Why a node would stop all writes, or be killed.
+/// Why a node is too small for the cluster's data: it would stop all writes, or run out of memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TooSmall {
     #[error(
@@ -63,8 +63,8 @@ impl Peers {
         self.quotas.get(&id).copied()
     }
 
-    /// The smallest quota of a voter. A replica stores the voters' writes anyway, so its `own`
-    /// quota counts only until it knows one of theirs.
+    /// The smallest quota of a voter. A replica has to store the voters' writes anyway, so it uses
+    /// its `own` quota only until it knows a voter's.
     pub(super) fn limit(&self, own: Quota, sizes: &Sizes) -> Limit {
         let voters = self.quotas.iter().filter(|(id, _)| self.voters.contains(id));
         let voters = voters.map(|(id, quota)| (Some(*id), *quota));
@@ -76,10 +76,11 @@ impl Peers {
 }
 
 impl Capacity {
-    /// Checks a node that is to hold the data, and that perhaps `votes`. A full cluster still takes
-    /// a node that is as large as its voters.
+    /// Checks that a node of this capacity can hold the data. `votes` says whether it will be a
+    /// voter. A cluster that is over its quota still accepts a node as large as its voters.
     pub(super) fn check(self, votes: bool, sizes: &Sizes, limit: Limit) -> Result<(), TooSmall> {
-        let (data, quota_bytes) = (ByteSize(sizes.used), self.quota.bytes(sizes));
+        let data = ByteSize(sizes.used);
+        let quota_bytes = self.quota.bytes(sizes);
         let stops_writes = votes
             && sizes.used > quota_bytes
             && quota_bytes < limit.bytes - limit.bytes / EQUAL_PART;
@@ -117,9 +118,9 @@ mod tests {
             (1, &[(2, 99)][..], (99, Some(2)), "a smaller voter"),
             (1, &[(2, 100)], (100, None), "an equal voter"),
             (1, &[(2, 101), (3, 1)], (100, None), "a small replica limits nobody"),
-            (1, &[(4, 1)], (100, None), "nor does a removed member"),
+            (1, &[(4, 1)], (100, None), "a removed member's quota is ignored"),
             (3, &[(1, 300), (2, 200)], (200, Some(2)), "a replica has the voters' limit"),
-            (3, &[], (100, None), "and its own while it knows none"),
+            (3, &[], (100, None), "a replica that knows no voter's quota uses its own"),
         ] {
             let mut peers = Peers::default();
             for (peer, bytes) in known {
@@ -138,14 +139,14 @@ mod tests {
         // The voters' quota is 640.
         for (quota, memory_bytes, votes, used, expected, case) in [
             (Quota::fixed(100), None, true, 100, "", "the data just fit"),
-            (Quota::fixed(100), None, true, 101, "RAFT_QUOTA_BYTES", "they do not"),
+            (Quota::fixed(100), None, true, 101, "RAFT_QUOTA_BYTES", "the data exceed the quota"),
             (Quota::fixed(100), Some(400), true, 101, "RAFT_QUOTA_BYTES", "the quota is set"),
             (by_memory, Some(400), true, 101, "memory limit", "the quota follows the memory"),
             (capped, Some(9000), true, 101, "RAFT_QUOTA_BYTES", "more memory would not help"),
             (Quota::fixed(620), None, true, 650, "", "a full cluster, and an equal node"),
-            (Quota::fixed(619), None, true, 650, "RAFT_QUOTA_BYTES", "and a smaller one"),
+            (Quota::fixed(619), None, true, 650, "RAFT_QUOTA_BYTES", "full cluster, smaller node"),
             (by_memory, Some(400), false, 400, "", "a replica beyond its quota"),
-            (Quota::fixed(640), Some(400), false, 401, "memory limit", "and beyond its memory"),
+            (Quota::fixed(640), Some(400), false, 401, "memory limit", "a replica out of memory"),
         ] {
             let sizes = Sizes { used, ..Sizes::default() };
             let limit = Limit::of(None, Quota::fixed(640), &sizes);

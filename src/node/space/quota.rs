@@ -1,30 +1,30 @@
 //! The size of the data at which this member refuses writes. `peers` lowers that to the smallest
 //! quota in the cluster.
 //!
-//! The size counts 128 bytes for each version besides its key and value. Some data cost far more:
-//! tiny keys, long keys, leases. A quota that follows the memory limit shrinks by that surcharge.
-//! A quota that an operator has set does not.
+//! The size counts 128 bytes for each version besides its key and value. Some data take far more
+//! memory: tiny keys, long keys, leases. A quota derived from the memory limit shrinks by that
+//! extra memory. A quota that an operator has set does not.
 
 use serde::{Deserialize, Serialize};
 
 use crate::kv::Sizes;
 
-/// Memory that is enough for some data also holds a surcharge of this fraction of them.
+/// Extra memory of up to this fraction of `fitting_bytes` does not shrink the quota.
 const FREE_EXTRA_MEMORY_PART: u64 = 8;
 
-/// Keys of any shape take less than this multiple of their size.
+/// Keys of any shape take less memory than this multiple of their size.
 const MEMORY_PER_KEY_BYTE: u64 = 3;
 
-/// The range of a quota. All sizes are equal unless it follows the memory limit. Members tell each
-/// other theirs, as part of their conditions.
+/// The parameters from which a quota is computed. All fields are equal unless the quota is derived
+/// from the memory limit. Members exchange these as part of their conditions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Quota {
-    /// The quota is never lower, so that an emptied store takes writes.
+    /// The lower bound of the quota, which ensures that an emptied store accepts writes.
     pub(crate) bytes_min: u64,
     pub(crate) bytes_max: u64,
     /// The size of ordinary data that the memory limit is enough for.
     pub(crate) fitting_bytes: u64,
-    /// The same for keys of any shape.
+    /// The size of data that the memory limit is enough for, even with the costliest keys.
     pub(crate) costly_bytes: u64,
 }
 
@@ -33,7 +33,7 @@ impl Quota {
         Self { bytes_min: bytes, bytes_max: bytes, fitting_bytes: bytes, costly_bytes: bytes }
     }
 
-    /// The quota for a store with the surcharge and the overhead in `sizes`.
+    /// The quota for a store with the extra memory and the overhead in `sizes`.
     pub(crate) fn bytes(self, sizes: &Sizes) -> u64 {
         let excess = sizes.extra_memory.saturating_sub(self.fitting_bytes / FREE_EXTRA_MEMORY_PART);
         let ordinary = self.fitting_bytes.saturating_sub(excess);
@@ -47,7 +47,7 @@ impl Quota {
             && (self.fitting_bytes <= self.bytes_max || self.bytes(sizes) < self.bytes_max)
     }
 
-    /// What the quota gains when the next compaction frees the tombstones of the last one.
+    /// How much the quota grows when the next compaction frees the previous one's tombstones.
     pub(super) fn returning_bytes(self, sizes: &Sizes) -> u64 {
         let Sizes { extra_memory, overhead, tombstones, .. } = *sizes;
         let later = Sizes {
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quota_shrinks_by_the_memory_that_the_size_does_not_show() {
+    fn quota_shrinks_by_the_extra_memory_of_the_data() {
         let default = Quota { bytes_min: 6, bytes_max: 256, fitting_bytes: 256, costly_bytes: 128 };
         let larger_limit = Quota { fitting_bytes: 512, ..default };
         for (quota, extra_memory, overhead, expected) in [
@@ -82,6 +82,9 @@ mod tests {
             assert_eq!(quota.bytes(&sizes), expected, "{quota:?} {sizes:?}");
         }
         let sizes = Sizes { extra_memory: 100, overhead: 50, tombstones: 50, ..Sizes::default() };
-        assert_eq!([default, Quota::fixed(256)].map(|one| one.returning_bytes(&sizes)), [50, 0]);
+        assert_eq!(
+            [default, Quota::fixed(256)].map(|quota| quota.returning_bytes(&sizes)),
+            [50, 0]
+        );
     }
 }

@@ -6,18 +6,20 @@ use crate::testpoints::mutate;
 
 use super::quota::Quota;
 
-/// A member has at most this fraction of the quota in flight, or else one command. Members do not
-/// know each other's commands in flight, so this bounds how far the cluster overshoots its quota.
+/// A member's commands in flight may total this fraction of the quota; a single command may exceed
+/// it. Members do not know each other's commands in flight, so this bounds how far the cluster
+/// overshoots its quota.
 const WINDOW_PART: u64 = 16;
 
 /// An alarm is raised and stays while less than this fraction of the quota is free.
 const HEADROOM_PART: u64 = 8;
 
-/// What the next compaction returns to the quota counts as free, but this fraction must be free
-/// now. That compaction needs a write first.
+/// At least this fraction of the quota must be free right now to clear the alarm. The rest of the
+/// headroom may be space that the next compaction frees, but that compaction needs a write first.
 const FREE_NOW_PART: u64 = 64;
 
-/// While memory is not short, readers may keep this much compacted history, or a whole quota.
+/// While memory is not short, readers may pin this much compacted history, or as much as the quota
+/// if that is larger.
 const HELD_BYTES: u64 = 256 << 20;
 
 /// The state of one member's space.
@@ -33,13 +35,13 @@ pub(crate) struct Level {
     pub(super) is_replica: bool,
 }
 
-/// The quota by which this member admits writes: the smallest that it knows of a voter.
+/// The quota by which this member admits writes: the smallest known quota of any voter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Limit {
     pub(crate) bytes: u64,
-    /// What the next compaction adds to it.
+    /// How much the next compaction will raise the limit.
     returning_bytes: u64,
-    /// Whose quota it is, unless it is this member's.
+    /// The peer whose quota sets the limit. `None` if it is this member's own quota.
     pub(crate) peer: Option<NodeId>,
 }
 
@@ -52,9 +54,9 @@ impl Limit {
 /// What a command adds to the data.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Charge {
-    /// If it were applied now.
+    /// The bytes that the command adds if it is applied now.
     pub(super) expected_bytes: u64,
-    /// If other commands first enlarge the values that it keeps.
+    /// The bytes that it adds at worst, if other commands first enlarge the values that it reuses.
     pub(super) worst_bytes: u64,
 }
 
@@ -67,7 +69,8 @@ impl Charge {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Decision {
     Propose,
-    /// The commands in flight decide: each may store less than it was charged.
+    /// Wait for a compaction, or for the commands in flight, which may store less than they
+    /// reserved.
     Wait,
     Refuse,
 }
@@ -76,14 +79,15 @@ pub(super) enum Decision {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Raiser {
     Itself,
-    /// It clears its alarm itself.
+    /// Another running member, which will clear its alarm itself.
     Present,
-    /// It is down, removed or without data.
+    /// A member that is down, removed or without data.
     Absent,
 }
 
 impl Level {
-    /// Decides on a command that adds data, beside the commands `in_flight_bytes`.
+    /// Decides whether a command that adds data may be proposed, while `in_flight_bytes` are
+    /// reserved for other commands.
     pub(super) fn decide(&self, charge: Charge, in_flight_bytes: u64) -> Decision {
         let Charge { expected_bytes, worst_bytes } = charge;
         let free_bytes = self.limit.bytes.saturating_sub(self.sizes.used);
@@ -103,9 +107,10 @@ impl Level {
         }
     }
 
-    /// Whether this member raises the alarm. Data beyond its own quota need no refusal: a member
-    /// that does not know that quota would go on writing until this one is killed. A replica's
-    /// own quota stops no writes.
+    /// Whether this member raises the alarm: after it has refused a write near the limit, or as
+    /// soon as the data exceed its own quota. Without the second rule, a peer that does not know
+    /// this quota would keep writing until this member runs out of memory. A replica's own quota
+    /// raises no alarm.
     pub(crate) fn raises_alarm(&self, has_refused: bool) -> bool {
         let is_beyond = self.sizes.used > self.quota_bytes && !self.is_replica;
         mutate!(SmallMemberSilent => let is_beyond = false);
@@ -114,7 +119,8 @@ impl Level {
         is_full && !self.has_alarm && !self.sizes.is_shrinking
     }
 
-    /// Whether this member clears an automatic alarm. Only the raiser knows its own quota for sure.
+    /// Whether this member clears an automatic alarm. The member that raised it does so, since only
+    /// it knows its quota for sure. If that member is absent, the leader does.
     pub(crate) fn clears_alarm(&self, raiser: Raiser, leads: bool) -> bool {
         mutate!(AlarmClearedByLargerMember if leads => return self.has_headroom());
         self.has_headroom()
@@ -131,8 +137,8 @@ impl Level {
         self.sizes.used <= bytes - headroom.max(bytes / FREE_NOW_PART)
     }
 
-    /// Whether the reader that keeps the oldest compacted history has to end. Writes never pay for
-    /// that history.
+    /// Whether to abort the reader that pins the oldest compacted history. Pinned history never
+    /// causes writes to be refused.
     pub(crate) fn ends_reader(&self, is_memory_short: bool) -> bool {
         let Sizes { used, held, .. } = self.sizes;
         mutate!(HeldHistoryUnbounded => return false);
@@ -146,14 +152,14 @@ mod tests {
     use super::Decision::{Propose, Refuse, Wait};
     use super::*;
 
-    /// The window is 100, and the headroom 200.
+    /// A member with a quota of 1600: 100 bytes may be in flight, and the alarm's headroom is 200.
     fn level(used: u64) -> Level {
         let (sizes, limit) = (Sizes { used, ..Sizes::default() }, Limit::default());
         let limit = Limit { bytes: 1600, ..limit };
         Level { sizes, quota_bytes: 1600, limit, ..Level::default() }
     }
 
-    /// The window is 50, and the headroom 100.
+    /// A member whose peer has a quota of 800: 50 bytes may be in flight, and the headroom is 100.
     fn beside_small_peer(used: u64) -> Level {
         Level { limit: Limit { bytes: 800, ..Limit::default() }, ..level(used) }
     }
@@ -173,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn command_is_charged_with_those_in_flight() {
+    fn command_is_proposed_only_if_it_fits_with_the_commands_in_flight() {
         for (level, expected_bytes, worst_bytes, in_flight_bytes, decision, case) in [
             (level(1590), 10, 10, 0, Propose, "it just fits"),
             (level(1590), 11, 11, 0, Refuse, "it does not fit"),
@@ -183,9 +189,9 @@ mod tests {
             (level(0), 51, 51, 50, Wait, "beyond the window"),
             (level(0), 900, 900, 0, Propose, "one command is larger than the window"),
             (level(0), 10, 60, 50, Wait, "its value may grow"),
-            (level(1590), 10, 5000, 0, Propose, "alone, nothing here enlarges its value"),
+            (level(1590), 10, 5000, 0, Propose, "no command in flight can enlarge its value"),
             (beside_small_peer(790), 10, 10, 0, Propose, "it fits the peer"),
-            (beside_small_peer(790), 11, 11, 0, Refuse, "it would kill the peer"),
+            (beside_small_peer(790), 11, 11, 0, Refuse, "it exceeds the peer's quota"),
             (beside_small_peer(0), 26, 26, 25, Wait, "beyond the peer's window"),
             (shrinking(1600), 10, 10, 0, Wait, "a compaction is being counted"),
             (Level { has_alarm: true, ..level(0) }, 1, 1, 0, Refuse, "an alarm"),
@@ -197,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn alarm_is_raised_near_the_quota_after_a_refusal_and_beyond_it_always() {
+    fn alarm_is_raised_over_the_quota_or_after_a_refusal_near_it() {
         for (level, expected) in [
             (level(1400), [false, false]),
             (level(1401), [false, true]),
@@ -219,8 +225,8 @@ mod tests {
     }
 
     #[test]
-    fn alarm_is_cleared_by_the_quota_of_its_raiser() {
-        // At a follower, and at the leader.
+    fn alarm_is_cleared_by_its_raiser_or_by_the_leader_if_the_raiser_is_absent() {
+        // `expected` is the result on a follower, then on the leader.
         for (level, raiser, expected) in [
             (level(1400), Raiser::Itself, [true, true]),
             (level(1401), Raiser::Itself, [false, false]),
@@ -240,8 +246,8 @@ mod tests {
     }
 
     #[test]
-    fn reader_ends_only_if_its_history_is_too_much() {
-        // With enough memory, and without.
+    fn reader_is_aborted_only_if_it_pins_too_much_history() {
+        // `expected` is the result with enough memory, then with memory short.
         for (used, held, expected) in [
             (600, 1000, [false, false]),
             (600, 1001, [false, true]),
