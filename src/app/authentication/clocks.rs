@@ -1,8 +1,8 @@
-//! The time by which this member dates the tokens that it issues.
+//! Provides the timestamps for the tokens that this member issues.
 //!
-//! Every member judges a token by its own clock, so one from a member whose clock is behind would
-//! be void at the others. So tokens are dated by the clock that is furthest ahead. It is read from
-//! the `date` header of the other members' responses, and only while clients log in.
+//! Tokens get the time of the member clock that is furthest ahead. Each member checks expiry by its
+//! own clock, so a token stamped by a slow clock would look expired to the other members. Their
+//! clocks are read from the `date` header of their responses, and only while clients log in.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime};
@@ -22,7 +22,8 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
 const ASK_EVERY: Duration = Duration::from_mins(1);
 
-/// The `date` header has a resolution of one second, so a smaller skew is not measurable.
+/// The smallest clock skew that counts. Less is not measurable, because the `date` header has a
+/// resolution of one second.
 const SKEW_MIN: Duration = Duration::from_secs(2);
 
 /// Bounds how much a fast clock can extend the lifetime of tokens on other members.
@@ -41,19 +42,25 @@ impl Clocks {
         Arc::new(Self { client, first: OnceCell::new(), last: Mutex::new((Instant::now(), None)) })
     }
 
-    /// The latest time among the local clock and the members at `others`. Only the first calls
-    /// wait.
+    /// The latest time among the local clock and the clocks of the members at `others`. Calls wait
+    /// only for the first poll; later polls run in the background.
     pub(super) async fn latest(self: Arc<Self>, others: Vec<String>) -> SystemTime {
         self.first.get_or_init(|| self.ask(&others)).await;
         let mut last = self.last();
-        let (age, theirs) = (last.0.elapsed(), last.1.map(|then| then + last.0.elapsed()));
+        let (polled_at, reading) = *last;
+        let age = polled_at.elapsed();
+        let peer_time = reading.map(|then| then + polled_at.elapsed());
         if age > ASK_EVERY {
-            *last = (Instant::now(), theirs);
+            *last = (Instant::now(), peer_time);
             let clocks = Arc::clone(&self);
             tokio::spawn(async move { clocks.ask(&others).await });
         }
-        let own = SystemTime::now();
-        own + theirs.and_then(|theirs| lead(theirs, own)).unwrap_or_default().min(SKEW_MAX)
+        let local_time = SystemTime::now();
+        local_time
+            + peer_time
+                .and_then(|peer_time| lead(peer_time, local_time))
+                .unwrap_or_default()
+                .min(SKEW_MAX)
     }
 
     async fn ask(&self, others: &[String]) {
@@ -63,8 +70,8 @@ impl Clocks {
                 warn!(
                     member = address,
                     ahead_s = ahead.as_secs(),
-                    "that member's clock is ahead of this one's: synchronize them. Tokens are \
-                     dated by it, up to an hour ahead; beyond that it may refuse new tokens"
+                    "a peer's clock is ahead of this member's: synchronize them. New tokens use \
+                     the peer's time, up to an hour ahead; beyond that the peer may refuse them"
                 );
             }
             Some(time)
@@ -96,9 +103,9 @@ impl Clocks {
     }
 }
 
-/// By how much `theirs` is measurably ahead of `own`.
-fn lead(theirs: SystemTime, own: SystemTime) -> Option<Duration> {
-    theirs.duration_since(own).ok().filter(|lead| *lead >= SKEW_MIN)
+/// How far `peer_time` is ahead of `local_time`, or `None` if that is less than [`SKEW_MIN`].
+fn lead(peer_time: SystemTime, local_time: SystemTime) -> Option<Duration> {
+    peer_time.duration_since(local_time).ok().filter(|lead| *lead >= SKEW_MIN)
 }
 
 #[cfg(test)]
@@ -112,7 +119,8 @@ mod tests {
 
     use super::*;
 
-    /// The address of a member whose clock shows `time`, and which refuses every call.
+    /// Starts a fake member whose clock shows `time` and which refuses every call. Returns its
+    /// address.
     async fn member(time: SystemTime) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
@@ -134,17 +142,17 @@ mod tests {
     #[tokio::test]
     async fn token_time_follows_the_fastest_clock_within_a_bound() {
         let minutes = Duration::from_mins;
-        for (theirs_min, lead_min) in [(0, 0), (10, 0), (16, 6), (1000, 60)] {
-            let own = SystemTime::now();
-            let others = vec![member(own + minutes(theirs_min) - minutes(10)).await];
+        for (peer_min, lead_min) in [(0, 0), (10, 0), (16, 6), (1000, 60)] {
+            let local_time = SystemTime::now();
+            let others = vec![member(local_time + minutes(peer_min) - minutes(10)).await];
             let mut seen = Vec::new();
-            // On a stalled machine an answer may be late.
+            // Try up to five times, because the poll may time out on an overloaded machine.
             while seen.len() < 5 && seen.last() != Some(&lead_min) {
                 let latest = Clocks::new(PeerClient::default()).latest(others.clone()).await;
-                let lead = latest.duration_since(own).expect("never behind this host");
+                let lead = latest.duration_since(local_time).expect("never behind this host");
                 seen.push((lead.as_secs() + 30) / 60);
             }
-            assert_eq!(seen.last(), Some(&lead_min), "{theirs_min}: {seen:?}");
+            assert_eq!(seen.last(), Some(&lead_min), "{peer_min}: {seen:?}");
         }
     }
 }

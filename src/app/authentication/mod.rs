@@ -28,18 +28,18 @@ use crate::transport::PeerClient;
 
 use clocks::Clocks;
 
-/// Maximum number of passwords that wait to be hashed or checked: all clients of a large site may
-/// start at once, and etcd's clients do not repeat a login that was refused.
+/// Maximum number of passwords queued for hashing or checking. It is large because all clients of a
+/// large site may start at once, and etcd's clients do not retry a refused login.
 pub(super) const PASSWORDS_MAX: usize = 4096;
 
-/// bcrypt's limit.
+/// The maximum password length that bcrypt supports.
 const PASSWORD_BYTES_MAX: usize = 72;
 
 /// The file in the data directory that says which tokens are in use at this member.
 const RENEWALS_FILE: &str = "token-renewals";
 
-/// Writes of the renewals file per token lifetime. A restart shortens a token's life by at most one
-/// write interval.
+/// How often the renewals file is written within one token lifetime. A restart shortens a token's
+/// life by at most one write interval.
 const SAVES_PER_TTL: u32 = 16;
 
 /// Checks the root password and the files for tokens and the audit log. They are needed only when
@@ -47,7 +47,7 @@ const SAVES_PER_TTL: u32 = 16;
 pub(super) fn faults(config: &NodeConfig) -> Vec<String> {
     let audit_log = match &config.authentication.audit_log {
         Some(AuditLog::File(path)) if !is_pipe(path) => open_audit_log(path).map(drop),
-        // Opening a pipe for this check would signal EOF to its reader.
+        // Skip a pipe: opening and closing it for this check would signal EOF to its reader.
         Some(AuditLog::File(_) | AuditLog::StandardOutput) | None => Ok(()),
     };
     let mut faults = faults_of_secrets(config);
@@ -55,7 +55,7 @@ pub(super) fn faults(config: &NodeConfig) -> Vec<String> {
     faults
 }
 
-/// The part of [`faults`] that creates no file.
+/// Checks the token keys and the root password. Unlike [`faults`], this creates no file.
 pub(super) fn faults_of_secrets(config: &NodeConfig) -> Vec<String> {
     let checked = [configured_tokens(config).map(drop), root_password(config).map(drop)];
     checked.into_iter().filter_map(Result::err).map(|fault| fault.to_string()).collect()
@@ -112,7 +112,8 @@ fn is_pipe(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|file| file.file_type().is_fifo())
 }
 
-/// The tokens of a member that serves. It reaches the others with `client`.
+/// Sets up the tokens of a running member, and starts the task that saves their renewals. `client`
+/// is used to read the other members' clocks.
 pub(super) fn tokens(
     runtime: &Runtime,
     config: &NodeConfig,
@@ -125,7 +126,7 @@ pub(super) fn tokens(
     let tokens = configured_tokens(config)?
         .dated_by(move |others| Box::pin(Arc::clone(&clocks).latest(others)));
     let file = config.data_dir.join(RENEWALS_FILE);
-    // Without the file, clients log in again.
+    // Ignore a missing or unreadable file: clients then have to log in again.
     let saved = fs::read(&file).unwrap_or_default();
     if let Some(renewals) = tokens.resume(&saved) {
         let ttl = Duration::from_millis(config.authentication.token_ttl_ms);
@@ -135,7 +136,7 @@ pub(super) fn tokens(
     Ok(tokens)
 }
 
-/// Writes the `renewals` to `file` whenever they differ from the `saved` ones, until they end.
+/// Writes the token renewals to `file` whenever they have changed, until `renewals` returns `None`.
 async fn keep_renewals(
     file: PathBuf,
     mut saved: Vec<u8>,
@@ -145,7 +146,8 @@ async fn keep_renewals(
     let mut has_failed = false;
     let write = |file: PathBuf, bytes: Vec<u8>| {
         off_loop(move || {
-            let (next, mut options) = (file.with_extension("new"), fs::OpenOptions::new());
+            let next = file.with_extension("new");
+            let mut options = fs::OpenOptions::new();
             options.create(true).write(true).truncate(true).mode(0o600);
             options.open(&next)?.write_all(&bytes)?;
             fs::rename(next, file)
@@ -153,17 +155,24 @@ async fn keep_renewals(
     };
     loop {
         tokio::time::sleep(pause).await;
-        let Some(now) = renewals() else { return };
-        if now == saved {
+        let Some(current) = renewals() else { return };
+        if current == saved {
             continue;
         }
-        match write(file.clone(), now.clone()).await {
-            Ok(()) => (saved, has_failed) = (now, false),
+        match write(file.clone(), current.clone()).await {
+            Ok(()) => {
+                saved = current;
+                has_failed = false;
+            }
             Err(_) if has_failed => {}
             Err(error) => {
                 has_failed = true;
                 let file = file.display();
-                warn!(%file, %error, "not written: after a restart, clients must log in again");
+                warn!(
+                    %file,
+                    %error,
+                    "could not save the token renewals; after a restart, clients must log in again"
+                );
             }
         }
     }
@@ -201,7 +210,7 @@ fn read(path: Option<&PathBuf>) -> Result<Option<Vec<u8>>, StartError> {
     path.map(read).transpose()
 }
 
-/// Hashes passwords, on threads of their own.
+/// Creates the password hasher, and starts its threads.
 pub(super) fn passwords(config: &NodeConfig) -> Result<Passwords, SystemError> {
     Ok(Passwords::new(start_password_threads()?, config.authentication.bcrypt_cost))
 }
@@ -213,7 +222,7 @@ fn start_password_threads() -> Result<SyncSender<PasswordWork>, SystemError> {
     let cores = thread::available_parallelism().map_or(1, usize::from);
     for _ in 0..cores.div_ceil(2) {
         let to_do = Arc::clone(&to_do);
-        // It ends with the services, which have the other end of the channel.
+        // The thread ends when the services drop the sending end of the channel.
         start_thread("passwords", move || {
             loop {
                 let next = to_do.locked().recv();
@@ -252,15 +261,16 @@ mod tests {
 
     #[test]
     fn passwords_are_hashed_at_the_priority_of_the_process() {
-        let threads = start_password_threads().expect("the system has room");
-        let (tell, told) = channel();
-        let work = Box::new(move || tell.send(getpriority_process(None)).expect("it waits"));
-        threads.send(work).expect("a thread takes it");
-        assert_eq!(told.recv().expect("it runs"), getpriority_process(None));
+        let threads = start_password_threads().expect("the threads start");
+        let (sender, priority) = channel();
+        let work =
+            Box::new(move || sender.send(getpriority_process(None)).expect("the test is waiting"));
+        threads.send(work).expect("the queue is open");
+        assert_eq!(priority.recv().expect("the job runs"), getpriority_process(None));
     }
 
     #[test]
-    fn stray_characters_of_a_password_are_named() {
+    fn accidental_whitespace_and_quotes_in_a_password_are_detected() {
         for odd in ["a ", " a", "a\t", "a\u{a0}", "\u{feff}a", "a\nb", "a\r", "\"a\"", "'a'"] {
             assert!(stray_characters(odd).is_some(), "{odd:?}");
         }
