@@ -1,4 +1,4 @@
-//! The facts about one member that advice needs, beyond its part in Raft.
+//! A member's state outside of Raft, from which advice for operators is derived.
 
 use std::collections::BTreeMap;
 
@@ -10,28 +10,31 @@ use crate::telemetry::metrics::ArchiveReport;
 
 use crate::node::replica_lag::ReplicaLag;
 
-/// Members exchange these as JSON in the metadata of a report (ADR 44). So a field keeps its name,
-/// and its default means that nothing is wrong.
+/// The state of a member's disk, data, certificates and backups.
+///
+/// Members exchange this as JSON in the metadata of a report (ADR 44). So fields must not be
+/// renamed, and the default of each must mean that nothing is wrong.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub struct Conditions {
-    /// The rule of the quota, with which peers compute the quota for their own, newer sizes.
+    /// The member's quota parameters. Peers compute its quota from these and their own, newer
+    /// sizes.
     pub(crate) quota: Option<Quota>,
     pub(crate) disk_free_bytes: Option<u64>,
     pub(crate) disk_full: bool,
     pub(crate) disk_stalled: bool,
     pub(crate) disk_damaged: bool,
     pub(crate) lacks_data: bool,
-    /// Its directory has the cluster's data, although it may not serve them yet.
+    /// The member's directory has the cluster's data, although it may not serve them yet.
     pub(crate) is_intact: bool,
-    /// What the start waits for, and the remedy. Only the member itself shows that.
+    /// What the member's startup is waiting for, and the remedy. Not sent to peers.
     #[serde(skip)]
     pub(crate) start_awaits: Option<String>,
-    /// The same for the survey of an empty member.
+    /// What an empty member's survey is waiting for, and the remedy. Not sent to peers.
     #[serde(skip)]
     pub(crate) survey_awaits: Option<String>,
-    /// How much of a snapshot has arrived, while it receives one.
+    /// The bytes received so far of an incoming snapshot.
     pub(crate) snapshot_bytes: u64,
     pub(crate) halted_before: Option<u64>,
     /// When the certificate of each port expires, in seconds since 1970.
@@ -39,21 +42,21 @@ pub struct Conditions {
     /// Why the last scheduled backup failed, until one succeeds.
     pub(crate) backup_error: Option<String>,
     pub(crate) archive: Option<ArchiveReport>,
-    /// The members that were last met with the data of another history, each with that process.
+    /// The peers that were last seen with data of another history, each with the id of its process.
     pub(crate) fenced_peers: BTreeMap<u64, u64>,
-    /// The peer addresses at which it meets a second cluster that serves.
+    /// The peer addresses at which the member has found a second serving cluster.
     pub(crate) rivals: Vec<String>,
-    /// It lacks entries that it acknowledged, and refuses clients until it is rebuilt.
+    /// The member lacks entries that it acknowledged, and refuses clients until it is rebuilt.
     pub(crate) is_rolled_back: bool,
-    /// It runs with `RAFT_RESTORE` in a cluster that began empty.
+    /// The member runs with `RAFT_RESTORE` in a cluster that began empty.
     pub(crate) is_restore_ignored: bool,
     /// The members that ask to be rebuilt, each with the time of its last request.
     pub(crate) rejoining_peers: BTreeMap<u64, u64>,
-    /// None unless it is a replica.
+    /// How far the member is behind. `None` unless it is a replica.
     pub(crate) replica_lag: Option<ReplicaLag>,
     #[serde(rename = "standing")]
     pub(crate) rank: Rank,
-    /// Its pod is deleted, and the preStop hook keeps it running.
+    /// The member's pod is deleted, and the preStop hook keeps it running.
     pub(crate) is_deleted: bool,
 }
 
@@ -65,12 +68,13 @@ impl Conditions {
 
     /// Forgets the members that have stopped asking to be rebuilt.
     pub(crate) fn expire(&mut self, now_ms: u64) {
-        /// Longer than a round of requests to members without a quorum.
+        /// How long a request is remembered. This exceeds one round of the peer's requests, even if
+        /// the cluster has no quorum.
         const REJOIN_SILENCE_MS: u64 = 30_000;
         self.rejoining_peers.retain(|_, asked_ms| now_ms.abs_diff(*asked_ms) < REJOIN_SILENCE_MS);
     }
 
-    /// The start of an error's text. HTTP/2 limits the size of metadata.
+    /// Truncates an error's text for a report, because HTTP/2 limits the size of metadata.
     pub(crate) fn excerpt(error: &impl ToString) -> String {
         const CHARS_MAX: usize = 400;
         error.to_string().chars().take(CHARS_MAX).collect()

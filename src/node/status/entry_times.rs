@@ -40,7 +40,7 @@ impl EntryTimes {
         }
     }
 
-    /// Every batch up to this one is durable.
+    /// Records that every batch up to `upto` is durable.
     pub fn written(&self, upto: PersistSeq) {
         if let Some(mut recent) = self.lock() {
             recent.writes.end(upto.0);
@@ -56,7 +56,7 @@ impl EntryTimes {
         }
     }
 
-    /// The state machine has everything up to this entry.
+    /// Records that every entry up to `upto` is applied.
     pub fn applied(&self, upto: Index) {
         if let Some(mut recent) = self.lock() {
             recent.applied.end(upto.0);
@@ -84,7 +84,7 @@ impl EntryTimes {
 /// Consecutive entries, and how long they took together.
 #[derive(Debug)]
 struct Batch {
-    /// Ascends from batch to batch.
+    /// Identifies the batch. Later batches have higher numbers.
     number: u64,
     first: u64,
     last: u64,

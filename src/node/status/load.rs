@@ -1,7 +1,7 @@
 //! The load from clients on this member in the last 15 minutes, for the console.
 //!
-//! The members keep these samples, not the page. So a page that is opened after an incident shows
-//! them, too.
+//! The samples are kept by the members, not by the console page, so that a page opened after an
+//! incident can still show them.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -37,11 +37,11 @@ pub struct LoadSample {
     pub writes: CallSample,
     /// Syncs of the log to the disk.
     pub syncs: CallSample,
-    /// Open connections of clients at the end.
+    /// Open client connections at the end of the interval.
     pub connections: u64,
-    /// Watches at the end.
+    /// Watches at the end of the interval.
     pub watches: u64,
-    /// Leases at the end.
+    /// Leases at the end of the interval.
     pub leases: u64,
 }
 
@@ -57,7 +57,7 @@ pub(crate) struct CountedSample {
 pub struct LoadHistory(Arc<Mutex<VecDeque<CountedSample>>>);
 
 impl LoadHistory {
-    /// Adds later samples.
+    /// Appends new samples, and evicts the oldest beyond the limit.
     pub fn add(&self, later: impl IntoIterator<Item = LoadSample>) {
         self.add_counted(later.into_iter().map(|load| CountedSample { load, failed_calls: 0 }));
     }
@@ -65,7 +65,7 @@ impl LoadHistory {
     pub(crate) fn add_counted(&self, later: impl IntoIterator<Item = CountedSample>) {
         let mut samples = self.0.locked();
         for sample in later {
-            // The clock was set back, so these timestamps will recur.
+            // If the clock was set back, drop the samples whose timestamps will recur.
             while samples.back().is_some_and(|last| last.load.at_ms >= sample.load.at_ms) {
                 samples.pop_back();
             }
@@ -76,8 +76,8 @@ impl LoadHistory {
         }
     }
 
-    /// The samples after `at_ms`, the time of the latest one that the caller has. If the latest one
-    /// here is older, the clock was set back since, and all samples are returned.
+    /// The samples after `at_ms`, which is the time of the caller's latest sample. Returns all
+    /// samples if `at_ms` is later than all of them, which means that the clock was set back.
     pub fn after(&self, at_ms: u64) -> Vec<LoadSample> {
         self.counted_after(at_ms).into_iter().map(|sample| sample.load).collect()
     }

@@ -1,6 +1,6 @@
 //! The list of members, with the names and addresses that clients and operators see.
 //!
-//! Each member tells its peers its name and its client address when it connects. They are shown
+//! Each member sends its name and its client address to its peers when it connects. These are shown
 //! until the log contains attributes of that member, which then take precedence.
 
 use std::collections::BTreeMap;
@@ -14,13 +14,13 @@ use crate::raft::{Attributes, Configuration, NodeId};
 /// A member of the cluster, as clients and operators know it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its id.
+    /// The member's id.
     pub id: NodeId,
-    /// Its name.
+    /// The member's name.
     pub name: String,
-    /// Its address for peers, `host:port`.
+    /// The member's address for peers, `host:port`.
     pub peer_addr: String,
-    /// Its addresses for clients, `host:port`; none while unknown.
+    /// The member's addresses for clients, `host:port`; empty while unknown.
     pub client_addrs: Vec<String>,
     /// Whether it is a learner.
     pub learner: bool,
@@ -28,8 +28,8 @@ pub struct Member {
     pub replica: bool,
 }
 
-/// Maximum number of members in no configuration whose attributes are kept: attributes can arrive
-/// before the configuration. Bounds the memory that callers of the peer port can use.
+/// Maximum number of unknown ids whose attributes are kept, since attributes can arrive before the
+/// configuration that adds the member. Bounds the memory that callers of the peer port can use.
 const UNKNOWN_MAX: usize = 64;
 
 /// The members with their names and addresses. Clones share one list.
@@ -48,7 +48,7 @@ struct Registry {
 }
 
 impl Members {
-    /// These members, before any configuration is known.
+    /// Creates the list with `members`, which count as voters until a configuration is set.
     pub fn new(members: Vec<Member>) -> Self {
         let voters = members.iter().map(|member| member.id);
         let configuration = Configuration::of_voters(voters);
@@ -57,8 +57,8 @@ impl Members {
         Self { registry, changed: watch::Sender::new(()) }
     }
 
-    /// Wakes when the configuration changes, or a member is reached that may have restarted with
-    /// other settings.
+    /// Subscribes to configuration changes. A new connection to a member also counts as a change,
+    /// because the member may have restarted with other settings.
     pub(crate) fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
@@ -72,11 +72,14 @@ impl Members {
         self.registry.read_locked().members.clone()
     }
 
-    /// What a line of the log calls `id`. Peers choose their names, so those are escaped.
+    /// The name of member `id` for log messages. It is escaped, because peers choose their own
+    /// names.
     pub(crate) fn name(&self, id: NodeId) -> String {
         let registry = self.registry.read_locked();
-        let named = registry.members.iter().find(|one| one.id == id && !one.name.is_empty());
-        named.map_or_else(|| format!("member {id}"), |one| one.name.escape_debug().to_string())
+        let named =
+            registry.members.iter().find(|member| member.id == id && !member.name.is_empty());
+        named
+            .map_or_else(|| format!("member {id}"), |member| member.name.escape_debug().to_string())
     }
 
     pub(crate) fn is_voter(&self, id: NodeId) -> bool {
@@ -179,7 +182,7 @@ mod tests {
         assert_eq!((list.len(), list[0].name.as_str(), list[0].learner), (1, "zwei", false));
         assert_eq!(list[0].client_addrs, ["zwei:2379", "b:80"]);
         members.introduce(id(2), "two".to_owned(), "two:2379".to_owned());
-        assert_eq!(members.list()[0].name, "zwei", "all members say what the log says");
+        assert_eq!(members.list()[0].name, "zwei", "the name in the log takes precedence");
         assert_eq!(list[0].peer_addr, "elsewhere:5001");
     }
 

@@ -1,4 +1,4 @@
-//! The status of this member, from which health, the console and headers are made.
+//! The status of this member, which feeds health checks, the console and response headers.
 
 pub(crate) mod conditions;
 pub mod entry_times;
@@ -24,17 +24,17 @@ pub type MatchIndexes = Arc<BTreeMap<NodeId, Index>>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a question that a probe may ask")]
 pub struct Status {
-    /// This member.
+    /// This member's id.
     pub node_id: NodeId,
-    /// The cluster it belongs to.
+    /// The id of the member's cluster.
     pub cluster_id: u64,
-    /// Its name.
+    /// The member's name.
     pub name: Arc<str>,
-    /// Its role.
+    /// The member's Raft role.
     pub role: Role,
-    /// Its term.
+    /// The member's current term.
     pub term: Term,
-    /// The leader of that term, as far as known.
+    /// The leader of the current term, if known.
     pub leader: Option<NodeId>,
     /// The last index known to be committed.
     pub commit: Index,
@@ -48,40 +48,41 @@ pub struct Status {
     pub match_indexes: MatchIndexes,
     /// Proposals of this member's clients that wait for their outcome.
     pub proposals_pending: usize,
-    /// Its event loop and its disk make progress.
+    /// The member's event loop and disk make progress.
     pub alive: bool,
-    /// It is a voter or a replica, knows a leader, has applied all entries committed before it
-    /// started, and is neither halted, stopping nor too far behind.
+    /// The member is a voter or a replica, knows a leader, has applied all entries committed before
+    /// it started, and is neither halted, stopping nor too far behind.
     pub ready: bool,
-    /// It leads, and has heard from a quorum within an election timeout.
+    /// The member leads, and has had contact with a quorum within an election timeout.
     pub leader_confirmed: bool,
-    /// It has applied all entries committed before it started.
+    /// The member has applied all entries committed before it started.
     pub applied_at_start: bool,
-    /// Its store is not the cluster's: it began empty and has not caught up, or has to stop.
+    /// The member must not serve its store: it started empty and has not caught up, or the survey
+    /// does not allow it to serve.
     pub lacks_data: bool,
-    /// It has begun with data, or has caught up, whether it may serve or not.
+    /// The member started with data or has caught up, whether or not it may serve.
     pub is_intact: bool,
     /// A write has waited for the disk for too long.
     pub disk_stalled: bool,
     /// The entry before which its state machine has halted, because this version does not
     /// understand it.
     pub halted_before: Option<Index>,
-    /// It is stopping.
+    /// The member is stopping.
     pub shutting_down: bool,
-    /// It is a learner, or has no configuration yet.
+    /// The member is a learner, or has no configuration yet.
     pub learner: bool,
-    /// It is a learner that serves clients.
+    /// The member is a replica: a learner that serves clients.
     pub replica: bool,
-    /// It was removed from the cluster.
+    /// The member was removed from the cluster.
     pub removed: bool,
 }
 
 /// A change of leaders, as one member saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TimelineEvent {
-    /// When, by this member's clock, in milliseconds since 1970.
+    /// The time of the event by this member's clock, in milliseconds since 1970.
     pub at_ms: u64,
-    /// In which term.
+    /// The term in which the event happened.
     pub term: Term,
     /// What happened. This member is the subject of the sentence.
     pub text: String,
@@ -91,11 +92,11 @@ pub struct TimelineEvent {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "as in `Status`")]
 pub struct MemberReport {
-    /// The version of its program.
+    /// The member's software version.
     pub version: String,
-    /// Its role, as a string, since other versions may have other roles.
+    /// The member's role, as a string, since other versions may have other roles.
     pub role: String,
-    /// Its term.
+    /// The member's current term.
     pub term: Term,
     /// The last index that it knows to be committed.
     pub commit_index: Index,
@@ -111,19 +112,19 @@ pub struct MemberReport {
     pub revision: i64,
     /// The size of its data.
     pub data_bytes: u64,
-    /// The size past which it refuses writes; 0 if not reported.
+    /// The data size past which the member refuses writes; 0 if not reported.
     pub quota_bytes: u64,
-    /// Its event loop and its disk make progress.
+    /// The member's event loop and disk make progress.
     pub alive: bool,
-    /// It may serve clients.
+    /// The member may serve clients.
     pub ready: bool,
-    /// It leads, and a quorum has confirmed that.
+    /// The member leads, as confirmed by a quorum.
     pub leader_confirmed: bool,
-    /// It is stopping.
+    /// The member is stopping.
     pub shutting_down: bool,
     /// The latest changes of leaders.
     pub events: Vec<TimelineEvent>,
-    /// Its disk, certificates and backups; the default if not reported.
+    /// The state of the member's disk, certificates and backups; the default if not reported.
     pub conditions: conditions::Conditions,
 }
 
@@ -206,14 +207,14 @@ mod tests {
         let written = Status { commit: Index(9), applied: Index(8), ..leads };
         written.clone().publish(&published);
         assert_eq!(seen.borrow().commit, Index(9));
-        assert!(!seen.has_changed().expect("it is open"));
+        assert!(!seen.has_changed().expect("the channel is open"));
         for urgent in [
             Status { leader: None, ..written.clone() },
             Status { ready: false, ..written.clone() },
             Status { shutting_down: true, ..written },
         ] {
             urgent.publish(&published);
-            assert!(seen.has_changed().expect("it is open"));
+            assert!(seen.has_changed().expect("the channel is open"));
             seen.mark_unchanged();
         }
     }

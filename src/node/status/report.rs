@@ -17,16 +17,16 @@ use crate::telemetry::log_limit::LogLimit;
 
 use super::timeline::Timeline;
 
-/// The target of these lines.
+/// The `tracing` target of log lines about elections.
 pub(super) const RAFT: &str = "raft_node::raft";
 
-/// How often one kind of line is logged within [`PERIOD`].
+/// Maximum number of lines of one kind within [`PERIOD`].
 pub(super) const BURST: u32 = 3;
 pub(super) const PERIOD: Duration = Duration::from_secs(10);
 
 /// The time without a leader after which a warning is logged. An election takes a fraction of it.
 const LEADERLESS_WORTH_A_WARNING: Duration = Duration::from_secs(5);
-/// The warning is repeated after this.
+/// The interval at which the warning about a missing leader is repeated.
 const LEADERLESS_REPEATED_EVERY: Duration = Duration::from_mins(1);
 
 /// The kinds of log lines, each with its own rate limit.
@@ -44,12 +44,12 @@ enum Line {
 pub struct Reporter {
     tick: Duration,
     limit: LogLimit<Line>,
-    /// Why the next transition happens.
+    /// The cause to log with the next change of role or leader.
     cause: Option<String>,
     leaderless_since: Option<Instant>,
-    /// The last contact with a leader; of a leader, with a quorum.
+    /// The time of the last contact with the leader or, on the leader itself, with a quorum.
     leader_contact: Option<Instant>,
-    /// A leader was lost at this moment, and no entry of a later one is committed yet.
+    /// When the leader was lost. Cleared once a new leader has committed an entry.
     gap_since: Option<Instant>,
     warned: Option<Instant>,
     membership: Option<Configuration>,
@@ -57,7 +57,7 @@ pub struct Reporter {
 }
 
 impl Reporter {
-    /// A member that starts at `now`, whose ticks take `tick`.
+    /// The reporter of a member that starts at `now`. `tick` is the length of a tick.
     pub fn new(tick: Duration, now: Instant, timeline: Timeline) -> Self {
         timeline.add(Term(0), "starts".to_owned());
         Self {
@@ -173,7 +173,7 @@ impl Reporter {
         }
     }
 
-    /// Role, term or leader changed from `before` to `after`.
+    /// Logs a change of role, term or leader from `before` to `after`.
     pub fn transition(&mut self, before: SoftState, after: SoftState, now: Instant) {
         let cause = self.cause.take();
         let (old_term, term) = (before.term.0, after.term.0);
@@ -218,21 +218,21 @@ impl Reporter {
         self.leader_contact = now.checked_sub(self.tick * ticks);
     }
 
-    /// A message of a leadership transfer shows that the leader has served until now, however long
-    /// ago its last heartbeat was.
+    /// Counts a leadership transfer message as contact with the leader. It shows that the leader
+    /// has served until now, however long ago its last heartbeat was.
     pub(crate) fn received(&mut self, body: &Body, now: impl FnOnce() -> Instant) {
         if matches!(body, Body::TimeoutNow | Body::RequestVote { transfer: true, .. }) {
             self.leader_contact = Some(now());
         }
     }
 
-    /// Whether the first entry of a new leader is awaited.
+    /// Whether a leader was lost, and no new leader has committed an entry yet.
     pub fn awaits_commit(&self) -> bool {
         self.gap_since.is_some()
     }
 
-    /// The first entry of `term` is committed. On the member that `leads`, returns how long nothing
-    /// could be committed.
+    /// Records that the first entry of `term` is committed. If this member `leads`, logs and
+    /// returns how long writes were unavailable.
     pub fn committed(&mut self, term: Term, leads: bool, now: Instant) -> Option<Duration> {
         let gap = now - self.gap_since.take().filter(|_| leads)?;
         let gap_ms = gap.as_millis() as u64;
@@ -241,7 +241,7 @@ impl Reporter {
         Some(gap)
     }
 
-    /// `cause`: why this member is the leader, if it is.
+    /// Logs the new leader. `cause` says why it was elected, and is set only on the leader itself.
     fn leader_known(&mut self, leader: NodeId, term: Term, cause: Option<&str>, now: Instant) {
         let since = self.leaderless_since.take();
         let leaderless_ms = since.map(|since| (now - since).as_millis() as u64);
@@ -390,7 +390,7 @@ mod tests {
             after(260),
         );
         reporter.transition(none, at(Role::Leader, 2, Some(2)), after(260));
-        // It loses its quorum before it has committed anything, and is elected again.
+        // The new leader loses its quorum before it has committed anything, and is elected again.
         reporter.leader_heard(0, after(260));
         let elected = at(Role::Leader, 2, Some(2));
         reporter.transition(elected, at(Role::Follower, 2, None), after(265));
@@ -398,7 +398,7 @@ mod tests {
         assert!(reporter.awaits_commit());
         let gap = reporter.committed(Term(3), true, after(270));
         assert_eq!(gap, Some(Duration::from_millis(170)));
-        assert_eq!(reporter.committed(Term(3), true, after(280)), None, "once");
+        assert_eq!(reporter.committed(Term(3), true, after(280)), None, "a gap is reported once");
         let last = timeline.events().pop().expect("an event");
         assert_eq!(last.text, "commits; nothing could be written for 170 ms");
     }

@@ -1,5 +1,5 @@
-//! The one log line about a new leader: its name, what became of its predecessor, and for how long
-//! writes paused. The single steps of the election are in [`report`](super::report).
+//! The summary log line about a new leader: its name, what happened to its predecessor, and how
+//! long writes paused. [`report`](super::report) logs the individual steps of the election.
 
 use std::time::{Duration, Instant};
 
@@ -11,23 +11,23 @@ use crate::telemetry::log_limit::LogLimit;
 use super::members::Members;
 use super::report::{BURST, PERIOD, RAFT};
 
-/// What this member has seen of the end of its leader.
+/// Why the previous leader stopped leading, as far as this member observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ending {
-    /// It ordered the election of this term.
+    /// The leader started a leadership transfer, whose election has this term.
     Transfer(Term),
     Disconnected,
     Silent,
     QuorumLost,
 }
 
-/// Follows who leads, and why that changes.
+/// Tracks the leader, and logs each change with its cause.
 #[derive(Debug)]
 pub(crate) struct Succession {
     members: Members,
-    /// The leader of the last line.
+    /// The leader and term that were last logged.
     announced: Option<(NodeId, Term)>,
-    /// Whether this member has been without a leader since that line.
+    /// Whether this member has been without a leader since `announced` was logged.
     was_leaderless: bool,
     /// The last term in which this member was elected.
     own_term: Option<Term>,
@@ -73,12 +73,13 @@ impl Succession {
                 self.ending = Some(Ending::Transfer(term));
             }
             Notice::Elected { term, .. } => self.own_term = Some(term),
-            // This member has lost the quorum. If it had committed nothing, the last line names
-            // another leader, which must not get the blame.
+            // Record the lost quorum only if this member is the announced leader. A leader that
+            // committed nothing was never announced, and its predecessor must not be blamed.
             Notice::QuorumLost { .. } if self.own_term == self.announced.map(|(_, term)| term) => {
                 self.ending = Some(Ending::QuorumLost);
             }
-            // A member grants a pre-vote only if it misses the leader too.
+            // Both notices show that the leader is silent: a member grants a pre-vote only if it
+            // has lost contact with the leader too.
             Notice::PreVoteStarted { cause: Cause::ElectionTimeout, .. }
             | Notice::VoteAnswered { pre_vote: true, granted: true, .. } => {
                 self.ending.get_or_insert(Ending::Silent);
@@ -87,7 +88,8 @@ impl Succession {
         }
     }
 
-    /// Logs `leader`, unless that is no news. Only the leader itself knows the `gap` in writes.
+    /// Logs `leader` if it is new or contact with it is restored. `gap` is how long writes paused,
+    /// which only the leader itself knows.
     pub(crate) fn announce(&mut self, leader: Option<NodeId>, term: Term, gap: Option<Duration>) {
         let Some(leader) = leader else {
             self.was_leaderless = true;
@@ -123,7 +125,8 @@ impl Succession {
             (Some((_, old)), Some(Ending::Transfer(_)) | None) => format!(" in place of {old}"),
         };
         let gap = gap.map(|gap| format!("; writes resumed after {} ms", gap.as_millis()));
-        let (name, gap) = (self.members.name(leader), gap.unwrap_or_default());
+        let name = self.members.name(leader);
+        let gap = gap.unwrap_or_default();
         Some(format!("{name} is the leader (term {}){cause}{gap}", term.0))
     }
 }
@@ -149,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn line_names_the_first_cause() {
+    fn new_leader_line_names_the_first_observed_cause() {
         let cause = |events: &dyn Fn(&mut Succession)| {
             let mut succession = under_first_leader();
             events(&mut succession);
@@ -175,7 +178,11 @@ mod tests {
             seen.notice(&timeout);
         });
         assert_eq!(freeze_after_reconnect, ": a stopped answering");
-        assert_eq!(cause(&|seen| seen.notice(&transfer(2))), " in place of a", "it had failed");
+        assert_eq!(
+            cause(&|seen| seen.notice(&transfer(2))),
+            " in place of a",
+            "a failed transfer is not named as the cause"
+        );
     }
 
     #[test]
@@ -189,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn same_leader_is_news_only_after_its_loss() {
+    fn same_leader_is_logged_again_only_after_lost_contact_or_reelection() {
         let mut succession = under_first_leader();
         assert_eq!(succession.line(id(1), Term(1), None), None);
         succession.announce(None, Term(1), None);

@@ -36,7 +36,7 @@ impl Timeline {
         self.0.added.notify_one();
     }
 
-    /// Waits until an event was added since the last wait ended. For one task only.
+    /// Waits until an event was added since the last wait ended. Only one task may wait.
     pub(crate) async fn added(&self) {
         self.0.added.notified().await;
     }

@@ -17,28 +17,28 @@ enum Class {
     Beyond,
 }
 
-/// The state that was last logged.
+/// Logs changes of the election timeouts, and remembers what it last logged.
 #[derive(Debug)]
 pub struct TimeoutReport {
     tick: Duration,
     /// The configured minimum timeout, taken from the first report, which precedes any message.
     configured_ticks: Option<u32>,
     class: Class,
-    /// The number of consecutive reports in a lower class.
+    /// For how many consecutive ticks the timeouts have been in a lower class than `class`.
     below: u32,
 }
 
-/// A lower class is logged when it has lasted for this many ticks: ten seconds by default.
+/// Shorter timeouts are logged once they have lasted this many ticks: ten seconds by default.
 const CALM_REPORTS: u32 = 2000;
 
 impl TimeoutReport {
-    /// `tick` is the length of a tick.
+    /// Creates a report that has logged nothing yet. `tick` is the length of a tick.
     pub fn new(tick: Duration) -> Self {
         Self { tick, configured_ticks: None, class: Class::Configured, below: 0 }
     }
 
-    /// Takes the present timeouts, once per tick. Returns the shortest, in seconds, for the
-    /// metrics.
+    /// Logs the current election timeouts if their class has changed. Called once per tick. Returns
+    /// the minimum timeout in seconds, for the metrics.
     pub fn report(&mut self, least_ticks: u32, longest_ticks: u32) -> f64 {
         let configured = *self.configured_ticks.get_or_insert(least_ticks);
         let (least, longest) = (self.tick * least_ticks, self.tick * longest_ticks);
@@ -54,7 +54,7 @@ impl TimeoutReport {
                 max_ms = longest.as_millis() as u64,
                 "heartbeats are late again and again: election timeouts are stretched. Give the \
                  members more processor time, or set RAFT_ELECTION_TIMEOUT_MIN_MS and \
-                 RAFT_ELECTION_TIMEOUT_MAX_MS to such values"
+                 RAFT_ELECTION_TIMEOUT_MAX_MS to the min_ms and max_ms shown here"
             );
             self.class = class;
         } else if self.below >= CALM_REPORTS {
@@ -96,7 +96,7 @@ mod tests {
             assert_eq!(report.class, Class::UpToFourTimes);
         }
         report.report(65, 130);
-        assert_eq!(report.below, 0, "not calm for long enough");
+        assert_eq!(report.below, 0, "a longer timeout restarts the count");
         for _ in 0..CALM_REPORTS {
             report.report(31, 62);
         }
