@@ -1,7 +1,9 @@
-//! Keeps the connections of clients in the kernel's queue while a member meets its cluster.
+//! Delays accepting client connections until a peer has accepted this member. Meanwhile the
+//! connections wait in the kernel's accept queue.
 //!
-//! If the peers know the member with other data, its first node ends within milliseconds, and a
-//! second node is rebuilt. The first could forward no call, and would close its connections.
+//! If the peers know this member by another data directory, its first node stops within
+//! milliseconds, and the cluster rebuilds a second node. The first node could not forward any call,
+//! and would close the connections that it had accepted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +13,8 @@ use tokio::time::{sleep, timeout};
 use crate::api::Tunnels;
 use crate::node::Handle;
 
-/// Probes wait too, and their usual time-out is one second.
+/// The maximum delay. It is short because it also delays health probes, whose usual timeout is one
+/// second.
 const WAIT_MAX: Duration = Duration::from_millis(500);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

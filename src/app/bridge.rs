@@ -1,4 +1,4 @@
-//! Connects the transport with the driver, which do not depend on each other.
+//! Adapters between the transport and the driver, so that neither depends on the other.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,15 +49,17 @@ impl DriverInbox {
         Self { events, members, directories, links, remedies, host, round_trips }
     }
 
-    /// The membership for nodes that want to join. It notices members that have lost their data.
+    /// Creates the membership handler for joining nodes. The handler gets each member's known
+    /// directory id, so that it can detect members that have lost their data.
     pub(crate) fn membership(
         &self,
         handle: node::Handle<node::NoStore>,
     ) -> Membership<node::NoStore> {
-        let (own, directories) = (handle.status().node_id, Arc::clone(&self.directories));
+        let local_id = handle.status().node_id;
+        let directories = Arc::clone(&self.directories);
         Membership::new(handle).with_known_directory(Arc::new(move |id| {
             let directories = directories.locked();
-            if id == own { Some(directories.own()) } else { directories.known(id) }
+            if id == local_id { Some(directories.own()) } else { directories.known(id) }
         }))
     }
 
@@ -77,7 +79,7 @@ impl Inbox for DriverInbox {
             Delivery::Message(message) => Event::Message(message),
             Delivery::PeerReached { peer, address } => {
                 self.members.note_change();
-                // Fails only if the member ends.
+                // The send fails only if the member is stopping.
                 let _ = self.links.send(LinkEvent::Accepted(peer)).await;
                 Event::PeerReached { peer, address }
             }
@@ -92,7 +94,7 @@ impl Inbox for DriverInbox {
             }
             Delivery::SnapshotSent { to, upto, ok } => Event::SnapshotSent { to, upto, ok },
         };
-        // Fails only if the driver has ended, and then the process ends too.
+        // The send fails only if the driver has ended, and then the process ends too.
         drop(self.events.send(event).await);
     }
 
@@ -105,11 +107,12 @@ impl Inbox for DriverInbox {
     }
 
     fn lease_times(&self, questions: Vec<LeaseQuestion>, reply: LeaseReply) {
-        // The task ends with the reply, for which the driver has a time limit.
+        // The task cannot leak: it ends with the driver's reply, which has a timeout.
         tokio::spawn(peer_calls::answer(self.events.clone(), questions, reply));
     }
 
-    /// Waits for the disk only when a member connects for the first time ever.
+    /// Checks a peer's claim against its recorded directory id. Blocks on the disk only when that
+    /// member connects for the first time ever.
     fn verify_claim(&self, claim: &Claim) -> ClaimCheck {
         let mut directories = self.directories.locked();
         match directories.verify(claim) {
@@ -135,8 +138,10 @@ pub(crate) struct TransportOutbox {
 }
 
 impl TransportOutbox {
-    /// Drops what is kept about former members. The archive recognises its history by the
-    /// directory of the last writer, so it keeps those that the configuration still lists.
+    /// Drops the round-trip times and directory ids of removed members.
+    ///
+    /// With an archive, a directory id is kept while the configuration lists its member as removed,
+    /// because the archive recognises its history by the directory of the last writer.
     fn forget_removed(&self, table: &PeerTable) {
         let DriverInbox { directories, round_trips, host, remedies, .. } = &self.inbox;
         round_trips.retain(&table.peers);
@@ -145,7 +150,7 @@ impl TransportOutbox {
             let is_needed = self.has_archive && config.removed.contains(&id);
             config.was_removed(id) && !table.peers.contains_key(&id) && !is_needed
         };
-        // On a full disk, the records stay until the next start.
+        // A full disk is not fatal here: the records just stay until the next start.
         if let Err(error) = directories.locked().forget_all(is_forgotten)
             && !error.is_full()
         {

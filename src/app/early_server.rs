@@ -1,8 +1,8 @@
-//! Answers at the client port while the start has no node yet.
+//! Serves the client port during startup, before the node exists.
 //!
 //! The real services run on a [`Handle`] without a driver and without data. So the member is alive
-//! and not ready, requests for data fail with `UNAVAILABLE`, and the advice says what the start
-//! waits for.
+//! but not ready, requests for data fail with `UNAVAILABLE`, and the operator advice in the status
+//! says what the startup is waiting for.
 
 use std::sync::{Arc, mpsc as thread_channel};
 use std::thread::JoinHandle;
@@ -31,10 +31,10 @@ use super::scrape::scrape;
 use super::serve::{allowed_names, client_port, json_routes, schemes};
 use super::settings::{REQUESTS_MAX, VERSIONS, first_status, limits, new_metrics};
 
-/// How often the watchdog is fed, and the advice follows the start.
+/// How often the watchdog is fed, and the reported startup status is refreshed.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long the requests in progress have when a phase ends.
+/// How long in-flight requests may take to finish when a phase ends.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A step of the start.
@@ -46,8 +46,8 @@ pub(super) enum Phase {
 }
 
 impl Phase {
-    /// How long connections wait in the kernel's queue first. Most phases end sooner, and then the
-    /// node serves or forwards their calls.
+    /// How long the early server waits before it accepts connections. Most phases end sooner, and
+    /// then the node itself serves or forwards the calls of the queued connections.
     fn delay(self) -> Duration {
         match self {
             Self::Identify | Self::FindCluster(_) => Duration::from_millis(750),
@@ -55,8 +55,9 @@ impl Phase {
         }
     }
 
-    /// A gRPC client sends a share of its calls to each member that it is connected to, and does
-    /// not repeat a failed write. So a member that only restarts must stay unconnected.
+    /// The protocols served in this phase. A member that is merely restarting refuses gRPC, because
+    /// a gRPC client spreads its calls over all connected members and does not retry a failed
+    /// write.
     fn protocols(self) -> api::Protocols {
         match self {
             Self::Identify | Self::FindCluster(_) => api::Protocols::All,
@@ -64,7 +65,8 @@ impl Phase {
         }
     }
 
-    fn predicate(self, config: &NodeConfig) -> &'static str {
+    /// What the member does in this phase, worded as a sentence without its subject.
+    fn activity(self, config: &NodeConfig) -> &'static str {
         match self {
             Self::Identify if config.etcd_data_dir.is_some() => {
                 "imports etcd's data, or waits for the other members to name its id or their data"
@@ -76,14 +78,15 @@ impl Phase {
     }
 }
 
-/// The server for one phase. It ends when this is dropped.
+/// The server for one startup phase. Dropping it stops the server.
 pub(super) struct EarlyServer {
     awaited: Awaited,
     thread: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
 }
 
 impl EarlyServer {
-    /// Serves nothing for an embedded member, whose program waits for the start.
+    /// Starts the server for `phase`. An embedded member gets no server, because the embedding
+    /// program waits until the start is complete.
     pub(super) fn start(
         config: &NodeConfig,
         security: &Security,
@@ -92,7 +95,7 @@ impl EarlyServer {
         phase: Phase,
     ) -> Result<Self, StartError> {
         let awaited = Awaited::default();
-        awaited.set(phase.predicate(config));
+        awaited.set(phase.activity(config));
         let (Some(listeners), Host::Process) = (listeners, host) else {
             return Ok(Self { awaited, thread: None });
         };
@@ -109,7 +112,7 @@ impl EarlyServer {
             let is_due =
                 runtime.block_on(async { timeout(phase.delay(), &mut ended).await.is_err() });
             if is_due && let Err(error) = parts.serve(&runtime, ended) {
-                warn!(%error, "probes get no answer until the start is complete");
+                warn!(%error, "cannot serve health probes until the start is complete");
             }
             end_runtime(runtime);
         })?;
@@ -147,7 +150,7 @@ impl Parts {
         };
         let (requests, requested) = mpsc::channel(REQUESTS_MAX);
         let (_status, statuses) = watch::channel(Arc::new(first_status(&config, id, 0)));
-        let itself = Member {
+        let local_member = Member {
             id,
             name: config.node_name.clone(),
             peer_addr: config.peer_advertise.to_string(),
@@ -161,7 +164,7 @@ impl Parts {
             statuses,
             watchdog.clone(),
             machine,
-            vec![itself],
+            vec![local_member],
             limits(&config),
         );
         handle.conditions().start_awaits = Some(awaited.get());
@@ -208,7 +211,7 @@ impl Parts {
     }
 }
 
-/// Takes the driver's place: no request finds a leader.
+/// Stands in for the driver: feeds the watchdog, and fails every request with `NoLeader`.
 async fn refuse(
     mut requests: mpsc::Receiver<Event<ReplyChannels>>,
     handle: Handle,

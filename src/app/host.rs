@@ -10,16 +10,17 @@ use crate::testpoints::{self, FORM_AT_ONCE};
 #[derive(Clone, Debug)]
 pub(crate) enum Host {
     Process,
-    /// Failures go to the member's supervisor, which ends it.
+    /// An embedded member sends its failures to its supervisor, which then stops the member.
     Embedded(mpsc::Sender<String>),
 }
 
 impl Host {
-    /// Ends the member. If this returns, the caller must acknowledge nothing more.
+    /// Stops the member after a fatal error. This returns only for an embedded member, and then the
+    /// caller must not acknowledge anything more.
     pub(crate) fn fail(&self, exit_code: u8, why: String) {
         match self {
             Self::Process => exit::fatal(exit_code, &why),
-            // Only the first failure counts.
+            // Only the first failure is reported, so a full channel is ignored.
             Self::Embedded(failures) => drop(failures.try_send(why)),
         }
     }
@@ -35,13 +36,15 @@ impl Host {
         }
     }
 
-    /// How much the old state and that of a received snapshot may take together. An embedded member
-    /// has no limit: after a failed load in place of the old state, the process must end.
+    /// The memory limit for the old state and a received snapshot's state together. Above it, the
+    /// old state is freed before the snapshot is loaded. If that load fails the process must exit,
+    /// so an embedded member has no limit.
     pub(crate) fn staging_limit(&self, quota_bytes: u64) -> Option<u64> {
         matches!(self, Self::Process).then_some(quota_bytes)
     }
 
-    /// Whether no other cluster can know this member's address.
+    /// Whether this member's address is certainly unknown to other clusters. If so, a new cluster
+    /// can form without waiting for their calls.
     pub(crate) fn is_private(&self) -> bool {
         match self {
             Self::Process => testpoints::ENABLED && std::env::var_os(FORM_AT_ONCE).is_some(),

@@ -43,16 +43,16 @@
 //! | `handlers::Overview` | collects the status of all members for the console |
 //! | `tasks::load::sample` | samples the load from clients, for the console |
 //! | `trace::Exporter` | sends traces of requests, if there is a collector |
-//! | `publish`, `tasks::memory::give_back` | publishes this member's name and address; returns freed memory to the system |
+//! | `publish`, `tasks::memory::purge_periodically` | publishes this member's name and address; returns freed memory to the system |
 //! | `create_root` | turns authentication on in a new cluster, if there is a root password |
 //! | `tasks::metrics_port` | serves probes and metrics on a port of their own, if that is configured |
-//! | `tasks::size::follow` | in a pod, removes the members that a scale-down leaves over |
+//! | `tasks::size::follow` | in a pod, removes the surplus members after a scale-down |
 //! | `tasks::stale_files` | retires etcd's files once the imported store has changed |
-//! | `tasks::readiness::announce` | logs that the member is ready; tells systemd that, and that it stops |
+//! | `tasks::readiness::announce` | logs that the member is ready; notifies systemd of readiness and shutdown |
 //! | `tasks::preferred_leader::run` | asks for leadership, if that is configured |
 //!
-//! The tasks of `consensus` are those of the [transport](crate::transport), the `survey` of the
-//! members' data directories, and one for each lease request of a peer, until that is answered.
+//! The `consensus` thread runs the tasks of the [transport](crate::transport), the `survey` of the
+//! members' data directories, and one task for each pending lease request of a peer.
 //!
 //! | channel | holds | bound | when full |
 //! |---|---|---|---|
@@ -107,7 +107,7 @@ pub use run::{run, run_full};
 pub(crate) use stop::Shutdown;
 pub(crate) use supervisor::{GRACEFUL, Presence, State, Supervisor};
 
-// The paths of release 0.1.0.
+// These re-exports keep the module paths of release 0.1.0 working.
 #[doc(hidden)]
 pub use crate::{
     cli::{health, inspect, version},

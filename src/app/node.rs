@@ -53,7 +53,8 @@ pub struct Node {
     verdict: watch::Receiver<Option<Verdict>>,
     metrics: Arc<Metrics>,
     pub(super) clients: Clients,
-    /// Keep the client port open, if the member goes on with another directory.
+    /// Clones of the client listeners. They keep the port open while the member restarts its node
+    /// with a rebuilt directory.
     pub(super) spare_listeners: Option<ClientListeners>,
     pub(super) consensus: Consensus,
     pub(super) workers: Workers,
@@ -65,11 +66,11 @@ pub struct Node {
 struct Loaded {
     disk: RealDisk,
     opened: Opened<RealDisk>,
-    /// Reports a start that outgrows the memory limit, until it is dropped.
+    /// While this sender lives, a thread logs an error if the start nears the memory limit.
     memory_watch: Option<std::sync::mpsc::Sender<()>>,
 }
 
-/// What the [`Handle`] shares with the threads, and the far ends of its channels.
+/// The state that the [`Handle`] shares with the threads, and the threads' ends of its channels.
 struct Links {
     machine: Arc<RwLock<Machine>>,
     requests: mpsc::Receiver<Event<ReplyChannels>>,
@@ -79,7 +80,7 @@ struct Links {
     disk_space: DiskSpace,
 }
 
-/// What all steps of one start use.
+/// The inputs that all steps of assembling a node share.
 struct Assembly<'a> {
     config: &'a NodeConfig,
     identity: &'a Identity,
@@ -91,12 +92,12 @@ struct Assembly<'a> {
 struct Ports {
     peers: Vec<TcpListener>,
     clients: ClientListeners,
-    /// Answers on the client port until the node does.
+    /// Serves the client port until the node takes it over.
     early_server: EarlyServer,
 }
 
 impl Assembly<'_> {
-    /// The disk: locks and reads the data directory, after a restore or a forced start.
+    /// Locks and reads the data directory, after carrying out any restore or forced start.
     fn load(
         &self,
         start: &mut Start<RealPlatform>,
@@ -104,7 +105,7 @@ impl Assembly<'_> {
     ) -> Result<Loaded, StartError> {
         let Self { config, identity, host, .. } = *self;
         let disk = open_disk(&config.data_dir)?;
-        // Embedded members share the memory of their process.
+        // Do not watch an embedded member's memory, because it shares the process with others.
         let is_process = matches!(host, Host::Process);
         let memory_watch = is_process.then(|| memory_guard::watch_loading(config)).transpose()?;
         let log_sizes = host.log_sizes(disk.total_bytes()?);
@@ -116,7 +117,7 @@ impl Assembly<'_> {
         Ok(Loaded { disk, opened, memory_watch })
     }
 
-    /// The handle: every service reaches the node through it.
+    /// Creates the handle through which every service reaches the node.
     fn handle(&self, machine: Machine, bootstrap: &Bootstrap) -> (Handle, Links) {
         let Self { config, identity, .. } = *self;
         let (revisions, revisions_seen) = watch::channel(machine.store().revision());
@@ -143,7 +144,7 @@ impl Assembly<'_> {
         (handle, Links { machine, requests, status, revisions, watchdog, disk_space })
     }
 
-    /// The threads: each starts after those to which it sends work.
+    /// Starts the threads. Each thread starts after the threads to which it sends work.
     #[allow(clippy::too_many_lines, reason = "both ends of each channel are in one place")]
     fn start(
         &self,
@@ -153,7 +154,8 @@ impl Assembly<'_> {
     ) -> Result<Node, StartError> {
         let Self { config, identity, security, host } = *self;
         let Opened { replayed, directories, ref bootstrap, mut survey } = opened;
-        let (id, own) = (identity.node_id(), directories.own());
+        let id = identity.node_id();
+        let directory_id = directories.own();
         let spare_listeners = Some(clients.try_clone()?);
         let attributes = Attributes {
             name: config.node_name.clone(),
@@ -164,7 +166,7 @@ impl Assembly<'_> {
         let left = survey.lineage.ancestry.forces.iter().map(|force| force.left).collect();
         let (survey, verdict) = SurveyParts::new(config, survey, disk.clone());
 
-        // These read the state before the handle takes it.
+        // Read these values now, because the state machine moves into the handle below.
         let reach = Reach { last: replayed.wal.last().index, applied: replayed.applied.index };
         let leases: Vec<_> = replayed.machine.store().leases().collect();
         let feed = archive.as_ref().map(|archive| archive.feed(&replayed));
@@ -173,15 +175,16 @@ impl Assembly<'_> {
         let (handle, links) = self.handle(replayed.machine, bootstrap);
         name_members(&handle.member_registry(), &attributes, id, replayed.restored.membership());
 
-        // `archive` uploads what the applier feeds it.
+        // The `archive` thread uploads the entries that the applier appends to the feed.
         let source = archive::ArchivedMember {
             handle: handle.clone(),
             machine: Arc::clone(&links.machine),
             disk: disk.clone(),
-            directory: own,
+            directory: directory_id,
         };
         let archive = archive.zip(feed.clone());
-        let archive = archive.map(|(one, feed)| one.start(feed, source, &metrics)).transpose()?;
+        let archive =
+            archive.map(|(prepared, feed)| prepared.start(feed, source, &metrics)).transpose()?;
 
         // The workers write the log, apply it and take snapshots, and report to the driver.
         let (completions, completed) = mpsc::channel(COMPLETIONS_MAX);
@@ -206,8 +209,9 @@ impl Assembly<'_> {
             demand: handle.large_writes().demand().clone(),
         })?;
 
-        // `consensus` runs the driver and the peer port. The engine waits for the survey.
-        let settings = engine_config(config, identity, bootstrap, own, replayed.restarts);
+        // The `consensus` thread runs the driver and the peer port. The engine takes no part in
+        // Raft until the survey allows it.
+        let settings = engine_config(config, identity, bootstrap, directory_id, replayed.restarts);
         let confirm_ticks = settings.raft.election_ticks_max;
         let engine =
             Engine::new(settings, replayed.restored, replayed.latest_snapshot, replayed.log_bytes);
@@ -232,7 +236,8 @@ impl Assembly<'_> {
             large_writes: handle.large_writes().clone(),
             confirm_ticks,
         };
-        let (peer_calls, host) = (Arc::default(), host.clone());
+        let peer_calls = Arc::default();
+        let host = host.clone();
         let (accepted_tunnels, tunnels) = mpsc::channel(TUNNELS_MAX);
         let network = Network {
             messages,
@@ -247,7 +252,7 @@ impl Assembly<'_> {
         let consensus =
             Consensus::start(config, identity, peers, &handle, network, driver, security)?;
 
-        // `clients` takes the client port over from the early server.
+        // The `clients` thread takes the client port over from the early server.
         drop((early_server, memory_watch));
         let links = ClientLinks {
             peer_calls,
@@ -292,7 +297,7 @@ impl Node {
         assembly.start(loaded?, Ports { peers, clients, early_server }, archive)
     }
 
-    /// Waits until this node has to end.
+    /// Waits until this node must stop because it was removed or fenced, and returns the reason.
     pub(super) async fn verdict(&self) -> Verdict {
         let (mut status, mut verdict) = (self.handle.watch_status(), self.verdict.clone());
         tokio::select! {
@@ -325,15 +330,15 @@ impl Node {
     }
 }
 
-/// Sets the names of the members as the log has them. This member may not have its name there yet,
-/// so that comes from the configuration.
+/// Sets the members' names from the log. The local member's name comes from its settings instead,
+/// because the log may not contain it yet.
 fn name_members(
     members: &Members,
     attributes: &Attributes,
-    own: NodeId,
+    local_id: NodeId,
     membership: &Configuration,
 ) {
     members.set(membership);
     let Attributes { name, client_addr } = attributes.clone();
-    members.introduce(own, name, client_addr);
+    members.introduce(local_id, name, client_addr);
 }

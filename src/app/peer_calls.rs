@@ -1,5 +1,5 @@
-//! Calls between members outside of Raft: lease requests, and the reports and transfers of the
-//! console.
+//! Calls between members outside of Raft: lease requests, and the console's status reports and
+//! leadership transfers.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,7 +25,7 @@ use crate::proto::raft as wire;
 use crate::raft::{Index, NodeId, Term};
 use crate::transport::{Drain, LeaseReply, PeerCalls, PeerCounts};
 
-/// Makes the calls through the transport, once there is one.
+/// Calls other members through the transport. Calls fail until the transport has started.
 pub(super) struct CallsByTransport(Arc<OnceLock<PeerCalls>>);
 
 impl CallsByTransport {
@@ -48,14 +48,14 @@ pub(super) async fn answer(
         follower: peer.sender(),
         term: peer.term(),
     };
-    // Fails only if the driver has ended, and then the process ends too.
+    // The send fails only if the driver has ended, and then the process ends too.
     drop(driver.send(event).await);
     if let Ok(Ok(times)) = times.await {
         peer.send(api::lease_times(times));
     }
 }
 
-/// What this member does when a peer announces its removal.
+/// Creates the callback that drains this member when a peer is about to remove it.
 pub(super) fn drain_of(handle: &Handle<NoStore>) -> Drain {
     let handle = handle.clone();
     Box::new(move || {
@@ -123,7 +123,7 @@ impl PeerReports for CallsByTransport {
             let (metadata, mut reply, _) =
                 reply.map_err(|status| status.message().to_owned())?.into_parts();
             load.add_counted(std::mem::take(&mut reply.samples).into_iter().map(load_sample));
-            Ok(shown(reply, conditions(&metadata).unwrap_or_default()))
+            Ok(member_report(reply, conditions(&metadata).unwrap_or_default()))
         })
     }
 
@@ -146,7 +146,7 @@ impl TransferCalls for CallsByTransport {
     fn drain(&self, member: NodeId) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if let Some(calls) = self.0.get() {
-                // The member is down, or runs an earlier release.
+                // Ignore a failure: it means that the member is down, or runs an earlier release.
                 drop(calls.drain(member).await);
             }
         })
@@ -157,7 +157,8 @@ impl TransferCalls for CallsByTransport {
             let calls = self.0.get().ok_or(RequestError::ConnectionLost)?;
             let outcome = calls.request_transfer(leader, Some(target)).await;
             outcome.map_err(|status| match status.code() {
-                // A leader of an earlier release takes this call only from its own clients.
+                // A leader of an earlier release accepts a transfer request only from its own
+                // clients.
                 Code::Unimplemented | Code::PermissionDenied => RequestError::NotLeader,
                 _ => failure(&status),
             })
@@ -165,12 +166,12 @@ impl TransferCalls for CallsByTransport {
     }
 }
 
-/// Members of earlier releases send none.
+/// Reads a member's conditions from the response metadata. Earlier releases do not send them.
 fn conditions(metadata: &MetadataMap) -> Option<Conditions> {
     serde_json::from_slice(&metadata.get_bin(CONDITIONS_KEY)?.to_bytes().ok()?).ok()
 }
 
-fn shown(reply: wire::ReportReply, conditions: Conditions) -> MemberReport {
+fn member_report(reply: wire::ReportReply, conditions: Conditions) -> MemberReport {
     let event =
         |wire::ReportEvent { at_ms, term, text }| TimelineEvent { at_ms, term: Term(term), text };
     let match_index =
@@ -220,7 +221,7 @@ fn failure(status: &Status) -> RequestError {
     match status.code() {
         Code::FailedPrecondition => RequestError::NotLeader,
         Code::ResourceExhausted => RequestError::TooManyRequests,
-        // It could not be reached, or it does not lead any more.
+        // The member could not be reached, or is no longer the leader.
         _ => RequestError::ConnectionLost,
     }
 }

@@ -1,4 +1,4 @@
-//! Adds instructions for the operator to errors of the data directory that end a member.
+//! Adds instructions for the operator to fatal errors of the data directory.
 //!
 //! An error of `storage` names the file, the position and what is wrong there. What to do about it
 //! also depends on the configuration: the id of the member, its directory, and the addresses of the
@@ -17,7 +17,7 @@ use crate::start::remedy::{Action, Remedy, When};
 use crate::start::{Identity, StartError};
 use crate::storage;
 
-/// The instruction for data of a later release.
+/// The instruction for the operator if a later release wrote the data.
 const LATER_RELEASE: &str = "Start the release that wrote it, or a later one";
 
 /// The configuration on which the instructions depend.
@@ -25,15 +25,17 @@ const LATER_RELEASE: &str = "Start the release that wrote it, or a later one";
 pub(crate) struct Remedies {
     config: Arc<NodeConfig>,
     id: NodeId,
-    /// etcd's directory if the member's own is inside, because it writes to both; else its own.
+    /// The outermost directory that the member writes to: etcd's data directory if it contains the
+    /// member's directory, otherwise the member's directory.
     root: PathBuf,
-    /// The peer addresses of other members that the configuration contains.
+    /// The configured peer addresses of the other members.
     others: Vec<HostPort>,
 }
 
 impl Remedies {
     pub(super) fn new(config: &NodeConfig, identity: &Identity) -> Self {
-        let (directory, others) = (config.data_dir.clone(), identity.others.clone());
+        let directory = config.data_dir.clone();
+        let others = identity.others.clone();
         let outer = config.etcd_data_dir.as_ref().filter(|outer| directory.starts_with(outer));
         let root = outer.unwrap_or(&directory).clone();
         Self { config: Arc::new(config.clone()), id: identity.node_id(), root, others }
@@ -75,11 +77,12 @@ impl Remedies {
             storage::Error::Io { source, .. }
                 if source.kind() == std::io::ErrorKind::PermissionDenied =>
             {
-                let (user, root) = (rustix::process::geteuid().as_raw(), self.root.display());
+                let user = rustix::process::geteuid().as_raw();
+                let root = self.root.display();
                 if self.root.exists() {
                     format!(
                         "The files may belong to another user, as after one start as root. Give \
-                         them to this one: `chown -R {user} {root}`"
+                         them to this user: `chown -R {user} {root}`"
                     )
                 } else {
                     format!("Create the directory for this user: `install -d -o {user} {root}`")
@@ -172,9 +175,9 @@ mod tests {
         remedies.root = existing.path().join("missing");
         assert!(remedies.on_storage(&io(io::ErrorKind::PermissionDenied)).contains("install -d"));
         remedies.root = existing.path().to_owned();
-        for (error, way_out) in table {
+        for (error, remedy) in table {
             let text = remedies.on_storage(&error);
-            assert!(text.starts_with(&error.to_string()) && text.contains(way_out), "{text}");
+            assert!(text.starts_with(&error.to_string()) && text.contains(remedy), "{text}");
             assert!(!text.contains('\n'), "one line: {text}");
         }
     }
@@ -182,20 +185,20 @@ mod tests {
     #[test]
     fn snapshot_of_a_later_release_is_not_reported_as_damage() {
         let id = EntryId { index: Index(7), term: Term(2) };
-        let told = |source| {
+        let code_and_text = |source| {
             let error = StartError::Recovery(replay::Error::Snapshot { id, source });
             (error.exit_code(), remedies("2=node2:5001").on_start(&error))
         };
-        let (code, text) = told(DecodeError::Version(9).into());
+        let (code, text) = code_and_text(DecodeError::Version(9).into());
         assert_eq!(code, exit::DISK);
         assert!(text.contains("the release that wrote it") && !text.contains("move"), "{text}");
-        let (code, text) = told(SnapshotError::Invalid("no keys"));
-        assert_eq!(code, exit::BUG, "its bytes are whole");
+        let (code, text) = code_and_text(SnapshotError::Invalid("no keys"));
+        assert_eq!(code, exit::BUG, "an undamaged but invalid snapshot is a bug");
         assert!(text.contains("RAFT_RESTORE"), "{text}");
     }
 
     #[test]
-    fn remedy_mentions_missing_peer_addresses() {
+    fn damaged_member_without_peers_is_advised_to_use_a_copy() {
         let path = PathBuf::from("/data/wal-0000000001");
         let error = storage::Error::Corrupt { path, offset_bytes: 64, what: "rot".to_owned() };
         let text = remedies("2=node2:5001").on_start(&StartError::Storage(error));

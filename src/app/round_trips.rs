@@ -15,16 +15,16 @@ use crate::telemetry::metrics::Metrics;
 
 /// A round trip is too long if it exceeds the shortest election timeout divided by this. A leader
 /// steps down after one timeout without replies, so little margin would be left for delays.
-const COMFORT_SHARE: u32 = 2;
+const LIMIT_DIVISOR: u32 = 2;
 /// The recommended election timeout, in round trips.
 const TIMEOUT_ROUND_TRIPS: u32 = 5;
-/// How long round trips must stay too long. After a pause of either process, all waiting pings
-/// return late, but at the same moment.
-const PERSISTENCE: Duration = Duration::from_secs(2);
+/// How long round trips must stay too long before the warning is logged. This filters out process
+/// pauses, after which all pending pings return late but at the same moment.
+const WARNING_DELAY: Duration = Duration::from_secs(2);
 
 /// The round-trip times to all peers.
 pub(crate) struct RoundTrips {
-    own: NodeId,
+    local_id: NodeId,
     metrics: Arc<Metrics>,
     election_timeout_min: Duration,
     seen: Mutex<BTreeMap<NodeId, Seen>>,
@@ -49,7 +49,7 @@ impl Seen {
         let shortest = shortest.min(took);
         self.long_run = (took >= limit).then_some((since, shortest));
         let change = match self.is_reported {
-            false if took >= limit && now - since >= PERSISTENCE => Change::Long(shortest),
+            false if took >= limit && now - since >= WARNING_DELAY => Change::Long(shortest),
             true if took < limit / 2 => Change::ShortAgain,
             _ => return None,
         };
@@ -59,27 +59,28 @@ impl Seen {
 }
 
 impl RoundTrips {
-    pub(super) fn new(config: &NodeConfig, own: NodeId, metrics: Arc<Metrics>) -> Self {
+    pub(super) fn new(config: &NodeConfig, local_id: NodeId, metrics: Arc<Metrics>) -> Self {
         let election_timeout_min = Duration::from_millis(config.election_timeout_min_ms);
-        Self { own, metrics, election_timeout_min, seen: Mutex::default() }
+        Self { local_id, metrics, election_timeout_min, seen: Mutex::default() }
     }
 
-    /// Forgets all but these `peers`.
+    /// Drops the state and the metrics of all members that are not in `peers`.
     pub(super) fn retain(&self, peers: &BTreeMap<NodeId, String>) {
         for (gone, _) in self.seen.locked().extract_if(.., |id, _| !peers.contains_key(id)) {
             self.metrics.forget_round_trips(gone.get());
         }
     }
 
-    /// Takes a measured round-trip time to `peer`. Elections depend only on those between voters.
+    /// Records a measured round-trip time to `peer`. Warns only about links between two voters,
+    /// because elections do not depend on other links.
     pub(super) fn observe(&self, peer: NodeId, took: Duration, members: &Members) {
         self.metrics.observe_round_trip(peer.get(), took);
         let mut seen = self.seen.locked();
         let seen = seen.entry(peer).or_default();
-        if !members.is_voter(self.own) || !members.is_voter(peer) {
+        if !members.is_voter(self.local_id) || !members.is_voter(peer) {
             return;
         }
-        let limit = self.election_timeout_min / COMFORT_SHARE;
+        let limit = self.election_timeout_min / LIMIT_DIVISOR;
         match seen.observe(took, limit, Instant::now()) {
             Some(Change::Long(round_trip)) => {
                 let least_ms = (round_trip * TIMEOUT_ROUND_TRIPS).as_millis() as u64;
@@ -112,12 +113,12 @@ mod tests {
     }
 
     #[test]
-    fn pause_of_a_process_is_no_slow_network() {
+    fn process_pause_is_not_reported_as_a_slow_network() {
         assert_eq!(changes(&[(0, 1), (2500, 2000), (2500, 1000), (2500, 500), (3000, 1)]), []);
     }
 
     #[test]
-    fn slow_network_is_reported_once_and_withdrawn() {
+    fn slow_network_and_its_recovery_are_each_reported_once() {
         let samples = [(0, 900), (1000, 100), (2000, 110), (3000, 100), (4000, 60), (5000, 1)];
         let long = Change::Long(Duration::from_millis(100));
         assert_eq!(changes(&samples), [long, Change::ShortAgain]);

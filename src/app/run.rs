@@ -21,11 +21,11 @@ use super::settings::{VERSIONS, write_memory_bytes};
 use super::signals::Signals;
 use super::starter::{Abort, Starter, Wait};
 
-/// Like [`run_full`], unless a variable is set that `Config` does not hold.
+/// Like [`run_full`], but fails if a variable is set that `Config` cannot represent.
 pub fn run(config: &Config) -> ExitCode {
     match NodeConfig::of_view(config) {
         Ok(config) => run_full(&config),
-        // Not through the log, which the caller may not have set up.
+        // Print to stderr, because the caller may not have set up the log.
         Err(why) => {
             log::print(&mut std::io::stderr(), &why);
             ExitCode::from(exit::CONFIGURATION)
@@ -46,8 +46,8 @@ pub fn run_full(config: &NodeConfig) -> ExitCode {
     config.warnings.iter().for_each(|warning| warn!("{warning}"));
     memory::follow_limit(config, write_memory_bytes(config));
     raise_descriptor_limit(config.client_limits.connections);
-    // This comes early because process 1 of a container ignores signals by default, and one that
-    // arrives while the log is read must not be lost.
+    // Install the signal handlers early. Process 1 of a container ignores signals by default, so a
+    // signal that arrives while the log is being read would otherwise be lost.
     let mut signals = match Signals::new() {
         Ok(signals) => signals,
         Err(error) => exit::fatal(exit::BUG, &format!("signals cannot be received: {error}")),
@@ -66,11 +66,12 @@ pub fn run_full(config: &NodeConfig) -> ExitCode {
     ExitCode::from(exit::CLEAN)
 }
 
-/// Runs one node for each data directory.
+/// Runs the member until it stops. Starts a new node whenever the data directory is rebuilt.
 fn run_member(starter: &mut Starter, signals: &mut Signals) -> Result<(), StartError> {
     let config = starter.config;
     loop {
-        let node = match starter.start(true, signals) {
+        let may_rebuild = true;
+        let node = match starter.start(may_rebuild, signals) {
             Ok(node) => node,
             Err(Abort::Failed(error)) => return Err(error),
             Err(Abort::Signalled(signal)) => {
@@ -78,8 +79,8 @@ fn run_member(starter: &mut Starter, signals: &mut Signals) -> Result<(), StartE
                 return Ok(());
             }
         };
-        // The wait must not be an argument of the macro, which does not evaluate arguments if the
-        // log level is off.
+        // Keep this wait outside of `info!`: the macro does not evaluate its arguments if the log
+        // level is off.
         match signals.wait(node.verdict_after(|| pod::record_service(&RealFileSystem, config))) {
             Err(signal) => info!(signal, "stopping"),
             Ok(Verdict::Removed) => {
@@ -90,7 +91,7 @@ fn run_member(starter: &mut Starter, signals: &mut Signals) -> Result<(), StartE
                 starter.abandon(node, fence)?;
                 continue;
             }
-            // No orderly shutdown: this member must send nothing more.
+            // Exit without a graceful shutdown, because a fenced member must send nothing more.
             Ok(Verdict::Fenced(fence)) => {
                 fatal(config, &starter.identity, &StartError::Fenced(fence))
             }

@@ -11,7 +11,7 @@ use crate::start::security::Security;
 use crate::telemetry::metrics::{self, Metrics};
 use crate::transport::{self, PeerCalls};
 
-/// The function that updates and writes the metrics.
+/// Returns the function that updates and renders the metrics for each scrape.
 pub(super) fn scrape(
     operations: handlers::Server,
     overview: handlers::Overview,
@@ -61,7 +61,7 @@ fn note_store(metrics: &Metrics, handle: &Handle) {
     let kv::OperationCounts { puts, deletes, ranges, txns } = latest.unwrap_or(store.operations);
     metrics::mirror(&metrics.store.puts, puts);
     metrics::mirror(&metrics.store.deletes, deletes);
-    // An earlier scrape may have seen more reads than the summary has.
+    // Never lower these counters: an earlier scrape may have read newer values than the summary's.
     metrics::mirror(&metrics.store.ranges, ranges.max(metrics.store.ranges.get()));
     metrics::mirror(&metrics.store.txns, txns.max(metrics.store.txns.get()));
 }
@@ -69,7 +69,8 @@ fn note_store(metrics: &Metrics, handle: &Handle) {
 fn traffic(peer: transport::PeerCounts) -> metrics::PeerTraffic {
     metrics::PeerTraffic {
         id: format!("{:x}", peer.id.get()),
-        // A peer that this member cannot dial is not reached, even if it dials this member.
+        // A peer counts as reached only if this member can dial it. An inbound connection is not
+        // enough.
         reached: peer.connected && peer.reached,
         last_contact: peer.last_contact,
         losses: peer.losses,

@@ -62,7 +62,8 @@ use crate::start::{Identity, import};
 /// Maximum number of long lists queued for sorting or freeing.
 pub(super) const RESPONSE_WORK_MAX: usize = 64;
 
-/// With more threads, fewer responses share a write, so each request costs more.
+/// The cap on the default number of client threads. With more threads, fewer responses share a
+/// socket write, so each request costs more.
 const DEFAULT_CLIENT_THREADS_MAX: usize = 4;
 
 /// The consensus thread's links to the peers.
@@ -70,11 +71,11 @@ pub(super) struct Network {
     pub(super) messages: mpsc::Sender<Event<ReplyChannels>>,
     pub(super) directories: PeerDirectories<RealDisk>,
     pub(super) survey: SurveyParts,
-    /// Set once there is a transport, for the threads that serve clients.
+    /// Lets the client threads call peers. It is set once the transport has started.
     pub(super) peer_calls: Arc<OnceLock<PeerCalls>>,
     /// Passes the tunnels of other members to the client port.
     pub(super) tunnels: mpsc::Sender<Tunnel>,
-    /// The predecessors of this cluster, from which it was forced.
+    /// The ids of this cluster's predecessors, which it left by forcing a new cluster.
     pub(super) left: Vec<u64>,
     pub(super) attributes: Attributes,
     pub(super) host: Host,
@@ -110,7 +111,8 @@ impl Consensus {
         let incoming = peer_port(&runtime, listeners, driver.metrics.peers.clone(), security)?;
         let transport_config =
             transport_config(config, identity, driver.identity.cluster_id, &network, security);
-        let (remedies, host) = (Remedies::new(config, identity), network.host.clone());
+        let remedies = Remedies::new(config, identity);
+        let host = network.host.clone();
         let round_trips = RoundTrips::new(config, identity.node_id(), Arc::clone(&driver.metrics));
         let (handle, client) = (handle.without_store(), security.client.clone());
         let imports = import::service(identity);
@@ -147,7 +149,7 @@ impl Consensus {
                     Transfers::of(&driver),
                     Arc::new(|_name, work| tokio::spawn(work).abort_handle()),
                 );
-                // This is the only place that sets it.
+                // This cannot fail, because nothing else sets `peer_calls`.
                 let _ = peer_calls.set(transport.calls());
                 let tunnels = transport.tunnel_server(inbox.clone(), tunnels, drain_of(&handle));
                 let membership = inbox.membership(handle).with_token_hash(token_hash);
@@ -180,7 +182,7 @@ impl Consensus {
 
     /// Ends the thread. The peers notice that the connections close.
     pub(super) fn end(self) {
-        // An error means that it has ended already.
+        // The send fails only if the thread has ended already.
         let _ = self.end.send(());
         drop(self.thread.join());
     }
@@ -209,7 +211,7 @@ fn transport_config(
 pub(super) struct Clients {
     /// Dropping this stops accepting connections.
     drain: Option<oneshot::Sender<()>>,
-    /// Signalled when the last request is answered, and again when its trace is sent.
+    /// Receives two signals: when the last request is answered, and when the traces are flushed.
     drained: thread_channel::Receiver<()>,
     end: oneshot::Sender<()>,
     thread: JoinHandle<()>,
@@ -252,10 +254,8 @@ impl Clients {
         let overview = handlers::Overview::new(handle.clone(), Arc::clone(&calls) as _);
         runtime.spawn(overview.clone().run());
         let operations = operations.with_overview(overview.clone());
-        let (tokens, passwords) = (
-            authentication::tokens(&runtime, config, security.client.clone())?,
-            authentication::passwords(config)?,
-        );
+        let tokens = authentication::tokens(&runtime, config, security.client.clone())?;
+        let passwords = authentication::passwords(config)?;
         let mut operations = operations.with_authentication(tokens, passwords);
         if let Some(password) = authentication::root_password(config)? {
             authentication::warn_of_stray_characters(config, &password);
@@ -333,26 +333,26 @@ impl Clients {
         Ok(Self { drain: Some(drain), drained, end, thread })
     }
 
-    /// Accepts no more connections, and waits until `deadline` for the requests in progress. False
-    /// if some were not answered.
+    /// Stops accepting connections, and waits until `deadline` for the in-flight requests. Returns
+    /// false if some are still unanswered.
     pub(super) fn drain(&mut self, deadline: Instant) -> bool {
         self.drain = None;
         let left = deadline.saturating_duration_since(Instant::now());
         self.drained.recv_timeout(left).is_ok()
     }
 
-    /// Waits until the collector has the traces of the requests that were answered, or until
-    /// `deadline`. To be called after [`drain`](Self::drain).
+    /// Waits until the traces of all answered requests are sent to the collector, or until
+    /// `deadline`. Call this after [`drain`](Self::drain).
     pub(super) fn flush_traces(&self, deadline: Instant) {
         let left = deadline.saturating_duration_since(Instant::now());
-        // An error means that they are lost.
+        // After a timeout, the remaining traces are lost.
         let _ = self.drained.recv_timeout(left);
     }
 
     /// Ends the threads and closes the remaining connections, which would otherwise last until the
     /// end of the process.
     pub(super) fn end(self) {
-        // An error means that they have ended already.
+        // The send fails only if the threads have ended already.
         let _ = self.end.send(());
         drop(self.thread.join());
     }
@@ -364,7 +364,7 @@ fn call_logs(config: &NodeConfig, traces: Option<Tracer>) -> Result<api::CallLog
     Ok(api::CallLogs { audit: authentication::audit_log(config)?, slow, traces })
 }
 
-/// The calls in JSON: etcd's, and those of the console.
+/// The JSON routes: etcd's gateway and the console's API. Empty if the gateway is off.
 pub(super) fn json_routes(config: &NodeConfig, calls: api::Multiplexer) -> axum::Router {
     if !config.has_gateway {
         return axum::Router::new();
@@ -373,7 +373,7 @@ pub(super) fn json_routes(config: &NodeConfig, calls: api::Multiplexer) -> axum:
     api::console::router(calls.server().clone()).merge(gateway::router(calls, message_bytes_max))
 }
 
-/// The connections to the client port.
+/// Creates the stream of incoming client connections, with the configured limits and TLS.
 pub(super) fn client_port(
     runtime: &Runtime,
     config: &NodeConfig,
@@ -399,7 +399,7 @@ pub(super) fn client_port(
     Ok(incoming)
 }
 
-/// An embedded member has no guard, since the memory of the process is not its own.
+/// Starts the memory guard, except for an embedded member, which shares the memory of its process.
 fn guard_memory(
     config: &NodeConfig,
     port: &Incoming<ClientConnection>,
@@ -416,7 +416,7 @@ fn start_server_tasks(
     operations: &handlers::Server,
     host: Host,
 ) {
-    runtime.spawn(memory::give_back());
+    runtime.spawn(memory::purge_periodically());
     runtime.spawn(operations.leases().clone().run());
     runtime.spawn(operations.watches().clone().run());
     runtime.spawn(operations.health().clone().run());
@@ -448,7 +448,7 @@ fn start_batchers(
 /// Creates the memory limit for large responses, and starts the thread that sorts and frees them.
 fn response_memory(config: &NodeConfig) -> Result<handlers::ResponseMemory, SystemError> {
     let (work, to_do) = thread_channel::sync_channel::<handlers::Work>(RESPONSE_WORK_MAX);
-    // It ends with the services, which have the other end of the channel.
+    // The thread ends when the services drop the sending end of the channel.
     start_thread("responses", move || {
         while let Ok(work) = to_do.recv() {
             work();
@@ -480,7 +480,9 @@ impl Addresses {
             Some((address.local_addr().ok()?.to_string(), *tls))
         });
         Self {
-            clients: clients.map(|(one, how)| (one.address(), *how != Encryption::Plain)).collect(),
+            clients: clients
+                .map(|(socket, encryption)| (socket.address(), *encryption != Encryption::Plain))
+                .collect(),
             metrics: metrics.collect(),
         }
     }
@@ -502,8 +504,8 @@ impl Addresses {
     }
 }
 
-/// Compares this member's data with those of the others. If they differ from the majority's, the
-/// member ends, because nothing that it serves could be trusted.
+/// Compares this member's data with the other members' data. Stops this member if it differs from
+/// the majority, because its responses could not be trusted.
 async fn compare_data(operations: handlers::Server, interval_ms: u64, host: Host) {
     let interval = (interval_ms > 0).then(|| Duration::from_millis(interval_ms));
     operations.clone().compare_data(interval).await;
@@ -544,13 +546,13 @@ pub(super) fn allowed_names(config: &NodeConfig) -> api::Names {
         .narrowed(allowed_origins.clone(), plain_http_hosts.clone())
 }
 
-/// The number of threads for clients. By default they leave one core to consensus.
+/// The number of client threads. The default leaves one core for the consensus thread.
 fn client_threads(configured: usize, cores: usize) -> usize {
     if configured == 0 { (cores - 1).clamp(1, DEFAULT_CLIENT_THREADS_MAX) } else { configured }
 }
 
-/// The runtime for clients. A single thread takes the least CPU time per request: there is no work
-/// stealing, and no thread wakes another.
+/// Configures the runtime for clients. One thread gets the current-thread runtime, which takes the
+/// least CPU time per request: there is no work stealing, and no thread wakes another.
 fn clients_runtime(configured: usize) -> Builder {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let threads = client_threads(configured, cores);
@@ -567,7 +569,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_default_of_client_threads_has_a_ceiling() {
+    fn client_thread_count_is_capped_unless_configured() {
         assert_eq!([1, 2, 3, 5, 6, 64].map(|cores| client_threads(0, cores)), [1, 1, 2, 4, 4, 4]);
         assert_eq!(client_threads(15, 2), 15);
     }

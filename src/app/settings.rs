@@ -15,7 +15,7 @@ use crate::raft::{self, DirectoryId, Index, LogCacheLimits, NodeId, Role, Term};
 use crate::start::{Bootstrap, Identity};
 use crate::telemetry::metrics::{self, Metrics};
 
-/// The versions of this program and of what it serves.
+/// The version of this program, and the etcd versions that it reports.
 pub(super) const VERSIONS: admin::Versions = admin::Versions {
     node: env!("CARGO_PKG_VERSION"),
     server: api::VERSION,
@@ -52,7 +52,7 @@ pub(super) fn members(
     identity: &Identity,
     bootstrap: &Bootstrap,
 ) -> Vec<Member> {
-    let own = Member {
+    let local = Member {
         id: identity.node_id(),
         name: config.node_name.clone(),
         peer_addr: identity.address.to_string(),
@@ -60,20 +60,21 @@ pub(super) fn members(
         learner: false,
         replica: false,
     };
-    let others = bootstrap.peers.iter().filter(|(id, _)| *id != own.id).map(|(id, addr)| Member {
-        id: *id,
-        name: String::new(),
-        peer_addr: addr.clone(),
-        client_addrs: Vec::new(),
-        learner: false,
-        replica: false,
-    });
-    let mut members: Vec<Member> = others.chain([own.clone()]).collect();
+    let others =
+        bootstrap.peers.iter().filter(|(id, _)| *id != local.id).map(|(id, addr)| Member {
+            id: *id,
+            name: String::new(),
+            peer_addr: addr.clone(),
+            client_addrs: Vec::new(),
+            learner: false,
+            replica: false,
+        });
+    let mut members: Vec<Member> = others.chain([local.clone()]).collect();
     members.sort_by_key(|member| member.id);
     members
 }
 
-/// The peer addresses of these members.
+/// The peer addresses of all members that are known without the log.
 fn addresses(
     config: &NodeConfig,
     identity: &Identity,
@@ -114,7 +115,7 @@ pub(super) fn engine_config(
     directory_id: DirectoryId,
     restarts: u64,
 ) -> EngineConfig {
-    // A tick need not last whole milliseconds.
+    // Calculate in microseconds, because a tick need not be a whole number of milliseconds.
     let tick_us = tick(config).as_micros() as u64;
     let ticks = |ms: u64| {
         u32::try_from((1000 * ms).div_ceil(tick_us)).expect("the configuration is bounded")
@@ -138,7 +139,7 @@ pub(super) fn engine_config(
             address_overrides: overrides(config),
             seed: clock::seed(identity.id.get()),
         },
-        // Each start with the same directory has its own range of numbers.
+        // Give each restart its own range of request sequence numbers, so that none is reused.
         first_sequence: (restarts << 40) + 1,
         request_ticks: ticks(REQUEST_TIMEOUT.as_millis() as u64),
         queue_ticks: 2 * election_ticks_max,
@@ -159,7 +160,7 @@ pub(super) fn engine_config(
     }
 }
 
-/// The limit of this member's writes in progress.
+/// The memory budget for this member's in-flight writes.
 pub(super) fn write_memory_bytes(config: &NodeConfig) -> usize {
     config.memory_limit.scale(ADMITTED_BYTES_MAX as u64, WRITE_MEMORY_BYTES_MIN) as usize
 }

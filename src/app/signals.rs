@@ -1,4 +1,4 @@
-//! Receives the signals that end the process, also while its start waits for other members.
+//! Receives `SIGTERM` and `SIGINT`, including while the startup waits for other members.
 
 use std::io;
 
@@ -23,7 +23,7 @@ impl Signals {
         Ok(Self { runtime, terminate, interrupt })
     }
 
-    /// Dropping the runtime would wait until every name is resolved.
+    /// Shuts the runtime down in the background. Dropping it would block on pending DNS lookups.
     pub(super) fn close(self) {
         self.runtime.shutdown_background();
     }

@@ -1,5 +1,5 @@
-//! Connects the transport with the snapshots that a member sends and receives. Their pieces are
-//! made and stored on threads that may wait for a lock or the disk.
+//! Connects the transport with the snapshots that a member sends and receives. Snapshot pieces are
+//! read and written on blocking threads, because that work may wait for a lock or the disk.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -20,11 +20,11 @@ use crate::raft::SnapshotMeta;
 use crate::storage::{Disk, SnapshotStore};
 use crate::transport::{SnapshotSink, SnapshotSource, Snapshots};
 
-/// The shortest pause of a sender that gives way. A piece costs the network and the consensus
-/// thread more time than the sender can measure.
+/// The minimum pause between two pieces while the sender is throttled. The sender cannot measure
+/// the time that a piece costs the network and the consensus thread.
 const SEND_PAUSE_MIN: Duration = Duration::from_millis(1);
 
-/// Both ends of a member's snapshot transfers.
+/// The sending and the receiving side of a member's snapshot transfers.
 #[derive(Clone)]
 pub(super) struct Transfers<D: Disk> {
     applier: Arc<Mutex<Applier<D>>>,
@@ -52,10 +52,12 @@ impl<D: Disk> Snapshots for Transfers<D> {
 
     async fn receive(&self, meta: &SnapshotMeta) -> io::Result<Sink<D>> {
         let (applier, meta) = (Arc::clone(&self.applier), meta.clone());
-        // Gives way to the disk only: the requests at this member wait for the snapshot.
+        // Throttle only for a slow disk, not for client requests: the requests at this member are
+        // waiting for this snapshot anyway.
         let throttle = Throttle::new(&Demand::default());
         off_loop(move || {
-            // Waits while the previous snapshot is loaded, which needs the memory.
+            // The lock blocks until the previous snapshot is loaded. This is intended, because that
+            // load needs the memory.
             let applier = applier.locked();
             let (store, staging) = (applier.snapshots.clone(), applier.staging.clone());
             drop(applier);
@@ -106,7 +108,9 @@ impl<D: Disk> Sink<D> {
 
 impl<D: Disk> SnapshotSink for Sink<D> {
     async fn write(&mut self, piece: Bytes) -> io::Result<()> {
-        let (mut file, bytes, began) = (self.file()?, piece.len(), Instant::now());
+        let mut file = self.file()?;
+        let bytes = piece.len();
+        let began = Instant::now();
         file.set_sync_interval(self.throttle.sync_interval_bytes());
         let file = off_loop(move || {
             file.write(&piece).map_err(io::Error::other)?;
@@ -120,12 +124,14 @@ impl<D: Disk> SnapshotSink for Sink<D> {
 
     async fn finish(mut self) -> io::Result<()> {
         let (file, store) = (self.file()?, self.store.clone());
-        // Dropped with this future, if the connection to the sender breaks first.
+        // Detect cancellation: if the connection to the sender breaks, `_open` is dropped with this
+        // future, which closes `transfer`.
         let (transfer, _open) = oneshot::channel::<()>();
         off_loop(move || {
             let last = file.finish().map_err(io::Error::other)?.meta.last;
             if transfer.is_closed() {
-                // The core will not hear of the file, and the next snapshot needs the space.
+                // Remove the file: the Raft core will never use it, and the next snapshot needs the
+                // space.
                 store.remove_received(last).map_err(io::Error::other)?;
             }
             Ok(())
@@ -135,7 +141,8 @@ impl<D: Disk> SnapshotSink for Sink<D> {
 }
 
 impl<D: Disk> Drop for Sink<D> {
-    /// Freeing millions of keys and a large file takes too long for an event loop.
+    /// Drops an unfinished snapshot on a blocking thread, because freeing millions of keys and a
+    /// large file would stall the event loop.
     fn drop(&mut self) {
         if let (Some(file), Ok(runtime)) = (self.file.take(), Handle::try_current()) {
             runtime.spawn_blocking(move || drop(file));
@@ -175,15 +182,15 @@ mod tests {
         let (disk, files, meta) = new_member();
         let before = disk.names();
         let runtime = Builder::new_current_thread().max_blocking_threads(1).build();
-        runtime.expect("the system has room").block_on(async {
-            let sink = files.receive(&meta).await.expect("room");
+        runtime.expect("the runtime starts").block_on(async {
+            let sink = files.receive(&meta).await.expect("the transfer begins");
             let (release, held) = thread_channel::channel::<()>();
-            // The single blocking thread runs its jobs in order.
+            // Occupy the only blocking thread, so that the cleanup has to queue behind this job.
             spawn_blocking(move || held.recv());
             drop(sink);
-            assert_ne!(disk.names(), before, "the loop removed the file");
+            assert_ne!(disk.names(), before, "the event loop must not remove the file itself");
             drop(release);
-            spawn_blocking(|| ()).await.expect("the thread goes on");
+            spawn_blocking(|| ()).await.expect("the queued jobs finish");
             assert_eq!(disk.names(), before);
         });
     }
@@ -200,25 +207,26 @@ mod tests {
         content.into()
     }
 
-    /// The leader dies after the last piece, and the next one sends all of the data again.
+    /// If the leader dies after sending the last piece, the file is useless: the next leader sends
+    /// the whole snapshot again.
     #[test]
     fn aborted_snapshot_transfer_leaves_no_file() {
         let (disk, files, meta) = new_member();
         let before = disk.names();
         let runtime = Builder::new_current_thread().max_blocking_threads(1).build();
-        runtime.expect("the system has room").block_on(async {
-            let mut sink = files.receive(&meta).await.expect("room");
-            sink.write(content()).await.expect("it is a state");
+        runtime.expect("the runtime starts").block_on(async {
+            let mut sink = files.receive(&meta).await.expect("the transfer begins");
+            sink.write(content()).await.expect("the content is a valid snapshot");
             let (release, held) = thread_channel::channel::<()>();
-            // The single blocking thread runs its jobs in order.
+            // Occupy the only blocking thread, so that `finish` is cancelled before its job runs.
             spawn_blocking(move || held.recv());
             tokio::select! {
                 biased;
-                _ = sink.finish() => panic!("the thread is held up"),
+                _ = sink.finish() => panic!("finished although the blocking thread is occupied"),
                 () = ready(()) => {}
             }
             drop(release);
-            spawn_blocking(|| ()).await.expect("the thread goes on");
+            spawn_blocking(|| ()).await.expect("the queued jobs finish");
             assert_eq!(disk.names(), before);
         });
     }

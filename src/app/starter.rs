@@ -18,9 +18,10 @@ use super::early_server::{EarlyServer, Phase};
 use super::host::Host;
 use super::node::Node;
 
-/// Runs the steps that wait for other members, which may take for ever.
+/// Blocks on a future until it completes or a signal interrupts it. The start uses this for the
+/// steps that may wait for other members indefinitely.
 pub(super) trait Wait {
-    /// What can cut a wait short.
+    /// The event that can interrupt a wait.
     type Signal;
 
     fn wait<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Self::Signal>;
@@ -34,7 +35,7 @@ impl Wait for Runtime {
     }
 }
 
-/// Why a step has no result.
+/// Why a startup step did not complete.
 pub(super) enum Abort<S> {
     Failed(StartError),
     Signalled(S),
@@ -52,13 +53,14 @@ impl From<Abort<Infallible>> for StartError {
     }
 }
 
-/// An identified member. It starts another node whenever its directory is rebuilt.
+/// Starts the nodes of a member whose identity is known: the first node, and a new one whenever the
+/// data directory is rebuilt.
 pub(super) struct Starter<'a> {
     pub(super) config: &'a NodeConfig,
     pub(super) identity: Identity,
     security: Security,
     host: Host,
-    /// The client port, while no node has it.
+    /// The client listeners, held here while no node is running.
     listeners: Option<ClientListeners>,
     start: Start<'a, RealPlatform<'a>>,
 }
@@ -71,8 +73,8 @@ impl<'a> Starter<'a> {
     ) -> Result<Self, Abort<W::Signal>> {
         pod::prepare(config)?;
         let security = Security::load(config, authentication::faults(config))?;
-        // A failure is reported later. The cause may be an etcd that still runs, which the import
-        // explains better.
+        // Ignore a bind failure here: `start` binds again and reports it. The cause may be an etcd
+        // that is still running, for which the import has a better error message.
         let listeners = ClientListeners::bind(config).ok();
         let early_server =
             EarlyServer::start(config, &security, &host, listeners.as_ref(), Phase::Identify)?;
@@ -85,8 +87,8 @@ impl<'a> Starter<'a> {
         Ok(Self { config, identity, security, host, listeners, start })
     }
 
-    /// Starts a node in the cluster that its directory leads to. If it `may_rebuild`, the cluster
-    /// replaces a directory that is lost.
+    /// Finds the member's cluster from its data directory, and starts a node in it. `may_rebuild`
+    /// allows the cluster to rebuild a lost directory.
     pub(super) fn start<W: Wait>(
         &mut self,
         may_rebuild: bool,
@@ -96,7 +98,8 @@ impl<'a> Starter<'a> {
         let listeners = if let Some(listeners) = self.listeners.take() {
             listeners
         } else {
-            // A Unix socket may lie in the data directory. Opening the directory reports an error.
+            // Create the data directory first, because a Unix socket may be in it. An error is
+            // reported later, when the node opens the directory.
             drop(RealDisk::open(&config.data_dir));
             ClientListeners::bind(config)?
         };
@@ -117,7 +120,8 @@ impl<'a> Starter<'a> {
         }
     }
 
-    /// Ends a node whose `fence` asks for a rebuild.
+    /// Stops a node whose `fence` requires a rebuild, and keeps its client port open for the next
+    /// node.
     pub(super) fn abandon(&mut self, mut node: Node, fence: Fence) -> Result<(), StartError> {
         self.listeners = node.spare_listeners.take();
         self.start.on_fence(fence, node.abandon())
@@ -134,6 +138,7 @@ impl Node {
     pub fn start(config: &Config) -> Result<Self, StartError> {
         let mut runtime = runtime(Builder::new_current_thread())?;
         let config = &NodeConfig::of_view(config).map_err(StartError::Security)?;
-        Ok(Starter::new(config, Host::Process, &mut runtime)?.start(false, &mut runtime)?)
+        let may_rebuild = false;
+        Ok(Starter::new(config, Host::Process, &mut runtime)?.start(may_rebuild, &mut runtime)?)
     }
 }

@@ -1,8 +1,9 @@
 //! Stops a node. First it becomes unready, then it transfers leadership, and last it closes its
 //! ports.
 //!
-//! So clients notice almost nothing. Leadership moves while the member still accepts requests. It
-//! forwards the requests in progress to the new leader, and returns the responses before it closes.
+//! In this order, clients notice almost nothing. Leadership moves while the member still accepts
+//! requests. The member forwards its in-flight requests to the new leader, and returns the
+//! responses before it closes its ports.
 
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
@@ -21,46 +22,48 @@ use crate::telemetry::log_detail::detail;
 use super::host::Host;
 use super::node::Node;
 
-/// How long the log line about the transfer waits until the new leader is known.
-const NAMING_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long to wait after a leadership transfer for the new leader's id, in order to log it.
+const NEW_LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long the clients of an abandoned node have to read their last responses.
-const PARTING_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long clients may take to read their last responses from a node that stops for a rebuild.
+const ABANDON_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long the threads of the node have to end if its clients have used up the grace period.
-/// Usually they need milliseconds.
+/// The minimum time that the node's threads get to stop, even if draining the clients has used up
+/// the grace period. The threads usually need milliseconds.
 const THREADS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A part of the node: its name, and what ends it.
+/// A part of the node: its name, and the function that stops it.
 type Part = (&'static str, Box<dyn FnOnce() + Send>);
 
 /// How a node ends.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Shutdown {
-    /// It transfers leadership and answers the requests in progress, within this time.
+    /// The node transfers leadership and answers the in-flight requests, within this time.
     Graceful(Duration),
-    /// It answers the requests in progress, but transfers nothing: its directory is fenced.
+    /// The node answers the in-flight requests, but does not transfer leadership, because its
+    /// directory is fenced.
     Abandon,
-    /// It closes all connections at once.
+    /// The node closes all connections at once.
     Abrupt,
 }
 
 impl Node {
-    /// Stops the node gracefully, within `grace`. Blocks the thread. Threads that the disk blocks
-    /// for longer end with the process.
+    /// Stops the node gracefully, and blocks for up to `grace`. Threads that are still waiting for
+    /// the disk after that are left to end with the process.
     pub fn stop(self, grace: Duration) {
         self.end(Shutdown::Graceful(grace));
     }
 
-    /// Ends a node whose fence asks for a rebuild. Returns whether its store has any writes.
+    /// Stops a fenced node so that it can be rebuilt. Returns whether its store has any writes.
     pub(super) fn abandon(self) -> bool {
         let handle = self.handle.clone();
         self.end(Shutdown::Abandon);
         handle.status().last_index > FIRST_INDEX && !handle.with_store(Store::is_unused)
     }
 
-    /// Blocks the thread until the node has freed its ports and its data directory, so that another
-    /// one can start in this process. Only the graceful end of a process does not wait for that.
+    /// Stops the node, and blocks until it has released its ports and its data directory, so that
+    /// another node can start in this process. A graceful stop of the whole process does not wait
+    /// for the release.
     pub(super) fn end(self, shutdown: Shutdown) {
         let Self { handle, mut clients, consensus, workers, archive, host, .. } = self;
         drop(self.spare_listeners);
@@ -71,10 +74,10 @@ impl Node {
                 began + grace
             }
             Shutdown::Abandon => {
-                // The streams of the health service end only when they know that the node stops. An
-                // error means that the driver has ended.
+                // Announce the stop, because the streams of the health service would otherwise stay
+                // open. The send fails only if the driver has ended.
                 let _ = handle.requests().blocking_send(Event::Stop);
-                Instant::now() + PARTING_TIMEOUT
+                Instant::now() + ABANDON_DRAIN_TIMEOUT
             }
             Shutdown::Abrupt => {
                 clients.end();
@@ -111,18 +114,19 @@ impl Node {
     }
 }
 
-/// Ends `parts` in this order. Returns the first that has not ended by `deadline`.
+/// Stops `parts` in order. Returns the name of the first part that has not stopped by `deadline`.
 fn end_by(deadline: Instant, parts: [Part; 2]) -> Option<&'static str> {
     let names = [parts[0].0, parts[1].0];
-    let (tell, ended) = channel();
+    let (report_end, ended) = channel();
     let thread = start_thread("stop", move || {
         for (_, end) in parts {
             end();
-            // After the deadline, nobody receives it.
-            let _ = tell.send(());
+            // The send fails after the deadline, when the receiver is gone.
+            let _ = report_end.send(());
         }
     });
-    // If the thread could not be started, nothing is awaited.
+    // Detach the thread. If it failed to start, the channel is closed and the wait below returns at
+    // once.
     drop(thread);
     names.into_iter().find(|_| {
         let left = deadline.saturating_duration_since(Instant::now());
@@ -130,7 +134,7 @@ fn end_by(deadline: Instant, parts: [Part; 2]) -> Option<&'static str> {
     })
 }
 
-/// Makes the member unready, and transfers leadership. Waits for that until `deadline`.
+/// Makes the member unready, and transfers leadership. Waits for the transfer until `deadline`.
 fn transfer_leadership(handle: &Handle, deadline: Instant) {
     let mut status = handle.watch_status();
     let alone = !has_successor(&handle.members(), handle.status().node_id);
@@ -140,45 +144,46 @@ fn transfer_leadership(handle: &Handle, deadline: Instant) {
         match timeout_at(deadline.into(), handle.begin_stop()).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return,
-            Err(_) => return warn!("leadership was not handed over: the event loop hangs"),
+            Err(_) => return warn!("could not transfer leadership: the event loop hangs"),
         }
-        let parted = status
+        let stepped_down = status
             .wait_for(|status| status.shutting_down && (alone || status.role != Role::Leader));
-        match timeout_at(deadline.into(), parted).await {
+        match timeout_at(deadline.into(), stepped_down).await {
             Ok(_) if alone => return,
             Ok(_) => {}
             Err(_) => {
-                return warn!("leadership could not be handed over in time: no voter took it");
+                return warn!("could not transfer leadership in time: no voter took it");
             }
         }
         if led {
-            // The new leader is known only after another message. Only the log line waits for that.
+            // Wait briefly for a message from the new leader, only so that the log line can name
+            // it.
             let named = status.wait_for(|status| status.leader.is_some());
-            drop(tokio::time::timeout(NAMING_TIMEOUT, named).await);
+            drop(tokio::time::timeout(NEW_LEADER_TIMEOUT, named).await);
         }
-        match parting(led, handle.status().leader) {
-            Ok(said) => detail!("{said}"),
-            Err(said) => warn!("{said}"),
+        match describe_leadership(led, handle.status().leader) {
+            Ok(message) => detail!("{message}"),
+            Err(message) => warn!("{message}"),
         }
     });
 }
 
-/// Whether a member other than `own` can lead. A learner cannot.
-fn has_successor(members: &[Member], own: NodeId) -> bool {
-    members.iter().any(|member| member.id != own && !member.learner)
+/// Whether a member other than `local` can become leader. Learners cannot.
+fn has_successor(members: &[Member], local: NodeId) -> bool {
+    members.iter().any(|member| member.id != local && !member.learner)
 }
 
-/// Describes the leadership after this member has stopped leading. `led` is whether it led when it
-/// was told to stop. `Err` if the cluster may have no leader.
-fn parting(led: bool, leader: Option<NodeId>) -> Result<String, String> {
+/// The log message that says who leads as this member stops. `led` is whether this member was the
+/// leader when the stop began. Returns `Err` if the cluster may have no leader.
+fn describe_leadership(led: bool, leader: Option<NodeId>) -> Result<String, String> {
     match (led, leader) {
-        (true, Some(next)) => Ok(format!("leadership handed over to member {next}")),
-        (false, Some(leader)) => Ok(format!("member {leader} leads: nothing to hand over")),
+        (true, Some(next)) => Ok(format!("leadership transferred to member {next}")),
+        (false, Some(leader)) => Ok(format!("member {leader} leads: no leadership to transfer")),
         (true, None) => {
             Err("leadership given up; no other leader is known here: is there a quorum?".to_owned())
         }
         (false, None) => {
-            Err("no leader is known here: nothing to hand over; is there a quorum?".to_owned())
+            Err("this member stops without knowing a leader; is there a quorum?".to_owned())
         }
     }
 }
@@ -193,7 +198,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_mins(1);
 
     #[test]
-    fn hung_thread_is_named_and_not_awaited() {
+    fn stop_reports_a_hung_thread_instead_of_waiting_for_it() {
         let (release, held) = channel::<()>();
         let wait_for_release = move || held.recv_timeout(TIMEOUT).unwrap_or_default();
         let hung: Part = ("hung", Box::new(wait_for_release));
@@ -207,12 +212,12 @@ mod tests {
     fn hung_event_loop_does_not_block_the_stop() {
         let (handle, _ends) = Handle::for_tests(Arc::default(), vec![]);
         while handle.requests().try_send(Event::Stop).is_ok() {}
-        let (tell, ended) = channel();
+        let (report_end, ended) = channel();
         thread::spawn(move || {
             transfer_leadership(&handle, Instant::now());
-            tell.send(())
+            report_end.send(())
         });
-        ended.recv_timeout(TIMEOUT).expect("it returns");
+        ended.recv_timeout(TIMEOUT).expect("the transfer gives up at its deadline");
     }
 
     #[test]
@@ -225,20 +230,21 @@ mod tests {
             learner,
             replica: false,
         };
-        let own = member(1, false);
-        assert!(!has_successor(&[own.clone(), member(2, true)], own.id));
-        assert!(has_successor(&[own.clone(), member(2, true), member(3, false)], own.id));
+        let local = member(1, false);
+        assert!(!has_successor(&[local.clone(), member(2, true)], local.id));
+        assert!(has_successor(&[local.clone(), member(2, true), member(3, false)], local.id));
     }
 
     #[test]
     fn stop_logs_the_known_leader() {
         let two = NodeId::new(2);
-        let said = |led, leader| parting(led, leader).unwrap_or_else(|said| said);
-        assert_eq!(said(true, two), "leadership handed over to member 2");
-        assert_eq!(said(false, two), "member 2 leads: nothing to hand over");
+        let message =
+            |led, leader| describe_leadership(led, leader).unwrap_or_else(|message| message);
+        assert_eq!(message(true, two), "leadership transferred to member 2");
+        assert_eq!(message(false, two), "member 2 leads: no leadership to transfer");
         for led in [true, false] {
-            assert!(parting(led, None).is_err(), "this is no ordinary end");
-            assert!(said(led, None).contains("is there a quorum?"));
+            assert!(describe_leadership(led, None).is_err(), "a stop without a leader must warn");
+            assert!(message(led, None).contains("is there a quorum?"));
         }
     }
 }

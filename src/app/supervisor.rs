@@ -1,4 +1,5 @@
-//! Runs an embedded member on a thread of its own, which stands in for the process.
+//! Runs an embedded member on a supervisor thread, which starts, rebuilds and stops it as the main
+//! thread does for a standalone member.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, mpsc as thread_channel};
@@ -29,7 +30,7 @@ pub(crate) const GRACEFUL: Shutdown = Shutdown::Graceful(Duration::from_secs(1))
 pub(crate) enum State {
     #[default]
     Down,
-    /// It is stopping, or waits until the cluster takes it back with an empty directory.
+    /// The member is stopping, or is waiting to rejoin the cluster with an empty directory.
     Changing,
     Up(Box<Handle>),
 }
@@ -69,7 +70,8 @@ pub(crate) struct Supervisor {
 }
 
 impl Supervisor {
-    /// Begins to start a member. The returned function waits until it serves its ports.
+    /// Starts a member in the background. The returned function waits until the member serves its
+    /// ports.
     pub(crate) fn launch(
         config: NodeConfig,
         presence: Presence,
@@ -102,10 +104,10 @@ impl Supervisor {
         !self.thread.is_finished()
     }
 
-    /// Waits until the member has freed its ports and its data directory. The error is the reason
-    /// for which it had failed.
+    /// Stops the member, and waits until it has released its ports and its data directory. If the
+    /// member had failed, returns the reason as the error.
     pub(crate) fn end(self, shutdown: Shutdown) -> Result<(), String> {
-        // An error means that it has ended already.
+        // The send fails only if the member has stopped already.
         let _ = self.shutdown.send(shutdown);
         self.thread.join().map_err(|_| "it has panicked")?;
         self.failure.try_recv().map_or(Ok(()), Err)
@@ -115,11 +117,12 @@ impl Supervisor {
 fn start(config: &NodeConfig, host: Host) -> Result<(Runtime, Starter<'_>, Node), StartError> {
     let mut runtime = runtime(Builder::new_current_thread())?;
     let mut starter = Starter::new(config, host, &mut runtime)?;
-    let node = starter.start(false, &mut runtime)?;
+    let may_rebuild = false;
+    let node = starter.start(may_rebuild, &mut runtime)?;
     Ok((runtime, starter, node))
 }
 
-/// The supervisor's thread, once the member has started.
+/// The state of the supervisor's thread after the member has started.
 struct Run {
     runtime: Runtime,
     asked: oneshot::Receiver<Shutdown>,
@@ -128,7 +131,7 @@ struct Run {
 }
 
 impl Wait for Run {
-    /// The error is a failure of the member.
+    /// `Ok` is a requested shutdown, and `Err` is a failure of the member.
     type Signal = Result<Shutdown, String>;
 
     fn wait<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Self::Signal> {
@@ -144,7 +147,8 @@ impl Wait for Run {
 }
 
 impl Run {
-    /// Runs one node for each data directory. The error is the reason for which the member failed.
+    /// Runs the member until it stops, with a new node after each rebuild of its data directory. If
+    /// the member fails, returns the reason as the error.
     fn member(&mut self, starter: &mut Starter, mut node: Node) -> Result<(), String> {
         let remedies = Remedies::new(starter.config, &starter.identity);
         loop {
@@ -152,7 +156,8 @@ impl Run {
                 Ok(Verdict::Fenced(fence)) if fence.reason.is_rebuilt() => {
                     self.presence.set(State::Changing);
                     let abandoned = starter.abandon(node, fence).map_err(Abort::Failed);
-                    node = match abandoned.and_then(|()| starter.start(true, self)) {
+                    let may_rebuild = true;
+                    node = match abandoned.and_then(|()| starter.start(may_rebuild, self)) {
                         Ok(node) => node,
                         Err(Abort::Signalled(end)) => return end.map(drop),
                         Err(Abort::Failed(error)) => return Err(remedies.on_start(&error)),

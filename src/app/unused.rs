@@ -23,7 +23,7 @@ fn without_effect(
     let own = identity.node_id();
     let mut found = Vec::new();
     let replaced = config.replaces.map(NodeId::from);
-    // A learner may be about to replace it.
+    // Warn only if this node is a voter: a learner may still be about to replace the old member.
     if let Some(old) = replaced.filter(|old| membership.is_member(*old))
         && membership.is_voter(own)
     {
@@ -53,11 +53,11 @@ fn without_effect(
         let id = NodeId::from(peer.id);
         let in_log = membership.addresses.get(&id).filter(|_| id != own);
         if let Some(address) = in_log.filter(|address| **address != peer.addr) {
-            let told = &peer.addr;
+            let addr = &peer.addr;
             found.push((
                 "RAFT_PEERS",
                 format!(
-                    "the log says that node {id} is reached at {address}, and not at {told}. Only \
+                    "the log says that node {id} is reached at {address}, and not at {addr}. Only \
                      RAFT_PEER_OVERRIDES takes precedence over the log"
                 ),
             ));
@@ -66,7 +66,7 @@ fn without_effect(
     let is_empty = membership.members().is_empty();
     for peer in config.peer_overrides.iter().filter(|_| !is_empty) {
         if !membership.is_member(NodeId::from(peer.id)) {
-            found.push(("RAFT_PEER_OVERRIDES", format!("node {} is no member", peer.id)));
+            found.push(("RAFT_PEER_OVERRIDES", format!("node {} is not a member", peer.id)));
         }
     }
     found
@@ -98,15 +98,15 @@ mod tests {
         ]);
         let members = |ids: &[u64]| Configuration::of_voters(ids.iter().copied().map(id));
         assert_eq!(variables(&config, &members(&[1, 2, 3, 4])), ["RAFT_REPLACES"]);
-        assert_eq!(variables(&config, &members(&[1, 3, 4])), [""; 0], "it has");
-        assert_eq!(variables(&config, &members(&[])), [""; 0], "it has just joined");
-        let mut learns = members(&[1, 2, 3]);
-        learns.learners.insert(id(4));
-        assert_eq!(variables(&config, &learns), [""; 0], "it is about to");
+        assert_eq!(variables(&config, &members(&[1, 3, 4])), [""; 0], "4 has replaced 2");
+        assert_eq!(variables(&config, &members(&[])), [""; 0], "4 has just joined");
+        let mut with_learner = members(&[1, 2, 3]);
+        with_learner.learners.insert(id(4));
+        assert_eq!(variables(&config, &with_learner), [""; 0], "4 is about to replace 2");
     }
 
     #[test]
-    fn addresses_in_the_log_take_precedence() {
+    fn configured_address_that_differs_from_the_log_gets_a_warning() {
         let config = config_of(&[("RAFT_PEERS", "1=node1:5001,2=node2:5001")]);
         let mut membership = Configuration::of_voters([id(1), id(2)]);
         assert_eq!(variables(&config, &membership), [""; 0]);
@@ -118,6 +118,6 @@ mod tests {
             ("RAFT_PEERS", "1=node1:5001,2=node2:5001"),
             ("RAFT_PEER_OVERRIDES", "2=node2:7001,9=node9:5001"),
         ]);
-        assert_eq!(variables(&overridden, &membership), ["RAFT_PEER_OVERRIDES"], "of node 9");
+        assert_eq!(variables(&overridden, &membership), ["RAFT_PEER_OVERRIDES"], "9 is unknown");
     }
 }

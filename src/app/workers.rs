@@ -1,5 +1,5 @@
-//! The threads that wait for the disk: the log writer, its spare segments, the applier, the writer
-//! of snapshots, and the one that frees removed files.
+//! The threads that block on the disk: the log writer, the allocator of spare segments, the
+//! applier, the snapshot writer, and the thread that frees removed files.
 
 use std::path::Path;
 use std::sync::mpsc as thread_channel;
@@ -28,18 +28,20 @@ use crate::telemetry::metrics::Metrics;
 use super::host::Host;
 use super::remedies::Remedies;
 
-/// Maximum number of removed files queued for freeing: 32 GiB of log. A snapshot releases as much
-/// log as there is data, and the log writer would take seconds to free that itself.
+/// Maximum number of removed files queued for freeing: 32 GiB of log. The queue is long because one
+/// snapshot releases as many log bytes as the store has. With a full queue, the log writer would
+/// spend seconds freeing the files itself.
 pub(super) const REMOVED_MAX: u64 = 512;
 
-/// Each queued file holds a descriptor. They may take this fraction of the process's limit.
-const REMOVED_PART: u64 = 32;
+/// The queue of removed files may use the process's descriptor limit divided by this, since each
+/// queued file holds a descriptor.
+const DESCRIPTOR_LIMIT_DIVISOR: u64 = 32;
 
-/// Opens the data directory, and starts the thread that frees its removed files. That ends with the
-/// last clone of the disk.
+/// Opens the data directory, and starts the thread that frees its removed files. The thread ends
+/// when the last clone of the disk is dropped.
 pub(super) fn open_disk(data_dir: &Path) -> Result<RealDisk, StartError> {
     let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let queued_max = (descriptors / REMOVED_PART).min(REMOVED_MAX);
+    let queued_max = (descriptors / DESCRIPTOR_LIMIT_DIVISOR).min(REMOVED_MAX);
     let (removed, files) = thread_channel::sync_channel(queued_max as usize);
     let disk = RealDisk::open(data_dir)?.with_deferred_freeing(removed);
     start_thread("free", move || files.into_iter().for_each(drop))?;
@@ -67,15 +69,15 @@ pub(super) struct WorkersParts {
     pub(super) demand: Demand,
 }
 
-/// The running threads. Each ends when there are no more senders of its work. Only the log writer
-/// has to be told to end.
+/// The running worker threads. Each ends when its job channel closes, except the log writer, which
+/// needs an explicit `End` job.
 pub(super) struct Workers {
     persister: thread_channel::Sender<persister::Job<RealDisk>>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Workers {
-    /// Starts the threads. Returns the handles of the two that the driver uses.
+    /// Starts the threads. Also returns the driver's handles to the log writer and the applier.
     pub(super) fn start(
         parts: WorkersParts,
     ) -> Result<(Self, WalHandle<RealDisk>, ApplierHandle<RealDisk>), SystemError> {
@@ -105,7 +107,6 @@ impl Workers {
         let log = Persister::new(wal, snapshots.clone()).with_disk_space(disk_space.clone());
         let log = Arc::new(Mutex::new(log));
         let wal_handle = WalHandle::new(Arc::clone(&log), persister.clone(), Arc::clone(&metrics));
-        let (leases, halted) = (Vec::new(), None);
         let applier = Applier {
             machine,
             gate: parts.gate,
@@ -114,8 +115,8 @@ impl Workers {
             snapshots,
             metrics,
             revisions,
-            halted,
-            leases,
+            halted: None,
+            leases: Vec::new(),
             feed,
             staging,
         };
@@ -128,11 +129,11 @@ impl Workers {
             replies,
             demand,
         };
-        let back = persister.clone();
+        let to_persister = persister.clone();
         let (applier_remedies, applier_host) = (remedies.clone(), host.clone());
         let threads = vec![
             start_thread("spare", move || {
-                persister::make_spares(&spare_jobs, &back, &disk, &disk_space);
+                persister::make_spares(&spare_jobs, &to_persister, &disk, &disk_space);
             })?,
             start_thread("wal", move || {
                 if let Err(error) = persister::run(&log, &wal_channels) {
@@ -152,10 +153,11 @@ impl Workers {
 
     /// Ends the threads after the driver has ended. Only the log writer finishes its work.
     pub(super) fn end(self) {
-        // An error means that it has ended already.
+        // The send fails only if the log writer has ended already.
         let _ = self.persister.send(persister::Job::End);
         for thread in self.threads {
-            // A panic has ended the process already, except in tests, which notice it themselves.
+            // Ignore a panic of the thread: in production it has already ended the process, and
+            // tests detect it themselves.
             drop(thread.join());
         }
     }
