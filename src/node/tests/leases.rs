@@ -1,4 +1,4 @@
-//! When a new leader begins to count leases.
+//! Tests of lease expiry and keep-alives on a new leader.
 
 use super::*;
 use crate::kv::{LeaseChange, LeaseCheckpoint, LeaseId, LeaseRevokeRequest, LeaseState};
@@ -11,11 +11,11 @@ const TICKS_PER_SECOND: u32 = 100;
 /// The size of a client's command, without the 64 bytes of overhead that are counted for it.
 const COMMAND_BYTES: usize = 100;
 
-/// The leader's limit: exactly three such commands of each member.
+/// The leader's limit on uncommitted bytes: exactly three commands from each member.
 const ROOM_BYTES: usize = 3 * 3 * (COMMAND_BYTES + 64);
 
-/// Members whose stores hold a lease that has one second left, according to its checkpoint; they
-/// lead or follow, and apply nothing.
+/// A cluster and its leader. Each store holds a lease with one second left according to its
+/// checkpoint. The members apply no entries by themselves.
 fn cluster() -> (Cluster, u64) {
     let mut cluster = Cluster::with(|member| {
         let mut config = config(member);
@@ -57,31 +57,31 @@ fn lease_expires_by_its_checkpoint() {
 fn lease_expires_under_write_overload() {
     let (mut cluster, leader) = cluster();
     apply(&mut cluster, leader, Vec::new());
-    // None of them is applied, so the leader stays full.
+    // Fill the leader with proposals. None is applied, so it stays at its limit.
     let data = put(b"k", COMMAND_BYTES - put(b"k", 0).len());
     for reply in 0..12 {
         let member = u64::from(reply % 3 + 1);
         cluster.give(member, Event::Propose { data: data.clone(), reply });
     }
     cluster.tick(3 * TICKS_PER_SECOND);
-    assert!(revocations(&cluster) > 0, "they cannot take the room that is reserved for it");
+    assert!(revocations(&cluster) > 0, "client writes must not crowd out the revocation");
 }
 
-/// The next leader's log has the command that reset the checkpoint, since the earlier leader
-/// acknowledged it. But the next leader may be slow to apply it.
+/// A keep-alive at the previous leader has reset the lease's checkpoint. The new leader has that
+/// entry in its log, but is slow to apply it.
 #[test]
 fn no_lease_expires_before_earlier_terms_are_applied() {
     let (mut cluster, leader) = cluster();
     cluster.tick(3 * TICKS_PER_SECOND);
-    assert_eq!(revocations(&cluster), 0, "what it would end the lease by may be out of date");
+    assert_eq!(revocations(&cluster), 0, "the checkpoint may be stale until the log is applied");
     let taken_back = LeaseCheckpoint { id: LeaseId(7), remaining_s: 0 };
     apply(&mut cluster, leader, vec![LeaseChange::Checkpointed(taken_back)]);
     cluster.tick(3 * TICKS_PER_SECOND);
-    assert_eq!(revocations(&cluster), 0, "it has a thousand seconds left");
+    assert_eq!(revocations(&cluster), 0, "the reset has restored the full TTL");
 }
 
 #[test]
-fn keep_alive_needs_no_round_only_from_a_voter_in_the_leaders_term() {
+fn keep_alive_skips_the_heartbeat_round_only_if_a_voter_in_the_same_term_sent_it() {
     for (is_voter, term, is_applied, needs_round) in [
         (true, 1, true, false),
         (true, 0, true, true),
@@ -104,8 +104,8 @@ fn keep_alive_needs_no_round_only_from_a_voter_in_the_leaders_term() {
             term: Term(term),
         });
         let effects = engine.flush();
-        let is_answered = effects.iter().any(|one| matches!(one, Effect::LeaseTimes(..)));
-        let has_round = effects.iter().any(|one| matches!(one, Effect::Send(_)));
+        let is_answered = effects.iter().any(|effect| matches!(effect, Effect::LeaseTimes(..)));
+        let has_round = effects.iter().any(|effect| matches!(effect, Effect::Send(_)));
         assert_eq!((has_round, is_answered), (needs_round, !needs_round), "{follower} in {term}");
     }
 }

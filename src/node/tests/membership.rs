@@ -19,7 +19,7 @@ fn learner(raw: u64) -> Vec<Change> {
 }
 
 #[test]
-fn receiving_member_replies_to_a_change() {
+fn change_is_answered_by_the_member_that_received_it() {
     let mut cluster = Cluster::new();
     let leader = cluster.elect();
     cluster.tick(11);
@@ -75,8 +75,8 @@ fn change_lost_with_its_leader_is_resubmitted_once() {
     assert_eq!(cluster.learners_at(new), [4]);
 }
 
-/// The leader that took the change is gone, and the next one has finished it and made another, when
-/// the log arrives.
+/// Member 1 forwards a change to leader 3, which is then lost. By the time member 1 receives the
+/// log, leader 2 has completed that change and made another.
 #[test]
 fn lagging_member_reports_a_change_that_outlived_its_leader() {
     let mut cluster = Cluster::new();
@@ -92,7 +92,7 @@ fn lagging_member_reports_a_change_that_outlived_its_leader() {
         _ => None,
     };
     let request = cluster.network.drain(..).find_map(|message| submitted(&message));
-    assert!(request.is_some(), "the leader is asked");
+    assert!(request.is_some(), "the change is forwarded to the leader");
 
     let left = Configuration { request, ..Configuration::of_voters([1, 2].map(id)) };
     let joint = Configuration { outgoing: [1, 2, 3].map(id).into(), ..left.clone() };
@@ -114,7 +114,10 @@ fn lagging_member_reports_a_change_that_outlived_its_leader() {
     cluster.give(1, says(2, 2, raft::Body::Append { prev, entries, commit }));
     cluster.perform(id(1));
     assert_eq!(cluster.heard.get(&1), Some(&Heard::Changed));
-    assert!(cluster.network.iter().all(|message| submitted(message).is_none()), "and not again");
+    assert!(
+        cluster.network.iter().all(|message| submitted(message).is_none()),
+        "the change is not resubmitted"
+    );
 }
 
 #[test]
@@ -176,16 +179,16 @@ fn member_removed_by_an_uncommitted_change_is_reached_after_restart() {
         cluster.give(1, Event::Tick);
         cluster.perform(id(1));
     }
-    assert_eq!(cluster.reached_ids(), [2, 3], "it may be needed yet");
+    assert_eq!(cluster.reached_ids(), [2, 3], "member 3 is dialled until its removal is committed");
     cluster.give(1, says(raft::Body::Heartbeat { commit: Index(2), round: 2, successor: None }));
     cluster.perform(id(1));
     cluster.give(1, Event::Tick);
     cluster.perform(id(1));
-    assert_eq!(cluster.reached_ids(), [2], "nobody needs it any more");
+    assert_eq!(cluster.reached_ids(), [2], "the removal of member 3 is committed");
 }
 
 #[test]
-fn joiner_dials_an_override_before_its_first_configuration() {
+fn joining_member_uses_address_overrides_before_its_first_configuration() {
     let mut config = config(id(3));
     config.raft.address_overrides = [(id(1), "proxy:5001".to_owned())].into();
     let blank = Restored {

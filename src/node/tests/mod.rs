@@ -1,4 +1,4 @@
-//! The outcomes of requests, in three engines without sockets and disks. The simulator covers
+//! Tests of request outcomes, on three engines without sockets and disks. The simulator covers
 //! faults.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -45,7 +45,7 @@ struct Cluster {
     heard: BTreeMap<u32, Heard>,
     /// Members that have reported their removal.
     removed: BTreeSet<NodeId>,
-    /// The last peer table of each member.
+    /// The peer table that any member reported last.
     reached: Option<BTreeMap<NodeId, String>>,
 }
 
@@ -274,7 +274,7 @@ fn follower_of(leader: u64) -> u64 {
 }
 
 #[test]
-fn receiving_member_replies_to_a_command() {
+fn command_is_answered_by_the_member_that_received_it() {
     let mut cluster = Cluster::new();
     let leader = cluster.elect();
     cluster.propose(leader, 1);
@@ -363,8 +363,8 @@ fn command_arriving_with_a_new_term_is_submitted_once() {
         .give(1, says(3, 2, raft::Body::Heartbeat { commit: Index(0), round: 1, successor: None }));
     cluster.propose(1, 1);
     cluster.perform(id(1));
-    // The first entry of that term is applied. That does not settle proposals submitted in the same
-    // term.
+    // Applying the first entry of term 2 must not resubmit the proposal, which was submitted in
+    // that same term.
     let noop_id = EntryId { term: Term(2), index: Index(1) };
     let noop = raft::Entry { id: noop_id, payload: Payload::Noop };
     let (prev, entries, commit) = (EntryId::default(), vec![noop], Index(1));
@@ -445,11 +445,11 @@ fn halted_leader_transfers_and_refuses_requests() {
     cluster.halted.insert(id(leader));
     cluster.give(leader, Event::ApplyHalted { before });
     cluster.settle();
-    assert_eq!(cluster.heard[&2], Heard::Failed(RequestError::ApplyHalted), "it waits in vain");
+    assert_eq!(cluster.heard[&2], Heard::Failed(RequestError::ApplyHalted), "a pending read fails");
     cluster.tick(200);
     let halted = &cluster.members[&id(leader)];
     assert_eq!(halted.halted_before(), Some(before));
-    let next = halted.seen().leader.expect("one leads").get();
+    let next = halted.seen().leader.expect("a leader is known").get();
     assert_ne!(next, leader);
     cluster.propose(leader, 3);
     cluster.give(leader, Event::Read { reply: 4 });
@@ -460,7 +460,7 @@ fn halted_leader_transfers_and_refuses_requests() {
     cluster.down.insert(id(6 - leader - next));
     cluster.propose(next, 5);
     cluster.settle();
-    assert!(matches!(cluster.heard[&5], Heard::Applied(_)), "the halted one makes the quorum");
+    assert!(matches!(cluster.heard[&5], Heard::Applied(_)), "a halted member counts for a quorum");
 }
 
 #[test]
@@ -474,7 +474,7 @@ fn hung_disk_is_reported_and_ends_leadership() {
     assert_ne!(cluster.members[&id(leader)].seen().role, Role::Leader);
 }
 
-/// Each attempt fills the disk, for as long as it is nearly full.
+/// Retries must back off, because each attempt fills up a nearly full disk.
 #[test]
 fn failed_snapshot_write_is_retried_with_backoff() {
     let base = SnapshotMeta { last: EntryId::default(), config: Configuration::of_voters([id(1)]) };
@@ -500,7 +500,7 @@ fn failed_snapshot_write_is_retried_with_backoff() {
         now += 1;
     }
     let rests: Vec<u64> = asked_at.windows(2).map(|pair| pair[1] - pair[0]).collect();
-    assert!(rests[0] <= 70, "the first comes soon: {rests:?}");
+    assert!(rests[0] <= 70, "the first retry comes soon: {rests:?}");
     assert!(rests.windows(2).all(|pair| pair[0] <= pair[1] + 8), "{rests:?}");
     assert!(rests[8].abs_diff(longest) <= 8, "{rests:?}");
     // A success resets the backoff.

@@ -1,15 +1,15 @@
-//! Clients that write more than a leader accepts at once.
+//! Tests with clients that write more than the leader accepts at once.
 
 use super::*;
 use crate::raft::{Proposal, RequestId};
 
-/// A cluster whose leader accepts a limited number of bytes. Each member computes its share from
-/// `share_of`.
+/// A cluster whose `leader` accepts `room_bytes` of uncommitted proposals. The other members
+/// compute their share as if that limit were `share_of`.
 fn cluster(leader: u64, room_bytes: usize, share_of: usize) -> Cluster {
     Cluster::with(|member| {
         let mut config = config(member);
-        let own = if member == id(leader) { room_bytes } else { share_of };
-        config.raft.uncommitted_bytes_max = own;
+        let limit_bytes = if member == id(leader) { room_bytes } else { share_of };
+        config.raft.uncommitted_bytes_max = limit_bytes;
         config.raft.append_bytes_max = 300;
         config.proposals_max = 100;
         config
@@ -64,8 +64,9 @@ fn excess_writes_wait_and_are_served_in_order() {
     cluster.tick(3);
     all_applied(&cluster, 20..80);
     for at in [1, 2, 3] {
-        let own = cluster.applied[&id(1)].iter().map(ticket_of).filter(|one| one / 20 == at);
-        assert!(own.is_sorted(), "in the order of arrival, at each member");
+        let tickets =
+            cluster.applied[&id(1)].iter().map(ticket_of).filter(|ticket| ticket / 20 == at);
+        assert!(tickets.is_sorted(), "each member's writes are applied in order of arrival");
     }
 }
 
@@ -82,7 +83,7 @@ fn proposal_refused_by_a_full_leader_is_forwarded_again() {
     }
     all_applied(&cluster, 0..30);
     let applied = &cluster.applied[&id(3)];
-    assert_eq!(applied.len(), 30, "each once");
+    assert_eq!(applied.len(), 30, "each proposal is applied once");
 }
 
 #[test]
@@ -94,9 +95,10 @@ fn proposal_that_times_out_in_the_queue_is_refused() {
         propose(&mut cluster, 2, reply);
     }
     cluster.tick(1100);
-    let told = |why| (0..20).filter(|one| cluster.heard[one] == Heard::Failed(why)).count();
-    assert_eq!(told(RequestError::Timeout), 2, "they were submitted, and may be committed yet");
-    assert_eq!(told(RequestError::TooManyRequests), 18, "without effect");
+    let failed_with =
+        |why| (0..20).filter(|reply| cluster.heard[reply] == Heard::Failed(why)).count();
+    assert_eq!(failed_with(RequestError::Timeout), 2, "submitted proposals may still commit");
+    assert_eq!(failed_with(RequestError::TooManyRequests), 18, "queued proposals had no effect");
     assert_eq!(cluster.members[&id(2)].proposals_pending(), 0);
 }
 

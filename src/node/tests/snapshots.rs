@@ -1,4 +1,4 @@
-//! Snapshots that a follower ignores, and one that its leader cannot read.
+//! Tests of ignored and unreadable snapshots, and of the log that is kept in memory.
 
 use crate::node::replay::replay;
 use crate::node::workers::persister::{Job, Persister};
@@ -54,9 +54,9 @@ fn message(from: u64, term: u64, body: Body) -> Event<u32> {
     Event::Message(Message { from: id(from), to: id(1), term: Term(term), body })
 }
 
-/// The old leader completes its transfer, and the disk has space for one snapshot only.
+/// A deposed leader finishes sending its snapshot, and the follower's disk has space for only one.
 #[test]
-fn ignored_snapshot_does_not_block_the_next_leaders() {
+fn ignored_snapshot_is_removed_to_make_room_for_the_next() {
     let (disk, identity) = (SimDisk::new(1), Identity { cluster_id: 7, node_id: id(1) });
     let options = Options {
         segment_bytes: 8192,
@@ -83,9 +83,9 @@ fn ignored_snapshot_does_not_block_the_next_leaders() {
     follower.store(&old).expect("room for one");
     follower.hear(3, 2, heartbeat());
     follower.hear(2, 1, Body::InstallSnapshot { meta: Box::new(old) });
-    follower.store(&new).expect("the space of the ignored one");
+    follower.store(&new).expect("the ignored snapshot's space is free again");
     follower.hear(3, 2, Body::InstallSnapshot { meta: Box::new(new.clone()) });
-    let latest = follower.snapshots.latest().expect("the log names one");
+    let latest = follower.snapshots.latest().expect("a snapshot is installed");
     assert_eq!(latest.meta, new);
 }
 
@@ -134,12 +134,13 @@ fn leader_sends_its_state_without_waiting_for_a_file() {
         leader.handle(Event::Tick);
         probe = settle(&mut leader).iter().find_map(probed);
     }
-    let (term, prev) = (leader.seen().term.0, probe.expect("the learner is asked what it has"));
+    let term = leader.seen().term.0;
+    let prev = probe.expect("the leader probes the learner's log");
     let sends = |effects: &[Effect<u32>]| {
         effects.iter().any(|effect| matches!(effect, Effect::SendSnapshot { .. }))
     };
     leader.handle(message(2, term, Body::Rejected { prev, hint: EntryId::default() }));
-    assert!(sends(&settle(&mut leader)), "it has nothing");
+    assert!(sends(&settle(&mut leader)), "an empty learner gets a snapshot");
 
     leader.handle(Event::SnapshotUnreadable { upto: last.index });
     leader.handle(Event::SnapshotSent { to: id(2), upto: last.index, ok: false });
