@@ -13,8 +13,9 @@ use super::control::Control;
 use super::member::Member;
 use super::{Builder, Cluster, Error};
 
-/// A [`Cluster`] whose functions do not block the caller's runtime, so that its keep-alives and
-/// watches go on during a fault. Clones share the cluster, which ends with the last of them.
+/// A [`Cluster`] whose functions do not block the caller's runtime, so that the caller's
+/// keep-alives and watches continue during a fault. Clones share the cluster, which stops when the
+/// last clone is dropped.
 ///
 /// ```
 /// # tokio::runtime::Builder::new_current_thread().build()?.block_on(async {
@@ -54,8 +55,9 @@ impl AsyncCluster {
 
     /// See [`Cluster::leader`]. Other tasks can cause faults meanwhile.
     pub async fn leader(&self) -> Result<usize, Error> {
-        let (control, cluster) = (Arc::clone(&self.control), Arc::downgrade(&self.cluster));
-        // A wait that was cancelled must not keep the members running.
+        let control = Arc::clone(&self.control);
+        // Hold only a weak reference, so that a cancelled wait does not keep the members running.
+        let cluster = Arc::downgrade(&self.cluster);
         let check = move || {
             let cluster = cluster.upgrade().ok_or(Error::NoLeader)?;
             let mut cluster = cluster.locked();
@@ -125,8 +127,8 @@ impl AsyncCluster {
 async fn on_thread<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    let (tell, outcome) = oneshot::channel();
-    start_thread("embed", move || drop(tell.send(catch_unwind(AssertUnwindSafe(work)))))
+    let (sender, outcome) = oneshot::channel();
+    start_thread("embed", move || drop(sender.send(catch_unwind(AssertUnwindSafe(work)))))
         .map_err(StartError::from)?;
     outcome.await.expect("the thread sends its outcome").unwrap_or_else(|why| resume_unwind(why))
 }

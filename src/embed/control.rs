@@ -41,7 +41,7 @@ impl Control {
 
     /// The members that are not isolated, with their indexes.
     fn connected(&self) -> impl Iterator<Item = (usize, State)> {
-        // A sole member is its own quorum.
+        // Ignore the isolation of a sole member, because it is a quorum by itself.
         let links = self.links.as_ref().filter(|_| self.members.len() > 1);
         let states = self.members.iter().map(Presence::get).enumerate();
         states.filter(move |(index, _)| !links.is_some_and(|links| links.is_isolated(*index)))
@@ -55,7 +55,8 @@ impl Control {
         self.connected().filter_map(serving).collect()
     }
 
-    /// A leader learns only after a timeout that it has lost its quorum, so its word is not enough.
+    /// The index of the leader that a quorum of connected members follows. The leader's own status
+    /// is not enough, because it notices the loss of its quorum only after a timeout.
     pub(super) fn current_leader(&self) -> Option<usize> {
         let serving = self.serving();
         let statuses: Vec<_> = serving.iter().map(|(_, handle)| handle.status()).collect();
@@ -63,7 +64,9 @@ impl Control {
         let ((index, _), _) = members.find(|((_, handle), leader)| {
             let follows = |id| {
                 let follower = statuses.iter().find(|status| status.node_id == id);
-                follower.is_some_and(|one| (one.leader, one.term) == (leader.leader, leader.term))
+                follower.is_some_and(|status| {
+                    (status.leader, status.term) == (leader.leader, leader.term)
+                })
             };
             leader.role == Role::Leader && is_quorum(&handle.membership(), follows)
         })?;
@@ -86,7 +89,7 @@ impl Control {
         self.connected().all(follows).then_some((index, leader))
     }
 
-    /// Waits for an agreed leader, or until `check` fails.
+    /// Waits until all connected members follow one leader, or until `check` fails.
     pub(super) fn await_leader(
         &self,
         check: impl FnMut() -> Result<(), Error>,
@@ -94,7 +97,8 @@ impl Control {
         self.poll(check, |(index, _)| Ok(Some(index)))
     }
 
-    /// Passes each agreed leader to `step`, until that has a result.
+    /// Calls `step` repeatedly with the leader that all connected members follow, until `step`
+    /// returns a value. Fails if `check` or `step` fails, or after [`LEADER_TIMEOUT`].
     fn poll<T>(
         &self,
         mut check: impl FnMut() -> Result<(), Error>,
@@ -119,15 +123,16 @@ impl Control {
             }
             let Some((_, target)) = self.serving().into_iter().find(|(at, _)| *at == to) else {
                 return Err(Error::Refused {
-                    what: format!("hand over to the member at index {to}"),
+                    what: format!("transfer leadership to the member at index {to}"),
                     why: "that member is stopped or isolated".to_owned(),
                 });
             };
             if target.status().learner {
-                let what = format!("hand over to the member at index {to}");
+                let what = format!("transfer leadership to the member at index {to}");
                 return Err(Error::Refused { what, why: "that member does not vote".to_owned() });
             }
-            // On a busy machine a transfer can time out, or another member can win.
+            // Ignore the outcome and poll again: on a busy machine a transfer can time out, or
+            // another member can win.
             let _ = block_on(leader.transfer_leadership(Some(target.status().node_id)))?;
             Ok(None)
         };
@@ -138,7 +143,9 @@ impl Control {
         let mut may_be_revoked = false;
         let step = |(_, leader): (usize, Handle)| {
             let revoke = LeaseRevokeRequest { id: LeaseId(id), expired_in: None };
-            match block_on(leader.propose(Command::LeaseRevoke(revoke)))?.map(|one| one.answer) {
+            match block_on(leader.propose(Command::LeaseRevoke(revoke)))?
+                .map(|outcome| outcome.answer)
+            {
                 Ok(Ok(_)) => Ok(Some(())),
                 Ok(Err(kv::Error::LeaseNotFound)) if may_be_revoked => Ok(Some(())),
                 Ok(Err(kv::Error::LeaseNotFound)) => Err(Error::NoLease(id)),
@@ -155,7 +162,7 @@ impl Control {
     }
 }
 
-/// Runs `work` on another thread, because the caller's may belong to a runtime.
+/// Blocks on `work` in a new thread, because the calling thread may already be inside a runtime.
 fn block_on<T: Send>(work: impl Future<Output = T> + Send) -> io::Result<T> {
     let run = || Ok(Builder::new_current_thread().enable_time().build()?.block_on(work));
     thread::scope(|scope| scope.spawn(run).join().expect("a request does not panic"))

@@ -1,5 +1,5 @@
-//! A TCP proxy from each member to each other one, so that a member can be cut off without a fault
-//! in its own code.
+//! A TCP proxy from each member to every other member. The proxies can isolate a member without any
+//! fault injection in the member's own code.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -26,7 +26,8 @@ type Isolated = BTreeSet<usize>;
 #[derive(Debug)]
 pub(super) struct Links {
     addresses: BTreeMap<Ends, SocketAddr>,
-    /// The thread ends when this is dropped, which must precede the wait for it.
+    /// The isolated members. Dropping this sender stops the proxy thread, so this field must come
+    /// before `_thread`, which joins the thread.
     isolated: watch::Sender<Isolated>,
     _thread: Joined,
 }
@@ -41,7 +42,7 @@ impl Drop for Joined {
 }
 
 impl Links {
-    /// Links the members that listen at `peers`.
+    /// Starts the proxies between the members that listen at `peers`.
     pub(super) fn start(peers: &[SocketAddr]) -> io::Result<Self> {
         let (isolated, mut seen) = watch::channel(Isolated::new());
         let (mut addresses, mut listeners) = (BTreeMap::new(), Vec::new());
@@ -64,11 +65,12 @@ impl Links {
         Ok(Self { addresses, isolated, _thread: thread })
     }
 
-    /// `RAFT_PEER_OVERRIDES` for the member at `index`, unless it is alone.
+    /// The `RAFT_PEER_OVERRIDES` that route the member at `index` through its proxies. `None` if it
+    /// has no peers.
     pub(super) fn overrides(&self, index: usize) -> Option<String> {
-        let own = self.addresses.range((index, 0)..(index + 1, 0));
-        let own = own.map(|((_, to), address)| format!("{}={address}", to + 1));
-        own.reduce(|all, next| format!("{all},{next}"))
+        let outbound = self.addresses.range((index, 0)..(index + 1, 0));
+        let outbound = outbound.map(|((_, to), address)| format!("{}={address}", to + 1));
+        outbound.reduce(|all, next| format!("{all},{next}"))
     }
 
     pub(super) fn isolate(&self, index: usize) {

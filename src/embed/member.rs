@@ -34,17 +34,17 @@ impl Member {
         format!("{scheme}://{}", self.config.client_advertise)
     }
 
-    /// The directory of its log and its snapshots.
+    /// The directory of the member's log and snapshots.
     pub fn data_dir(&self) -> &Path {
         &self.config.data_dir
     }
 
-    /// False once it was stopped or killed, or has failed.
+    /// Whether the member runs. False once it was stopped or killed, or has failed.
     pub fn is_running(&self) -> bool {
         self.running.as_ref().is_some_and(Supervisor::is_running)
     }
 
-    /// Hands leadership over, answers the requests in progress, and ends, as on `SIGTERM`.
+    /// Transfers leadership, answers the in-flight requests, and stops, as on `SIGTERM`.
     pub fn stop(&mut self) -> Result<(), Error> {
         self.end(GRACEFUL)
     }
@@ -72,8 +72,8 @@ impl Member {
         self.restart()
     }
 
-    /// Returns [`Error::Failed`], once, if it has ended by itself. `stop`, `kill` and `restart` do
-    /// so too.
+    /// Returns [`Error::Failed`] if the member has failed. A failure is reported only once, by this
+    /// function or by `stop`, `kill` or `restart`.
     pub fn check(&mut self) -> Result<(), Error> {
         if self.is_running() { Ok(()) } else { self.kill() }
     }

@@ -1,8 +1,8 @@
 //! A cluster inside your process, for the tests of programs that use etcd.
 //!
 //! Its members are real: they listen on TCP ports, write a log, and elect a leader. The functions
-//! of [`Cluster`] block, and need no async runtime. [`AsyncCluster`] has the same faults for async
-//! tests, and several tasks can share it.
+//! of [`Cluster`] block, and need no async runtime. [`AsyncCluster`] can inject the same faults
+//! from async tests, and several tasks can share it.
 //!
 //! ```
 //! use raft_node::embed::Cluster;
@@ -49,7 +49,8 @@ pub use member::Member;
 
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Short timeouts speed up the first election, and tests need no disk scrub.
+/// The default variables of embedded members. Short timeouts speed up the first election, and tests
+/// need no disk scrub.
 const DEFAULTS: [(&str, &str); 5] = [
     ("RAFT_BOOTSTRAP", "all"),
     ("RAFT_HEARTBEAT_INTERVAL_MS", "20"),
@@ -58,7 +59,8 @@ const DEFAULTS: [(&str, &str); 5] = [
     ("RAFT_SCRUB_INTERVAL_MS", "0"),
 ];
 
-/// The variables that place a member in the network. Links would lead past what they name.
+/// The variables that set a member's id or peer addresses. If the caller sets one, the cluster
+/// starts no proxies between members, because the proxies would bypass the caller's addresses.
 const ADDRESSING: [&str; 6] = [
     "RAFT_NODE_ID",
     "RAFT_PEERS",
@@ -68,7 +70,7 @@ const ADDRESSING: [&str; 6] = [
     "RAFT_PEER_OVERRIDES",
 ];
 
-/// Why a cluster or a member does not run, or a fault was not caused.
+/// Why a cluster or a member failed, or why a fault could not be injected.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -79,7 +81,7 @@ pub enum Error {
     #[error("a cluster needs at least one member")]
     NoMembers,
     /// A temporary directory or a port could not be obtained.
-    #[error("no temporary directory or no port for the cluster: {0}")]
+    #[error("could not get a temporary directory or a port for the cluster: {0}")]
     Io(#[from] io::Error),
     /// A member could not open its ports or its data directory.
     #[error(transparent)]
@@ -95,16 +97,17 @@ pub enum Error {
     /// The running members have no leader.
     #[error("no leader within {LEADER_TIMEOUT:?}: does a majority of the members run?")]
     NoLeader,
-    /// [`Cluster::isolate`] needs the ids and peer addresses that the cluster chooses itself.
+    /// [`Cluster::isolate`] is unavailable, because the caller has set member ids or peer
+    /// addresses.
     #[error("members cannot be isolated if one of {} is set", ADDRESSING.join(", "))]
     NotIsolable,
     /// The lease of [`Cluster::expire_lease`] does not exist, or has ended already.
     #[error("there is no lease {0}")]
     NoLease(i64),
-    /// The leader has not carried out a fault.
+    /// The leader could not carry out a requested action, such as a leadership transfer.
     #[error("the leader could not {what}: {why}")]
     Refused {
-        /// The fault.
+        /// The requested action.
         what: String,
         /// The cause.
         why: String,
@@ -171,23 +174,24 @@ impl Builder {
         let mut configs = Vec::new();
         for index in 0..count {
             let directory = data.path().join(format!("node{}", index + 1));
-            let mut own = vec![
+            let mut generated = vec![
                 ("RAFT_NODE_ID", (index + 1).to_string()),
                 ("RAFT_PEER_LISTEN", peers[index].to_string()),
                 ("RAFT_CLIENT_LISTEN", clients[index].to_string()),
                 ("RAFT_DATA_DIR", directory.display().to_string()),
             ];
             if index < self.members {
-                own.push(("RAFT_PEERS", all.clone()));
+                generated.push(("RAFT_PEERS", all.clone()));
             } else {
-                own.extend([("RAFT_JOIN", join.clone()), ("RAFT_ROLE", "replica".to_owned())]);
+                generated
+                    .extend([("RAFT_JOIN", join.clone()), ("RAFT_ROLE", "replica".to_owned())]);
             }
             let overrides = links.as_ref().and_then(|links| links.overrides(index));
-            own.extend(overrides.map(|overrides| ("RAFT_PEER_OVERRIDES", overrides)));
-            configs.push(self.config(index, &own)?);
+            generated.extend(overrides.map(|overrides| ("RAFT_PEER_OVERRIDES", overrides)));
+            configs.push(self.config(index, &generated)?);
         }
-        // A start mostly waits for the disk, so the members start together. All are waited for,
-        // also after an error, so that none outlives its directory.
+        // Start the members in parallel, since a start mostly waits for the disk. Wait for all of
+        // them even after an error, so that no member outlives its directory.
         let launched: Vec<_> = configs.into_iter().map(Member::launch).collect();
         let started: Vec<_> = launched.into_iter().map(|wait| wait()).collect();
         let members: Vec<Member> = started.into_iter().collect::<Result<_, _>>()?;
@@ -197,10 +201,13 @@ impl Builder {
         Ok(cluster)
     }
 
-    fn config(&self, index: usize, own: &[(&str, String)]) -> Result<NodeConfig, Error> {
+    fn config(&self, index: usize, generated: &[(&str, String)]) -> Result<NodeConfig, Error> {
         let mut variables = std::collections::BTreeMap::from(DEFAULTS);
-        variables.extend(own.iter().map(|(name, value)| (*name, value.as_str())));
-        let given = self.variables.iter().filter(|(of, ..)| of.is_none_or(|of| of == index));
+        variables.extend(generated.iter().map(|(name, value)| (*name, value.as_str())));
+        let given = self
+            .variables
+            .iter()
+            .filter(|(member, ..)| member.is_none_or(|member| member == index));
         variables.extend(given.map(|(_, name, value)| (name.as_str(), value.as_str())));
         NodeConfig::from_pairs(variables).map_err(Error::Config)
     }
@@ -220,7 +227,7 @@ fn reserve_port() -> io::Result<(SocketAddr, Option<TcpSocket>)> {
 /// their threads and deletes the directory.
 #[derive(Debug)]
 pub struct Cluster {
-    // The members are dropped before their ports and their directory.
+    // Field order matters: the members must be dropped before their ports and their directory.
     members: Vec<Member>,
     control: Arc<Control>,
     _ports: Vec<Option<TcpSocket>>,
@@ -274,7 +281,7 @@ impl Cluster {
         self.control.heal(index);
     }
 
-    /// Makes the member at `index` the leader, and waits until all know it.
+    /// Makes the member at `index` the leader, and waits until all connected members follow it.
     pub fn transfer_leadership(&self, index: usize) -> Result<(), Error> {
         self.control.transfer_leadership(index)
     }
