@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use tracing::{info, warn};
 
-/// The threshold for low free space: the snapshot that follows deletions needs some.
+/// Free space below this counts as low. The margin is for the snapshot that follows deletions.
 pub const FREE_BYTES_MIN: u64 = 8 << 20;
 
 /// The state of the free space, shared between threads. It counts as sufficient until the first
@@ -90,13 +90,13 @@ mod tests {
     #[test]
     fn low_space_clears_with_hysteresis() {
         let space = DiskSpace::default();
-        assert!(!space.is_short(), "it was not checked yet");
+        assert!(!space.is_short(), "space counts as sufficient before the first check");
         space.record_free_bytes(FREE_BYTES_MIN);
         assert!(!space.is_short());
         space.record_free_bytes(FREE_BYTES_MIN - 1);
         assert!(space.is_short() && space.is_low());
         space.record_free_bytes(2 * FREE_BYTES_MIN - 1);
-        assert!(space.is_short(), "too little to go on for long");
+        assert!(space.is_short(), "space stays low until twice the threshold is free");
         space.record_free_bytes(2 * FREE_BYTES_MIN);
         assert!(!space.is_short());
     }

@@ -1,4 +1,4 @@
-//! A snapshot that a leader sends: it is written to its file and decoded at the same time.
+//! Receives a snapshot from the leader: writes it to a file and decodes it at the same time.
 //!
 //! An installed snapshot replaces the log and the state, and each start begins with it. So it is
 //! installed only after all of its content was decoded. The decoded state is
@@ -12,12 +12,12 @@ use crate::testpoints::mutate;
 use super::snapshot_stream::Loader;
 use super::staging::Staging;
 
-/// The file, and the state decoded from it so far.
+/// A snapshot that is being received: its file, and the state decoded so far.
 pub struct Receiving<D: Disk> {
     writer: SnapshotWriter<D>,
     loader: Loader,
     last: EntryId,
-    /// None if the content is only validated.
+    /// Where to keep the decoded state. `None` if the content is only validated.
     staging: Option<Staging>,
 }
 
@@ -59,7 +59,8 @@ impl<D: Disk> Receiving<D> {
         Ok(self.writer.write(piece)?)
     }
 
-    /// Makes the file durable, if it is complete. The log writer claims it if the core takes it.
+    /// Makes the file durable, if it is complete. If the core then accepts the snapshot, the log
+    /// writer takes over the file.
     ///
     /// # Errors
     ///

@@ -16,11 +16,11 @@ use super::applier::Applier;
 use super::snapshot_stream::{self, CHUNK_BYTES};
 use super::snapshotter::Job;
 
-/// The content that is still to be sent.
+/// A snapshot that is being sent.
 pub struct Sending {
     machine: Arc<RwLock<Machine>>,
     cursor: SnapshotCursor,
-    /// Read from the store, and not yet part of a piece.
+    /// Bytes that were read from the store, but not yet returned by `next_piece`.
     pending: BytesMut,
 }
 

@@ -9,14 +9,14 @@ use bytes::{Buf, Bytes, BytesMut};
 use crate::kv::{self, Machine, SnapshotCursor, SnapshotLoader};
 use crate::os::sync::RwLockExt;
 
-// The names of release 0.1.0.
+// This alias keeps the name of release 0.1.0 working.
 #[doc(hidden)]
 pub use self::Loader as Import;
 
-/// The approximate bytes read under one hold of the store's lock.
+/// About how many bytes are read each time the store is locked.
 pub(super) const CHUNK_BYTES: usize = 64 << 10;
 
-/// The longest valid chunk: one version can be as large as a request.
+/// The longest valid chunk. It is large because one version of a key can be as large as a request.
 const CHUNK_BYTES_MAX: usize = 256 << 20;
 
 /// Reads the next chunk of the state as of `cursor`. Later writes do not change it. In the
@@ -24,7 +24,7 @@ const CHUNK_BYTES_MAX: usize = 256 << 20;
 ///
 /// # Errors
 ///
-/// If a snapshot from outside replaced the store.
+/// Fails if a received snapshot has replaced the store.
 pub fn next_chunk(
     machine: &RwLock<Machine>,
     cursor: &mut SnapshotCursor,
@@ -46,7 +46,7 @@ pub struct Loader {
 }
 
 impl Loader {
-    /// Takes the next piece.
+    /// Decodes the next piece of the content.
     ///
     /// # Errors
     ///
@@ -68,7 +68,8 @@ impl Loader {
         Ok(())
     }
 
-    /// The machine, once all pieces are taken, as of log index `applied`.
+    /// Returns the decoded state machine, as of log index `applied`. Call this after the last
+    /// piece.
     pub fn finish(self, applied: u64) -> Result<Machine, kv::SnapshotError> {
         if !self.pending.is_empty() {
             return Err(kv::SnapshotError::Invalid("the content ends within a chunk"));

@@ -28,9 +28,9 @@ use super::{persister, snapshot_stream};
 /// One snapshot to write.
 #[derive(Debug)]
 pub struct Job {
-    /// Its last entry and configuration.
+    /// The snapshot's last entry and configuration.
     pub meta: SnapshotMeta,
-    /// The state as of then, pinned.
+    /// Reads the state as of that entry, and pins it against compaction.
     pub cursor: SnapshotCursor,
 }
 
@@ -55,7 +55,7 @@ impl<D: Disk> Saving<D> {
     ///
     /// # Errors
     ///
-    /// As [`begin`](Self::begin); or if a snapshot from outside replaced the state meanwhile.
+    /// Fails if the disk fails or is full, or if a received snapshot has replaced the state.
     pub fn write(&mut self, machine: &RwLock<Machine>) -> Result<bool, Error> {
         let Some(chunk) = snapshot_stream::next_chunk(machine, &mut self.cursor)? else {
             return Ok(false);
@@ -68,7 +68,7 @@ impl<D: Disk> Saving<D> {
     /// Completes the file and makes it durable, so that the log writer may refer to it. Returns its
     /// length.
     pub fn finish(self) -> Result<u64, Error> {
-        // The sync may take seconds, and needs no history.
+        // Unpin the history before the sync, which may take seconds.
         drop(self.cursor);
         Ok(self.writer.finish()?.bytes)
     }
@@ -82,23 +82,24 @@ pub struct Snapshotter<D: Disk> {
     pub snapshots: SnapshotStore<D>,
     /// The log writer, which records a finished snapshot.
     pub persister: Sender<persister::Job<D>>,
-    /// The driver.
+    /// The channel for events to the driver.
     pub done: mpsc::Sender<Event<ReplyChannels>>,
     /// Records the count and the duration of snapshots.
     pub metrics: Arc<Metrics>,
-    /// The requests to which the writing gives way.
+    /// The client load, by which snapshot writing is throttled.
     pub demand: Demand,
 }
 
 impl<D: Disk> Snapshotter<D> {
-    /// Runs until the senders of `jobs` are dropped. A snapshot that cannot be written is reported:
-    /// the log still holds everything, and the disk may have free space again later.
+    /// Runs until the senders of `jobs` are dropped. A failed snapshot is reported but is not
+    /// fatal: the log still holds everything, and the disk may have free space again later.
     pub fn run(self, jobs: &Receiver<Job>) {
         let mut is_urgent = false;
         while let Ok(job) = jobs.recv() {
             let (meta, began) = (job.meta.clone(), Instant::now());
             let written = self.write(job, is_urgent);
-            // Only a snapshot lets the log shrink, so the writers must not outrun every attempt.
+            // If this attempt was aborted for pinning too much history, the next one slows down the
+            // writers. Some attempt must succeed, because only a snapshot lets the log shrink.
             is_urgent = matches!(written, Err(Error::Export(kv::SnapshotError::HistoryFreed)));
             let next = match written {
                 Ok(bytes) => {
@@ -115,7 +116,7 @@ impl<D: Disk> Snapshotter<D> {
                     self.persister.send(persister::Job::Release(meta)).is_ok()
                 }
                 Err(error) => {
-                    warn!(last_index = meta.last.index.0, %error, "snapshot not written");
+                    warn!(last_index = meta.last.index.0, %error, "snapshot not written; it will be retried");
                     self.done.blocking_send(Event::SnapshotFailed).is_ok()
                 }
             };

@@ -10,10 +10,11 @@ use crate::kv::{Machine, StoreFigures};
 use crate::os::sync::MutexExt;
 use crate::raft::EntryId;
 
-/// An old state within this fraction of the limit is not worth freeing first.
+/// If the old state is at most this fraction of the memory limit, it is not freed before the new
+/// state is built.
 const NEGLIGIBLE_PART: u64 = 16;
 
-/// The place for one state. Clones share it. By default there is no limit.
+/// A slot for one decoded snapshot. Clones share it. By default its size is not limited.
 #[derive(Clone, Debug, Default)]
 pub struct Staging {
     staged: Arc<Mutex<Option<(EntryId, Machine)>>>,
@@ -22,7 +23,8 @@ pub struct Staging {
 }
 
 impl Staging {
-    /// Staging beside `machine`. Both states together may have `bytes_max`, as the quota counts.
+    /// Creates a slot beside the current state `machine`. Both states together may take
+    /// `bytes_max`, measured in the same way as for the quota.
     pub fn beside(machine: &Machine, bytes_max: Option<u64>) -> Self {
         Self { staged: Arc::default(), old: machine.figures(), bytes_max }
     }
@@ -54,7 +56,8 @@ impl Staging {
         self.swap(None);
     }
 
-    /// Returns the previous state, because freeing it under the lock would stall the driver.
+    /// Replaces the staged state. Returns the previous one, because freeing it under the lock would
+    /// stall the driver.
     fn swap(&self, next: Option<(EntryId, Machine)>) -> Option<(EntryId, Machine)> {
         std::mem::replace(&mut *self.staged.locked(), next)
     }

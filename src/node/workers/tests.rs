@@ -1,4 +1,4 @@
-//! A snapshot on its way from one applier to another.
+//! Tests of a snapshot transfer from one applier to another.
 
 use crate::kv::{Command, LogPosition, Machine, PutRequest, StoreHash};
 use crate::node::replay::replay;
@@ -13,7 +13,7 @@ use super::sending::Sending;
 use super::staging::Staging;
 
 const VALUE_BYTES: usize = 10_000;
-/// Room for 19 keys.
+/// The staging limit, which is enough for 19 puts.
 const LIMIT_BYTES: u64 = 20 * VALUE_BYTES as u64;
 
 fn put(applier: &mut Applier<SimDisk>) {
@@ -39,22 +39,24 @@ fn member(puts: usize) -> (Applier<SimDisk>, SimDisk) {
 }
 
 fn hash(applier: &Applier<SimDisk>) -> StoreHash {
-    applier.machine.read_locked().store().hash(0).expect("the present")
+    applier.machine.read_locked().store().hash(0).expect("the current revision can be hashed")
 }
 
-/// Sends the state after `puts`, while the leader applies more.
+/// Sends `follower` a snapshot of a leader with `puts` writes, while that leader keeps writing.
 fn transfer(puts: usize, follower: &Applier<SimDisk>) -> (SnapshotMeta, StoreHash) {
     let (mut leader, _) = member(puts);
-    let ((meta, mut sending), sent) = (Sending::begin(&leader), hash(&leader));
+    let (meta, mut sending) = Sending::begin(&leader);
+    let sent = hash(&leader);
     let store = &follower.snapshots;
-    let mut file = Receiving::begin_staged(store, &meta, &follower.staging).expect("room");
+    let mut file =
+        Receiving::begin_staged(store, &meta, &follower.staging).expect("the disk has space");
     while let Some(piece) = sending.next_piece(7000).expect("not replaced") {
         assert!(piece.len() <= 7000);
         file.write(&piece).expect("valid");
         put(&mut leader);
     }
-    file.finish().expect("whole");
-    store.claim(&meta).and_then(|info| store.adopt_received(info)).expect("a sound disk");
+    file.finish().expect("the snapshot is complete");
+    store.claim(&meta).and_then(|info| store.adopt_received(info)).expect("the disk works");
     (meta, sent)
 }
 
@@ -64,22 +66,24 @@ fn state_is_staged_only_within_the_limit() {
         let (mut follower, _) = member(old);
         let (meta, sent) = transfer(new, &follower);
         assert_eq!(follower.staging.is_occupied(), is_staged, "{new} beside {old}");
-        follower.restore(&meta, || panic!("a file is loaded beside a state")).expect("sound");
+        follower
+            .restore(&meta, || panic!("the file must not be loaded beside the old state"))
+            .expect("the snapshot is restored");
         assert_eq!(hash(&follower), sent, "{new} beside {old}");
     }
 }
 
 #[test]
-fn staged_state_does_not_stand_in_for_an_earlier_snapshot() {
+fn restore_of_an_earlier_snapshot_ignores_the_staged_state() {
     let (mut follower, _) = member(0);
     for (meta, sent) in [transfer(3, &follower), transfer(6, &follower)] {
-        follower.restore(&meta, || true).expect("a sound disk");
+        follower.restore(&meta, || true).expect("the disk works");
         assert_eq!(hash(&follower), sent);
     }
 }
 
 #[test]
-fn staged_state_is_freed_when_the_log_goes_on() {
+fn staged_state_is_freed_when_an_entry_is_applied() {
     let (mut follower, _) = member(0);
     transfer(3, &follower);
     let entry = Entry { id: EntryId { index: Index(1), term: Term(1) }, payload: Payload::Noop };

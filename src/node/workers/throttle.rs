@@ -1,9 +1,11 @@
-//! Makes background work give way to requests. On a machine with two cores, a snapshot at full
-//! speed triples the 99th percentile of the write latency. Without requests, nothing pauses.
+//! Throttles background work while clients send requests. On a machine with two cores, a snapshot
+//! at full speed triples the 99th percentile of the write latency. Without requests, nothing
+//! pauses.
 //!
-//! The work stops giving way while the writers gain on it. It reads the store at one revision, so
-//! until it ends, no compaction frees what they overwrite. If that history has once ended a
-//! snapshot, the next snapshot is *urgent*, and the applier gives way to it instead.
+//! Throttling stops while writes are too fast for the work. The work pins one revision of the
+//! store, so compaction cannot free overwritten values until it ends. If a snapshot is aborted for
+//! pinning too much history, the next one is *urgent*: it runs at full speed, and the applier is
+//! throttled.
 //!
 //! A low thread priority does not help: it has no effect between containers, and the thread could
 //! be preempted while it holds a lock that requests need (priority inversion).
@@ -17,14 +19,16 @@ use crate::os::sync::MutexExt;
 /// The bytes that one step of throttled work moves.
 pub(crate) const STEP_BYTES: usize = 256 << 10;
 
-/// The longest pause: a step may have waited for a slow disk.
+/// The longest pause after a step. A pause lasts as long as its step, which may have waited for a
+/// slow disk.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
-/// How much of the work gives way after a request. A client that waits for a response sends
-/// nothing, so a step without a request does not show that no client waits.
+/// For how much working time throttling continues after the last request. A step without a request
+/// does not show that clients are idle, because they may be waiting for responses.
 const LINGER: Duration = Duration::from_millis(100);
 
-/// A step that takes longer shows that the disk has a queue, in which the log would wait too.
+/// A step slower than this shortens the sync interval. It shows that the disk has a queue, which
+/// would delay log writes too.
 const SLOW_STEP: Duration = Duration::from_millis(40);
 
 /// The bounds of [`Throttle::sync_interval_bytes`], and its growth with each undisturbed step.
@@ -32,11 +36,13 @@ const SYNC_BYTES_MIN: u64 = STEP_BYTES as u64;
 pub(crate) const SYNC_BYTES_MAX: u64 = 16 << 20;
 const SYNC_GROWTH_BYTES: u64 = SYNC_BYTES_MIN / 4;
 
-/// Work gives way only while it has moved this many bytes for each byte committed since it began.
-/// If the disk allows that speed, the history that the work keeps is at most a quarter of the data.
+/// Work is throttled only while it has moved this many bytes for each byte committed since it
+/// began. If the disk allows that speed, the history that the work pins is at most a quarter of the
+/// data.
 const LEAD_FACTOR: u64 = 4;
 
-/// Counts what clients ask of a member while background work runs. Clones share the counts.
+/// Counts client requests and committed bytes, to throttle background work. Clones share the
+/// counts.
 #[derive(Clone, Debug, Default)]
 pub struct Demand(Arc<Counts>);
 
@@ -45,7 +51,7 @@ struct Counts {
     /// The requests that background work would delay.
     requests: AtomicU64,
     committed_bytes: AtomicU64,
-    /// During urgent work: how much the store may still grow.
+    /// How much the store may grow before the applier must wait. `None` without an urgent snapshot.
     credit_bytes: Mutex<Option<u64>>,
     credited: Condvar,
 }
@@ -59,7 +65,8 @@ impl Demand {
         self.0.committed_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    /// The store has grown by `bytes`. Waits until urgent work is far enough ahead again.
+    /// Records that the store has grown by `bytes`. During an urgent snapshot, blocks until the
+    /// snapshot has made enough progress to allow that growth.
     pub(crate) fn wait_for_lead(&self, bytes: u64) {
         let lacks = |credit: &mut Option<u64>| credit.is_some_and(|credit| credit < bytes);
         let credit = self.0.credited.wait_while(self.0.credit_bytes.locked(), lacks);
@@ -109,19 +116,19 @@ impl Throttle {
         }
     }
 
-    /// A step has moved `bytes`. Returns the pause after it, if the work gives way.
+    /// Records a step that moved `bytes`. Returns how long to pause, or `None` if not throttled.
     pub(crate) fn step(&mut self, bytes: usize, took: Duration) -> Option<Duration> {
         self.moved_bytes += bytes as u64;
         let requests = self.demand.requests();
         let has_request = std::mem::replace(&mut self.requests, requests) != requests;
         self.linger = if has_request { LINGER } else { self.linger.saturating_sub(took) };
-        let gives_way = !self.linger.is_zero() && self.leads_writers();
-        self.sync_interval_bytes = if gives_way || took > SLOW_STEP {
+        let is_throttled = !self.linger.is_zero() && self.leads_writers();
+        self.sync_interval_bytes = if is_throttled || took > SLOW_STEP {
             (self.sync_interval_bytes / 2).max(SYNC_BYTES_MIN)
         } else {
             (self.sync_interval_bytes + SYNC_GROWTH_BYTES).min(SYNC_BYTES_MAX)
         };
-        gives_way.then(|| pause_after(took))
+        is_throttled.then(|| pause_after(took))
     }
 
     fn leads_writers(&self) -> bool {
@@ -137,7 +144,8 @@ impl Throttle {
     }
 }
 
-/// Holds the applier back until it is dropped. One exists at a time.
+/// While this guard exists, the applier is throttled to the progress of a snapshot. At most one
+/// exists at a time.
 #[derive(Debug)]
 pub(crate) struct Urgency(Demand);
 
@@ -147,7 +155,8 @@ impl Urgency {
         Self(demand.clone())
     }
 
-    /// A step has moved `bytes`.
+    /// Records that the snapshot has moved `bytes`, which lets the store grow by a fraction of
+    /// that.
     pub(crate) fn step(&self, bytes: usize) {
         self.0.set_credit(|credit| credit.map(|credit| credit + bytes as u64 / LEAD_FACTOR));
     }
@@ -178,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn work_gives_way_only_while_requests_come() {
+    fn work_is_throttled_only_while_requests_arrive() {
         let demand = Demand::default();
         demand.note_request();
         let mut throttle = at_full_speed(&demand);
@@ -192,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn work_gives_way_only_while_it_leads_the_writers() {
+    fn work_is_throttled_only_while_it_outpaces_the_writers() {
         let (demand, share_bytes) = (Demand::default(), STEP_BYTES as u64 / LEAD_FACTOR);
         demand.note_committed(1 << 30);
         let mut throttle = Throttle::new(&demand);
@@ -201,11 +210,11 @@ mod tests {
             demand.note_committed(committed_bytes);
             (throttle.step(STEP_BYTES, QUICK), throttle.sync_interval_bytes())
         };
-        let giving_way = (Some(QUICK), SYNC_BYTES_MIN);
-        assert!((0..10).all(|_| step_beside(share_bytes) == giving_way));
+        let throttled = (Some(QUICK), SYNC_BYTES_MIN);
+        assert!((0..10).all(|_| step_beside(share_bytes) == throttled));
         assert_eq!(step_beside(3 * share_bytes), (None, SYNC_BYTES_MIN + SYNC_GROWTH_BYTES));
         assert_eq!(step_beside(0), (None, SYNC_BYTES_MIN + 2 * SYNC_GROWTH_BYTES));
-        assert_eq!(step_beside(0), giving_way);
+        assert_eq!(step_beside(0), throttled);
     }
 
     #[test]
@@ -231,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_disk_gets_a_short_queue_and_no_long_pause() {
+    fn slow_steps_shorten_the_sync_interval_and_their_pause_is_capped() {
         let (demand, slow) = (Demand::default(), Duration::from_secs(5));
         let mut throttle = at_full_speed(&demand);
         assert!((0..10).all(|_| throttle.step(STEP_BYTES, slow).is_none()));

@@ -71,7 +71,7 @@ pub type Entries<T> = Vec<(Entry, Option<T>)>;
 /// Work for the owner of the state machine.
 #[derive(Debug)]
 pub enum Job<T> {
-    /// Apply these in order, and reply to their callers.
+    /// Apply these entries in order, and reply to their callers.
     Apply(Entries<T>),
     /// Replace the state by this snapshot, which is on disk.
     Restore(Box<SnapshotMeta>),
@@ -81,13 +81,13 @@ pub enum Job<T> {
 
 /// The state machine and its position in the log.
 pub struct Applier<D: Disk> {
-    /// The state.
+    /// The state machine.
     pub machine: Arc<RwLock<Machine>>,
     /// Keeps tasks away from the lock of `machine` during a long write.
     pub gate: StoreGate,
     /// The last entry applied.
     pub applied: EntryId,
-    /// The membership as of that entry.
+    /// The membership as of `applied`.
     pub config: Configuration,
     /// The store of received snapshots.
     pub snapshots: SnapshotStore<D>,
@@ -132,15 +132,17 @@ pub struct Slice<T> {
 impl<D: Disk> Applier<D> {
     /// Applies the next slice of `batch`, and leaves the rest. After a halt, nothing is applied.
     pub fn apply_slice<T>(&mut self, batch: &mut Batch<T>) -> Slice<T> {
-        // The log continues the old state, so the core has probably ignored the snapshot.
+        // Drop any staged snapshot. Entries are being applied to the old state, so the core has
+        // probably ignored that snapshot.
         self.staging.clear();
         let halted_before = self.halted;
         let (mut answers, mut unanswered) = (Vec::new(), Vec::new());
         let mut machine = self.machine.write_locked();
         let mut feed = self.feed.as_deref().map(Feed::appender);
-        let (mut entries, mut bytes) = (batch.take(SLICE_MAX), 0);
-        let (size_before, changes_before) =
-            (machine.store().size_bytes(), machine.store().change_count());
+        let mut entries = batch.take(SLICE_MAX);
+        let mut bytes = 0;
+        let size_before = machine.store().size_bytes();
+        let changes_before = machine.store().change_count();
         while bytes < SLICE_BYTES
             && machine.store().size_bytes() < size_before + SLICE_BYTES as u64
             && let Some((entry, reply)) = entries.next()
@@ -185,7 +187,7 @@ impl<D: Disk> Applier<D> {
             self.applied = entry.id;
         }
         drop(feed);
-        // Keeps physical compaction going, however busy the log is.
+        // Compact after each slice, so that compaction progresses even if the thread is never idle.
         let changes = machine.store().change_count().saturating_sub(changes_before);
         machine.compact_step((2 * changes).clamp(COMPACT_WITH_SLICE_MIN, COMPACT_WITH_SLICE_MAX));
         let revision = machine.store().revision();
@@ -195,8 +197,8 @@ impl<D: Disk> Applier<D> {
         Slice { answers, unanswered, halted }
     }
 
-    /// Replaces the state by the received snapshot `meta`. The log names this one, or a newer one
-    /// that is restored after it.
+    /// Replaces the state by the received snapshot `meta`. The log already refers to this snapshot,
+    /// or to a newer one that will be restored next.
     ///
     /// While the file is loaded beside the old state, this calls `goes_on` after each piece. If
     /// that returns false, the state stays as it was, and nothing more can be applied to it.
@@ -211,10 +213,11 @@ impl<D: Disk> Applier<D> {
         goes_on: impl FnMut() -> bool,
     ) -> Result<(), Error> {
         let reader = self.snapshots.take_received();
-        let reader = reader.expect("a snapshot counts before it is restored");
+        let reader = reader.expect("the log writer adopts a snapshot before it is restored");
         assert!(reader.info().meta == *meta, "snapshots are restored as they were received");
         mutate!(RestoreSkipped => {
-            (self.applied, self.config) = (meta.last, meta.config.clone());
+            self.applied = meta.last;
+            self.config = meta.config.clone();
             return Ok(());
         });
         let closed;
@@ -239,7 +242,7 @@ impl<D: Disk> Applier<D> {
         drop((machine, closed));
         self.leases.push(LeaseChange::Replaced(leases));
         self.revisions.send_replace(revision);
-        // Freeing millions of keys takes a while, and no reader should wait for it.
+        // Free the old state after releasing the lock, because millions of keys take a while.
         drop(replaced);
         self.applied = meta.last;
         self.config = meta.config.clone();
@@ -260,7 +263,7 @@ impl<D: Disk> Applier<D> {
         let mut machine = self.lock();
         machine.free_store();
         match replay::load(reader, || true) {
-            Ok(loaded) => Ok((loaded.expect("it goes on to the end"), machine)),
+            Ok(loaded) => Ok((loaded.expect("this load is never cancelled"), machine)),
             Err(error) => {
                 std::mem::forget(machine);
                 Err(error)
@@ -273,7 +276,7 @@ impl<D: Disk> Applier<D> {
             .send_if_modified(|announced| std::mem::replace(announced, revision) != revision);
     }
 
-    /// A snapshot of the state as of now, to be written.
+    /// Pins the current state, and returns the job that writes it as a snapshot.
     pub fn snapshot(&self) -> snapshotter::Job {
         let mut meta = SnapshotMeta { last: self.applied, config: self.config.clone() };
         mutate!(SnapshotMislabelled => meta.last.index = meta.last.index.prev().max(Index(1)));
@@ -287,7 +290,8 @@ impl<D: Disk> Applier<D> {
         Event::Applied { index: self.applied.index, data_bytes: self.data_bytes(), leases }
     }
 
-    /// The size of the data. It never waits for a reader, since the driver calls it too.
+    /// The size of the data. Takes only the read lock, because the driver must not wait for
+    /// readers.
     pub fn data_bytes(&self) -> u64 {
         let machine = self.machine.read_locked();
         machine.store().size_bytes()
@@ -314,8 +318,8 @@ impl<D: Disk> Applier<D> {
     }
 }
 
-/// Notes the `changes` that a command was to make to leases, for [`Applier::report`] and the
-/// metrics. `refusal` is the state machine's error, if it refused the command.
+/// Records a command's lease `changes` for [`Applier::report`] and the metrics. `refusal` is the
+/// state machine's error, if it refused the command.
 fn note_leases(
     changes: Vec<LeaseChange>,
     refusal: Option<kv::Error>,
@@ -404,8 +408,8 @@ impl<D: Disk, T: Replies> ApplierHandle<D, T> {
         self.unreported -= 1;
     }
 
-    /// Applies `entries` and replies to the callers, if that is quick and waits for no reader and
-    /// no thread; else returns them.
+    /// Applies `entries` inline and replies to their callers. Returns the entries instead if they
+    /// are slow to apply, or if that would wait for a reader or the applier's thread.
     fn apply_at_once(
         &mut self,
         entries: Entries<T::Proposal>,
@@ -418,8 +422,8 @@ impl<D: Disk, T: Replies> ApplierHandle<D, T> {
             Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
             Err(TryLockError::WouldBlock) => return Err(entries),
         };
-        // A reader that arrives in between holds the lock for at most one chunk. Freeing a staged
-        // state takes much longer.
+        // Leave the entries to the thread if a reader holds the lock, or if a staged state must be
+        // freed, which is slow. A reader that arrives after this check reads only one chunk.
         if applier.is_read() || applier.staging.is_occupied() {
             return Err(entries);
         }
@@ -431,7 +435,7 @@ impl<D: Disk, T: Replies> ApplierHandle<D, T> {
     }
 }
 
-/// Whether applying `entries` takes no longer than handing them over.
+/// Whether applying `entries` inline takes no longer than passing them to the thread.
 fn is_quick<T>(entries: &[(Entry, Option<T>)]) -> bool {
     let bytes: usize = entries.iter().map(|(entry, _)| entry.size_bytes()).sum();
     entries.len() <= AT_ONCE_MAX
@@ -448,16 +452,16 @@ fn is_quick<T>(entries: &[(Entry, Option<T>)]) -> bool {
 
 /// The channels of the thread.
 pub struct Channels {
-    /// Its work.
+    /// The jobs for the applier's thread.
     pub jobs: Receiver<Job<ProposalReply>>,
     /// The snapshot writer.
     pub snapshotter: Sender<snapshotter::Job>,
-    /// The driver.
+    /// The channel for events to the driver.
     pub done: mpsc::Sender<Event<ReplyChannels>>,
     /// The [`reply_batcher`](crate::node::client::reply_batcher). Holds at most as many
     /// replies as there are proposals.
     pub replies: UnboundedSender<ReplyBatch>,
-    /// Holds the thread back during an urgent snapshot.
+    /// Throttles the thread while an urgent snapshot is written.
     pub demand: Demand,
 }
 
@@ -468,7 +472,8 @@ pub struct Channels {
 ///
 /// If the state machine cannot follow the log.
 pub fn run<D: Disk>(applier: &Mutex<Applier<D>>, channels: &Channels) -> Result<(), Error> {
-    let (gate, mut shrinking) = (lock(applier).gate.clone(), false);
+    let gate = lock(applier).gate.clone();
+    let mut shrinking = false;
     while !channels.done.is_closed() {
         let next = channels.jobs.try_recv().or_else(|_| {
             let pause = compact_while_idle(applier, channels, &mut shrinking);
@@ -486,7 +491,8 @@ pub fn run<D: Disk>(applier: &Mutex<Applier<D>>, channels: &Channels) -> Result<
         let (mut halted, mut grown_bytes) = (None, 0);
         match job {
             Job::Apply(entries) => {
-                let (began, before_bytes) = (Instant::now(), applier.data_bytes());
+                let began = Instant::now();
+                let before_bytes = applier.data_bytes();
                 let batch = entries.into_iter();
                 halted = apply(&mut applier, batch, began, &channels.replies, Some(&gate));
                 applier.metrics.observe_apply(began.elapsed());
@@ -512,7 +518,7 @@ pub fn run<D: Disk>(applier: &Mutex<Applier<D>>, channels: &Channels) -> Result<
 }
 
 /// Runs one step of physical compaction, and returns the pause before the next. `shrinking` is set
-/// while earlier steps have freed memory of which the driver does not know.
+/// while earlier steps have freed memory that is not yet reported to the driver.
 fn compact_while_idle<D: Disk>(
     applier: &Mutex<Applier<D>>,
     channels: &Channels,
@@ -529,8 +535,8 @@ fn compact_while_idle<D: Disk>(
         let data_bytes = lock(applier).data_bytes();
         let _ = channels.done.blocking_send(Event::Shrunk { data_bytes });
     }
-    // A reader blocks the remaining compaction. No job signals when the reader is done, and at the
-    // quota there may be no jobs at all.
+    // Poll if a reader blocks the rest of the compaction. No job signals when the reader is done,
+    // and at the quota there may be no jobs at all.
     if lock(applier).is_compacting() { HELD_PAUSE } else { Duration::MAX }
 }
 
@@ -538,8 +544,8 @@ fn lock<D: Disk>(applier: &Mutex<Applier<D>>) -> MutexGuard<'_, Applier<D>> {
     applier.locked()
 }
 
-/// Applies the batch, which began at `began`. Returns the entry before which it halted, if it did.
-/// Only a quick batch needs no `gate`.
+/// Applies `batch` slice by slice, closing `gate` for each; only a batch applied inline may omit
+/// the gate. Returns the entry before which the applier halted, if it did.
 fn apply<D: Disk, T>(
     applier: &mut Applier<D>,
     mut batch: Batch<T>,

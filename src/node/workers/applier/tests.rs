@@ -1,4 +1,4 @@
-//! Which commands the driver applies itself, and that the order is kept.
+//! Tests of the applier: inline application, ordering, halts, snapshots and compaction.
 
 use std::sync::mpsc::{self as thread_channel, Receiver};
 
@@ -41,7 +41,7 @@ impl<D: Disk> Applier<D> {
     }
 }
 
-struct Desk {
+struct Fixture {
     machine: Arc<RwLock<Machine>>,
     applier: Arc<Mutex<Applier<SimDisk>>>,
     handle: ApplierHandle<SimDisk>,
@@ -51,7 +51,7 @@ struct Desk {
     last: u64,
 }
 
-impl Desk {
+impl Fixture {
     fn new() -> Self {
         let me = NodeId::new(1).expect("not zero");
         let identity = Identity { cluster_id: 7, node_id: me };
@@ -78,23 +78,24 @@ impl Desk {
         (vec![(Entry { id, payload }, Some(reply))], answer)
     }
 
-    /// Submits `command` as the event loop does. Jobs for the thread stay in `jobs`.
-    fn put_forward(&mut self, command: &Command) -> (bool, Answer) {
+    /// Submits `command` as the event loop does. Returns whether it was applied inline, and its
+    /// reply channel. Jobs for the thread stay in `jobs`.
+    fn submit(&mut self, command: &Command) -> (bool, Answer) {
         let (entries, answer) = self.entry(&command.encode());
         let at_once = self.handle.submit(Job::Apply(entries)).is_some();
         self.send_replies();
         (at_once, answer)
     }
 
-    /// Stands in for the reply batcher.
+    /// Delivers the queued replies, as the reply batcher would.
     fn send_replies(&mut self) {
         while let Ok(batch) = self.replies.try_recv() {
             reply_batcher::send(batch);
         }
     }
 
-    /// Stands in for the thread.
-    fn thread_works(&mut self) {
+    /// Runs the queued jobs, as the applier's thread would.
+    fn run_jobs(&mut self) {
         while let Ok(job) = self.jobs.try_recv() {
             let Job::Apply(entries) = job else { panic!("only entries were given") };
             let mut applier = self.applier.lock().expect("nobody panicked");
@@ -111,7 +112,7 @@ fn put(key: &'static str) -> Command {
     Command::Put(PutRequest { key, value, ..PutRequest::default() })
 }
 
-fn kept() -> Command {
+fn put_keeping_value() -> Command {
     Command::Put(PutRequest { key: "a".into(), ignore_value: true, ..PutRequest::default() })
 }
 
@@ -126,62 +127,63 @@ fn index(answer: &mut Answer) -> u64 {
 
 #[test]
 fn single_put_is_applied_inline() {
-    let mut desk = Desk::new();
-    let (at_once, mut answer) = desk.put_forward(&put("a"));
+    let mut fixture = Fixture::new();
+    let (at_once, mut answer) = fixture.submit(&put("a"));
     assert!(at_once);
     assert_eq!(index(&mut answer), 1);
 }
 
 #[test]
 fn inline_work_never_overtakes_the_worker() {
-    let mut desk = Desk::new();
-    let (at_once, mut first) = desk.put_forward(&delete_all());
+    let mut fixture = Fixture::new();
+    let (at_once, mut first) = fixture.submit(&delete_all());
     assert!(!at_once, "a range can take long");
-    let (at_once, mut second) = desk.put_forward(&put("a"));
-    assert!(!at_once, "it would come before the deletion");
+    let (at_once, mut second) = fixture.submit(&put("a"));
+    assert!(!at_once, "the put must not overtake the deletion");
     assert!(first.try_recv().is_err() && second.try_recv().is_err());
-    desk.thread_works();
+    fixture.run_jobs();
     assert_eq!((index(&mut first), index(&mut second)), (1, 2));
-    let (at_once, mut third) = desk.put_forward(&put("b"));
+    let (at_once, mut third) = fixture.submit(&put("b"));
     assert!(at_once, "the thread has nothing left");
     assert_eq!(index(&mut third), 3);
 }
 
 #[test]
 fn slow_commands_go_to_the_worker() {
-    let mut desk = Desk::new();
+    let mut fixture = Fixture::new();
     let compact = Command::Compact(CompactionRequest { revision: 1 });
-    assert!(!desk.put_forward(&compact).0);
-    desk.thread_works();
+    assert!(!fixture.submit(&compact).0);
+    fixture.run_jobs();
     let long = Command::Put(PutRequest {
         key: "a".into(),
         value: vec![0; AT_ONCE_BYTES_MAX].into(),
         ..PutRequest::default()
     });
-    assert!(!desk.put_forward(&long).0);
-    desk.thread_works();
-    assert!(!desk.put_forward(&kept()).0);
-    desk.thread_works();
-    let many: Vec<_> = (0..=AT_ONCE_MAX).flat_map(|_| desk.entry(&put("a").encode()).0).collect();
-    assert!(desk.handle.apply_at_once(many).is_err());
+    assert!(!fixture.submit(&long).0);
+    fixture.run_jobs();
+    assert!(!fixture.submit(&put_keeping_value()).0);
+    fixture.run_jobs();
+    let many: Vec<_> =
+        (0..=AT_ONCE_MAX).flat_map(|_| fixture.entry(&put("a").encode()).0).collect();
+    assert!(fixture.handle.apply_at_once(many).is_err());
 }
 
 #[test]
 fn event_loop_never_blocks_on_readers_or_the_worker() {
-    let mut desk = Desk::new();
-    let machine = Arc::clone(&desk.machine);
+    let mut fixture = Fixture::new();
+    let machine = Arc::clone(&fixture.machine);
     let reader = machine.read().expect("nobody panicked");
-    assert!(!desk.put_forward(&put("a")).0, "a reader holds the lock");
+    assert!(!fixture.submit(&put("a")).0, "a reader holds the lock");
     drop(reader);
-    desk.thread_works();
-    let applier = Arc::clone(&desk.applier);
+    fixture.run_jobs();
+    let applier = Arc::clone(&fixture.applier);
     let compacting = applier.lock().expect("nobody panicked");
-    assert!(!desk.put_forward(&put("a")).0, "the thread has the state machine");
+    assert!(!fixture.submit(&put("a")).0, "the thread has the state machine");
     drop(compacting);
-    desk.thread_works();
+    fixture.run_jobs();
 }
 
-/// The batch by which the log restarts at `meta`.
+/// A write job that restarts the log at the received snapshot `meta`.
 fn received(seq: u64, meta: &SnapshotMeta) -> persister::Job<SimDisk> {
     let hard_state = HardState { term: meta.last.term, vote: None, commit: meta.last.index };
     persister::Job::Write(Persist {
@@ -198,40 +200,42 @@ fn unknown() -> Bytes {
     Bytes::from_static(&[9, 9, 9])
 }
 
-fn fate(answer: &mut Answer) -> Result<u64, RequestError> {
+fn outcome(answer: &mut Answer) -> Result<u64, RequestError> {
     answer.try_recv().expect("answered").map(|applied| applied.index.0)
 }
 
 #[test]
 fn unknown_command_halts_apply_before_its_entry() {
-    let mut desk = Desk::new();
-    let (mut batch, mut before) = desk.entry(&put("a").encode());
-    let (poison, mut at) = desk.entry(&unknown());
-    let (next, mut after) = desk.entry(&put("b").encode());
+    let mut fixture = Fixture::new();
+    let (mut batch, mut before) = fixture.entry(&put("a").encode());
+    let (poison, mut at) = fixture.entry(&unknown());
+    let (next, mut after) = fixture.entry(&put("b").encode());
     batch.extend(poison);
     batch.extend(next);
-    let batch = desk.handle.apply_at_once(batch).expect_err("the thread says what is wrong");
-    let mut applier = desk.applier.lock().expect("nobody panicked");
-    let halted = apply(&mut applier, batch.into_iter(), Instant::now(), &desk.to_callers, None);
+    let batch =
+        fixture.handle.apply_at_once(batch).expect_err("an unknown command goes to the thread");
+    let mut applier = fixture.applier.lock().expect("nobody panicked");
+    let halted = apply(&mut applier, batch.into_iter(), Instant::now(), &fixture.to_callers, None);
     assert_eq!(halted, Some(Index(2)));
     assert_eq!(applier.applied.index, Index(1));
     assert_eq!(applier.halted.expect("it halted").id.index, Index(2));
     drop(applier);
-    desk.send_replies();
-    assert_eq!(fate(&mut before), Ok(1));
-    assert_eq!(fate(&mut at), Err(RequestError::ApplyHalted));
-    assert_eq!(fate(&mut after), Err(RequestError::ApplyHalted));
+    fixture.send_replies();
+    assert_eq!(outcome(&mut before), Ok(1));
+    assert_eq!(outcome(&mut at), Err(RequestError::ApplyHalted));
+    assert_eq!(outcome(&mut after), Err(RequestError::ApplyHalted));
 
-    let (more, mut later) = desk.entry(&put("c").encode());
-    let report = desk.handle.apply_at_once(more).expect("nothing is done");
-    desk.send_replies();
+    let (more, mut later) = fixture.entry(&put("c").encode());
+    let report = fixture.handle.apply_at_once(more).expect("a halted applier answers inline");
+    fixture.send_replies();
     assert!(matches!(report, Event::Applied { index: Index(1), .. }), "{report:?}");
-    assert_eq!(fate(&mut later), Err(RequestError::ApplyHalted));
-    let machine = desk.machine.read().expect("nobody panicked");
-    assert_eq!(machine.store().revision(), 2, "what follows the entry has no effect");
+    assert_eq!(outcome(&mut later), Err(RequestError::ApplyHalted));
+    let machine = fixture.machine.read().expect("nobody panicked");
+    assert_eq!(machine.store().revision(), 2, "entries after the unknown one are not applied");
 }
 
-/// An applier, and snapshots up to `indexes` that were all installed before it restores the first.
+/// An applier, and one received snapshot for each of `indexes`. All are installed on disk, and none
+/// is restored yet.
 fn with_received<const N: usize>(indexes: [u64; N]) -> (Applier<SimDisk>, [SnapshotMeta; N]) {
     let disk = SimDisk::new(1);
     let node_id = NodeId::new(1).expect("not zero");
@@ -248,12 +252,12 @@ fn with_received<const N: usize>(indexes: [u64; N]) -> (Applier<SimDisk>, [Snaps
     for (seq, meta) in (1..).zip(&metas) {
         let cursor = SnapshotCursor::new(applier.lock().store());
         let job = snapshotter::Job { meta: meta.clone(), cursor };
-        let mut saving = Saving::begin(job, &found.snapshots).expect("room");
-        while saving.write(&applier.machine).expect("room") {}
-        saving.finish().expect("room");
-        log.take(received(seq, meta)).expect("room");
+        let mut saving = Saving::begin(job, &found.snapshots).expect("the disk has space");
+        while saving.write(&applier.machine).expect("the disk has space") {}
+        saving.finish().expect("the disk has space");
+        log.take(received(seq, meta)).expect("the disk has space");
     }
-    assert_eq!(log.sync().expect("a sound disk"), Some(PersistSeq(N as u64)));
+    assert_eq!(log.sync().expect("the disk works"), Some(PersistSeq(N as u64)));
     (applier, metas)
 }
 
@@ -265,7 +269,7 @@ fn snapshot_is_restored_even_if_superseded_on_disk() {
         source: DecodeError::Version(9),
     });
     for meta in &metas {
-        applier.restore(meta, || true).expect("a sound disk");
+        applier.restore(meta, || true).expect("the disk works");
         assert_eq!(applier.applied, meta.last);
         assert_eq!(applier.halted, None, "a snapshot ends a halt");
     }
@@ -274,25 +278,25 @@ fn snapshot_is_restored_even_if_superseded_on_disk() {
 #[test]
 fn shutdown_does_not_wait_for_a_snapshot() {
     let (mut applier, [meta]) = with_received([5]);
-    applier.restore(&meta, || false).expect("a sound disk");
-    assert_eq!(applier.applied, EntryId::default(), "the state is what it was");
+    applier.restore(&meta, || false).expect("the disk works");
+    assert_eq!(applier.applied, EntryId::default(), "the state is unchanged");
 }
 
 #[test]
 fn idle_compaction_pauses_between_steps_and_reports_once() {
-    let mut desk = Desk::new();
+    let mut fixture = Fixture::new();
     let puts = 3 * COMPACT_CHANGES;
     for _ in 0..puts {
-        desk.put_forward(&put("a"));
+        fixture.submit(&put("a"));
     }
     let revision = i64::try_from(puts).expect("it is small");
-    desk.put_forward(&Command::Compact(CompactionRequest { revision }));
-    desk.thread_works();
-    let Desk { machine, applier, jobs, to_callers: replies, .. } = desk;
-    let ((snapshotter, _snapshots), (done, mut events)) =
-        (thread_channel::channel(), mpsc::channel(4));
-    let (channels, mut shrinking) =
-        (Channels { jobs, snapshotter, done, replies, demand: Demand::default() }, false);
+    fixture.submit(&Command::Compact(CompactionRequest { revision }));
+    fixture.run_jobs();
+    let Fixture { machine, applier, jobs, to_callers: replies, .. } = fixture;
+    let (snapshotter, _snapshots) = thread_channel::channel();
+    let (done, mut events) = mpsc::channel(4);
+    let channels = Channels { jobs, snapshotter, done, replies, demand: Demand::default() };
+    let mut shrinking = false;
     let steps = std::iter::repeat_with(|| compact_while_idle(&applier, &channels, &mut shrinking));
     let pauses: Vec<_> = steps.take(10).take_while(|pause| *pause != Duration::MAX).collect();
     assert!((2..10).contains(&pauses.len()), "{pauses:?}");
@@ -304,15 +308,15 @@ fn idle_compaction_pauses_between_steps_and_reports_once() {
 
 #[test]
 fn shutdown_does_not_wait_for_physical_compaction() {
-    let mut desk = Desk::new();
-    // More than one step of compaction frees.
+    let mut fixture = Fixture::new();
+    // Write more versions than one step of compaction can free.
     let puts = 1000;
     for _ in 0..puts {
-        assert!(desk.put_forward(&put("a")).0);
+        assert!(fixture.submit(&put("a")).0);
     }
-    desk.put_forward(&Command::Compact(CompactionRequest { revision: puts }));
-    desk.thread_works();
-    let Desk { machine, applier, handle, jobs, to_callers: replies, .. } = desk;
+    fixture.submit(&Command::Compact(CompactionRequest { revision: puts }));
+    fixture.run_jobs();
+    let Fixture { machine, applier, handle, jobs, to_callers: replies, .. } = fixture;
     // The driver ends, and drops its ends of the channels.
     drop(handle);
     let (snapshotter, _) = thread_channel::channel();
@@ -324,46 +328,46 @@ fn shutdown_does_not_wait_for_physical_compaction() {
 
 #[test]
 fn lessor_learns_of_revocations_blocked_by_an_alarm() {
-    let mut desk = Desk::new();
+    let mut fixture = Fixture::new();
     let grant = LeaseGrantRequest { id: LeaseId(7), ttl_s: 9 };
     let alarm = Alarm { member: 0, kind: AlarmKind::Corrupt };
     let raise = AlarmRequest { action: AlarmAction::Raise, alarm, automatic: true };
     let revoke = LeaseRevokeRequest { id: LeaseId(7), expired_in: Some(1) };
     for command in [Command::LeaseGrant(grant), Command::Alarm(raise), Command::LeaseRevoke(revoke)]
     {
-        let (entries, _) = desk.entry(&command.encode());
-        let mut applier = desk.applier.lock().expect("nobody panicked");
+        let (entries, _) = fixture.entry(&command.encode());
+        let mut applier = fixture.applier.lock().expect("nobody panicked");
         let slice = applier.apply_slice(&mut entries.into_iter());
         assert_eq!(slice.answers.len(), 1);
     }
-    let applier = desk.applier.lock().expect("nobody panicked");
+    let applier = fixture.applier.lock().expect("nobody panicked");
     assert_eq!(applier.leases.last(), Some(&LeaseChange::NotRevoked(LeaseId(7))));
 }
 
 #[test]
 fn write_lock_is_released_between_large_values() {
-    let mut desk = Desk::new();
+    let mut fixture = Fixture::new();
     let value = vec![b'v'; SLICE_BYTES / 2].into();
     let put = Command::Put(PutRequest { key: "a".into(), value, ..PutRequest::default() }).encode();
-    let commands = [&put, &put, &put, &kept().encode(), &kept().encode()];
-    let entries: Vec<_> = commands.into_iter().flat_map(|data| desk.entry(data).0).collect();
+    let commands = [&put, &put, &put, &put_keeping_value().encode(), &put_keeping_value().encode()];
+    let entries: Vec<_> = commands.into_iter().flat_map(|data| fixture.entry(data).0).collect();
     let mut batch = entries.into_iter();
-    let mut applier = desk.applier.lock().expect("nobody panicked");
+    let mut applier = fixture.applier.lock().expect("nobody panicked");
     assert_eq!([(); 3].map(|()| applier.apply_slice(&mut batch).answers.len()), [2, 2, 1]);
 }
 
 #[test]
 fn compaction_keeps_up_with_a_replay_of_large_transactions() {
-    let mut desk = Desk::new();
+    let mut fixture = Fixture::new();
     let put = |at| RequestOp::Put(PutRequest { key: format!("{at}").into(), ..Default::default() });
     let txn = TxnRequest { success: (0..100).map(put).collect(), ..TxnRequest::default() };
     let mut entries = Vec::new();
     for revision in 2..1000 {
-        entries.extend(desk.entry(&Command::Txn(txn.clone()).encode()).0);
-        entries.extend(desk.entry(&Command::Compact(CompactionRequest { revision }).encode()).0);
+        entries.extend(fixture.entry(&Command::Txn(txn.clone()).encode()).0);
+        entries.extend(fixture.entry(&Command::Compact(CompactionRequest { revision }).encode()).0);
     }
     let mut batch = entries.into_iter();
-    let mut applier = desk.applier.lock().expect("nobody panicked");
+    let mut applier = fixture.applier.lock().expect("nobody panicked");
     while batch.len() > 0 {
         applier.apply_slice(&mut batch);
     }

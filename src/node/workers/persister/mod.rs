@@ -36,14 +36,14 @@ mod tests;
 pub enum Job<D: Disk> {
     /// Append and sync this batch.
     Write(Persist),
-    /// This snapshot is durable: record so, and recycle the log below it.
+    /// Record in the log that this snapshot is durable, and recycle the log below it.
     Release(SnapshotMeta),
     /// The core has ignored a received snapshot up to this entry: remove its file.
     RemoveReceived(EntryId),
-    /// A blank segment, or why there is none.
+    /// A preallocated segment, or the error from preallocating it.
     Spare(Result<SpareSegment<D>, storage::Error>),
-    /// The driver has stopped writing to the log itself, which the thread cannot see: mark the log
-    /// as durable, as after the thread's own writes.
+    /// The driver's inline writes have stopped. Wakes the thread, which does not see those writes,
+    /// so that it writes the durability marker.
     LogIdle,
     /// Free space is short: delete files that are kept for reuse, and try the held batches again.
     DiskSpaceShort,
@@ -65,8 +65,8 @@ const SPARE_RETRY: Duration = Duration::from_secs(2);
 /// How often the free space on the disk is checked.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The log is marked as durable after it was idle for this long: in a stream of writes the next
-/// group has the same effect, and the marker would cost time.
+/// The durability marker is written after the log was idle for this long. Under steady writes it
+/// would only cost time, because each group commit marks the previous one as durable.
 const MARK_AFTER: Duration = Duration::from_millis(2);
 
 /// Maximum number of entries, and of bytes, in a batch that the driver writes inline.
@@ -90,10 +90,10 @@ pub struct Persister<D: Disk> {
     group: Group,
     /// Batches that wait for free space, in order.
     held: VecDeque<Persist>,
-    /// There may be space for them now.
+    /// Whether to retry the `held` batches, because space may have been freed.
     retry_held: bool,
     disk_space: DiskSpace,
-    ahead: Ahead,
+    preallocation: Preallocation,
     /// How long the last sync took.
     last_sync: Duration,
     /// The error of a write by the driver, which the thread reports.
@@ -102,14 +102,14 @@ pub struct Persister<D: Disk> {
 
 /// The state of segment preallocation.
 #[derive(Default)]
-struct Ahead {
+struct Preallocation {
     /// There was no space for the next segment or the reserve, and one of them is still missing.
     lacks_segment: bool,
     /// The last attempt has just failed.
     failed: bool,
-    /// The last failure was logged, and none has succeeded since.
+    /// A failure was logged, and no attempt has succeeded since.
     failure_logged: bool,
-    /// No attempt before this.
+    /// The earliest time of the next attempt.
     due: Duration,
 }
 
@@ -119,9 +119,9 @@ struct Group {
     written: Option<PersistSeq>,
     jobs: usize,
     bytes: usize,
-    /// Snapshots at which the log restarts.
+    /// Received snapshots, at which the log restarts.
     received: Vec<SnapshotInfo>,
-    /// Local snapshots.
+    /// Finished local snapshots, up to which the log can be discarded.
     released: VecDeque<SnapshotMeta>,
     ended: bool,
 }
@@ -142,7 +142,7 @@ impl<D: Disk> Persister<D> {
             held: VecDeque::new(),
             retry_held: false,
             disk_space: DiskSpace::default(),
-            ahead: Ahead::default(),
+            preallocation: Preallocation::default(),
             last_sync: Duration::MAX,
             failed: None,
         }
@@ -172,18 +172,18 @@ impl<D: Disk> Persister<D> {
 
     /// A job that creates a blank segment, if one is needed. `now` counts from any fixed point.
     pub fn spare_job(&mut self, now: Duration) -> Option<SpareJob<D>> {
-        if std::mem::take(&mut self.ahead.failed) {
-            self.ahead.due = now + SPARE_RETRY;
+        if std::mem::take(&mut self.preallocation.failed) {
+            self.preallocation.due = now + SPARE_RETRY;
         }
-        if now < self.ahead.due { None } else { self.wal.spare_job() }
+        if now < self.preallocation.due { None } else { self.wal.spare_job() }
     }
 
     /// Executes a job. Its writes are durable after the next [`sync`](Self::sync).
     ///
     /// # Errors
     ///
-    /// The first error of the disk, at once. Nothing may be done after it. A full disk is no error:
-    /// the batch waits.
+    /// Returns the first disk error, after which the persister must not be used. A full disk is not
+    /// an error: the batch waits for space.
     pub fn take(&mut self, job: Job<D>) -> Result<(), storage::Error> {
         if let Some(error) = self.failed.take() {
             return Err(error);
@@ -207,15 +207,15 @@ impl<D: Disk> Persister<D> {
             Job::Spare(Ok(spare)) => {
                 self.wal.add_spare(spare);
                 self.retry_held = true;
-                self.ahead.failure_logged = false;
+                self.preallocation.failure_logged = false;
             }
             Job::Spare(Err(error)) => {
-                if !std::mem::replace(&mut self.ahead.failure_logged, true) {
+                if !std::mem::replace(&mut self.preallocation.failure_logged, true) {
                     warn!(%error, "cannot preallocate a log segment");
                 }
-                self.ahead.lacks_segment |= error.is_full();
+                self.preallocation.lacks_segment |= error.is_full();
                 self.wal.spare_failed();
-                self.ahead.failed = true;
+                self.preallocation.failed = true;
             }
         }
         Ok(())
@@ -233,8 +233,8 @@ impl<D: Disk> Persister<D> {
                 }
             }
         }
-        self.ahead.lacks_segment &= !(self.wal.has_spare() && self.wal.has_reserve());
-        self.disk_space.set_log_state(self.ahead.lacks_segment, self.is_waiting());
+        self.preallocation.lacks_segment &= !(self.wal.has_spare() && self.wal.has_reserve());
+        self.disk_space.set_log_state(self.preallocation.lacks_segment, self.is_waiting());
         Ok(())
     }
 
@@ -275,7 +275,8 @@ impl<D: Disk> Persister<D> {
 
     /// Makes everything since the last call durable. Returns the last batch, to be reported.
     pub fn sync(&mut self) -> Result<Option<PersistSeq>, storage::Error> {
-        (self.group.jobs, self.group.bytes) = (0, 0);
+        self.group.jobs = 0;
+        self.group.bytes = 0;
         let Some(seq) = self.group.written.take() else { return Ok(None) };
         self.wal.sync()?;
         for received in self.group.received.drain(..) {
@@ -284,11 +285,13 @@ impl<D: Disk> Persister<D> {
         Ok(Some(seq))
     }
 
-    /// Discards the log up to the next finished snapshot. Returns that, to be reported.
+    /// Discards the log up to the next finished snapshot. Returns that snapshot, for the caller to
+    /// report.
     pub fn release(&mut self) -> Result<Option<SnapshotMeta>, storage::Error> {
         let Some(meta) = self.group.released.pop_front() else { return Ok(None) };
         let written = match self.snapshots.finished(&meta) {
-            // A received snapshot of a later entry has replaced it, and perhaps removed its file.
+            // Ignore the error if a later received snapshot has superseded this one, which may have
+            // removed its file.
             Err(_) if self.wal.base().last.index > meta.last.index => return Ok(Some(meta)),
             written => written?,
         };
@@ -304,7 +307,7 @@ impl<D: Disk> Persister<D> {
         Ok(Some(meta))
     }
 
-    /// Marks the log as durable, when nothing waits.
+    /// Marks the log as durable. Call this when no job is waiting.
     pub fn write_durability_marker(&mut self) -> Result<(), storage::Error> {
         self.wal.write_durability_marker()
     }
@@ -314,7 +317,7 @@ impl<D: Disk> Persister<D> {
 pub struct WalHandle<D: Disk> {
     persister: Arc<Mutex<Persister<D>>>,
     jobs: Sender<Job<D>>,
-    /// The last batch that the thread has not reported.
+    /// The last batch passed to the thread, until the thread reports it as durable.
     given: Option<PersistSeq>,
     /// Ticks since the driver last wrote to the log itself. None once the thread has work.
     ticks_since_own_write: Option<u32>,
@@ -344,12 +347,12 @@ impl<D: Disk> WalHandle<D> {
         written
     }
 
-    /// The core has ignored a received snapshot up to `last`.
+    /// Removes the received snapshot that ends at `last`, which the core has ignored.
     pub fn remove_received(&self, last: EntryId) {
         self.send(Job::RemoveReceived(last));
     }
 
-    /// A tick has passed.
+    /// Sends [`Job::LogIdle`] once a whole tick has passed since the last inline write.
     pub fn tick(&mut self) {
         match self.ticks_since_own_write {
             None => {}
@@ -373,8 +376,9 @@ impl<D: Disk> WalHandle<D> {
         self.given = self.given.filter(|given| *given > seq);
     }
 
-    /// Writes `persist` and syncs, if the disk was quick the last time and the thread has nothing
-    /// to do. `None` after an error as well: the thread gets the batch next, and reports the error.
+    /// Writes and syncs `persist` inline, if the last sync was quick and the thread is idle.
+    /// Returns `None` otherwise, and also on an error, which the thread reports when it gets the
+    /// batch.
     fn write_at_once(&mut self, persist: &Persist) -> Option<PersistSeq> {
         let bytes: usize = persist.entries.iter().map(Entry::size_bytes).sum();
         let small = persist.entries.len() <= AT_ONCE_MAX && bytes <= AT_ONCE_BYTES_MAX;
@@ -404,9 +408,9 @@ impl<D: Disk> WalHandle<D> {
 
 /// The channels of the thread.
 pub struct Channels<D: Disk> {
-    /// Its work.
+    /// The jobs for the log writer's thread.
     pub jobs: Receiver<Job<D>>,
-    /// The driver.
+    /// The channel for events to the driver.
     pub done: mpsc::Sender<Event<ReplyChannels>>,
     /// The thread that preallocates segments. It replies with [`Job::Spare`].
     pub spares: Sender<SpareJob<D>>,
@@ -418,7 +422,7 @@ pub struct Channels<D: Disk> {
 ///
 /// # Errors
 ///
-/// The first error of the disk, at once.
+/// Returns at the first disk error.
 pub fn run<D: Disk>(
     persister: &Mutex<Persister<D>>,
     channels: &Channels<D>,
@@ -426,7 +430,7 @@ pub fn run<D: Disk>(
     let start = Instant::now();
     loop {
         if let Some(job) = lock(persister).spare_job(start.elapsed()) {
-            // Without that thread, a segment is made when it is needed.
+            // If the preallocation thread is gone, segments are created on demand instead.
             let _ = channels.spares.send(job);
         }
         let first = match channels.jobs.recv_timeout(MARK_AFTER) {

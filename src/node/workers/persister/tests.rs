@@ -1,4 +1,4 @@
-//! Which batches the driver writes itself.
+//! Tests of the log writer: inline writes, group commit, a full disk and superseded snapshots.
 
 use std::sync::mpsc as thread_channel;
 
@@ -8,7 +8,7 @@ use crate::raft::{Configuration, HardState, Index, NodeId, Payload, Term};
 use crate::storage::testing::{Fault, SimDisk};
 use crate::storage::{Identity, Options, SnapshotWriter};
 
-struct Desk {
+struct Fixture {
     disk: SimDisk,
     persister: Arc<Mutex<Persister<SimDisk>>>,
     wal_handle: WalHandle<SimDisk>,
@@ -29,7 +29,7 @@ fn open(disk: &SimDisk) -> Replayed<SimDisk> {
         .unwrap_or_else(|error| panic!("the directory opens: {error}"))
 }
 
-impl Desk {
+impl Fixture {
     fn new() -> Self {
         let disk = SimDisk::new(1);
         let replayed = open(&disk);
@@ -53,8 +53,8 @@ impl Desk {
         }
     }
 
-    /// Submits a batch as the event loop does. Jobs for the thread stay in `jobs`. The disk counts
-    /// as quick, however long the last sync took.
+    /// Submits a batch as the event loop does, and returns whether it was written inline. Jobs for
+    /// the thread stay in `jobs`. The disk counts as quick, however long the last sync took.
     fn write(&mut self) -> bool {
         self.persister.lock().expect("nobody panicked").last_sync = Duration::ZERO;
         let persist = self.batch();
@@ -64,8 +64,8 @@ impl Desk {
         true
     }
 
-    /// Stands in for the thread.
-    fn thread_works(&mut self) -> Result<(), storage::Error> {
+    /// Runs the queued jobs, as the log writer's thread would.
+    fn run_jobs(&mut self) -> Result<(), storage::Error> {
         let mut persister = self.persister.lock().expect("nobody panicked");
         for job in self.jobs.try_iter() {
             persister.take(job)?;
@@ -81,57 +81,57 @@ impl Desk {
 
 #[test]
 fn inline_write_is_durable_when_reported() {
-    let mut desk = Desk::new();
-    assert!(desk.write() && desk.write());
-    let Desk { disk, .. } = desk;
+    let mut fixture = Fixture::new();
+    assert!(fixture.write() && fixture.write());
+    let Fixture { disk, .. } = fixture;
     disk.power_cut();
     assert_eq!(open(&disk).wal.last().index, Index(2));
 }
 
 #[test]
 fn inline_work_never_overtakes_the_worker() {
-    let mut desk = Desk::new();
-    let first = desk.batch();
-    assert!(desk.wal_handle.submit(first, false).is_none());
-    assert!(!desk.write(), "it would come before the batch that the thread has");
-    desk.thread_works().expect("the disk is sound");
-    assert!(desk.write(), "the thread has nothing left");
+    let mut fixture = Fixture::new();
+    let first = fixture.batch();
+    assert!(fixture.wal_handle.submit(first, false).is_none());
+    assert!(!fixture.write(), "an inline write must not overtake the thread's batch");
+    fixture.run_jobs().expect("the disk is sound");
+    assert!(fixture.write(), "the thread has nothing left");
 }
 
 #[test]
 fn slow_disk_disables_inline_writes() {
-    let mut desk = Desk::new();
-    assert!(desk.write());
-    desk.persister.lock().expect("nobody panicked").last_sync = 2 * QUICK;
-    let next = desk.batch();
-    assert!(desk.wal_handle.write_at_once(&next).is_none());
+    let mut fixture = Fixture::new();
+    assert!(fixture.write());
+    fixture.persister.lock().expect("nobody panicked").last_sync = 2 * QUICK;
+    let next = fixture.batch();
+    assert!(fixture.wal_handle.write_at_once(&next).is_none());
 }
 
 #[test]
 fn large_batches_and_segment_switches_go_to_the_worker() {
-    let mut desk = Desk::new();
-    let written = (0..64).take_while(|_| desk.write()).count();
+    let mut fixture = Fixture::new();
+    let written = (0..64).take_while(|_| fixture.write()).count();
     assert!((2..63).contains(&written), "a segment is full after {written} batches");
-    desk.thread_works().expect("the disk is sound");
-    desk.persister.lock().expect("nobody panicked").last_sync = Duration::ZERO;
-    let mut large = desk.batch();
+    fixture.run_jobs().expect("the disk is sound");
+    fixture.persister.lock().expect("nobody panicked").last_sync = Duration::ZERO;
+    let mut large = fixture.batch();
     large.entries = (0..=AT_ONCE_MAX as u64)
         .map(|at| {
             let index = Index(large.entries[0].id.index.0 + at);
             Entry { id: EntryId { index, term: Term(1) }, payload: Payload::Noop }
         })
         .collect();
-    assert!(desk.wal_handle.write_at_once(&large).is_none());
+    assert!(fixture.wal_handle.write_at_once(&large).is_none());
 }
 
 #[test]
 fn group_commit_is_bounded_in_bytes() {
-    let mut desk = Desk::new();
-    let (small, mut large) = (desk.batch(), desk.batch());
+    let mut fixture = Fixture::new();
+    let (small, mut large) = (fixture.batch(), fixture.batch());
     let id = crate::raft::RequestId { origin: NodeId::new(1).expect("not zero"), sequence: 1 };
     let data = vec![1; GROUP_BYTES_MAX].into();
     large.entries[0].payload = Payload::Command(crate::raft::Proposal { id, data });
-    let mut persister = desk.persister.lock().expect("nobody panicked");
+    let mut persister = fixture.persister.lock().expect("nobody panicked");
     persister.take(Job::Write(small)).expect("the disk is sound");
     assert!(!persister.is_full());
     persister.take(Job::Write(large)).expect("the disk is sound");
@@ -142,83 +142,90 @@ fn group_commit_is_bounded_in_bytes() {
 
 #[test]
 fn worker_reports_a_failed_inline_write() {
-    let mut desk = Desk::new();
-    assert!(desk.write());
-    desk.disk.fault_at(desk.disk.operations(), Fault::Fail(std::io::ErrorKind::Other));
-    assert!(!desk.write());
-    let told = desk.thread_works().expect_err("the disk failed");
-    assert!(!matches!(told, storage::Error::Poisoned { .. }), "the cause, not its echo: {told}");
+    let mut fixture = Fixture::new();
+    assert!(fixture.write());
+    fixture.disk.fault_at(fixture.disk.operations(), Fault::Fail(std::io::ErrorKind::Other));
+    assert!(!fixture.write());
+    let error = fixture.run_jobs().expect_err("the disk failed");
+    assert!(
+        !matches!(error, storage::Error::Poisoned { .. }),
+        "expected the original error: {error}"
+    );
 }
 
 #[test]
 fn idle_log_gets_a_durability_marker() {
-    let mut desk = Desk::new();
-    assert!(desk.write());
-    desk.wal_handle.tick();
-    assert!(desk.jobs.try_recv().is_err());
-    assert!(desk.write(), "not left alone yet");
-    desk.wal_handle.tick();
-    assert!(desk.jobs.try_recv().is_err());
-    desk.wal_handle.tick();
-    assert!(matches!(desk.jobs.try_recv(), Ok(Job::LogIdle)));
-    desk.wal_handle.tick();
-    assert!(desk.jobs.try_recv().is_err(), "once");
+    let mut fixture = Fixture::new();
+    assert!(fixture.write());
+    fixture.wal_handle.tick();
+    assert!(fixture.jobs.try_recv().is_err());
+    assert!(fixture.write(), "the second write is inline too");
+    fixture.wal_handle.tick();
+    assert!(fixture.jobs.try_recv().is_err());
+    fixture.wal_handle.tick();
+    assert!(matches!(fixture.jobs.try_recv(), Ok(Job::LogIdle)));
+    fixture.wal_handle.tick();
+    assert!(fixture.jobs.try_recv().is_err(), "LogIdle is sent only once");
 }
 
 #[test]
 fn full_disk_holds_a_batch_and_its_successors() {
-    let mut desk = Desk::new();
+    let mut fixture = Fixture::new();
     let disk_space = DiskSpace::default();
     {
-        let mut persister = desk.persister.lock().expect("nobody panicked");
+        let mut persister = fixture.persister.lock().expect("nobody panicked");
         persister.disk_space = disk_space.clone();
     }
-    desk.disk.set_capacity(Some(desk.disk.used_bytes()));
+    fixture.disk.set_capacity(Some(fixture.disk.used_bytes()));
     let mut reported = 0;
     while !disk_space.is_short() {
-        let next = desk.batch();
-        assert!(desk.wal_handle.submit(next, false).is_none());
-        desk.thread_works().expect("nothing fails");
-        reported = desk.batches;
-        assert!(reported < 1000, "no disk is that large");
+        let next = fixture.batch();
+        assert!(fixture.wal_handle.submit(next, false).is_none());
+        fixture.run_jobs().expect("nothing fails");
+        reported = fixture.batches;
+        assert!(reported < 1000, "the disk should be full by now");
     }
     assert!(disk_space.log_is_waiting());
-    let durable = desk.persister.lock().expect("nobody panicked").wal.last().index;
-    assert_eq!(durable, Index(reported - 1), "the last one waits");
+    let durable = fixture.persister.lock().expect("nobody panicked").wal.last().index;
+    assert_eq!(durable, Index(reported - 1), "the last batch waits for space");
     for _ in 0..3 {
-        let next = desk.batch();
-        assert!(desk.wal_handle.submit(next, true).is_none(), "it would overtake");
-        desk.thread_works().expect("nothing fails");
+        let next = fixture.batch();
+        assert!(fixture.wal_handle.submit(next, true).is_none(), "no write overtakes a held batch");
+        fixture.run_jobs().expect("nothing fails");
     }
-    let persister = Arc::clone(&desk.persister);
+    let persister = Arc::clone(&fixture.persister);
     let last = || persister.lock().expect("nobody panicked").wal.last().index;
     assert_eq!(last(), durable);
-    desk.disk.set_capacity(None);
-    let look = |desk: &mut Desk| {
-        let mut persister = desk.persister.lock().expect("nobody panicked");
+    fixture.disk.set_capacity(None);
+    let look = |fixture: &mut Fixture| {
+        let mut persister = fixture.persister.lock().expect("nobody panicked");
         persister.take(Job::DiskSpaceShort).expect("nothing fails");
         persister.take_held().expect("nothing fails");
         persister.sync().expect("nothing fails")
     };
-    assert_eq!(look(&mut desk), Some(PersistSeq(desk.batches)));
-    assert_eq!(last(), Index(desk.batches));
+    assert_eq!(look(&mut fixture), Some(PersistSeq(fixture.batches)));
+    assert_eq!(last(), Index(fixture.batches));
     assert!(!disk_space.log_is_waiting() && !disk_space.is_short());
 }
 
 #[test]
 fn local_snapshot_superseded_by_a_received_one_is_not_an_error() {
-    let mut desk = Desk::new();
+    let mut fixture = Fixture::new();
     for _ in 0..4 {
-        let next = desk.batch();
-        assert!(desk.wal_handle.submit(next, false).is_none());
+        let next = fixture.batch();
+        assert!(fixture.wal_handle.submit(next, false).is_none());
     }
-    desk.thread_works().expect("the disk is sound");
-    let mut persister = desk.persister.lock().expect("nobody panicked");
+    fixture.run_jobs().expect("the disk is sound");
+    let mut persister = fixture.persister.lock().expect("nobody panicked");
     let config = persister.wal.base().config.clone();
     let snapshot = |persister: &Persister<SimDisk>, index| {
         let last = EntryId { index: Index(index), term: Term(1) };
         let meta = SnapshotMeta { last, config: config.clone() };
-        persister.snapshots.create(&meta).and_then(SnapshotWriter::finish).expect("room");
+        persister
+            .snapshots
+            .create(&meta)
+            .and_then(SnapshotWriter::finish)
+            .expect("the disk has space");
         meta
     };
     let (own, received) = (snapshot(&persister, 4), snapshot(&persister, 8));
@@ -233,12 +240,12 @@ fn local_snapshot_superseded_by_a_received_one_is_not_an_error() {
     persister.take(Job::Write(install)).expect("the disk is sound");
     persister.take(Job::Release(own.clone())).expect("the disk is sound");
     assert_eq!(persister.sync().expect("the disk is sound"), Some(PersistSeq(5)));
-    assert_eq!(persister.release().expect("it is not needed"), Some(own));
+    assert_eq!(persister.release().expect("a superseded snapshot is no error"), Some(own));
     // A snapshot that completes later is removed too.
     let late = snapshot(&persister, 5);
     persister.take(Job::Release(late.clone())).expect("the disk is sound");
-    assert_eq!(persister.release().expect("it is not needed"), Some(late));
+    assert_eq!(persister.release().expect("a superseded snapshot is no error"), Some(late));
     assert_eq!(persister.wal.base(), &received);
-    let names = desk.disk.names();
+    let names = fixture.disk.names();
     assert_eq!(names.iter().filter(|name| name.starts_with("snapshot")).count(), 1, "{names:?}");
 }
