@@ -1,9 +1,9 @@
-//! The encoding of the members' own protocol: each message ends with a checksum of its bytes.
+//! The codec of the peer protocol: each message ends with a checksum of its bytes.
 //!
-//! TCP's checksum has 16 bits only, and a device that modifies a frame computes it again. The
-//! checksum is the last field of a message, with number 15 and type `fixed32`, so a reader that
-//! does not know it skips it. A message without a valid checksum is rejected, and its stream or
-//! call ends.
+//! TCP's checksum is not enough: it has only 16 bits, and a device that modifies a frame recomputes
+//! it. The message checksum is the last protobuf field, with number 15 and type `fixed32`, so a
+//! plain decoder skips it as unknown. A message without a valid checksum is rejected, and its
+//! stream or call ends.
 
 use std::marker::PhantomData;
 
@@ -14,11 +14,11 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 use crate::testpoints::mutate;
 
-/// Field 15, `fixed32`. No message uses it otherwise.
+/// The protobuf tag of the checksum: field 15, type `fixed32`. No message defines this field.
 const TAG: u8 = 15 << 3 | 5;
-/// The tag and the checksum.
+/// The size of the tag and the checksum together.
 const SEAL_BYTES: usize = 5;
-/// A larger buffer is not reused for the next message.
+/// The largest encoding buffer that is kept for the next message.
 const SCRATCH_BYTES_MAX: usize = 512 << 10;
 
 /// Appends a message and its checksum to `bytes`.
@@ -77,7 +77,7 @@ where
     }
 }
 
-/// Writes messages.
+/// Encodes messages, and appends their checksums.
 #[derive(Debug)]
 pub struct CheckedEncoder<T> {
     scratch: Vec<u8>,
@@ -99,7 +99,7 @@ impl<T: Message> Encoder for CheckedEncoder<T> {
     }
 }
 
-/// Reads messages.
+/// Verifies the checksums of messages, and decodes them.
 #[derive(Debug)]
 pub struct CheckedDecoder<U>(PhantomData<U>);
 
@@ -136,16 +136,16 @@ mod tests {
     }
 
     #[test]
-    fn any_damage_is_noticed() {
+    fn flipped_bit_truncation_and_missing_checksum_are_rejected() {
         let whole = sealed(&vote());
         for bit in 0..whole.len() * 8 {
             let mut damaged = whole.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            open::<VoteReply>(damaged.into()).expect_err("a bit turned over");
+            open::<VoteReply>(damaged.into()).expect_err("a bit is flipped");
         }
         for length in 0..whole.len() {
             let cut = whole[..length].to_vec();
-            open::<VoteReply>(cut.into()).expect_err("cut short");
+            open::<VoteReply>(cut.into()).expect_err("the message is truncated");
         }
         let bare = vote().encode_to_vec();
         open::<VoteReply>(bare.into()).expect_err("no checksum");

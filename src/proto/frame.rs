@@ -1,4 +1,5 @@
-//! gRPC's framing: each message has a head of one byte for compression, and four for its length.
+//! gRPC's framing: each message has a header with a one-byte compression flag and a four-byte
+//! length.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
@@ -13,20 +14,20 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    /// The head at the start of `bytes`, if it is complete.
+    /// Parses the header at the start of `bytes`. Returns `None` if it is incomplete.
     pub(crate) fn read(bytes: &[u8]) -> Option<Self> {
         let [flags, length @ ..] = *bytes.first_chunk::<HEAD_BYTES>()?;
         Some(Self { is_compressed: flags != 0, length: u32::from_be_bytes(length) as usize })
     }
 }
 
-/// The head of an uncompressed message.
+/// The frame header of an uncompressed message.
 pub(crate) fn head(length: u32) -> [u8; HEAD_BYTES] {
     let [l0, l1, l2, l3] = length.to_be_bytes();
     [0, l0, l1, l2, l3]
 }
 
-/// Encodes `message` with its head, in a buffer of the exact size.
+/// Encodes `message` with its frame header, in a buffer of the exact size.
 pub(crate) fn encode(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
     let mut bytes = BytesMut::with_capacity(HEAD_BYTES + length);
@@ -35,7 +36,7 @@ pub(crate) fn encode(message: &impl Message) -> Bytes {
     bytes.freeze()
 }
 
-/// The first message in `bytes`, without its head.
+/// The first message in `bytes`, without its frame header.
 pub(crate) fn payload(mut bytes: Bytes, bytes_max: usize) -> Result<Bytes, Status> {
     let head = Head::read(&bytes).ok_or_else(|| Status::internal("Missing request message."))?;
     if head.is_compressed {
@@ -64,7 +65,7 @@ pub(crate) fn check_length(length: usize, bytes_max: usize) -> Result<(), Status
 #[derive(Debug, Default)]
 pub(crate) struct MessageCounter {
     head: Vec<u8>,
-    /// The bytes of the present message that have not arrived.
+    /// How many bytes of the current message have not arrived yet.
     left: usize,
 }
 
@@ -73,7 +74,7 @@ impl MessageCounter {
         self.left == 0 && self.head.is_empty()
     }
 
-    /// Returns how many heads `data` completes.
+    /// Consumes the next piece of the stream. Returns how many frame headers it completes.
     pub(crate) fn take(&mut self, mut data: &[u8]) -> u64 {
         let mut count = 0;
         loop {
@@ -84,7 +85,9 @@ impl MessageCounter {
             self.head.extend_from_slice(head);
             let Some(head) = Head::read(&self.head) else { return count };
             self.head.clear();
-            (self.left, data, count) = (head.length, rest, count + 1);
+            self.left = head.length;
+            data = rest;
+            count += 1;
         }
     }
 }
@@ -94,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn payload_has_the_length_of_its_head() {
+    fn payload_is_cut_to_the_length_in_its_header() {
         let payload = |bytes| payload(Bytes::from_static(bytes), 3).expect("whole");
         assert_eq!(payload(b"\0\0\0\0\x03abc"), "abc");
         assert_eq!(payload(b"\0\0\0\0\x02abc"), "ab");
@@ -115,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_counted_wherever_the_bytes_are_cut() {
+    fn message_count_is_independent_of_how_the_stream_is_split() {
         let bytes = [0, 3, 0, 300].map(|length| encode(&vec![7_u8; length])).concat();
         for piece in 1..=bytes.len() {
             let mut counter = MessageCounter::default();

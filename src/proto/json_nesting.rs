@@ -1,9 +1,9 @@
-//! Finds the end of a JSON value while its bytes arrive. The gateway splits streams of objects
-//! there, and `api` measures how much of them waits.
+//! Finds the end of a JSON value while its bytes arrive. The gateway uses this to split a stream
+//! into objects, and `api` to measure how many bytes of them are pending.
 //!
-//! Deliberately absent: validation, which the parser does.
+//! This module does not validate the JSON. The parser does that.
 
-/// How deep the next byte is in braces and brackets.
+/// Tracks the nesting depth of braces and brackets in a stream of JSON bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Nesting {
     depth: usize,
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn braces_in_strings_do_not_count() {
+    fn braces_in_strings_do_not_change_the_nesting_depth() {
         let json = br#"{"a": ["}\"]", {}]}"#;
         let mut nesting = Nesting::default();
         let ends = json.iter().position(|byte| {
@@ -46,6 +46,6 @@ mod tests {
         assert_eq!(ends, Some(json.len() - 1));
         nesting.follow(b'}');
         nesting.follow(b'{');
-        assert!(!nesting.is_outside(), "what closed nothing did not count");
+        assert!(!nesting.is_outside(), "an unmatched closing brace must be ignored");
     }
 }

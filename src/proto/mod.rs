@@ -9,7 +9,7 @@ pub(crate) mod frame;
 pub mod json_nesting;
 pub mod timeout;
 
-/// `proto.NodeRegistration`, kept as first written.
+/// The `proto.NodeRegistration` service, whose original definition is kept unchanged.
 #[allow(missing_docs, clippy::all, clippy::pedantic)]
 pub mod node {
     tonic::include_proto!("proto");
@@ -57,22 +57,22 @@ pub mod otlp {
     tonic::include_proto!("opentelemetry.proto.collector.trace.v1");
 }
 
-/// The metadata of a `ReportReply` that has the member's conditions, as JSON.
+/// The metadata key in a `ReportReply` for the member's conditions, as JSON.
 pub(crate) const CONDITIONS_KEY: &str = "raft-conditions-bin";
 
-/// The metadata of a `JoinRequest` that has the node's quota and memory limit, as JSON.
+/// The metadata key in a `JoinRequest` for the node's quota and memory limit, as JSON.
 pub(crate) const CAPACITY_KEY: &str = "raft-capacity-bin";
 
-/// The metadata of a refusal to join that has the id with which the node would be accepted.
+/// The metadata key in a refused join for the id with which the node would be accepted.
 pub(crate) const ID_TO_USE_KEY: &str = "raft-id-to-use";
 
-/// The metadata of a refusal to rebuild a member, whose data may be the only copy.
+/// The metadata key that marks a rebuild as refused because the member's data may be the only copy.
 pub(crate) const ONLY_COPY_KEY: &str = "raft-only-copy";
 
-/// The metadata of a `TransferRequest` that has the id of the next leader, if an operator chose it.
+/// The metadata key in a `TransferRequest` for the id of the next leader, if an operator chose one.
 pub(crate) const TRANSFEREE_KEY: &str = "raft-transferee";
 
-/// The metadata of a `NodeList` that has the hash of the cluster's token, if the member knows it.
+/// The metadata key in a `NodeList` for the hash of the cluster's token, if the member knows it.
 pub(crate) const TOKEN_KEY: &str = "raft-cluster-token";
 
 /// The services of the peer port, encoded for reflection.

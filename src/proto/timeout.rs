@@ -1,8 +1,8 @@
-//! The time limit that a client sets for a call, as gRPC encodes it.
+//! Parses the timeout that a gRPC client sets for a call.
 
 use std::time::Duration;
 
-/// The header that contains the limit.
+/// The header that contains the timeout.
 pub const TIMEOUT_HEADER: &str = "grpc-timeout";
 
 /// Reads the value of the header: up to eight digits and a unit. None if it is malformed.
