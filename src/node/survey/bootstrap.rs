@@ -1,5 +1,5 @@
-//! When empty members form a new cluster (`RAFT_BOOTSTRAP`). The start applies the same rule to
-//! empty pods.
+//! Decides when empty members form a new cluster (`RAFT_BOOTSTRAP`). The startup code applies the
+//! same rule to empty pods.
 
 use crate::testpoints::mutate;
 
@@ -8,17 +8,17 @@ use super::{LISTEN_MS, Survey};
 /// When empty initial members form a new cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Formation {
-    /// When a majority of them has found no member with data.
+    /// When a majority of the initial members has found no member with data.
     Majority,
-    /// When all of them have answered that they are empty.
+    /// When all initial members have answered that they are empty.
     All,
-    /// Never.
+    /// Empty members never form a cluster.
     Never,
 }
 
 impl Formation {
-    /// Whether they may, if most or all of them have answered that they are empty, and none has
-    /// heard of data.
+    /// Whether this policy allows a new cluster, given how many initial members are known to be
+    /// empty. The caller must have found no member with data.
     pub fn allows(self, are_most_empty: bool, are_all_empty: bool) -> bool {
         match self {
             Self::Majority => are_most_empty,
@@ -29,9 +29,13 @@ impl Formation {
 }
 
 impl Survey {
-    /// For an empty member that has asked all addresses, and has heard of no data.
+    /// Whether this empty member may form a cluster, once it has surveyed all addresses and found
+    /// no data.
+    ///
+    /// It first waits for incoming surveys. Example: member 1 began alone, member 2 joined, and
+    /// member 1 loses its volume. It knows no peer, so only member 2's call reveals the cluster.
     pub(super) fn may_form(&self, now_ms: u64) -> bool {
-        // The election counts the majority.
+        // Assume an empty majority here, because the election cannot succeed without one.
         let is_allowed =
             self.settings.formation.allows(true, self.settings.initial.is_subset(&self.empty));
         mutate!(FormationIgnored => let is_allowed = true);

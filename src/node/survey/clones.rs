@@ -1,7 +1,9 @@
-//! Of two processes with one directory, the one at the member's address is the member.
+//! Detects clones. If two processes run on copies of one data directory, the process at the
+//! member's address continues, and the other stops.
 //!
-//! A clone that does not reach that address learns from a peer that another process keeps answering
-//! there. It counts those answers, and needs no clock.
+//! Example: a copy of member 1's volume is started on another host, and cannot reach member 1's
+//! address. Member 2 reports that another process keeps answering there, so the copy stops. The
+//! copy compares member 2's counts of those answers, and so needs no clock.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +16,8 @@ use super::report::{Answers, Report};
 pub(super) struct Clones {
     /// The process that answers at the address of each peer.
     answers: BTreeMap<NodeId, Answers>,
-    /// For each peer process, the first sign that it reaches another process of this directory.
+    /// For each peer that reaches another process at this member's address: the peer's own process
+    /// id, and the answer count that it first reported.
     rivals: BTreeMap<NodeId, (u64, Answers)>,
 }
 
@@ -23,30 +26,32 @@ impl Clones {
         &self.answers
     }
 
-    /// A peer has answered at its address. Returns whether that proves this process to be a clone.
-    pub(super) fn on_answer(&mut self, own: &Report, theirs: &Report) -> bool {
-        let is_same_cluster = own.cluster_id == theirs.cluster_id;
-        if is_same_cluster && own.knows(theirs) {
-            let earlier = self.answers.get(&theirs.id).filter(|one| one.process == theirs.process);
+    /// Records a peer's answer from its listed address. Returns whether the answer proves that this
+    /// process is a clone.
+    pub(super) fn on_answer(&mut self, own: &Report, sender: &Report) -> bool {
+        let is_same_cluster = own.cluster_id == sender.cluster_id;
+        if is_same_cluster && own.knows(sender) {
+            let earlier =
+                self.answers.get(&sender.id).filter(|answers| answers.process == sender.process);
             let count = earlier.map_or(0, |earlier| earlier.count) + 1;
-            self.answers.insert(theirs.id, Answers { process: theirs.process, count });
+            self.answers.insert(sender.id, Answers { process: sender.process, count });
         }
-        let has_left = own.has_left(theirs);
+        let has_left = own.has_left(sender);
         mutate!(ForcedCopyGoesOn => let has_left = false);
-        let rival = theirs.answers.get(&own.id).filter(|one| one.process != own.process);
-        let Some(rival) = rival.filter(|_| (is_same_cluster || has_left) && theirs.knows(own))
+        let rival = sender.answers.get(&own.id).filter(|answers| answers.process != own.process);
+        let Some(rival) = rival.filter(|_| (is_same_cluster || has_left) && sender.knows(own))
         else {
             return false;
         };
-        match self.rivals.get(&theirs.id) {
-            // Only the second answer since then is certainly to a survey sent while this process
-            // ran. The first may come from this member's previous process.
-            Some((peer, first)) if (*peer, first.process) == (theirs.process, rival.process) => {
+        match self.rivals.get(&sender.id) {
+            // Require two more answers from the other process. The first may be a late answer of
+            // this member's previous run. Only the second proves that both run at once.
+            Some((peer, first)) if (*peer, first.process) == (sender.process, rival.process) => {
                 mutate!(RivalIgnored => return false);
                 rival.count.saturating_sub(first.count) >= 2
             }
             Some(_) | None => {
-                self.rivals.insert(theirs.id, (theirs.process, *rival));
+                self.rivals.insert(sender.id, (sender.process, *rival));
                 false
             }
         }

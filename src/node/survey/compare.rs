@@ -1,4 +1,5 @@
-//! Decisions stand, accidents yield: which of two members stops, if they have two histories.
+//! Decides which of two members stops if they have different histories. A restored or forced
+//! cluster wins over one that formed by accident.
 //!
 //! A history has one directory for each member and generation: the generation rises when the
 //! cluster rebuilds the member. So two directories of one generation prove two histories.
@@ -14,40 +15,57 @@ use super::succession;
 /// Why `member` has to stop, given the report of `reporter`.
 pub(super) fn reason_to_stop(member: &Report, reporter: &Report) -> Option<FenceReason> {
     if let Some(origin_ms) = reporter.superseded_by {
-        // Members that joined the newer history may know no address of the older one.
+        // The reporter's history was superseded, so the members that share it stop too. Example:
+        // members 1 and 2 form a cluster by accident, and member 4 joins it. Old member 3 returns
+        // and stops member 1. Member 4 may not reach member 3, but stops on member 1's report.
         let have_met = member.knows(reporter) && reporter.knows(member);
         let follows = have_met && member.origin_ms > origin_ms && reporter.has_history();
         mutate!(SideNotTold => let follows = false);
         return follows.then_some(FenceReason::Superseded);
     }
     if reporter.has_left(member) {
+        // The reporter's cluster was forced from this one, so the old cluster stops.
         (!has_removed(member, reporter)).then_some(FenceReason::ClusterLeft)
     } else if member.has_left(reporter) {
+        // The forced cluster stops only if it was forced from a removed member, and the old cluster
+        // still serves.
         (has_removed(reporter, member) && reporter.has_quorum()).then_some(FenceReason::Cloned)
     } else if member.cluster_id == reporter.cluster_id {
         is_superseded(member, reporter).then_some(FenceReason::Superseded)
     } else if let Some(yields) = succession::yields_to_sibling(member, reporter) {
+        // Both clusters were forced from the same predecessor.
         yields.then_some(FenceReason::ClusterLeft)
     } else {
         across_a_restore(member, reporter)
     }
 }
 
-/// A removed member decides nothing for its cluster, so a cluster forced from it is a copy.
+/// Whether the cluster of `member` has removed the member that forced the cluster of `forced`. The
+/// forced cluster then counts as a copy, not as a successor.
+///
+/// Example: member 3 is removed, and its old volume is forced into a new cluster. Members 1 and 2
+/// continue, and member 3 stops if they have a leader.
 fn has_removed(member: &Report, forced: &Report) -> bool {
     mutate!(RemovedCopyObeyed => return false);
     forced
         .ancestry
         .force_from(member.cluster_id)
-        .is_some_and(|one| member.removed.contains(&one.by))
+        .is_some_and(|force| member.removed.contains(&force.by))
 }
 
-/// Between two histories with the same cluster id, the later one is an accident.
+/// Whether `member` has the later of two histories with the same cluster id. The later history
+/// formed by accident, and stops even if it has the majority.
+///
+/// Example: members 1 and 2 lose their volumes while member 3 is down, and form an empty cluster.
+/// When member 3 returns with the data, members 1 and 2 stop.
 fn is_superseded(member: &Report, reporter: &Report) -> bool {
-    let (is_contested, contests) = (contests(reporter, member), contests(member, reporter));
+    let is_contested = contests(reporter, member);
+    let contests = contests(member, reporter);
     let differ = differ_on_a_third(member, reporter);
-    // A history that has never met the member which contests it is the later one, whatever the
-    // clocks say. That proves nothing if the other may have joined a later history.
+    // If only one side has recorded a different directory for the other, that side is older,
+    // whatever the clocks say. The exception is a side that may have joined a later history, in
+    // which case the founding times decide. Example: member 4 joins a cluster that formed by
+    // accident, and records member 1's new directory. That must not stop member 1's old volume.
     let (contested, other) = if is_contested { (member, reporter) } else { (reporter, member) };
     if is_contested != contests && (!differ || contested.may_list(other.id)) {
         return is_contested;
@@ -57,18 +75,21 @@ fn is_superseded(member: &Report, reporter: &Report) -> bool {
     (is_contested || contests || differ) && order.is_gt()
 }
 
-/// Between two clusters with the same token and initial members. The one whose id differs from the
-/// family's began with data that the operator gave it.
+/// Why `member` has to stop if the cluster ids differ, and no force relates the two clusters.
+///
+/// Within a cluster family, the cluster whose id equals the family id began empty. Any other began
+/// with data that the operator supplied.
 fn across_a_restore(member: &Report, reporter: &Report) -> Option<FenceReason> {
-    let is_plain = |one: &Report, other: &Report| other.family == Some(one.cluster_id);
-    let (member_is_plain, reporter_is_plain) =
-        (is_plain(member, reporter), is_plain(reporter, member));
-    let is_family = member_is_plain
-        || reporter_is_plain
+    let began_empty = |report: &Report, other: &Report| other.family == Some(report.cluster_id);
+    let member_began_empty = began_empty(member, reporter);
+    let reporter_began_empty = began_empty(reporter, member);
+    let is_family = member_began_empty
+        || reporter_began_empty
         || (member.family.is_some() && member.family == reporter.family);
     mutate!(FamilyIgnored => let is_family = true);
     if !is_family {
-        // Members of earlier releases that joined do not know their family.
+        // Outside of its cluster family, only an empty member stops. A reporter without a family
+        // may still belong to it: members that joined under an earlier release do not know theirs.
         let is_possible =
             reporter.family.is_none() && member.is_initial_member && !member.has_history();
         return ((is_possible && contests(reporter, member))
@@ -79,7 +100,10 @@ fn across_a_restore(member: &Report, reporter: &Report) -> Option<FenceReason> {
     mutate!(RestoreYields if is_later && reporter.has_history() => {
         return Some(FenceReason::Superseded);
     });
-    if member_is_plain && (member.is_unused || (is_later && reporter.has_history())) {
+    // A cluster that began empty loses to a restored one if it is unused or was founded later.
+    // Example: members 1 and 2 of a restored cluster lose their volumes while member 3 is down, and
+    // form an empty cluster. They stop when member 3 returns.
+    if member_began_empty && (member.is_unused || (is_later && reporter.has_history())) {
         mutate!(AccidentStands => return None);
         return Some(FenceReason::Superseded);
     }
@@ -88,25 +112,34 @@ fn across_a_restore(member: &Report, reporter: &Report) -> Option<FenceReason> {
     } else if !reporter.has_quorum() || succession::is_repeated_restore(reporter, member) {
         None
     } else if member.has_history() {
-        let is_restored = !reporter_is_plain && member.origin_ms < reporter.origin_ms;
+        // A later restore of most voters replaces the old cluster. Example: members 1 and 2 are
+        // restored from a backup while member 3 is down. Member 3 stops when it returns.
+        let is_restored = !reporter_began_empty && member.origin_ms < reporter.origin_ms;
         (is_restored && succession::is_majority_restored(member, reporter))
             .then_some(FenceReason::Replaced)
     } else {
-        // One member that begins with a backup beside its running cluster has lost its disk.
+        // A member without history that a serving cluster lists has lost its disk. Example: only
+        // member 1 starts from a backup, while members 2 and 3 serve. They rebuild member 1.
         (!reporter.is_unused && reporter.may_list(member.id)).then_some(FenceReason::Emptied)
     }
 }
 
 /// Whether the empty `member` lists an initial member that serves in a restored cluster. A restore
 /// onto other machines changes the list of initial members, and so the family.
+///
+/// Example: members 1 and 2 are restored with a new member list. Member 3 starts empty with the old
+/// list, and finds member 1 serving. It is fenced, so that it forms no second cluster.
 fn is_left_out_of_restore(member: &Report, reporter: &Report) -> bool {
     let is_empty = member.began_empty() && !member.has_history();
     let is_restored = reporter.family.is_some() && !reporter.began_empty() && reporter.has_quorum();
     is_empty && is_restored && member.targets.contains(&reporter.id)
 }
 
-/// Whether `member` has begun a cluster of one in place of the disk that `reporter` knows. Its
-/// flags name it alone, as kubeadm leaves them on the first member, so its family shows nothing.
+/// Whether `member` has lost the disk that `reporter` knows, and has begun a new cluster alone.
+///
+/// Example: kubeadm leaves member 1 with flags that list only itself, also after members 2 and 3
+/// have joined. If member 1 loses its volume, those flags form a cluster of one. The cluster family
+/// cannot reveal this, but member 2's record of the old directory does.
 pub(super) fn is_emptied_initial_member(member: &Report, reporter: &Report) -> bool {
     let is_alone = member.members.len() == 1 && member.began_empty();
     is_alone && member.is_unused && contests(reporter, member)
@@ -124,19 +157,24 @@ fn contests(reporter: &Report, member: &Report) -> bool {
     if let Some(known) = reporter.directories.get(&member.id) {
         return *known != member.directory && known.lost() >= member.directory.lost();
     }
-    // The witness joined later, and knows only from the log that the member has been running.
+    // The reporter has recorded no directory, but its log may show that the member has run before.
+    // Example: member 4 joins while member 1 is down, and member 1 returns empty.
     let is_new = !member.has_history() && member.directory.lost() == 0;
     mutate!(StartedForgotten => return false);
     is_new && reporter.started.contains(&member.id)
 }
 
-/// Whether two members with no directory in common know a third one by different directories.
-fn differ_on_a_third(one: &Report, other: &Report) -> bool {
+/// Whether two members with no directory in common have recorded different directories of the same
+/// generation for a third member.
+///
+/// Example: members 2 and 3 have never met. Member 3 knows member 1's original volume, and member 2
+/// knows an empty replacement that was never rebuilt. So they have different histories.
+fn differ_on_a_third(first: &Report, second: &Report) -> bool {
     let differs = |(id, ours): (&NodeId, &DirectoryId)| {
-        other.directories.get(id).is_some_and(|known| known.lost() == ours.lost())
+        second.directories.get(id).is_some_and(|known| known.lost() == ours.lost())
     };
-    let have_histories = one.has_history() && other.has_history();
-    have_histories && !one.shares_a_directory(other) && one.directories.iter().any(differs)
+    let have_histories = first.has_history() && second.has_history();
+    have_histories && !first.shares_a_directory(second) && first.directories.iter().any(differs)
 }
 
 /// Which side has the newer data, when `member` stops for `reason`.
@@ -160,8 +198,10 @@ pub(super) fn newer(reason: FenceReason, member: &Report, reporter: &Report) -> 
     }
 }
 
-/// Whether `member` has an earlier directory of the history of `reporter`. After all disks were
-/// replaced the two share no directory, but a history keeps its founding time.
+/// Whether `member` runs on an old directory of the history of `reporter`, from before a rebuild.
+/// The founding time identifies the history even after all disks were replaced.
+///
+/// Example: member 1 is rebuilt on a new volume, and later starts on its old volume again.
 fn is_outdated(member: &Report, reporter: &Report) -> bool {
     let known = reporter.directories.get(&member.id);
     let was_rebuilt = known.is_some_and(|known| known.lost() > member.directory.lost());
@@ -171,16 +211,19 @@ fn is_outdated(member: &Report, reporter: &Report) -> bool {
         && member.last <= reporter.last
 }
 
-/// Whether the two have committed entries that no single log contains.
-pub(super) fn logs_differ(own: &Report, theirs: &Report) -> bool {
-    let probes = own.probe.zip(theirs.probe);
+/// Whether the committed entries of the two members conflict.
+pub(super) fn logs_differ(own: &Report, sender: &Report) -> bool {
+    let probes = own.probe.zip(sender.probe);
     let differ = probes.is_some_and(|(own, other)| own.id.index == other.id.index && own != other);
     mutate!(ProbeIgnored => let differ = false);
-    differ || own.committed.contradicts(theirs.committed)
+    differ || own.committed.contradicts(sender.committed)
 }
 
-/// Whether `member` lacks a committed entry that it acknowledged to `reporter`. A log never loses
-/// such an entry, so the report of `member` must be the later one.
+/// Whether `member` lacks a committed entry that it acknowledged to `reporter`. The report of
+/// `member` must be taken after that of `reporter`, or it may simply predate the entry.
+///
+/// Example: member 2 acknowledges entry 100 to member 1, and then restarts from a volume snapshot
+/// that ends at entry 80.
 pub(super) fn is_rolled_back(member: &Report, reporter: &Report) -> bool {
     let Some(held) = reporter.acknowledged.get(&member.id) else { return false };
     let lacks = member.last.index < held.index || member.last.term < held.term;

@@ -8,28 +8,29 @@ use crate::testpoints::mutate;
 
 use super::report::Report;
 use super::types::{Finding, Local, ReportSource, Verdict};
-use super::{Rollback, SETTLE_MS, Survey, Suspicion, compare, reporter, succession};
+use super::{Rollback, SETTLE_MS, Survey, Suspicion, compare, same_cluster, succession};
 
 impl Survey {
-    /// Another process has sent its report. `local` was taken after that, with its probe.
+    /// Evaluates the report of another process. `local` must be taken after the report arrived, and
+    /// probe the same log index.
     pub fn on_report(
         &mut self,
         local: &Local,
         from: ReportSource,
-        theirs: &Report,
+        sender: &Report,
     ) -> Option<Finding> {
         if let ReportSource::Asked(address) = from {
-            self.schedule.on_outcome(address, Some(theirs.process));
+            self.schedule.on_outcome(address, Some(sender.process));
         }
-        let is_news = self.is_news(theirs);
-        let finding = self.evaluate(local, from, theirs);
+        let is_news = self.is_news(sender);
+        let finding = self.evaluate(local, from, sender);
         if is_news || finding.is_some() {
             self.schedule.on_news();
         }
         finding
     }
 
-    fn evaluate(&mut self, local: &Local, from: ReportSource, theirs: &Report) -> Option<Finding> {
+    fn evaluate(&mut self, local: &Local, from: ReportSource, sender: &Report) -> Option<Finding> {
         let asked = match from {
             ReportSource::Asked(address) => Some(address),
             ReportSource::Called => None,
@@ -37,140 +38,149 @@ impl Survey {
         if let Some(address) = asked {
             self.forget_answer(address);
         }
-        if self.verdict.is_some() || theirs.process == self.settings.process {
+        if self.verdict.is_some() || sender.process == self.settings.process {
             return None;
         }
         let own = asked.map_or_else(|| self.report(local), |address| self.request(local, address));
-        if theirs.is_inquiry() {
-            if awaits_restore(&own, theirs) {
-                self.fence(FenceReason::Emptied, &own, theirs);
+        if sender.is_inquiry() {
+            if awaits_restore(&own, sender) {
+                self.fence(FenceReason::Emptied, &own, sender);
             }
             return None;
         }
-        let is_rival = self.rivals.on_report(&own, theirs, local.now_ms);
-        match self.on_member(local, asked, &own, theirs) {
+        let is_rival = self.rivals.on_report(&own, sender, local.now_ms);
+        match self.on_member(local, asked, &own, sender) {
             Some(Finding::Stranger) if is_rival => Some(Finding::Rival),
             finding => finding,
         }
     }
 
-    /// The sender is a member of some cluster, and has answered at the `asked` address or called.
+    /// Evaluates the report of a member of any cluster. `asked` is the address at which the sender
+    /// answered, or `None` if the sender called this member.
     fn on_member(
         &mut self,
         local: &Local,
         asked: Option<&str>,
         own: &Report,
-        theirs: &Report,
+        sender: &Report,
     ) -> Option<Finding> {
-        let (caller, receiver) = if asked.is_some() { (own, theirs) } else { (theirs, own) };
+        let (caller, receiver) = if asked.is_some() { (own, sender) } else { (sender, own) };
         let is_listed = caller.targets.contains(&receiver.id);
-        let stranger = same_cluster::are_apart(own, theirs).then_some(Finding::Stranger);
-        if theirs.id == own.id {
-            return self.on_own_id(own, theirs, asked.is_some() && is_listed).or(stranger);
+        let non_member = same_cluster::are_apart(own, sender).then_some(Finding::Stranger);
+        if sender.id == own.id {
+            return self.on_own_id(own, sender, asked.is_some() && is_listed).or(non_member);
         }
-        // The way back keeps terms and indexes, so a member from before it shows nothing newer.
-        let is_older = self.settings.imported.is_some_and(|end| theirs.last <= end);
-        if is_older && stranger.is_some() && theirs.has_history() && !theirs.has_quorum() {
-            return stranger;
+        // Ignore a leaderless history that ends within the imported etcd log: a rollback to etcd
+        // keeps terms and indexes, so it has nothing newer. Example: a cluster is rolled back to
+        // etcd and migrated again. Member 3's directory from the first migration must not stop
+        // member 1.
+        let is_older = self.settings.imported.is_some_and(|end| sender.last <= end);
+        if is_older && non_member.is_some() && sender.has_history() && !sender.has_quorum() {
+            return non_member;
         }
-        // An empty member has nothing to lose. Before it forms a cluster, any place that it asks
-        // can show that one exists.
+        // An empty member that could form a cluster accepts evidence from any address that it
+        // surveys. It has no data to lose, and must not form a second cluster.
         let may_form = !self.settings.initial.is_empty();
         let is_asked = asked.is_some() && !own.has_history() && (is_listed || may_form);
-        // A forced or restored successor of its cluster has removed it, and so lists it no longer.
-        let is_of_family = theirs.family == Some(own.cluster_id) && theirs.has_history();
+        // An unused member also accepts evidence from a forced or restored successor that no longer
+        // lists it. Example: member 1 is forced and removes members 2 and 3. If those return empty,
+        // member 1's report keeps them from forming the old cluster again.
+        let is_of_family = sender.family == Some(own.cluster_id) && sender.has_history();
         let is_successor =
-            theirs.has_left(own) || (is_of_family && theirs.cluster_id != own.cluster_id);
+            sender.has_left(own) || (is_of_family && sender.cluster_id != own.cluster_id);
         let is_succeeded = may_form && own.is_unused && is_successor;
         mutate!(SuccessorUnheard => let is_succeeded = false);
         let is_heeded = is_asked || is_succeeded;
-        if is_listed && stranger.is_some() {
+        if is_listed && non_member.is_some() {
             self.displaced_ms = Some(local.now_ms);
         }
-        if let Some(address) = asked.filter(|_| self.is_left_out(own, theirs)) {
+        if let Some(address) = asked.filter(|_| self.is_left_out(own, sender)) {
             self.left_out_at = Some(address.to_owned());
         }
-        if !own.targets.is_empty() && succession::is_unrecorded_successor(own, theirs) {
-            return self.on_reason(FenceReason::ClusterLeft, own, theirs, local.now_ms);
+        if !own.targets.is_empty() && succession::is_unrecorded_successor(own, sender) {
+            return self.on_reason(FenceReason::ClusterLeft, own, sender, local.now_ms);
         }
+        // A sender that is not known to belong to this cluster can stop this member only if a force
+        // has split their common history.
         if !is_heeded && !same_cluster::are_compared(caller, receiver) {
             let reason = FenceReason::ClusterLeft;
-            let is_left = succession::are_parted_by_force(own, theirs)
-                && compare::reason_to_stop(own, theirs) == Some(reason);
+            let is_left = succession::are_parted_by_force(own, sender)
+                && compare::reason_to_stop(own, sender) == Some(reason);
             return if is_left {
-                self.on_reason(reason, own, theirs, local.now_ms)
+                self.on_reason(reason, own, sender, local.now_ms)
             } else {
-                stranger
+                non_member
             };
         }
-        // From here on `asked` is the address that this member has for the sender.
+        // From here on, `asked` is set only if the sender answered at its listed address.
         let asked = asked.filter(|_| is_listed);
-        if asked.is_some() && self.clones.on_answer(own, theirs) {
-            self.fence(FenceReason::Cloned, own, theirs);
+        if asked.is_some() && self.clones.on_answer(own, sender) {
+            self.fence(FenceReason::Cloned, own, sender);
             return None;
         }
-        if self.is_removed(own, theirs, is_listed) {
+        if self.is_removed(own, sender, is_listed) {
             self.verdict = Some(Verdict::Removed);
             return None;
         }
-        if let Some(reason) = compare::reason_to_stop(own, theirs) {
-            return self.on_reason(reason, own, theirs, local.now_ms);
+        if let Some(reason) = compare::reason_to_stop(own, sender) {
+            return self.on_reason(reason, own, sender, local.now_ms);
         }
-        if self.settings.is_launched && compare::is_emptied_initial_member(own, theirs) {
-            self.fence(FenceReason::Emptied, own, theirs);
+        if self.settings.is_launched && compare::is_emptied_initial_member(own, sender) {
+            self.fence(FenceReason::Emptied, own, sender);
             return None;
         }
-        if own.cluster_id == theirs.cluster_id && compare::reason_to_stop(theirs, own).is_some() {
-            return theirs.has_history().then_some(Finding::OtherHistory);
+        if own.cluster_id == sender.cluster_id && compare::reason_to_stop(sender, own).is_some() {
+            return sender.has_history().then_some(Finding::OtherHistory);
         }
-        if stranger.is_some() || theirs.superseded_by.is_some() {
-            return stranger;
+        if non_member.is_some() || sender.superseded_by.is_some() {
+            return non_member;
         }
-        if self.led_ms.is_none() && is_newcomer(local, own, theirs) {
-            self.peers.on_newcomer(theirs, local.now_ms);
+        if self.led_ms.is_none() && is_newcomer(local, own, sender) {
+            self.peers.on_newcomer(sender, local.now_ms);
         }
-        let recreated = asked.and_then(|address| self.on_peer(address, own, theirs));
-        self.on_same_history(local, own, theirs).or(recreated)
+        let recreated = asked.and_then(|address| self.on_peer(address, own, sender));
+        self.on_same_history(local, own, sender).or(recreated)
     }
 
-    /// Whether the sender serves a cluster that does not expect this member. Only an empty member
-    /// that knows no cluster of its own may be meant for one with another id.
-    fn is_left_out(&self, own: &Report, theirs: &Report) -> bool {
-        let is_unexpected = if theirs.cluster_id == own.cluster_id {
-            !theirs.may_list(own.id)
+    /// Whether the sender serves a cluster that does not expect this member. A cluster with another
+    /// id counts only if this member is empty, and has not found its own cluster.
+    fn is_left_out(&self, own: &Report, sender: &Report) -> bool {
+        let is_unexpected = if sender.cluster_id == own.cluster_id {
+            !sender.may_list(own.id)
         } else {
             !own.has_history() && !self.cluster_exists
         };
-        theirs.has_leader == Some(true) && is_unexpected
+        sender.has_leader == Some(true) && is_unexpected
     }
 
-    /// `is_at_own_address`: the sender answers where this member should be.
+    /// Evaluates a report with this member's own id, which may come from a clone. If the sender has
+    /// the same directory and `is_at_own_address`, this process is fenced.
     fn on_own_id(
         &mut self,
         own: &Report,
-        theirs: &Report,
+        sender: &Report,
         is_at_own_address: bool,
     ) -> Option<Finding> {
         mutate!(CloneUnnoticed => return None);
         let is_related =
-            own.cluster_id == theirs.cluster_id || own.has_left(theirs) || theirs.has_left(own);
-        if !is_related || own.directory != theirs.directory {
+            own.cluster_id == sender.cluster_id || own.has_left(sender) || sender.has_left(own);
+        if !is_related || own.directory != sender.directory {
             return None;
         }
         if is_at_own_address {
-            let is_left = theirs.has_left(own);
+            let is_left = sender.has_left(own);
             let reason = if is_left { FenceReason::ClusterLeft } else { FenceReason::Cloned };
-            self.fence(reason, own, theirs);
+            self.fence(reason, own, sender);
         }
         Some(Finding::Clone)
     }
 
-    fn is_removed(&self, own: &Report, theirs: &Report, is_listed: bool) -> bool {
-        // A sole founder lists nobody.
+    fn is_removed(&self, own: &Report, sender: &Report, is_listed: bool) -> bool {
+        // A sole initial member lists no peers, so it accepts its removal from an unlisted sender.
         let is_peer = is_listed || self.settings.initial.len() == 1;
-        let is_own_history = own.is_unused || own.shares_a_directory(theirs);
-        own.cluster_id == theirs.cluster_id
-            && theirs.removed.contains(&own.id)
+        let is_own_history = own.is_unused || own.shares_a_directory(sender);
+        own.cluster_id == sender.cluster_id
+            && sender.removed.contains(&own.id)
             && (is_peer && is_own_history)
     }
 
@@ -178,119 +188,132 @@ impl Survey {
         &mut self,
         reason: FenceReason,
         own: &Report,
-        theirs: &Report,
+        sender: &Report,
         now_ms: u64,
     ) -> Option<Finding> {
         let stop = if own.is_unused { FenceReason::Emptied } else { reason };
-        // A successor that answers at the address of a member is no copy.
+        // A forced successor may be a mere copy, unless it answers at a member's address. Example:
+        // a drill forces a copy of member 1 on another host. Members 2 and 3 continue if the real
+        // member 1 answers, and otherwise stop after `ORIGINAL_WAIT_MS`.
         let may_be_copy = own.has_history() && own.targets.is_empty();
         mutate!(ForcedCopyObeyed => let may_be_copy = false);
-        if let Some(force) = theirs.ancestry.force_from(own.cluster_id).filter(|_| may_be_copy) {
-            if !self.is_original_here(force.by, theirs) {
+        if let Some(force) = sender.ancestry.force_from(own.cluster_id).filter(|_| may_be_copy) {
+            if !self.is_original_here(force.by, sender) {
                 let since_ms = self.forced.as_ref().map_or(now_ms, |known| known.since_ms);
-                let (original, fence) = (force.by, fence(stop, own, theirs));
+                let original = force.by;
+                let fence = fence(stop, own, sender);
                 self.forced = Some(Suspicion { original, fence, since_ms, latest_ms: now_ms });
             }
             return Some(Finding::Forced);
         }
         if reason == FenceReason::Superseded {
-            self.superseded_by = Some(theirs.superseded_by.unwrap_or(theirs.origin_ms));
+            self.superseded_by = Some(sender.superseded_by.unwrap_or(sender.origin_ms));
         }
-        self.fence(stop, own, theirs);
+        self.fence(stop, own, sender);
         None
     }
 
-    /// Whether the `original` of a forced member takes part in this cluster. A forced copy that
-    /// lists this member stops itself while its original runs. Any other sender may stay for long,
-    /// so one answer of the original counts for the life of this process.
-    fn is_original_here(&self, original: NodeId, theirs: &Report) -> bool {
+    /// Whether the member `original` still takes part in this cluster, so that the sender's cluster
+    /// was forced from a copy of it.
+    ///
+    /// If the sender is the forced member and lists this member, the original must be answering
+    /// now, since such a copy stops by itself while the original runs. Any other sender may keep
+    /// running, so one answer of the original counts until this process exits. Example: a forced
+    /// copy of member 1 has removed member 2. A later restart of the real member 1 must not stop
+    /// member 2.
+    fn is_original_here(&self, original: NodeId, sender: &Report) -> bool {
         if original == self.settings.id {
             self.led_ms.is_some()
-        } else if original == theirs.id && theirs.may_list(self.settings.id) {
+        } else if original == sender.id && sender.may_list(self.settings.id) {
             self.peers.get(original).is_some()
         } else {
             self.clones.answers().contains_key(&original)
         }
     }
 
-    /// All members of a cluster have one ancestry, so a member copies any record that says more.
-    fn learn_ancestry(&mut self, theirs: &Ancestry) {
+    /// Adopts a peer's ancestry if it is more complete. All members of a cluster have the same one.
+    fn learn_ancestry(&mut self, reported: &Ancestry) {
         mutate!(ForceNotReplicated => return);
         let own = &mut self.settings.lineage.ancestry;
-        own.restore = own.restore.or(theirs.restore);
-        let detail = |one: &Ancestry| (one.forces.len(), one.forces.last().map(|last| last.at_ms));
-        if detail(theirs) > detail(own) {
-            own.forces.clone_from(&theirs.forces);
+        own.restore = own.restore.or(reported.restore);
+        let detail = |ancestry: &Ancestry| {
+            (ancestry.forces.len(), ancestry.forces.last().map(|last| last.at_ms))
+        };
+        if detail(reported) > detail(own) {
+            own.forces.clone_from(&reported.forces);
         }
     }
 
-    /// A member of this history has answered at its address.
-    fn on_peer(&mut self, address: &str, own: &Report, theirs: &Report) -> Option<Finding> {
-        if !compare::logs_differ(own, theirs) {
-            self.peers.on_answer(address, theirs);
+    /// Records the answer that a member of this history gave at its listed address.
+    fn on_peer(&mut self, address: &str, own: &Report, sender: &Report) -> Option<Finding> {
+        if !compare::logs_differ(own, sender) {
+            self.peers.on_answer(address, sender);
         }
-        if theirs.has_history() {
-            self.empty.remove(&theirs.id);
+        if sender.has_history() {
+            self.empty.remove(&sender.id);
         } else {
-            self.empty.insert(theirs.id);
+            self.empty.insert(sender.id);
         }
         let is_forming = !own.has_history() && !self.settings.initial.is_empty();
-        let is_new = own.directory_of(theirs.id).is_some_and(|known| known != theirs.directory);
-        let has_lost_data = self.cluster_exists && !theirs.has_history();
+        let is_new = own.directory_of(sender.id).is_some_and(|known| known != sender.directory);
+        let has_lost_data = self.cluster_exists && !sender.has_history();
         mutate!(RecreatedRefused => return None);
         (is_forming && is_new && !has_lost_data).then_some(Finding::Recreated)
     }
 
-    fn on_same_history(&mut self, local: &Local, own: &Report, theirs: &Report) -> Option<Finding> {
-        self.cluster_exists |= theirs.has_history();
-        self.learn_ancestry(&theirs.ancestry);
-        if !own.has_history() && theirs.has_history() && self.must_ask_again(local, own, theirs) {
-            self.fence(FenceReason::Emptied, own, theirs);
+    fn on_same_history(&mut self, local: &Local, own: &Report, sender: &Report) -> Option<Finding> {
+        self.cluster_exists |= sender.has_history();
+        self.learn_ancestry(&sender.ancestry);
+        if !own.has_history() && sender.has_history() && self.must_ask_again(local, own, sender) {
+            self.fence(FenceReason::Emptied, own, sender);
             return None;
         }
-        if compare::logs_differ(own, theirs) {
-            if theirs.leads {
-                self.fence(FenceReason::Contradicted, own, theirs);
+        if compare::logs_differ(own, sender) {
+            if sender.leads {
+                self.fence(FenceReason::Contradicted, own, sender);
             }
             return own.leads.then_some(Finding::Contradicts);
         }
-        if own.knows(theirs) && theirs.knows(own) {
+        if own.knows(sender) && sender.knows(own) {
             let lineage = &mut self.settings.lineage;
-            lineage.origin_ms = own.origin_ms.min(theirs.origin_ms);
+            lineage.origin_ms = own.origin_ms.min(sender.origin_ms);
             mutate!(FamilyNotLearned if !own.is_initial_member => return None);
-            lineage.family = own.family.or(theirs.family);
+            lineage.family = own.family.or(sender.family);
         }
-        if self.rollback.is_none() && compare::is_rolled_back(own, theirs) {
-            let fence = fence(FenceReason::RolledBack, own, theirs);
+        if self.rollback.is_none() && compare::is_rolled_back(own, sender) {
+            let fence = fence(FenceReason::RolledBack, own, sender);
             self.rollback =
-                Some(Rollback { fence, committed: theirs.committed, confirmed_ms: None });
+                Some(Rollback { fence, committed: sender.committed, confirmed_ms: None });
         }
-        let is_member = theirs.answers.get(&own.id).is_some_and(|one| one.process == own.process);
+        let is_member =
+            sender.answers.get(&own.id).is_some_and(|answers| answers.process == own.process);
         mutate!(CloneRebuilt => let is_member = true);
         if let Some(Rollback { confirmed_ms: confirmed @ None, .. }) = &mut self.rollback
             && is_member
         {
             *confirmed = Some(local.now_ms);
-            // The peers may have been rolled back too, since their last answers.
+            // Discard the peers' earlier reports: the peers may have been rolled back since, too.
             self.peers.forget_reports();
             return Some(Finding::Ahead);
         }
-        (theirs.is_rolled_back && own.knows(theirs)).then_some(Finding::RolledBack)
+        (sender.is_rolled_back && own.knows(sender)).then_some(Finding::RolledBack)
     }
 
-    /// Whether this empty member gets the data of `theirs` only by asking to rejoin.
-    fn must_ask_again(&self, local: &Local, own: &Report, theirs: &Report) -> bool {
-        // The sole founder is empty but a peer has data: the founder lost its disk.
+    /// Whether this empty member has to ask to rejoin in order to get the sender's data.
+    fn must_ask_again(&self, local: &Local, own: &Report, sender: &Report) -> bool {
+        // If the sole initial member is empty while a peer has data, it has lost its disk.
         if !self.settings.initial.is_empty() {
             return self.settings.initial.len() == 1;
         }
         mutate!(StrandedWaits => return false);
-        // The members that it knows were replaced, and it follows no member that it does not know.
+        // A joining member asks again if all peers that it knows are gone, because it follows no
+        // unknown leader. Example: member 4 is accepted by members 1 to 3, which are replaced by
+        // members 5 to 7 before it gets any data. When member 5 calls, member 4 asks to join again.
         let is_stranded = local.now_ms >= SETTLE_MS
             && self.led_ms.is_none()
             && self.peers.is_empty()
-            && !local.log.peers.contains_key(&theirs.id);
-        is_stranded && theirs.knows(own) && theirs.has_leader != Some(false)
+            && !local.log.peers.contains_key(&sender.id);
+        is_stranded && sender.knows(own) && sender.has_leader != Some(false)
     }
 
     fn fence(&mut self, reason: FenceReason, own: &Report, reporter: &Report) {
@@ -298,20 +321,24 @@ impl Survey {
     }
 }
 
-/// Whether the sender is an initial member that waits to restore a backup with this unused one.
-fn awaits_restore(own: &Report, theirs: &Report) -> bool {
-    let is_listed = own.members.get(&theirs.id) == Some(&theirs.address);
-    theirs.names_backup && theirs.family == Some(own.cluster_id) && is_listed && own.is_unused
+/// Whether the sender is an initial member that waits to restore a backup, while this member of the
+/// same cluster family holds no client data.
+///
+/// Example: members 1 and 2 form an empty cluster between two steps of a restore. When member 3
+/// starts with `RAFT_RESTORE`, they are fenced.
+fn awaits_restore(own: &Report, sender: &Report) -> bool {
+    let is_listed = own.members.get(&sender.id) == Some(&sender.address);
+    sender.names_backup && sender.family == Some(own.cluster_id) && is_listed && own.is_unused
 }
 
 /// Whether the sender has joined this history after the end of this member's log.
-fn is_newcomer(local: &Local, own: &Report, theirs: &Report) -> bool {
+fn is_newcomer(local: &Local, own: &Report, sender: &Report) -> bool {
     let config = &local.log.config;
     own.has_history()
-        && theirs.has_leader.is_some()
-        && !(config.is_member(theirs.id) || config.removed.contains(&theirs.id))
-        && own.shares_a_directory(theirs)
-        && !compare::logs_differ(own, theirs)
+        && sender.has_leader.is_some()
+        && !(config.is_member(sender.id) || config.removed.contains(&sender.id))
+        && own.shares_a_directory(sender)
+        && !compare::logs_differ(own, sender)
 }
 
 fn fence(reason: FenceReason, own: &Report, reporter: &Report) -> Fence {

@@ -1,24 +1,26 @@
-//! Decides whether a member may take part with the data directory that it has. A directory may be
-//! empty, old or a copy at any start, and none of these may split the cluster; nor may an outsider
-//! stop it (ADR 28). No I/O, no clock.
+//! Decides whether a member may take part with the data directory that it has. At any start, a
+//! directory may be empty, old or a copy. None of these may split the cluster, and a member of an
+//! unrelated cluster must not be able to stop it (ADR 28). This module does no I/O and reads no
+//! clock.
 //!
 //! A member *surveys* every address that it knows: both sides send a [`Report`] of their directory.
-//! It takes no part in Raft before the first round is over, and goes on surveying, because
-//! histories can meet at any time. [`Survey`] applies these rules to the reports, and derives the
-//! member's [`Participation`] and possibly a [`Verdict`] that stops it:
+//! It takes no part in Raft before the first round is over. It keeps surveying afterwards, because
+//! a member with a conflicting history can appear at any time. [`Survey`] applies the rules below
+//! to the reports, and derives the member's [`Participation`] and possibly a [`Verdict`] that stops
+//! it:
 //!
 //! | file | rule |
 //! |---|---|
-//! | `evidence` | what follows from one report, by the next four rules |
-//! | `reporter` | strangers stop nobody |
-//! | `compare` | decisions stand, accidents yield |
-//! | `succession` | a decision fires once |
-//! | `clones` | the process at the member's address is the member |
-//! | `rivals` | two clusters never both serve unnoticed |
+//! | `evidence` | evaluates one report, by the next four rules |
+//! | `same_cluster` | a member of an unrelated cluster never stops this member |
+//! | `compare` | a restored or forced cluster wins over one that formed by accident |
+//! | `succession` | a force or restore that is repeated by accident loses to the first |
+//! | `clones` | of two processes with one directory, the one at the member's address wins |
+//! | `rivals` | a second serving cluster that may get the same clients is reported |
 //! | `bootstrap` | when empty members form a cluster |
 //! | `participation` | when the member takes part, and votes |
-//! | `peers` | whole data means service |
-//! | `rejections` | peers that answer no survey count by their refusals |
+//! | `peers` | members that start together elect the member with the newest log |
+//! | `rejections` | when refusals by peers without survey support stop this member |
 //! | `schedule` | when each address is surveyed |
 
 mod bootstrap;
@@ -62,12 +64,13 @@ pub const SURVEY_INTERVAL_MS: u64 = 500;
 pub const SURVEY_RETRY_MS: u64 = 250;
 /// The time between two surveys of a peer while nothing changes.
 const SLOW_INTERVAL_MS: u64 = 5000;
-/// How long a member listens before it forms a cluster, or elects after a stop of all. The members
-/// that know its address survey it within this time, even if it knows none of them.
+/// How long a member waits for incoming surveys before it forms a cluster, or holds an election
+/// after all members were stopped. Every peer that knows its address surveys it within this time.
 const LISTEN_MS: u64 = SURVEY_INTERVAL_MS + SURVEY_RETRY_MS;
-/// After this time, every member that runs and can be reached has been heard.
+/// Within this time, every running and reachable member has sent a report.
 pub(crate) const SETTLE_MS: u64 = 4 * SURVEY_INTERVAL_MS;
-/// How long a member waits for the original of a forced member, which may be restarting.
+/// How long a member waits before it is fenced by a forced cluster that may be only a copy. The
+/// original of the forced member may be restarting, and cancels the fence if it answers.
 const ORIGINAL_WAIT_MS: u64 = 5000;
 
 /// The survey results of this process.
@@ -89,34 +92,36 @@ pub struct Survey {
     led_ms: Option<u64>,
     /// When another cluster last claimed this member's address, or held that of a peer.
     displaced_ms: Option<u64>,
-    /// See [`Stall::LeftOut`].
+    /// The address of a serving cluster that does not expect this member ([`Stall::LeftOut`]).
     left_out_at: Option<String>,
     rollback: Option<Rollback>,
-    /// A forced successor of this cluster was met elsewhere than at the address of a member.
+    /// Set if a forced successor of this cluster was seen, but not at the address of a member.
     forced: Option<Suspicion>,
-    /// The founding time of the history to which this member has yielded.
+    /// The founding time of the history that has superseded this member's history.
     superseded_by: Option<u64>,
     verdict: Option<Verdict>,
 }
 
-/// A fence that waits for more evidence.
+/// A pending fence, caused by a forced cluster that may be only a copy.
 #[derive(Debug)]
 struct Suspicion {
-    /// The member that was forced. If its original answers, the successor is a copy.
+    /// The id of the forced member. If that member still answers in this cluster, a copy was
+    /// forced.
     original: NodeId,
     fence: Fence,
     since_ms: u64,
     latest_ms: u64,
 }
 
-/// This directory lacks entries that the member acknowledged.
+/// Evidence that this directory was rolled back: it lacks entries that the member acknowledged.
 #[derive(Debug)]
 struct Rollback {
     fence: Fence,
-    /// The witness had committed this entry, which covers them.
+    /// The reporter's last committed entry, which is at or after the lost entries.
     committed: EntryId,
-    /// Since when a peer reaches this very process at the member's address. A clone's directory is
-    /// behind too, and a clone must not take the place of the original.
+    /// When a peer confirmed that this process answers at the member's address. The rebuild waits
+    /// for that, because a clone's directory is behind too, and a clone must not replace the
+    /// original.
     confirmed_ms: Option<u64>,
 }
 
@@ -145,7 +150,7 @@ impl Survey {
         survey
     }
 
-    /// The addresses to survey. This member's own are among them: a clone finds the original there.
+    /// The addresses to survey. They include this member's own, so that a clone finds the original.
     pub fn addresses(&self, log: &LogView) -> BTreeSet<String> {
         let known = log.peers.values().chain(self.own_addresses(log));
         let mut addresses: BTreeSet<String> = known.cloned().collect();
@@ -154,18 +159,18 @@ impl Survey {
         addresses
     }
 
-    /// The address in the log, if there is one, and the advertised one.
+    /// This member's addresses: the one in the log, if any, and the advertised one.
     fn own_addresses<'a>(&'a self, log: &'a LogView) -> impl Iterator<Item = &'a String> {
         let logged = log.committed_config.addresses.get(&self.settings.id);
         logged.into_iter().chain([&self.settings.address])
     }
 
-    /// To be stored when it changes.
+    /// The origin of this member's history. The caller must store it whenever it changes.
     pub fn lineage(&self) -> &Lineage {
         &self.settings.lineage
     }
 
-    /// The addresses at which another cluster serves that may get the clients of this one.
+    /// The addresses of other serving clusters that this cluster's clients may reach by mistake.
     pub fn rivals(&self) -> Vec<String> {
         self.rivals.addresses()
     }
@@ -177,7 +182,7 @@ impl Survey {
 
     /// Whether the member is known to lack entries that it acknowledged.
     pub(crate) fn is_rolled_back(&self) -> bool {
-        self.rollback.as_ref().is_some_and(|one| one.confirmed_ms.is_some())
+        self.rollback.as_ref().is_some_and(|rollback| rollback.confirmed_ms.is_some())
     }
 
     /// Why the member exits, once that is decided.
@@ -185,7 +190,7 @@ impl Survey {
         self.verdict.as_ref()
     }
 
-    /// `address` did not answer.
+    /// Records that `address` did not answer a survey.
     pub fn on_silence(&mut self, address: &str) {
         self.schedule.on_outcome(address, None);
         self.rivals.forget(address);
@@ -198,14 +203,14 @@ impl Survey {
         self.peers.forget(address);
     }
 
-    /// The process at `address` does not know surveys.
+    /// Records that the process at `address` does not support surveys.
     pub fn on_unsupported(&mut self, address: &str) {
         self.on_silence(address);
         self.peers.on_unsupported(address);
     }
 
-    /// A peer has refused a connection of this member for good, or with `None` has accepted one.
-    /// Returns whether that is a change.
+    /// Records that peer `by` has permanently refused this member's connection or, if `why` is
+    /// `None`, has accepted it. Returns whether that is a change.
     pub fn on_rejection(&mut self, by: NodeId, why: Option<PeerRejection>) -> bool {
         if why.is_none() {
             self.schedule.on_connection(by, true);
@@ -215,12 +220,12 @@ impl Survey {
         known != why
     }
 
-    /// The connection that `peer` had accepted has ended.
+    /// Records that this member's connection to `peer` has closed.
     pub fn on_disconnection(&mut self, peer: NodeId) {
         self.schedule.on_connection(peer, false);
     }
 
-    /// Updates the verdict and the pace from the member's own state, and from the time.
+    /// Updates the verdict and the survey schedule from the member's own state and the time.
     pub fn check(&mut self, local: &Local) {
         let Local { now_ms, log, .. } = local;
         self.peers.retain(log, *now_ms);
@@ -246,13 +251,14 @@ impl Survey {
         if let Some(forced) = &self.forced {
             return (now_ms - forced.since_ms >= ORIGINAL_WAIT_MS).then(|| forced.fence.clone());
         }
-        let rollback = self.rollback.as_ref().filter(|one| one.confirmed_ms.is_some())?;
+        let rollback = self.rollback.as_ref().filter(|rollback| rollback.confirmed_ms.is_some())?;
         self.peers.can_rebuild(self.settings.id, log).then(|| rollback.fence.clone())
     }
 
-    /// The verdict of the peers that answer no survey.
+    /// The verdict that follows from connections refused by peers without survey support.
     fn refusal(&self, local: &Local) -> Option<Verdict> {
-        let (log, is_unused) = (&local.log, local.is_unused());
+        let log = &local.log;
+        let is_unused = local.is_unused();
         let mut counted = self.rejections.clone();
         counted.retain(|by, _| self.peers.is_unsurveyed(log, *by));
         mutate!(RefusalsObeyed => let counted = self.rejections.clone());
@@ -278,7 +284,8 @@ impl Survey {
     /// The report with which this member answers a survey.
     pub fn report(&self, local: &Local) -> Report {
         let (settings, log) = (&self.settings, &local.log);
-        // An uncommitted configuration may name a directory that never starts.
+        // Report the committed configuration: an uncommitted one may name a directory that never
+        // starts.
         let config = &log.committed_config;
         let known = |id: NodeId| {
             let directory = config.directories.get(&id).or(local.met.get(&id))?;
@@ -324,7 +331,7 @@ impl Survey {
     }
 }
 
-/// A fence whose witness sent no report.
+/// Builds a fence caused by peer `id`, for cases without a survey report from that peer.
 fn fence_by(reason: FenceReason, id: NodeId, newer: Newer, log: &LogView) -> Fence {
     let reporter =
         log.peers.get(&id).map(|address| Reporter { id, address: address.clone(), newer });

@@ -8,7 +8,8 @@ use super::report::LogView;
 use super::types::{Local, Participation, Settings, Stall};
 use super::{Rollback, SETTLE_MS, Survey};
 
-/// How long a member that forms no cluster waits for addresses that are silent.
+/// How long a starting member waits for silent addresses in its first round of surveys. Only a
+/// member that would form a new cluster waits longer.
 const FIRST_ROUND_MS_MAX: u64 = 500;
 
 impl Survey {
@@ -20,26 +21,34 @@ impl Survey {
         if self.verdict.is_some() {
             Participation::Stopped
         } else if !(has_asked || *now_ms >= FIRST_ROUND_MS_MAX) || self.forced.is_some() {
+            // Wait for the first round of surveys, or until a suspected force is settled.
             Participation::Waiting
         } else if let Some(Rollback { confirmed_ms, .. }) = self.rollback {
-            // It has lost its votes and request numbers too, so a rebuild is the better repair.
+            // A rolled-back member waits for a rebuild, because it has also lost votes and request
+            // numbers. It replicates only if the quorum needs it. Example: member 2 is rolled back
+            // while member 3 is down. Member 2 replicates so that member 1 can serve.
             let is_settled = confirmed_ms.is_some_and(|since| now_ms - since >= SETTLE_MS);
             let is_needed = is_settled && self.peers.need(self.settings.id, log);
             if is_needed { Participation::Replicating } else { Participation::Waiting }
         } else if self.is_displaced(log) {
             Participation::Replicating
         } else if log.has_history() && log.config.learners.contains(&self.settings.id) {
+            // A learner campaigns if starting voters lack its entries. Example: members 1 to 3
+            // restart from volume snapshots, and only learner 4 has the latest writes.
             let is_awaited = !log.has_leader && self.peers.have_starting_voter(log);
             let is_replica = log.config.is_replica(self.settings.id);
             let end = if is_replica { log.committed } else { log.last };
             let campaigns = is_awaited && self.peers.are_behind(log, end);
             if campaigns { Participation::Campaigning } else { Participation::Full }
         } else if log.has_history() || self.settings.initial.is_empty() {
+            // A member that has just started campaigns at once if it has the newest log.
             let is_newest = self.led_ms.is_none() && self.peers.are_behind(log, log.last);
             self.full(log, is_newest)
         } else if self.cluster_exists {
+            // An empty initial member waits for the data of the existing cluster.
             Participation::Following
         } else if has_asked && self.may_form(*now_ms) {
+            // No member has reported data, so the initial members form a new cluster.
             let Settings { id, initial, forms_at_once, .. } = &self.settings;
             self.full(log, *forms_at_once && initial.first() == Some(id))
         } else {
@@ -85,8 +94,10 @@ impl Survey {
         }
     }
 
-    /// Whether its cluster is without a leader, while another one has taken its place. Clients of
-    /// the other cluster may reach this member, and must not read its data.
+    /// Whether this member has no leader, while another cluster holds or claims its cluster's
+    /// addresses. That cluster's clients may reach this member, and must not read its data.
+    ///
+    /// Example: members 1 and 2 are reinstalled with a new token, and old member 3 keeps running.
     fn is_displaced(&self, log: &LogView) -> bool {
         mutate!(DisplacedServes => return false);
         let is_lasting = |at_ms| self.led_ms.is_none_or(|led_ms| at_ms > led_ms + SETTLE_MS);
@@ -98,7 +109,11 @@ impl Survey {
         self.peers.newcomers(&local.log)
     }
 
-    /// The oldest log for which the member votes, its own included.
+    /// The vote floor: the member votes for a candidate, itself included, only if the candidate's
+    /// log is at least as up to date as this entry.
+    ///
+    /// Example: members 1 and 2 committed entry 100, and member 2 finds that it was rolled back to
+    /// entry 80. It must not elect member 3, whose log ends at entry 90.
     pub fn floor(&self, local: &Local) -> EntryId {
         let Local { now_ms, log, .. } = local;
         let lost = self.rollback.as_ref().map(|rollback| rollback.committed).unwrap_or_default();

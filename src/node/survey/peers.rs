@@ -1,14 +1,18 @@
-//! Whole data means service: the logs of the peers that answer now, and who may lead with them.
+//! Tracks the logs of the peers that answer, so that starting members elect the newest log.
 //!
 //! Raft elects any member whose log is as new as a majority's. That keeps every committed entry
 //! only while no disk goes back in time. After all volumes were restored from snapshots, an entry
 //! may be left on one member alone. So a member that has just started votes for the newest log that
 //! it can reach. Withholding a vote is always safe.
 //!
-//! The newest log may be that of a learner, which then campaigns and hands over; or that of a
-//! *newcomer*, which joined after the other logs end and is known only by its calls. Nobody
-//! waits for a replica, and only its committed entries count: voters lack those only after a
-//! rollback.
+//! Example: members 1 and 2 restart from volume snapshots that end at entry 80, and member 3 from
+//! one that ends at entry 100. Raft would let members 1 and 2 elect member 1, and lose 20 entries.
+//! With this rule they vote only for member 3.
+//!
+//! The newest log may belong to a learner, which then campaigns and later transfers leadership. It
+//! may also belong to a *newcomer*: a member that joined after the other logs end, and is known
+//! only from its survey requests. No member waits for a replica, and only a replica's committed
+//! entries count, which voters lack only after a rollback.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,12 +24,13 @@ use super::{LISTEN_MS, SETTLE_MS};
 
 /// How long members that have all just started wait for the other members before they elect.
 const ASSEMBLY_MS: u64 = 3000;
-/// How long they insist on entries that no member knows to be committed. The member that has those
-/// may be unable to win.
+/// How long a starting member requires candidates to have the peers' uncommitted entries too. The
+/// time is limited, because the member with those entries may be unable to win.
 const UNCOMMITTED_MS: u64 = 10_000;
-/// Maximum number of newcomers. Any host can claim to be one.
+/// Maximum number of tracked members that the local log does not list. Any host can claim to be
+/// such a member.
 const NEWCOMERS_MAX: usize = 16;
-/// No log reaches this entry.
+/// A vote floor that no log reaches, so that the member votes for nobody.
 const UNREACHED: EntryId = EntryId { term: Term(u64::MAX), index: Index(u64::MAX) };
 
 /// The latest answer at each peer's address, if it came from this member's history.
@@ -34,7 +39,7 @@ pub(super) struct Peers {
     reports: BTreeMap<String, Report>,
     /// The addresses of members of release 0.1.0, which answer no survey.
     unsurveyed: BTreeSet<String>,
-    /// When each newcomer called last, and its report.
+    /// The time and the report of the last call from each member that joined after this log ends.
     newcomers: BTreeMap<NodeId, (u64, Report)>,
 }
 
@@ -54,7 +59,7 @@ impl Peers {
         self.unsurveyed.insert(address.to_owned());
     }
 
-    /// What answered at `address` is no longer known to be there.
+    /// Forgets the last answer from `address`.
     pub(super) fn forget(&mut self, address: &str) {
         self.reports.remove(address);
         self.unsurveyed.remove(address);
@@ -95,8 +100,8 @@ impl Peers {
         self.reports.values().filter(|peer| log.config.is_voter(peer.id))
     }
 
-    /// The members that campaign if their log is the newest. Learners of earlier releases, which do
-    /// not say whether they have a leader, never do.
+    /// The peers that would campaign if their log were the newest. This excludes learners of
+    /// earlier releases, which are recognised by a report without `has_leader`.
     fn candidates(&self, log: &LogView) -> impl Iterator<Item = &Report> {
         let is_learner = |peer: &&Report| {
             mutate!(LearnerLogIgnored => return false);
@@ -106,20 +111,26 @@ impl Peers {
         self.voters(log).chain(self.reports.values().filter(is_learner)).chain(newcomers)
     }
 
-    /// The newcomers that have a newer log. A peer with a leader confirms members by Raft itself.
+    /// The members that this log does not list yet, and whose log is newer. Empty if a peer has a
+    /// leader, because Raft itself then confirms new members.
+    ///
+    /// Example: members 1 to 3 are rolled back to before member 4 joined. They can still elect it.
     pub(super) fn newcomers(&self, log: &LogView) -> Vec<NodeId> {
         let newer = self.newcomers.iter().filter(|(_, (_, report))| report.last > log.last);
         newer.filter(|_| !self.have_leader()).map(|(id, _)| *id).collect()
     }
 
-    /// Whether members may be starting too that have not been heard yet. A peer that has had a
-    /// leader since its own start shows that not all volumes were restored. A cluster of one waits
-    /// for nobody.
+    /// Whether to delay the election, because members that have not reported yet may be starting
+    /// too, with a newer log. There is no delay in a cluster of one, or if a peer has had a leader
+    /// since its start, which shows that not all volumes were restored.
+    ///
+    /// Example: members 1 and 2 start together, and wait up to `ASSEMBLY_MS` for member 3.
     pub(super) fn is_assembling(&self, log: &LogView, now_ms: u64) -> bool {
         mutate!(AssemblySkipped => return false);
-        // The members that a forced cluster has left behind have no data of it.
+        // Do not wait for members that a force has left behind: they have no data of this cluster.
         let directories = &log.config.directories;
-        let is_vacant = |id: &NodeId| directories.get(id).is_some_and(|one| one.is_vacant());
+        let is_vacant =
+            |id: &NodeId| directories.get(id).is_some_and(|directory| directory.is_vacant());
         let is_awaited = |id: &&NodeId| {
             let is_replica = log.config.is_replica(**id);
             mutate!(ReplicaAwaitedAtStart => let is_replica = false);
@@ -133,7 +144,8 @@ impl Peers {
             && self.reports.values().all(|peer| peer.is_starting)
     }
 
-    /// The oldest log for which a member that has just started votes.
+    /// The entry that a candidate's log must reach to get the vote of a member that has just
+    /// started.
     pub(super) fn floor(&self, log: &LogView, now_ms: u64, is_assembling: bool) -> EntryId {
         if is_assembling {
             return UNREACHED;
@@ -161,15 +173,18 @@ impl Peers {
         self.reports.values().any(|peer| peer.leads || peer.has_leader == Some(true))
     }
 
-    /// Whether the quorum depends on the rolled-back member `own`. Those with lower ids are rebuilt
-    /// first, and do not count.
+    /// Whether the quorum depends on the rolled-back member `own`. Rolled-back peers with lower ids
+    /// do not count towards the quorum, because they are rebuilt first.
     pub(super) fn need(&self, own: NodeId, log: &LogView) -> bool {
         let counts = |id| self.get(id).is_some_and(|peer| !peer.is_rolled_back || id > own);
         !is_quorum(&log.config, |id| counts(id) || self.is_unsurveyed(log, id))
     }
 
-    /// Whether the others can rebuild the member `own` now. Rolled-back members take turns, since
-    /// each may be needed for the quorum that rebuilds the other.
+    /// Whether the other members can rebuild the member `own` now. Rolled-back members are rebuilt
+    /// one at a time, in order of id.
+    ///
+    /// Example: members 1 and 2 are rolled back. Member 2 must keep replicating, because member 3
+    /// alone has no quorum to rebuild member 1.
     pub(super) fn can_rebuild(&self, own: NodeId, log: &LogView) -> bool {
         mutate!(RebuiltWithoutQuorum => return true);
         let is_next = !self.reports.values().any(|peer| peer.is_rolled_back && peer.id < own);

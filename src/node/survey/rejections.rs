@@ -1,16 +1,19 @@
-//! Decides when a member exits because peers of release 0.1.0 refuse its connections. Those answer
-//! no survey.
+//! Decides when a member exits because peers of release 0.1.0, which do not support surveys, refuse
+//! its connections.
 //!
 //! A refusal does not say which side is out of date. So a member with data exits only if it cannot
 //! form a quorum without the peers that refuse it. A member without data loses nothing, so one
 //! refusal is enough.
+//!
+//! Example: member 1 of three has data. It continues if only member 3 refuses it, and exits if
+//! member 2 does too.
 
 use std::collections::BTreeMap;
 
 use crate::raft::peer_claim::PeerRejection;
 use crate::raft::{Configuration, NodeId, is_quorum};
 
-/// The refusal that ends the member, if any. `is_unused`: it has no data.
+/// The refusal that makes the member exit, if any. `is_unused` says that it has no client data.
 pub(super) fn reason_to_end(
     rejections: &BTreeMap<NodeId, PeerRejection>,
     membership: &Configuration,
@@ -19,9 +22,10 @@ pub(super) fn reason_to_end(
     let has_quorum = is_quorum(membership, |id| !rejections.contains_key(&id));
     let counts = |(why, _): &(PeerRejection, NodeId)| match why {
         PeerRejection::Removed | PeerRejection::OtherDirectory => is_unused || !has_quorum,
-        // If the member has data, the peer belongs to another cluster.
+        // This refusal stops only an empty member. For a member with data, it means that the peer
+        // belongs to another cluster.
         PeerRejection::ClusterHasData => is_unused,
-        // The operator has decided that the cluster ends, and only one member can say so.
+        // One refusal is enough after a force, because only the forced member can report it.
         PeerRejection::ClusterLeft => true,
     };
     rejections.iter().map(|(by, why)| (*why, *by)).filter(counts).min()

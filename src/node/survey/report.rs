@@ -6,11 +6,11 @@ use crate::raft::{Configuration, DirectoryId, EntryId, Index, NodeId};
 use crate::storage::Ancestry;
 use crate::testpoints::mutate;
 
-/// The index of the first leader's entry, or of the backup with which a cluster begins. Empty
-/// directories can reach this index by themselves.
+/// The index of the first leader's entry, or of the backup with which a cluster begins. A log that
+/// ends here has no history, because members that start empty reach this index too.
 pub(crate) const FIRST_INDEX: Index = Index(1);
 
-/// No cluster has this id.
+/// The cluster id of a process that belongs to no cluster yet.
 const NO_CLUSTER: u64 = 0;
 
 /// The log and the membership of an engine at one moment.
@@ -21,7 +21,7 @@ pub struct LogView {
     pub last: EntryId,
     /// The last entry that is known to be committed.
     pub committed: EntryId,
-    /// The committed entry that was asked for, if it is in memory.
+    /// The committed entry at the probed index, if it is in memory.
     pub probe: Option<Probe>,
     /// Whether the whole log is applied.
     pub is_applied: bool,
@@ -29,7 +29,7 @@ pub struct LogView {
     pub leads: bool,
     /// Whether the member knows a leader.
     pub has_leader: bool,
-    /// Whether it takes part, and its vote counts.
+    /// Whether the member takes part in Raft, and its vote counts.
     pub is_counted: bool,
     /// The leader that has sent entries which contradict committed ones.
     pub contradicted_by: Option<NodeId>,
@@ -54,20 +54,22 @@ impl LogView {
 
 /// A committed entry, to be compared with that of another member. The id alone is not enough: a
 /// rolled-back voter can elect a second leader for a term.
+///
+/// Example: member 2 elects member 1 in term 5, is rolled back, and elects member 3 in term 5.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Probe {
-    /// The entry.
+    /// The entry's term and index.
     pub id: EntryId,
-    /// A checksum of its content.
+    /// A checksum of the entry's content.
     pub checksum: u32,
 }
 
 /// The process that answers at a member's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Answers {
-    /// Its random number.
+    /// The random id of the process.
     pub process: u64,
-    /// How many surveys it has answered.
+    /// How many surveys the process has answered.
     pub count: u64,
 }
 
@@ -76,58 +78,60 @@ pub struct Answers {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Report {
-    /// The member.
+    /// The sender's member id.
     pub id: NodeId,
-    /// Where the others reach it.
+    /// The sender's advertised peer address.
     pub address: String,
-    /// Its cluster.
+    /// The sender's cluster id.
     pub cluster_id: u64,
     /// In a request: the members that the sender expects at the address that it calls.
     pub targets: BTreeSet<NodeId>,
-    /// The id of the cluster that the founders' settings form from empty directories. Restored and
-    /// forced clusters have other ids, and the same family. A member that joins learns it.
+    /// The cluster family: the cluster id that the initial members' settings give a cluster that
+    /// begins empty. Restored and forced clusters have other ids, but the same family. A member
+    /// that joins learns it from its peers.
     pub family: Option<u64>,
-    /// Whether its settings list it as an initial member.
+    /// Whether the sender's settings list it as an initial member.
     pub is_initial_member: bool,
-    /// The forces and the restore that led to its cluster.
+    /// The forced recoveries and the restore that led to the sender's cluster.
     pub ancestry: Ancestry,
-    /// Whether it runs with `RAFT_RESTORE`.
+    /// Whether the sender runs with `RAFT_RESTORE`.
     pub names_backup: bool,
-    /// The revision of its store. Zero from a release before 0.5.0.
+    /// The revision of the sender's store. Releases before 0.5.0 report zero.
     pub revision: i64,
-    /// The voters of its configuration. Releases before 0.5.0 list none.
+    /// The voters in the sender's configuration. Releases before 0.5.0 list none.
     pub voters: BTreeSet<NodeId>,
-    /// The peers that answer its surveys. Releases before 0.5.0 list none.
+    /// The peers that answer the sender's surveys. Releases before 0.5.0 list none.
     pub reached: BTreeSet<NodeId>,
-    /// Its data directory.
+    /// The id of the sender's data directory.
     pub directory: DirectoryId,
-    /// The random number of this process.
+    /// The random id of the sending process.
     pub process: u64,
-    /// When the oldest directory of its history was created, in milliseconds since 1970.
+    /// The founding time of the sender's history: when its oldest directory was created, in
+    /// milliseconds since 1970.
     pub origin_ms: u64,
-    /// It has yielded to a history with this founding time.
+    /// The founding time of the history that has superseded the sender's, if any.
     pub superseded_by: Option<u64>,
-    /// It has found that it lacks entries which it acknowledged.
+    /// Whether the sender has found that it lacks entries which it acknowledged.
     pub is_rolled_back: bool,
-    /// Whether its directory holds no client data.
+    /// Whether the sender's directory holds no client data.
     pub is_unused: bool,
     /// See [`LogView::leads`].
     pub leads: bool,
-    /// Whether it has a leader and counts for a quorum. Earlier releases do not say.
+    /// Whether the sender has a leader and counts for a quorum. `None` from earlier releases.
     pub has_leader: Option<bool>,
-    /// Whether it has had no leader since its start.
+    /// Whether the sender has had no leader since its start.
     pub is_starting: bool,
-    /// Its last entry.
+    /// The last entry of the sender's log.
     pub last: EntryId,
-    /// Its last committed entry.
+    /// The sender's last committed entry.
     pub committed: EntryId,
     /// See [`LogView::probe`].
     pub probe: Option<Probe>,
-    /// The addresses that it surveys.
+    /// The addresses that the sender surveys.
     pub addresses: BTreeSet<String>,
-    /// The members and their addresses, itself included. Earlier releases list none.
+    /// The members and their addresses, including the sender. Earlier releases list none.
     pub members: BTreeMap<NodeId, String>,
-    /// The directory by which it knows each other member, removed ones included.
+    /// The directory that the sender has recorded for each other member, including removed ones.
     pub directories: BTreeMap<NodeId, DirectoryId>,
     /// The members that have published their names, and so have run before.
     pub started: BTreeSet<NodeId>,
@@ -139,7 +143,8 @@ pub struct Report {
     pub answers: BTreeMap<NodeId, Answers>,
 }
 
-/// A report without what changes with every write or every survey.
+/// A report without the fields that change with every write or survey. Comparing two outlines shows
+/// whether anything significant has changed.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Outline(Report);
 
@@ -212,14 +217,18 @@ impl Report {
         if id == self.id { Some(self.directory) } else { self.directories.get(&id).copied() }
     }
 
-    /// Whether both know some member by the same directory, so that their histories have a common
-    /// beginning.
+    /// Whether both reports record the same directory for some member, which shows that their
+    /// histories have a common beginning.
     pub(super) fn shares_a_directory(&self, other: &Self) -> bool {
         let ids = self.directories.keys().chain([&self.id]);
         let mut known = ids.filter_map(|id| Some((*id, self.directory_of(*id)?)));
-        // Every forced cluster names the same vacant directories.
-        let is_real = |id, one: DirectoryId| !one.is_vacant() || id == self.id || id == other.id;
-        known.any(|(id, one)| other.directory_of(id) == Some(one) && is_real(id, one))
+        // Ignore the placeholder ids of lost directories, which are the same in every forced
+        // cluster.
+        let is_real =
+            |id, directory: DirectoryId| !directory.is_vacant() || id == self.id || id == other.id;
+        known.any(|(id, directory)| {
+            other.directory_of(id) == Some(directory) && is_real(id, directory)
+        })
     }
 
     /// Whether the cluster of this member was forced from that of `other`.
@@ -230,29 +239,29 @@ impl Report {
     /// Whether the two histories began together. Many clusters have the same id, but a history
     /// keeps its founding time through every force and rebuild.
     pub(super) fn was_founded_with(&self, other: &Self) -> bool {
-        // Release 0.1.0 recorded no time.
+        // Release 0.1.0 recorded no founding time, so require a shared directory if it is zero.
         self.origin_ms == other.origin_ms && (self.origin_ms != 0 || self.shares_a_directory(other))
     }
 
-    /// Whether its cluster began without data, and so was neither restored, imported nor forced.
+    /// Whether the sender's cluster began without data: it was not restored, imported or forced.
     pub(crate) fn began_empty(&self) -> bool {
         self.family == Some(self.cluster_id)
     }
 
-    /// Whether the member `id` has run in its cluster.
+    /// Whether the member `id` has ever run in the sender's cluster.
     pub(crate) fn has_met(&self, id: NodeId) -> bool {
         self.directories.contains_key(&id)
             || self.started.contains(&id)
             || self.removed.contains(&id)
     }
 
-    /// A cluster without a quorum displaces nobody.
+    /// Whether the sender's cluster has a leader. Only such a cluster can displace another.
     pub(crate) fn has_quorum(&self) -> bool {
         mutate!(MinorityDisplaces => return self.has_history());
         self.has_leader == Some(true) || self.leads
     }
 
-    /// False if `id` is certainly not in its configuration.
+    /// Whether `id` may be in the sender's configuration. True if the report lists no members.
     pub(super) fn may_list(&self, id: NodeId) -> bool {
         self.members.is_empty() || self.members.contains_key(&id)
     }

@@ -1,16 +1,20 @@
-//! Two clusters never both serve unnoticed: the members of other clusters that may get the clients
-//! of this one.
+//! Tracks *rivals*: members of another serving cluster that this cluster's clients may reach. They
+//! are reported, so that two clusters never both serve unnoticed.
+//!
+//! Example: member 1 is restored as a cluster of one at its old address, while members 2 and 3 keep
+//! serving. Neither side stops, but members 2 and 3 report member 1.
 
 use std::collections::BTreeMap;
 
 use crate::testpoints::mutate;
 
 use super::report::Report;
-use super::{SETTLE_MS, SLOW_INTERVAL_MS, reporter};
+use super::{SETTLE_MS, SLOW_INTERVAL_MS, same_cluster};
 
-/// Any host can claim to be a rival, and each one is reported to all peers.
+/// Maximum number of tracked rivals. Any host can claim to be one, and each is reported to all
+/// peers.
 const RIVALS_MAX: usize = 4;
-/// Longer than the pause between two calls of a rival.
+/// How long a rival is remembered: longer than the interval between two of its surveys.
 const MEMORY_MS: u64 = SLOW_INTERVAL_MS + SETTLE_MS;
 
 /// When each rival was last met, by its address.
@@ -18,22 +22,22 @@ const MEMORY_MS: u64 = SLOW_INTERVAL_MS + SETTLE_MS;
 pub(super) struct Rivals(BTreeMap<String, u64>);
 
 impl Rivals {
-    /// The sender is a rival if it serves another cluster that has a common past with this one, or
-    /// if one cluster lists an address of the other. Returns whether it is a rival of the first
-    /// kind.
-    pub(super) fn on_report(&mut self, own: &Report, theirs: &Report, now_ms: u64) -> bool {
+    /// Records the sender as a rival if it serves another cluster, and the two clusters have a
+    /// common past or one lists an address of the other. Returns whether it is a rival with a
+    /// common past.
+    pub(super) fn on_report(&mut self, own: &Report, sender: &Report, now_ms: u64) -> bool {
         mutate!(RivalUnreported => return false);
-        if !(same_cluster::are_apart(own, theirs) && own.has_history() && theirs.has_quorum()) {
-            self.forget(&theirs.address);
+        if !(same_cluster::are_apart(own, sender) && own.has_history() && sender.has_quorum()) {
+            self.forget(&sender.address);
             return false;
         }
-        let is_family = own.family.is_some() && own.family == theirs.family;
+        let is_family = own.family.is_some() && own.family == sender.family;
         let is_related =
-            own.cluster_id != theirs.cluster_id && (is_family || own.was_founded_with(theirs));
-        let is_listed = !own.targets.is_empty() || !theirs.targets.is_empty();
-        let has_room = self.0.len() < RIVALS_MAX || self.0.contains_key(&theirs.address);
+            own.cluster_id != sender.cluster_id && (is_family || own.was_founded_with(sender));
+        let is_listed = !own.targets.is_empty() || !sender.targets.is_empty();
+        let has_room = self.0.len() < RIVALS_MAX || self.0.contains_key(&sender.address);
         if (is_related || is_listed) && has_room {
-            self.0.insert(theirs.address.clone(), now_ms);
+            self.0.insert(sender.address.clone(), now_ms);
         }
         is_related
     }

@@ -1,20 +1,25 @@
-//! Strangers stop nobody: decides whether two processes that met are members of one cluster.
+//! Decides whether two processes belong to the same cluster, so that a member of an unrelated
+//! cluster never stops this member.
 //!
-//! The cluster id does not show that. It depends only on the token and the ids of the initial
-//! members, so many clusters have the same, and addresses are mistyped and reused.
+//! Equal cluster ids are not enough. The id depends only on the token and the ids of the initial
+//! members, so many clusters share it, and addresses get mistyped or reused.
+//!
+//! Example: two clusters have members 1 to 3 and the same token. By a typo, member 1 of one cluster
+//! calls member 2 of the other. Their other addresses differ, so neither member stops.
 
 use crate::raft::NodeId;
 use crate::testpoints::mutate;
 
 use super::report::Report;
 
-/// Whether the two sides of a survey may be compared. Each member surveys all of its peers, so it
-/// is enough to compare in the surveys that a member sends to the address that it has for a peer.
+/// Whether the histories of the two sides of a survey may be compared. The receiver must be the
+/// member that the caller expects at that address. This misses no pair, because each member surveys
+/// all of its peers.
 pub(super) fn are_compared(caller: &Report, receiver: &Report) -> bool {
     let is_listed = caller.targets.contains(&receiver.id);
     mutate!(UnlistedCompared => let is_listed = true);
-    // Only a founder can begin a second history by accident. A member that joined got its data
-    // from the cluster that accepted it.
+    // Without a shared directory, compare only with an initial member, since only those can begin a
+    // second history by accident. A member that joined got its data from an existing cluster.
     let is_initial_member = receiver.is_initial_member;
     mutate!(JoinerClaimed => let is_initial_member = true);
     is_listed
@@ -22,14 +27,18 @@ pub(super) fn are_compared(caller: &Report, receiver: &Report) -> bool {
             || (is_initial_member && !conflict(caller, receiver)))
 }
 
-/// Whether the two have a member of the same id at different addresses. A single address in
-/// `RAFT_PEERS` may be out of date, so that counts only if both have met their member, or if they
-/// agree on no address but the receiver's.
+/// Whether the two sides list the same member id at different addresses, which indicates unrelated
+/// clusters. One address in `RAFT_PEERS` may just be stale. So a difference counts only if both
+/// sides have met that member, or if they agree on no address but the receiver's.
+///
+/// Example: member 1 starts empty with an old address for member 3, and member 2 calls it. They
+/// agree on member 2's address, so there is no conflict.
 fn conflict(caller: &Report, receiver: &Report) -> bool {
     mutate!(ConflictIgnored => return false);
     let agree = |id: &NodeId| {
-        let (one, other) = (caller.members.get(id)?, receiver.members.get(id)?);
-        Some(one.eq_ignore_ascii_case(other))
+        let at_caller = caller.members.get(id)?;
+        let at_receiver = receiver.members.get(id)?;
+        Some(at_caller.eq_ignore_ascii_case(at_receiver))
     };
     let ids = || caller.members.keys();
     let agree_on_another = ids().any(|id| *id != receiver.id && agree(id) == Some(true));
@@ -38,8 +47,8 @@ fn conflict(caller: &Report, receiver: &Report) -> bool {
     ids().any(|id| agree(id) == Some(false) && (have_met(*id) || !agree_on_another))
 }
 
-/// Whether the two belong to different clusters or histories, whatever follows from that.
-pub(super) fn are_apart(one: &Report, other: &Report) -> bool {
-    let have_histories = one.has_history() && other.has_history();
-    one.cluster_id != other.cluster_id || (have_histories && !one.shares_a_directory(other))
+/// Whether the two members belong to different clusters or histories. Neither need stop for that.
+pub(super) fn are_apart(first: &Report, second: &Report) -> bool {
+    let have_histories = first.has_history() && second.has_history();
+    first.cluster_id != second.cluster_id || (have_histories && !first.shares_a_directory(second))
 }

@@ -15,7 +15,7 @@ use super::{SETTLE_MS, SLOW_INTERVAL_MS, SURVEY_INTERVAL_MS, SURVEY_RETRY_MS, Su
 pub struct Due {
     /// The address to call.
     pub address: String,
-    /// The entry to compare.
+    /// The index of the committed entry that the two sides compare.
     pub probe: Index,
 }
 
@@ -24,10 +24,11 @@ pub struct Due {
 struct Target {
     asked_ms: u64,
     is_pending: bool,
-    /// The process that answered last. None after a silence.
+    /// The process that answered the last survey. `None` if there was no answer.
     process: Option<u64>,
-    /// The commit index at that survey. When a partition heals, Raft may be faster than the next
-    /// survey, so the entry to compare is the last one from before the partition's end.
+    /// The commit index when this survey began, which the next survey compares. A newer index could
+    /// hide a conflict: when a partition heals, Raft may append matching entries before that
+    /// survey.
     probe: Index,
 }
 
@@ -40,16 +41,17 @@ pub(super) struct Schedule {
     /// Something has changed since the last update.
     has_news: bool,
     news_ms: u64,
-    /// There was no news for [`SETTLE_MS`].
+    /// Whether nothing has changed for [`SETTLE_MS`].
     is_calm: bool,
 }
 
 impl Schedule {
-    /// The survey of `address` has ended, with an answer of `process` or with none.
+    /// Records the end of a survey of `address`. `process` is the process that answered, if any.
     pub(super) fn on_outcome(&mut self, address: &str, process: Option<u64>) {
         if let Some(target) = self.targets.get_mut(address) {
             self.has_news |= target.process != process;
-            (target.is_pending, target.process) = (false, process);
+            target.is_pending = false;
+            target.process = process;
         }
     }
 
@@ -78,7 +80,8 @@ impl Survey {
                 !last.is_pending && pause_ms.is_some_and(|pause| last.asked_ms + pause <= now_ms)
             };
             if last.is_none_or(has_paused) {
-                let (process, probe) = (last.and_then(|last| last.process), log.committed.index);
+                let process = last.and_then(|last| last.process);
+                let probe = log.committed.index;
                 let next = Target { asked_ms: now_ms, is_pending: true, process, probe };
                 let last = self.schedule.targets.insert(address.clone(), next);
                 due.push(Due { address, probe: last.map_or(probe, |last| last.probe) });
@@ -87,7 +90,8 @@ impl Survey {
         due
     }
 
-    /// Whether every address has the slow pace, so that only an event can make a survey urgent.
+    /// Whether all addresses are surveyed at the slow interval, so that only an event can make a
+    /// survey urgent.
     pub fn is_at_rest(&self, log: &LogView) -> bool {
         let is_slow = |(address, last): (&String, &Target)| {
             self.pause_ms(log, address, last).is_none_or(|pause| pause == SLOW_INTERVAL_MS)
@@ -97,8 +101,8 @@ impl Survey {
 
     /// The time from the `last` survey of `address` to the next. None if no survey is needed.
     fn pause_ms(&self, log: &LogView, address: &str, last: &Target) -> Option<u64> {
-        // Each member surveys all others, which would keep a cluster with many replicas busy. A
-        // replica surveys the voters at the usual pace, so an emptied voter hears of its data.
+        // Survey replicas at the slow interval, because there may be many. A replica still surveys
+        // the voters at the usual interval, so an emptied voter learns that the replica has data.
         let is_there = |id| log.peers.get(&id).is_some_and(|known| known == address);
         if log.has_leader && log.config.replicas().any(is_there) {
             return Some(SLOW_INTERVAL_MS);
@@ -112,26 +116,29 @@ impl Survey {
         }
     }
 
-    /// Whether this member would hear of any change at `process` without asking: a connection shows
-    /// the end of that process, and its calls arrive here.
+    /// Whether this member would notice any change of the peer `process` without surveying it. That
+    /// needs an open connection, which breaks if the peer exits, and the peer's own surveys must
+    /// arrive.
     fn is_steady(&self, process: u64) -> bool {
         let own = &self.settings;
         self.peers.of_process(process).is_some_and(|peer| {
             self.schedule.connected.contains(&peer.id)
                 && peer.reached.contains(&own.id)
-                && peer.answers.get(&own.id).is_some_and(|one| one.process == own.process)
+                && peer.answers.get(&own.id).is_some_and(|answers| answers.process == own.process)
         })
     }
 
-    /// Whether `theirs` says more than the last answer of a peer, apart from the growth of its log.
-    pub(super) fn is_news(&self, theirs: &Report) -> bool {
+    /// Whether `report` comes from an unknown process, or differs from the peer's last answer by
+    /// more than the growth of its log.
+    pub(super) fn is_news(&self, report: &Report) -> bool {
         mutate!(PeerNewsIgnored => return false);
-        let known = self.peers.of_process(theirs.process);
-        theirs.process != self.settings.process
-            && known.is_none_or(|known| known.clone().outline() != theirs.clone().outline())
+        let known = self.peers.of_process(report.process);
+        report.process != self.settings.process
+            && known.is_none_or(|known| known.clone().outline() != report.clone().outline())
     }
 
-    /// Decides whether the member is calm.
+    /// Switches to the slow survey interval after [`SETTLE_MS`] without changes, and back on a
+    /// change.
     pub(super) fn update_schedule(&mut self, local: &Local) {
         let Local { now_ms, log, .. } = local;
         let is_settled = log.has_leader && self.rollback.is_none() && self.forced.is_none();
@@ -139,12 +146,14 @@ impl Survey {
         let schedule = &mut self.schedule;
         let has_changed = !is_settled || own != schedule.own;
         if std::mem::take(&mut schedule.has_news) || has_changed {
-            (schedule.own, schedule.news_ms) = (own, *now_ms);
+            schedule.own = own;
+            schedule.news_ms = *now_ms;
         }
         let was_calm = schedule.is_calm;
         schedule.is_calm = *now_ms >= schedule.news_ms + SETTLE_MS;
         if was_calm && !schedule.is_calm {
-            // After a long pause, the old probe would leave the latest entries uncompared.
+            // Advance the probes left from the slow interval, or the latest entries would not be
+            // compared.
             let is_old = |last: &&mut Target| last.asked_ms + SURVEY_INTERVAL_MS < *now_ms;
             for last in schedule.targets.values_mut().filter(is_old) {
                 last.probe = log.committed.index;

@@ -1,20 +1,27 @@
-//! A decision fires once: which of two clusters goes on, if a force or a restore has parted them
-//! (ADR 56). Each rule is antisymmetric: it never stops both sides.
+//! Decides which of two clusters continues after a force or a restore has split them (ADR 56). A
+//! force or restore that is repeated by accident loses to the first. No rule stops both sides.
 
 use crate::storage::Force;
 use crate::testpoints::mutate;
 
 use super::report::Report;
 
-/// Whether a force has parted the two clusters. The founding time shows a common past even after
+/// Whether a force has split the two clusters. The founding time shows their common past even after
 /// each side has removed the members of the other.
-pub(super) fn are_parted_by_force(one: &Report, other: &Report) -> bool {
-    let is_recorded = one.has_left(other) || other.has_left(one) || fork(one, other).is_some();
-    one.was_founded_with(other) && is_recorded
+///
+/// Example: member 1 is forced, and removes the lost members 2 and 3. If they return, they still
+/// stop when they reach member 1.
+pub(super) fn are_parted_by_force(first: &Report, second: &Report) -> bool {
+    let is_recorded =
+        first.has_left(second) || second.has_left(first) || fork(first, second).is_some();
+    first.was_founded_with(second) && is_recorded
 }
 
 /// Whether the cluster of `reporter` was forced from that of `member`, and has no record of it.
 /// Release 0.4.0 loses the record when it rebuilds the forced member.
+///
+/// Example: member 1 is forced, and later rebuilt under 0.4.0. Old member 2 returns, and finds its
+/// own founding time under another cluster id. Only a force explains that, so member 2 stops.
 pub(super) fn is_unrecorded_successor(member: &Report, reporter: &Report) -> bool {
     mutate!(ForceNotReplicated => return false);
     reporter.cluster_id != member.cluster_id
@@ -24,45 +31,63 @@ pub(super) fn is_unrecorded_successor(member: &Report, reporter: &Report) -> boo
         && reporter.ancestry.forces.is_empty()
 }
 
-/// The two forces by which both clusters have left their latest common predecessor.
-fn fork<'a>(one: &'a Report, other: &'a Report) -> Option<[&'a Force; 2]> {
-    let mut forces = one.ancestry.forces.iter().rev();
-    let found = forces.find_map(|own| Some([own, other.ancestry.force_from(own.left)?]));
-    found.filter(|_| one.cluster_id != other.cluster_id && one.was_founded_with(other))
+/// If both clusters were forced from a common predecessor: the force by which each left the latest
+/// such predecessor.
+fn fork<'a>(first: &'a Report, second: &'a Report) -> Option<[&'a Force; 2]> {
+    let mut forces = first.ancestry.forces.iter().rev();
+    let found = forces.find_map(|force| Some([force, second.ancestry.force_from(force.left)?]));
+    found.filter(|_| first.cluster_id != second.cluster_id && first.was_founded_with(second))
 }
 
-/// Whether `member` yields, if both clusters were forced from one predecessor.
+/// Whether `member` has to stop, if both clusters were forced from one predecessor. Else `None`.
 ///
-/// A sole voter yields to several voters, because the operator has built on their cluster.
-/// Otherwise the later decision stands, unless one member has made both: then an old volume has
-/// repeated the force.
+/// - A sole voter loses to several voters, because the operator has built on their cluster.
+///   Example: member 1 is forced, and members 4 and 5 join it. If member 2 is forced later, it
+///   stops.
+/// - Otherwise the later force wins. Example: member 1 is forced and then lost, so member 2 is
+///   forced. If member 1 returns, it stops.
+/// - But if one member made both forces, the earlier wins. Example: an old volume of member 1
+///   starts with the variable still set, and repeats the force. That second cluster stops.
 pub(super) fn yields_to_sibling(member: &Report, reporter: &Report) -> Option<bool> {
-    let [own, theirs] = fork(member, reporter)?;
+    let [member_force, reporter_force] = fork(member, reporter)?;
     mutate!(SiblingsBothServe => return Some(false));
-    let is_repeat = own.by == theirs.by;
-    let is_later = (own.at_ms, member.cluster_id) > (theirs.at_ms, reporter.cluster_id);
-    let [is_alone, reporter_is_alone] = [member, reporter].map(|one| one.voters.len() == 1);
+    let is_repeat = member_force.by == reporter_force.by;
+    let is_later =
+        (member_force.at_ms, member.cluster_id) > (reporter_force.at_ms, reporter.cluster_id);
+    let [is_alone, reporter_is_alone] = [member, reporter].map(|report| report.voters.len() == 1);
     let yields = if is_alone == reporter_is_alone { is_later == is_repeat } else { is_alone };
     let is_convincing = reporter.has_quorum() || (is_repeat && is_later && reporter.has_history());
     Some(yields && is_convincing)
 }
 
-/// Whether a `RAFT_RESTORE` that was left set has restored `member` once more, from the backup with
-/// which the cluster of `reporter` began. A deliberate second restore looks the same, so the restore
-/// stands once it has taken as many writes as the first, or if the witness runs without the
-/// variable.
+/// Whether a leftover `RAFT_RESTORE` has restored `member` again, from the backup with which the
+/// cluster of `reporter` began.
+///
+/// Example: members 1 and 2 of a restored cluster lose their volumes while member 3 is down, and
+/// restore the old backup again. They stop when member 3 returns with the later writes.
+///
+/// A deliberate second restore looks the same. So a second restore that has a history is kept if it
+/// has taken as many writes as the first, or if `reporter` runs without the variable.
 pub(super) fn is_repeated_restore(member: &Report, reporter: &Report) -> bool {
-    let Some((own, theirs)) = member.ancestry.restore.zip(reporter.ancestry.restore) else {
+    let Some((member_restore, reporter_restore)) =
+        member.ancestry.restore.zip(reporter.ancestry.restore)
+    else {
         return false;
     };
-    let has_less = member.revision.saturating_sub(own.revision)
-        < reporter.revision.saturating_sub(theirs.revision);
-    let is_left_set = reporter.names_backup && own.revision > theirs.revision && has_less;
-    own.hash == theirs.hash && reporter.has_history() && (is_left_set || !member.has_history())
+    let has_less = member.revision.saturating_sub(member_restore.revision)
+        < reporter.revision.saturating_sub(reporter_restore.revision);
+    let is_left_set =
+        reporter.names_backup && member_restore.revision > reporter_restore.revision && has_less;
+    member_restore.hash == reporter_restore.hash
+        && reporter.has_history()
+        && (is_left_set || !member.has_history())
 }
 
 /// Whether most voters of `member` have run in the `restored` cluster. A restore of fewer voters is
 /// often an attempt to repair them, and must not stop the others.
+///
+/// Example: a restore of member 1 alone does not stop members 2 and 3. A restore of members 1 and 2
+/// stops member 3.
 pub(super) fn is_majority_restored(member: &Report, restored: &Report) -> bool {
     mutate!(RestoredMinorityStops => return true);
     let has_moved = |id: &&_| **id == restored.id || restored.has_met(**id);

@@ -1,4 +1,5 @@
-//! Rules that need other clusters or exact reports. `tests/sim/starts` has whole members.
+//! Tests of the survey rules that need a second cluster or hand-made reports. `tests/sim/starts`
+//! tests whole members.
 
 use crate::raft::{Configuration, DirectoryId, EntryId, Index, Term};
 
@@ -9,8 +10,8 @@ fn id(raw: u64) -> NodeId {
     NodeId::new(raw).expect("positive")
 }
 
-/// The report of a member of three with data, whose history has `origin_ms`. `directories` are
-/// those that it knows for members 1 to 3, its own included; 0 stands for none.
+/// The report of a member with data in a cluster of three, founded at `origin_ms`. `directories`
+/// are the directory ids that it has recorded for members 1 to 3; 0 stands for none.
 fn report(member: u64, origin_ms: u64, directories: [u64; 3]) -> Report {
     let (survey, local) = survey(member, origin_ms, directories);
     survey.report(&local)
@@ -53,19 +54,19 @@ fn survey(member: u64, origin_ms: u64, directories: [u64; 3]) -> (Survey, Local)
     )
 }
 
-/// The reasons of both to stop.
-fn stops(one: &Report, other: &Report) -> [Option<FenceReason>; 2] {
-    [reason_to_stop(one, other), reason_to_stop(other, one)]
+/// Each member's reason to stop, given the other's report.
+fn stops(first: &Report, second: &Report) -> [Option<FenceReason>; 2] {
+    [reason_to_stop(first, second), reason_to_stop(second, first)]
 }
 
 const FIRST_YIELDS: [Option<FenceReason>; 2] = [Some(FenceReason::Superseded), None];
 
 #[test]
-fn exactly_one_of_two_histories_yields() {
+fn only_the_later_of_two_histories_stops() {
     let old = report(3, 100, [11, 12, 13]);
     for (new, case) in [
-        (report(1, 200, [21, 22, 0]), "it has not met the old member"),
-        (report(1, 50, [21, 22, 0]), "its clock is behind"),
+        (report(1, 200, [21, 22, 0]), "the new history has not met the old member"),
+        (report(1, 50, [21, 22, 0]), "the new history's clock is behind"),
         (report(1, 200, [21, 22, 23]), "each knows the other by another directory"),
     ] {
         assert_eq!(stops(&new, &old), FIRST_YIELDS, "{case}");
@@ -75,7 +76,7 @@ fn exactly_one_of_two_histories_yields() {
 }
 
 #[test]
-fn member_from_before_the_rollback_stops_no_later_import() {
+fn member_left_from_a_rolled_back_migration_does_not_stop_a_new_import() {
     for (imported_index, has_leader, is_stopped) in
         [(9, false, false), (8, false, true), (9, true, true)]
     {
@@ -89,7 +90,7 @@ fn member_from_before_the_rollback_stops_no_later_import() {
 }
 
 #[test]
-fn rebuilt_member_and_stale_record_are_not_a_split() {
+fn rebuilt_member_or_stale_directory_record_stops_nobody() {
     let away = report(3, 100, [11, 12, 13]);
     let rebuilt = report(1, 200, [DirectoryId::new(1, 21).0, 12, 0]);
     let met_another = report(2, 150, [21, 12, 13]);
@@ -99,7 +100,7 @@ fn rebuilt_member_and_stale_record_are_not_a_split() {
 }
 
 #[test]
-fn restored_cluster_replaces_its_family_once_it_has_a_quorum() {
+fn restored_cluster_stops_the_old_cluster_once_it_has_a_quorum() {
     let old = report(3, 100, [11, 12, 13]);
     let restored = Report { cluster_id: 8, ..report(1, 200, [21, 22, 0]) };
     assert_eq!(stops(&old, &restored), [None; 2]);
@@ -120,11 +121,11 @@ fn members_are_compared_only_at_their_listed_address() {
     ));
     let mut elsewhere = new;
     elsewhere.members.insert(id(2), "elsewhere:5001".to_owned());
-    assert!(!same_cluster::are_compared(&calls(1), &elsewhere), "each has a member 2 of its own");
+    assert!(!same_cluster::are_compared(&calls(1), &elsewhere), "member 2's addresses differ");
 }
 
 #[test]
-fn left_member_knows_whether_it_has_entries_beyond_the_fork() {
+fn old_member_is_newer_if_it_has_entries_that_the_forced_cluster_lacks() {
     let left = report(3, 100, [11, 12, 13]);
     for (index, newer) in [(9, Newer::Here), (10, Newer::There)] {
         let mut forced = forced(1, 500, 1);
@@ -134,7 +135,7 @@ fn left_member_knows_whether_it_has_entries_beyond_the_fork() {
 }
 
 #[test]
-fn newer_side_is_named_only_within_one_history() {
+fn fence_names_the_side_with_newer_data_only_within_one_history() {
     let old = report(1, 100, [11, 12, 13]);
     let rebuilt = |random| DirectoryId::new(1, random).0;
     let at =
@@ -143,7 +144,7 @@ fn newer_side_is_named_only_within_one_history() {
     for (reporter, newer, case) in [
         (at(20, report(2, 100, [rebuilt(21), 12, 13])), Newer::There, "one disk was replaced"),
         (at(20, report(2, 100, rotated)), Newer::There, "all disks were replaced"),
-        (at(5, report(2, 100, rotated)), Newer::Unknown, "the witness has not caught up"),
+        (at(5, report(2, 100, rotated)), Newer::Unknown, "the reporter has not caught up"),
         (at(20, report(2, 50, rotated)), Newer::Unknown, "another history with rebuilt members"),
         (at(5, report(2, 50, [21, 22, 23])), Newer::Unknown, "an older history"),
     ] {
@@ -164,13 +165,17 @@ fn forced(by: u64, at_ms: u64, voters: u64) -> Report {
 }
 
 #[test]
-fn exactly_one_of_two_forced_clusters_yields() {
+fn exactly_one_of_two_forced_clusters_stops() {
     for (yields, stands, case) in [
-        (forced(1, 500, 1), forced(2, 600, 1), "the later decision stands"),
-        (forced(1, 500, 3), forced(2, 600, 3), "also between grown clusters"),
-        (forced(2, 600, 1), forced(1, 500, 3), "a sole voter yields"),
-        (forced(1, 600, 1), forced(1, 500, 1), "a repeated force yields"),
-        (forced(1, 600, 1), Report { leads: false, ..forced(1, 500, 2) }, "even to a remnant"),
+        (forced(1, 500, 1), forced(2, 600, 1), "the later force wins"),
+        (forced(1, 500, 3), forced(2, 600, 3), "the later force wins if both have three voters"),
+        (forced(2, 600, 1), forced(1, 500, 3), "a sole voter loses to several voters"),
+        (forced(1, 600, 1), forced(1, 500, 1), "a repeated force loses"),
+        (
+            forced(1, 600, 1),
+            Report { leads: false, ..forced(1, 500, 2) },
+            "a repeated force loses even to a leaderless cluster",
+        ),
     ] {
         assert_eq!(stops(&yields, &stands), [Some(FenceReason::ClusterLeft), None], "{case}");
     }
@@ -179,7 +184,7 @@ fn exactly_one_of_two_forced_clusters_yields() {
 }
 
 #[test]
-fn successor_without_a_record_counts_only_with_the_same_founding_time() {
+fn unrecorded_force_stops_a_member_only_if_the_founding_times_match() {
     for (origin_ms, is_left) in [(100, true), (50, false)] {
         let (mut survey, mut local) = survey(2, 100, [11, 12, 13]);
         local.log.peers = local.log.members.clone();
@@ -200,7 +205,7 @@ fn only_a_restore_of_most_voters_stops_the_old_cluster() {
 }
 
 #[test]
-fn second_restore_of_a_file_yields_only_with_fewer_writes_and_beside_a_leftover_variable() {
+fn repeated_restore_stops_only_if_it_has_fewer_writes_and_raft_restore_was_left_set() {
     let restored = |revision: i64, writes, report| {
         let ancestry =
             Ancestry { restore: Some(RestorePoint { hash: 1, revision }), forces: Vec::new() };

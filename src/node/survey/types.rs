@@ -11,9 +11,9 @@ use super::report::LogView;
 /// Why a running member does not serve. The addresses are those of the voters that do not answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stall {
-    /// It is empty, and waits for the other initial members.
+    /// The member is empty, and waits for the other initial members.
     InitialMembers(Vec<String>),
-    /// It is empty, and forms no cluster.
+    /// The member is empty, and `RAFT_BOOTSTRAP` forbids forming a cluster.
     NoData,
     NoLeader {
         silent: Vec<String>,
@@ -21,7 +21,7 @@ pub enum Stall {
     },
     /// The member at this address has a leader, and its cluster does not expect this member.
     LeftOut(String),
-    /// It has no leader, and another cluster has taken the place of its own.
+    /// The member has no leader, and another cluster holds or claims its cluster's addresses.
     Displaced,
     /// This member was rolled back, and the other voters that answer are too few to rebuild it.
     RolledBack {
@@ -37,39 +37,39 @@ pub enum Stall {
 #[derive(Clone, Debug)]
 #[allow(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Settings {
-    /// This member.
+    /// This member's id.
     pub id: NodeId,
-    /// Where the others reach it.
+    /// This member's advertised peer address.
     pub address: String,
-    /// Its cluster.
+    /// This member's cluster id.
     pub cluster_id: u64,
     /// See [`Report::is_initial_member`](super::Report::is_initial_member).
     pub is_initial_member: bool,
-    /// It runs with etcd's flags: its id stands for its name, and its list of initial members may
-    /// be as old as the cluster.
+    /// Whether the member runs with etcd's flags. Its id is then derived from its name, and its
+    /// list of initial members may be as old as the cluster.
     pub is_launched: bool,
     /// See [`Report::names_backup`](super::Report::names_backup).
     pub names_backup: bool,
-    /// The end of etcd's log, if its history began with an import.
+    /// The end of etcd's log, if this member's history began with an import.
     pub imported: Option<EntryId>,
-    /// Its data directory.
+    /// The id of this member's data directory.
     pub directory: DirectoryId,
-    /// A random number for this process.
+    /// A random id for this process.
     pub process: u64,
-    /// What it has learned in earlier runs.
+    /// The origin of this member's history, as stored by earlier runs.
     pub lineage: Lineage,
     /// The initial members, if this member can form a cluster with them; else none.
     pub initial: BTreeSet<NodeId>,
     /// The peer addresses that the operator has configured.
     pub configured: BTreeSet<String>,
-    /// When it forms a cluster.
+    /// When this member may form a new cluster.
     pub formation: Formation,
-    /// No other cluster can know its address, as in a test. So it waits for no other member, and
-    /// the first of the initial members campaigns at once.
+    /// Whether to skip the startup waits for other members, so that the first initial member
+    /// campaigns at once. Safe only if no other cluster can know this address, as in a test.
     pub forms_at_once: bool,
 }
 
-/// Where a history comes from. Members that have met copy it from each other, and store it.
+/// The origin of a history. Members of the history copy it from each other, and store it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lineage {
     /// See [`Report::origin_ms`](super::Report::origin_ms).
@@ -92,20 +92,20 @@ impl Lineage {
 /// The state of a member at one moment.
 #[derive(Clone, Debug)]
 pub struct Local {
-    /// The time since its start.
+    /// The time since the member's start.
     pub now_ms: u64,
-    /// Its log and membership.
+    /// The member's log and membership.
     pub log: LogView,
     /// The first directory seen for each peer.
     pub met: BTreeMap<NodeId, DirectoryId>,
-    /// Whether no client has ever changed its store.
+    /// Whether no client has ever changed the member's store.
     pub is_store_unused: bool,
-    /// The revision of its store.
+    /// The revision of the member's store.
     pub revision: i64,
 }
 
 impl Local {
-    /// Whether the directory holds no client data. Unapplied entries may contain some.
+    /// Whether the directory certainly holds no client data, not even in unapplied entries.
     pub(super) fn is_unused(&self) -> bool {
         !self.log.has_history() || (self.log.is_applied && self.is_store_unused)
     }
@@ -123,49 +123,49 @@ pub enum ReportSource<'a> {
 /// The extent to which a member takes part in Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Participation {
-    /// Not now: it ignores messages, and does not campaign.
+    /// The member ignores messages and does not campaign, for now.
     Waiting,
-    /// It is empty, and its cluster is not: it follows, and votes for members with data.
+    /// The member is empty but its cluster has data. It follows, and votes for members with data.
     Following,
-    /// It counts for the quorum, and refuses clients.
+    /// The member counts for the quorum, but refuses clients.
     Replicating,
-    /// Without restriction.
+    /// The member takes part without restriction.
     Full,
-    /// Like `Full`, and it campaigns without waiting for an election timeout.
+    /// Like `Full`, but the member campaigns without waiting for an election timeout.
     Campaigning,
-    /// No more: it ignores messages, and refuses clients.
+    /// The member permanently ignores messages and refuses clients.
     Stopped,
 }
 
 /// The reason why a member exits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It was removed from the cluster.
+    /// The member was removed from the cluster.
     Removed,
-    /// Its directory must not be served.
+    /// The member's directory must not be served.
     Fenced(Fence),
 }
 
-/// What a report shows about its sender. Each is logged.
+/// What a report shows about its sender. Each finding is logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Finding {
-    /// It belongs to another cluster.
+    /// The sender belongs to another cluster.
     Stranger,
-    /// It serves a second cluster that has a common past with this one.
+    /// The sender serves a second cluster that has a common past with this one.
     Rival,
-    /// It serves a copy of this member's directory.
+    /// The sender runs on a copy of this member's directory.
     Clone,
-    /// It has forced a new cluster, and is not at its member's address.
+    /// The sender is in a cluster forced from this one, but was not found at a member's address.
     Forced,
-    /// Its directory is not the one that this member's history has for it.
+    /// The sender's directory differs from the one that this member's history records for it.
     OtherHistory,
-    /// It has a new directory, and this member has no history that depends on the old one. The
-    /// caller has to delete the record of the old directory.
+    /// The sender has a new directory, and this member has no history that depends on the old one.
+    /// The caller has to delete the record of the old directory.
     Recreated,
-    /// It lacks entries that it acknowledged.
+    /// The sender lacks entries that it acknowledged.
     RolledBack,
     /// This member lacks entries that it acknowledged to the sender.
     Ahead,
-    /// It has committed entries that differ from this leader's.
+    /// The sender has committed entries that differ from this leader's.
     Contradicts,
 }
