@@ -1,4 +1,4 @@
-//! The storage of a build without the feature `archive`: it cannot be opened.
+//! A stub storage for builds without the feature `archive`. Opening it always fails.
 
 use bytes::Bytes;
 

@@ -2,8 +2,8 @@
 //! first, and then the selected profile. `object_store` reads only variables, so the profile's
 //! entries become variables here.
 //!
-//! A profile that gets its credentials in an unsupported way is refused. The next source in the
-//! order would give the keys of another identity.
+//! A profile that gets its credentials in an unsupported way is refused, because falling back to
+//! the next source would use the keys of another identity.
 
 use std::io::{self, ErrorKind};
 
@@ -60,16 +60,16 @@ fn credentials_of_variables(set: &mut Variables) -> Result<bool, String> {
     }
 }
 
-/// One of the two shared files.
+/// AWS's shared `credentials` or `config` file.
 struct SharedFile {
     path: String,
     sections: Sections,
 }
 
 impl SharedFile {
-    /// Reads the file that a variable has `named`, or else `~/.aws/{default}`. As in the SDKs, a
-    /// missing file is empty. So is a default file that the process may not read, because systemd
-    /// hides home directories.
+    /// Reads the file at the path `named`, or else `~/.aws/{default}`. A missing file counts as
+    /// empty, as in the SDKs. An unreadable default file counts as empty too, because systemd hides
+    /// home directories.
     fn read(
         named: Option<&String>,
         default: &str,
@@ -116,7 +116,8 @@ impl Profile {
         }
         let named = set.get("AWS_PROFILE").or(set.get("AWS_DEFAULT_PROFILE"));
         let name = named.map_or(DEFAULT_PROFILE, String::as_str).to_owned();
-        // A container may inherit the profile's name without the files, and need neither.
+        // Tolerate a missing profile if there are no files and the variables are sufficient. A
+        // container may inherit `AWS_PROFILE` without the files.
         let is_needless = credentials.sections.is_empty()
             && config.sections.is_empty()
             && has_own_credentials
@@ -150,7 +151,8 @@ impl Profile {
         Ok(profile)
     }
 
-    /// The credentials file wins over the config file.
+    /// Looks up an entry of the profile. The credentials file takes precedence over the config
+    /// file.
     fn get(&self, entry: &str) -> Option<&String> {
         value(&self.in_credentials, entry).or_else(|| value(&self.in_config, entry))
     }
@@ -160,7 +162,8 @@ impl Profile {
         add_unless_set(set, variables, self.get(entry));
     }
 
-    /// Tries the sources in the order of AWS's command line. Returns whether one has credentials.
+    /// Adds the profile's credentials to `set`, trying their sources in the same order as the AWS
+    /// CLI. Returns whether any were found.
     fn add_credentials(&self, set: &mut Variables) -> Result<bool, String> {
         if let (Some(role), Some(file)) =
             (self.get("role_arn"), self.get("web_identity_token_file"))
@@ -186,7 +189,8 @@ impl Profile {
         self.refuse(&["sso_session", "sso_start_url"]).map(|()| false)
     }
 
-    /// Takes the keys and their token from one file, because keys of two files do not fit together.
+    /// Adds the key id, the secret key and the session token from `section`. All must come from the
+    /// same file, because values from different files do not belong together.
     fn add_keys(&self, set: &mut Variables, section: &Section) -> Result<bool, String> {
         let of = |variable: &str| value(section, &variable.to_ascii_lowercase()).cloned();
         let (id, secret) = match (of(KEY_ID), of(SECRET_KEY)) {
@@ -245,7 +249,7 @@ impl Profile {
     }
 }
 
-/// An entry without a value counts as absent.
+/// The value of `entry` in `section`. An empty value counts as absent.
 fn value<'a>(section: &'a Section, entry: &str) -> Option<&'a String> {
     section.get(entry).filter(|value| !value.is_empty())
 }
@@ -325,7 +329,8 @@ aws_secret_access_key = s
 credential_process = fetch
 ";
 
-    /// The key's id or the role, the session token, the region and the endpoint, with `-` for none.
+    /// Resolves the settings, and formats them as: key id or role, session token, region, endpoint.
+    /// A missing value is `-`.
     fn resolved(variables: &str) -> Result<String, String> {
         let pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
         let mut set = pairs.map(|(name, value)| (format!("AWS_{name}"), value.into())).collect();
@@ -344,7 +349,7 @@ credential_process = fetch
     }
 
     #[test]
-    fn settings_follow_the_order_of_the_sdks() {
+    fn settings_have_the_same_precedence_as_in_the_aws_sdks() {
         for (variables, expected) in [
             ("", "one - r1 -"),
             (KEYS, "own - r1 -"),
@@ -369,7 +374,7 @@ credential_process = fetch
     }
 
     #[test]
-    fn unsupported_or_incomplete_settings_are_refused_by_name() {
+    fn error_names_the_unsupported_or_incomplete_setting() {
         let keys_and = |more: &str| format!("{KEYS} {more}");
         for (variables, named, nearest_valid) in [
             ("PROFILE=role", "source_profile and role_arn", keys_and("PROFILE=role")),

@@ -14,14 +14,14 @@ pub(super) type Sections = BTreeMap<String, Section>;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct MalformedLine(pub(super) usize);
 
-/// The last entry that is not nested. The lines that are indented further belong to it.
+/// The most recent top-level entry. Following lines with more indentation are nested in it.
 struct Parent {
     name: String,
     indentation: usize,
     has_value: bool,
 }
 
-/// Of two entries with one name in one section, the later counts.
+/// Parses a file into its sections. If a section repeats an entry, the last value wins.
 pub(super) fn parse(text: &str) -> Result<Sections, MalformedLine> {
     let mut sections = Sections::new();
     let (mut heading, mut parent) = (None, None::<Parent>);
@@ -33,7 +33,8 @@ pub(super) fn parse(text: &str) -> Result<Sections, MalformedLine> {
         if let Some(rest) = line.strip_prefix('[') {
             let (inside, _comment) = rest.split_once(']').ok_or(MalformedLine(number))?;
             sections.entry(normal_heading(inside)).or_default();
-            (heading, parent) = (Some(normal_heading(inside)), None);
+            heading = Some(normal_heading(inside));
+            parent = None;
             continue;
         }
         let section = heading.as_ref().and_then(|heading| sections.get_mut(heading));
@@ -48,7 +49,7 @@ pub(super) fn parse(text: &str) -> Result<Sections, MalformedLine> {
                 section.insert(name.clone(), value);
                 parent = Some(Parent { name, indentation, has_value });
             }
-            // A value may go on in further lines, but none of the values that are read here does.
+            // Ignore a continuation line: none of the values that raft-node uses spans lines.
             (None, Some(_)) => {}
             (None, None) => return Err(MalformedLine(number)),
         }
@@ -56,7 +57,7 @@ pub(super) fn parse(text: &str) -> Result<Sections, MalformedLine> {
     Ok(sections)
 }
 
-/// `profile  "a b"` becomes `profile a b`.
+/// Normalizes the spaces and quotes of a heading: `profile  "a b"` becomes `profile a b`.
 fn normal_heading(inside: &str) -> String {
     match inside.trim().split_once(char::is_whitespace) {
         Some((kind, name)) => format!("{kind} {}", name.trim().trim_matches(['"', '\''])),
@@ -86,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_read_as_people_write_them() {
+    fn comments_quotes_nesting_and_duplicates_are_parsed() {
         for (text, expected) in [
             ("\u{feff}[a]\r\nRegion = r\r\n", "[a]region=r"),
             ("[profile a] # staging\nregion=r", "[profile a]region=r"),
@@ -103,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_line_is_named_by_its_number() {
+    fn error_gives_the_number_of_the_malformed_line() {
         for (text, number) in [("[a]\nkey=1\n[b\nkey=2", 3), ("key=1", 1), ("[a]\n\nsecret", 3)] {
             assert_eq!(parse(text), Err(MalformedLine(number)), "{text:?}");
         }

@@ -1,4 +1,4 @@
-//! A cloud's bucket, by the crate `object_store`.
+//! Access to a bucket in S3, Google Cloud Storage or Azure, through the crate `object_store`.
 
 use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,18 +24,20 @@ use crate::os::sync::MutexExt;
 
 use super::{Bucket, Usage, Variables, credentials};
 
-/// Few retries within a request, so that an outage is reported soon. The uploader retries for ever.
+/// Maximum retries within one request of the uploader. It is low so that an outage is reported
+/// soon; the uploader itself then retries indefinitely.
 const UPLOAD_RETRIES_MAX: usize = 4;
-/// A restore outlasts an outage of this length, because its failure discards the whole replay.
+/// How long a restore retries a request. It is long because a failure discards the whole replay.
 const RESTORE_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Maximum time without a byte from the bucket.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
-/// An upload does not show its progress, so it gets the time that this rate needs.
+/// The slowest expected upload rate. An upload's timeout is calculated from it, because the client
+/// does not report upload progress.
 const UPLOAD_BYTES_PER_S_MIN: u64 = 16 << 10;
-/// Minimum time between two readings of the files with credentials.
+/// Minimum time between two reloads of the credential files.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum length of an error, which may quote a server's whole page.
+/// Maximum length of an error message, which might otherwise quote a server's whole error page.
 const ERROR_CHARS_MAX: usize = 700;
 const CHECKSUM: &str = "AWS_CHECKSUM_ALGORITHM";
 
@@ -47,7 +49,7 @@ pub(crate) struct CloudBucket {
     received_bytes: AtomicU64,
 }
 
-/// What stays the same while credentials change.
+/// The bucket settings that stay the same when credentials are reloaded.
 pub(super) struct Target {
     pub(super) provider: Cloud,
     pub(super) bucket: String,
@@ -63,7 +65,7 @@ struct Client {
     read_at: Instant,
 }
 
-/// All that a client is built from.
+/// The settings from which a client is built. The client is rebuilt when they change.
 #[derive(Clone, PartialEq, Eq)]
 struct Inputs {
     set: Variables,
@@ -91,7 +93,8 @@ impl Target {
     }
 
     fn client(&self, inputs: Inputs) -> Result<Client, String> {
-        // reqwest takes the provider of the process. An error means that one is installed already.
+        // Install the process-wide crypto provider, which reqwest uses. An error means that one is
+        // installed already.
         #[allow(
             deprecated,
             reason = "ring has no post-quantum algorithms, and is the only provider"
@@ -101,8 +104,9 @@ impl Target {
         if inputs.sends_checksum {
             set.insert(CHECKSUM.to_owned(), "sha256".to_owned());
         }
-        let (options, retry) = (client_options(&set)?, self.retry.clone());
-        // The three builders have the same methods, but no common trait.
+        let options = client_options(&set)?;
+        let retry = self.retry.clone();
+        // This is a macro because the three builders have the same methods, but no common trait.
         macro_rules! build {
             ($builder:ty, $with_bucket:ident) => {{
                 let mut builder = <$builder>::new().with_client_options(options).with_retry(retry);
@@ -133,12 +137,13 @@ impl CloudBucket {
         Ok(Self { target, client, received_bytes: AtomicU64::new(0) })
     }
 
-    /// Grows while the bucket answers.
+    /// Total bytes received from the bucket. Callers use it to detect a stalled transfer.
     pub(super) fn received_bytes(&self) -> u64 {
         self.received_bytes.load(Ordering::Relaxed)
     }
 
-    /// The client with the present credentials. A file that is being replaced changes nothing.
+    /// Returns the client, after rebuilding it if the credentials have changed. Keeps the old
+    /// client if the new settings are invalid, for example while a file is half written.
     fn store(&self) -> Store {
         let mut client = self.client.locked();
         if client.read_at.elapsed() >= RELOAD_INTERVAL {
@@ -152,8 +157,9 @@ impl CloudBucket {
         Arc::clone(&client.store)
     }
 
-    /// A client for a bucket that has refused an upload as a bad request. With Object Lock, AWS
-    /// demands a checksum header, which some other servers refuse.
+    /// Builds a client that sends checksums, if S3 has refused an upload with status 400. AWS
+    /// requires the checksum header with Object Lock. It is not sent by default, because some other
+    /// servers refuse it.
     fn with_checksum(&self, refusal: &Error) -> Option<Client> {
         let inputs = self.client.locked().inputs.clone();
         let may_help = self.target.provider == Cloud::S3
@@ -197,18 +203,20 @@ fn client_options(set: &Variables) -> Result<ClientOptions, String> {
     let is_plain = |(name, value): (&String, &String)| {
         credentials::is_endpoint(name) && value.starts_with("http://")
     };
-    // The crate's timeout limits a whole transfer, which a slow link needs longer for.
+    // Disable `object_store`'s timeout: it covers a whole transfer, and would expire on a slow
+    // link.
     let options =
         ClientOptions::new().with_allow_http(set.iter().any(is_plain)).with_timeout_disabled();
     let Some(path) = set.get("AWS_CA_BUNDLE") else { return Ok(options) };
     let roots = fs::read(path).ok().and_then(|pem| Certificate::from_pem_bundle(&pem).ok());
     let roots = roots
         .filter(|roots| !roots.is_empty())
-        .ok_or_else(|| format!("AWS_CA_BUNDLE or ca_bundle: {path:?} is no readable PEM file"))?;
+        .ok_or_else(|| format!("AWS_CA_BUNDLE or ca_bundle: cannot read {path:?} as a PEM file"))?;
     Ok(roots.into_iter().fold(options, ClientOptions::with_root_certificate))
 }
 
-/// The error and its root cause, in one line. Anybody can read it at `/status`.
+/// Formats the error and its root cause as one line. Removes passwords, because anybody can read
+/// the text at `/status`.
 fn describe(error: &dyn std::error::Error) -> String {
     let shown = |error: &dyn std::error::Error| without_passwords(&error.to_string());
     let mut text: String = shown(error).chars().take(ERROR_CHARS_MAX).collect();
@@ -247,7 +255,8 @@ impl Bucket for CloudBucket {
     async fn get(&self, path: &str) -> Result<Bytes, Error> {
         let before = self.received_bytes();
         match self.download(path).await {
-            // The bucket has sent data meanwhile, so perhaps only one connection has failed.
+            // Retry once if the bucket has sent any data meanwhile: perhaps only one connection
+            // failed.
             Err(Error::Unavailable(_)) if self.received_bytes() > before => {
                 self.download(path).await
             }

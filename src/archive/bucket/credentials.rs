@@ -1,7 +1,8 @@
 //! The settings of a cloud provider, from its usual variables and files.
 //!
-//! Without credentials, `object_store` asks the cloud's metadata address. So this decides first
-//! whether there are any. It also checks the values: that crate panics on an invalid header or URL.
+//! This module checks first that there are credentials, because `object_store` would otherwise
+//! query the cloud's metadata service. It also validates the values, because `object_store` panics
+//! on an invalid header or URL.
 
 use std::io;
 
@@ -19,7 +20,8 @@ pub(super) const FILES: [&str; 4] = [
     "GOOGLE_SERVICE_ACCOUNT_PATH",
 ];
 
-/// The provider's variables in `environment`, completed from its files, which `read` returns.
+/// Collects the provider's variables from `environment`, and adds missing values from the
+/// provider's files. `read` returns the content of a file.
 pub(super) fn settings(
     provider: Cloud,
     environment: &Variables,
@@ -65,7 +67,7 @@ fn google(set: &mut Variables, home: &str, read: impl Fn(&str) -> io::Result<Str
 }
 
 fn azure(set: &mut Variables, uses_metadata: bool) -> bool {
-    // The names of Azure's own command line.
+    // Also accept the variable names that the Azure CLI uses.
     for (alias, name) in [
         ("AZURE_STORAGE_ACCOUNT", "AZURE_STORAGE_ACCOUNT_NAME"),
         ("AZURE_STORAGE_KEY", "AZURE_STORAGE_ACCOUNT_KEY"),
@@ -85,20 +87,21 @@ fn azure(set: &mut Variables, uses_metadata: bool) -> bool {
         return false;
     };
     if !uses_metadata {
-        // Otherwise incomplete credentials would fall back to the metadata address.
+        // Fix the credential type, so that incomplete credentials do not fall back to the metadata
+        // service.
         set.insert("AZURE_CREDENTIAL_TYPE".to_owned(), (*kind).to_owned());
     }
     true
 }
 
-/// Whether the variable names a server.
+/// Whether the variable `name` holds the URL of a server.
 pub(super) fn is_endpoint(name: &str) -> bool {
     let ends = ["_ENDPOINT", "_ENDPOINT_URL", "_ENDPOINT_URL_S3", "_ENDPOINT_URL_STS", "_BASE_URL"];
-    // The SDKs' switches, such as AWS_USE_FIPS_ENDPOINT, end alike.
+    // Exclude boolean switches with the same suffix, such as AWS_USE_FIPS_ENDPOINT.
     ends.iter().any(|end| name.ends_with(end)) && !name.contains("_USE_")
 }
 
-/// An error never quotes a value, which may be a secret.
+/// Validates the value of a variable. The error never quotes the value, which may be a secret.
 fn check(name: &str, value: &str) -> Result<(), String> {
     let is_url = || {
         let is_http = |uri: http::Uri| matches!(uri.scheme_str(), Some("http" | "https"));
@@ -131,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_address_needs_the_setting() {
+    fn credentials_are_required_unless_the_metadata_service_is_enabled() {
         for (provider, pairs, has_credentials) in [
             (Cloud::S3, "", false),
             (Cloud::S3, "AWS_ACCESS_KEY_ID=,AWS_SECRET_ACCESS_KEY= ", false),
@@ -153,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_cannot_be_sent_are_refused() {
+    fn invalid_endpoint_region_and_token_are_refused() {
         for (pair, is_valid) in [
             ("AWS_ENDPOINT_URL=minio:9000", false),
             ("AWS_ENDPOINT_URL=http://minio:99999", false),

@@ -1,7 +1,7 @@
-//! An archive in a directory. Only the member's user can read what it writes there.
+//! An archive in a directory. Its files are readable only by the user that runs the member.
 //!
-//! The path of a file system that is not mounted leads to the local disk, where every write
-//! succeeds. So a member records the mount point, and refuses to work while that is not mounted.
+//! A member records the archive's mount point, and fails all archive requests while nothing is
+//! mounted there. Otherwise the writes would silently go to the local disk.
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
@@ -26,25 +26,26 @@ use super::Bucket;
 /// The file in the data directory that names the archive's mount point.
 const MOUNT_RECORD: &str = "archive-mount";
 
-/// The beginning of the name of a file that is being written.
+/// The name prefix of files that are still being written.
 const TEMPORARY: &str = ".tmp";
 
-/// How often a writer looks for the files of writers that have crashed.
+/// How often a writer removes the temporary files that crashed writers have left.
 const TIDY_INTERVAL: Duration = Duration::from_hours(1);
 
 pub(crate) struct Directory(Arc<Place>);
 
 struct Place {
     root: PathBuf,
-    /// None for a command, which only reads.
+    /// The member's data directory, which holds the mount record. `None` for read-only access.
     data_dir: Option<PathBuf>,
     tidied: Mutex<Option<Instant>>,
 }
 
 impl Directory {
-    /// The directory need not exist.
+    /// Opens the archive at `root`. The directory need not exist yet.
     pub(super) fn new(root: &Path, data_dir: Option<&Path>) -> io::Result<Self> {
-        let (root, data_dir) = (std::path::absolute(root)?, data_dir.map(Path::to_owned));
+        let root = std::path::absolute(root)?;
+        let data_dir = data_dir.map(Path::to_owned);
         Ok(Self(Arc::new(Place { root, data_dir, tidied: Mutex::default() })))
     }
 
@@ -67,13 +68,14 @@ impl Directory {
 }
 
 impl Place {
-    /// Fails if the recorded file system is not mounted, and records the present one otherwise.
-    /// The numbers that `device` returns change with each mount, so the record holds a path.
+    /// Fails if nothing is mounted at the recorded mount point. Otherwise records the current mount
+    /// point. The record holds a path, because the ids that `device` returns change with each
+    /// mount.
     fn check_mount(&self, device: impl Fn(&Path) -> Option<u64>) -> io::Result<()> {
         let Some(data_dir) = &self.data_dir else { return Ok(()) };
         let is_mount_point = |path: &Path| {
             let devices = device(path).zip(path.parent().and_then(&device));
-            devices.is_some_and(|(own, parent)| own != parent)
+            devices.is_some_and(|(child, parent)| child != parent)
         };
         let record = data_dir.join(MOUNT_RECORD);
         let known = if_found(fs::read(&record))?.filter(|bytes| !bytes.is_empty());
@@ -89,10 +91,12 @@ impl Place {
             )));
         }
         let mount = self.root.ancestors().find(|path| is_mount_point(path));
-        // The member cannot run without the file system of its own data.
+        // Do not record the data directory's own file system: it is mounted whenever the member
+        // runs.
         let mount = mount.filter(|mount| device(mount) != device(data_dir));
         if let Some(mount) = mount.filter(|mount| Some(*mount) != known.as_deref()) {
-            // A full data disk must not stop the archive. The next request tries again.
+            // Ignore a failure, so that a full data disk does not stop the archive. The next
+            // request tries again.
             drop(fs::write(&record, mount.as_os_str().as_bytes()));
         }
         Ok(())
@@ -103,9 +107,10 @@ impl Place {
         let missing = folder.ancestors().take_while(|folder| !folder.exists()).count();
         DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
         self.tidy();
-        // Its mode is 600.
+        // `NamedTempFile` creates the file with mode 600.
         let mut file = NamedTempFile::with_prefix_in(TEMPORARY, folder)?;
-        // The lock ends with this process. Not every file system has locks.
+        // Lock the file to show other writers that it is in use; a crash releases the lock. Ignore
+        // a failure, because not every file system has locks.
         drop(file.as_file().try_lock());
         file.as_file_mut().write_all(bytes)?;
         file.as_file().sync_all()?;
@@ -113,7 +118,8 @@ impl Place {
         folder.ancestors().take(missing + 1).try_for_each(sync_directory)
     }
 
-    /// Cleans up after other writers, if that is due. No failure here stops a write.
+    /// Removes abandoned temporary files and tightens permissions, at most once per
+    /// [`TIDY_INTERVAL`]. Ignores all errors.
     fn tidy(&self) {
         let mut tidied = self.tidied.locked();
         if tidied.is_some_and(|at| at.elapsed() < TIDY_INTERVAL) {
@@ -123,7 +129,8 @@ impl Place {
         let names = names_in(&self.root).unwrap_or_default();
         for name in names.iter().filter(|name| History::parse(name).is_some()) {
             let history = self.root.join(name);
-            // Release 0.2.0 left the histories in an existing directory readable for every user.
+            // Revoke the access of other users: release 0.2.0 left histories in an existing
+            // directory world-readable.
             if let Ok(found) = history.metadata() {
                 drop(fs::set_permissions(&history, Permissions::from_mode(found.mode() & !0o007)));
             }
@@ -134,11 +141,12 @@ impl Place {
     }
 }
 
-/// Removes the temporary files in `folder` that no writer holds. A writer without a lock loses its
-/// file, and repeats the upload.
+/// Removes the unlocked temporary files in `folder`. A running writer that could not lock its file
+/// loses the file, and retries the upload.
 fn remove_abandoned(folder: &Path) {
     let names = names_in(folder).unwrap_or_default();
-    for path in names.iter().filter(|name| name.starts_with(TEMPORARY)).map(|one| folder.join(one))
+    for path in
+        names.iter().filter(|name| name.starts_with(TEMPORARY)).map(|name| folder.join(name))
     {
         let locked = File::options().write(true).open(&path).map(|file| file.try_lock());
         if !matches!(locked, Ok(Err(TryLockError::WouldBlock))) {
@@ -227,7 +235,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn file_of_a_crashed_writer_is_removed_and_that_of_a_running_one_stays() {
+    async fn cleanup_removes_only_unlocked_temporary_files() {
         let root = tempfile::tempdir().expect("a folder");
         let folder = root.path().join("1-0000000000000001-00000001/state");
         fs::create_dir_all(&folder).expect("a folder");
@@ -240,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn unmounted_file_system_is_refused_until_it_returns_or_is_given_up() {
+    fn unmounted_archive_is_refused_until_remounted_or_its_record_is_deleted() {
         let data = tempfile::tempdir().expect("a folder");
         let check = |root: &str, device_of_mount: u64| {
             let directory = Directory::new(root.as_ref(), Some(data.path())).expect("a path");

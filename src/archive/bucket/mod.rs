@@ -1,4 +1,5 @@
-//! The requests that the archive makes of its storage. The simulation implements them too.
+//! The storage interface of the archive, and its implementations. The simulation implements the
+//! interface too.
 
 #[cfg(not(feature = "archive"))]
 mod absent;
@@ -29,7 +30,8 @@ pub(crate) use absent::ObjectStorage;
 #[cfg(feature = "archive")]
 pub(crate) use object_storage::ObjectStorage;
 
-/// A cloud's variables by name. `object_store` takes the same names in lower case.
+/// A cloud provider's environment variables by name. `object_store` takes the same names in lower
+/// case.
 #[cfg(feature = "archive")]
 type Variables = std::collections::BTreeMap<String, String>;
 
@@ -37,13 +39,14 @@ type Variables = std::collections::BTreeMap<String, String>;
 #[derive(Clone, Copy, Debug)]
 #[cfg_attr(not(feature = "archive"), expect(dead_code, reason = "no storage is opened"))]
 pub(crate) enum Usage<'a> {
-    /// By the member with this data directory.
+    /// Uploads by the member with this data directory.
     Upload { data_dir: &'a Path },
-    /// Only reads.
+    /// Read-only access, as for a restore.
     Restore,
 }
 
-/// Objects by path. A request that fails may still take effect, even much later.
+/// A store of objects, addressed by path. A request that fails may still take effect, even much
+/// later.
 #[expect(async_fn_in_trait, reason = "the archive runs on one thread")]
 pub trait Bucket {
     /// Stores an object, atomically and durably.
@@ -55,7 +58,7 @@ pub trait Bucket {
     /// Deletes an object, if it exists.
     async fn delete(&self, path: &str) -> Result<(), Error>;
 
-    /// The folders at the top.
+    /// Lists the top-level folders.
     async fn folders(&self) -> Result<Vec<String>, Error>;
 
     /// Visits the path and size of each object in `folder` whose path sorts after `offset`, in any

@@ -1,4 +1,4 @@
-//! The storage that an archive's URL names.
+//! Selects a directory or a cloud bucket as the storage, according to the archive's URL.
 
 use bytes::Bytes;
 
@@ -33,7 +33,7 @@ impl ObjectStorage {
             ArchiveUrl::Bucket { provider, bucket, prefix } => {
                 let ArchiveAccess { environment, uses_metadata, .. } = access.clone();
                 let environment =
-                    environment.map_or_else(|| std::env::vars_os().collect(), |of| of.0);
+                    environment.map_or_else(|| std::env::vars_os().collect(), |given| given.0);
                 let environment = environment
                     .into_iter()
                     .filter_map(|(name, value)| {
@@ -47,7 +47,8 @@ impl ObjectStorage {
         }
     }
 
-    /// Grows while a bucket answers. None for a directory.
+    /// Total bytes received from a cloud bucket, for detecting a stalled transfer. `None` for a
+    /// directory.
     pub(crate) fn received_bytes(&self) -> Option<u64> {
         match self {
             Self::Directory(_) => None,

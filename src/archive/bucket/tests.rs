@@ -1,4 +1,4 @@
-//! The client of a cloud's bucket, against a scripted HTTP server on loopback.
+//! Tests the cloud bucket client against a scripted HTTP server on loopback.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
@@ -15,8 +15,8 @@ use super::{Bucket, Usage};
 const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "secret")];
 const BODY: &[u8] = b"0123";
 
-/// Answers each request with the status that `status` returns for its head, in lower case. Calls
-/// `pause` before each byte of a body. Returns the server's address.
+/// Starts an HTTP server, and returns its address. `status` gets each request's head in lower case,
+/// and returns the status code. `pause` is called before each byte of a response body.
 fn serve(
     mut status: impl FnMut(&str) -> u16 + Send + 'static,
     pause: impl Fn() + Send + 'static,
@@ -61,7 +61,7 @@ fn member() -> Usage<'static> {
     Usage::Upload { data_dir: Path::new("unused") }
 }
 
-/// Lets `seconds` pass at once.
+/// Advances tokio's clock by `seconds` without waiting.
 async fn skip(seconds: u64) {
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(seconds)).await;
@@ -86,7 +86,7 @@ async fn checksum_is_sent_only_to_a_bucket_that_demands_it() {
 }
 
 #[tokio::test]
-async fn renewed_credentials_are_read_and_a_half_written_file_is_not() {
+async fn credentials_are_reloaded_unless_their_file_is_half_written() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     let keys = |id| format!("[default]\naws_access_key_id={id}\naws_secret_access_key=s");
     std::fs::write(&file, keys("old")).expect("a write");
@@ -112,7 +112,7 @@ async fn error_names_the_server_but_no_password() {
 }
 
 #[tokio::test]
-async fn restore_outlasts_more_failures_than_an_upload() {
+async fn restore_retries_more_often_than_the_uploader() {
     for (usage, is_read) in [(member(), false), (Usage::Restore, true)] {
         let mut statuses = [503; 5].into_iter();
         let bucket = open(&serve(move |_| statuses.next().unwrap_or(200), || ()), &KEYS, usage);
@@ -121,7 +121,7 @@ async fn restore_outlasts_more_failures_than_an_upload() {
 }
 
 #[tokio::test]
-async fn download_times_out_on_silence_only() {
+async fn stalled_download_times_out_but_slow_download_succeeds() {
     let (permit, permits) = mpsc::channel();
     let address = serve(|_| 200, move || permits.recv().unwrap_or(()));
     let bucket = open(&address, &KEYS, Usage::Restore);
