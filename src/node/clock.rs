@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-// The path of release 0.1.0.
+// This re-export keeps the import path of release 0.1.0 working.
 #[doc(hidden)]
 pub use crate::telemetry::times::UnixClock;
 
@@ -32,19 +32,19 @@ impl Ticker {
         self.tick
     }
 
-    /// How many of the next `ticks` the driver may sleep through. After that it must feed the
-    /// watchdog.
+    /// Caps `ticks` to the number that the driver may sleep through and still feed the watchdog in
+    /// time.
     pub fn sleepable(&self, ticks: u32) -> u32 {
         let most = WATCHDOG_TIMEOUT.as_nanos() / 2 / self.tick.as_nanos().max(1);
         ticks.min(u32::try_from(most).unwrap_or(u32::MAX))
     }
 
-    /// When the tick after the next `ticks` is due.
+    /// When to wake up after sleeping through `ticks` ticks. With zero, when the next tick is due.
     pub fn after(&self, ticks: u32) -> Instant {
         self.next + self.tick * ticks
     }
 
-    /// How many of the next `ticks` have become due since the last call.
+    /// Consumes the ticks that are due, at most `ticks` of them, and returns their number.
     pub fn due_of(&mut self, ticks: u32) -> u32 {
         let now = Instant::now();
         let mut due = 0;
@@ -80,18 +80,18 @@ impl Watchdog {
         Self { start: Instant::now(), beat_ms: Arc::new(AtomicU64::new(0)) }
     }
 
-    /// The driver has completed an iteration.
+    /// Records that the driver has completed an iteration.
     pub fn beat(&self) {
         self.beat_ms.store(self.elapsed_ms(), Ordering::Relaxed);
     }
 
-    /// Keeps the watchdog fresh until the next beat, so that a slow machine fails no test.
+    /// Disables the timeout until the next beat, so that tests do not fail on a slow machine.
     #[cfg(test)]
     pub(super) fn suspend(&self) {
         self.beat_ms.store(u64::MAX, Ordering::Relaxed);
     }
 
-    /// Whether the driver has completed an iteration lately.
+    /// Whether the driver has completed an iteration within the watchdog timeout.
     pub fn is_fresh(&self) -> bool {
         let idle_ms = self.elapsed_ms().saturating_sub(self.beat_ms.load(Ordering::Relaxed));
         idle_ms < WATCHDOG_TIMEOUT.as_millis() as u64
@@ -132,12 +132,13 @@ mod tests {
         };
         assert_eq!(verdicts(), [true; 3]);
         ends.watchdog.beat();
-        // Only a lower bound matters: a slow machine makes the beat older still.
+        // Oversleeping on a slow machine is harmless: the last beat only gets older.
         std::thread::sleep(WATCHDOG_TIMEOUT);
         assert_eq!(verdicts(), [false; 3]);
     }
 
-    /// With a heartbeat interval of seconds, nothing else wakes an idle leader.
+    /// The sleep must be capped: with a heartbeat interval of seconds, nothing else would wake an
+    /// idle leader before the watchdog times out.
     #[test]
     fn idle_driver_still_feeds_the_watchdog() {
         let ticker = Ticker::new(Duration::from_millis(5), 1);

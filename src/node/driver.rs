@@ -8,8 +8,8 @@
 //!
 //! Completions are handled first, and messages of peers before requests of clients, so that clients
 //! cannot delay consensus. Ticks follow the messages. If several ticks are due at once, this thread
-//! was busy, and could not read messages in that time. So only the last one counts as silence of
-//! the peers. While nothing is in progress, the loop sleeps through ticks that have no effect.
+//! was busy and could not read messages, so only the last tick counts towards the peers' timeouts.
+//! While nothing is in progress, the loop sleeps through ticks that have no effect.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,8 +41,10 @@ use super::workers::{applier, persister};
 /// Maximum number of events from one source per iteration, so that no source starves the others.
 const BURST_MAX: usize = 256;
 
-/// A lone request moves the timer to the next tick and back, which is cheaper than a wake-up. After
-/// more moves within one tick, the timer stays at the next tick, because each is a system call.
+/// How often the timer may be reset within one tick before it is left at the next tick.
+///
+/// A single request on an idle member resets the timer to the next tick and back, which is cheaper
+/// than a wake-up. But each reset is a system call, so many resets are not.
 const TIMER_MOVES_MAX: u32 = 3;
 
 /// Sends messages to the peers.
@@ -86,11 +88,11 @@ impl Inboxes {
 /// The identity of this member.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// Its id.
+    /// The member's id.
     pub node_id: NodeId,
-    /// Its cluster.
+    /// The id of the member's cluster.
     pub cluster_id: u64,
-    /// Its name.
+    /// The member's name.
     pub name: Arc<str>,
 }
 
@@ -98,21 +100,21 @@ pub struct Identity {
 pub struct DriverParts<D: Disk> {
     /// The identity of this member.
     pub identity: Identity,
-    /// The engine that the loop drives, under its public name of release 0.1.0.
+    /// The engine that the loop drives. The field keeps the name that it had in release 0.1.0.
     pub replica: Engine<ReplyChannels>,
-    /// Its inputs.
+    /// The queues from which the loop reads events.
     pub inboxes: Inboxes,
-    /// The log writer. Its queue is bounded by the core's windows.
+    /// The log writer. The Raft core's flow control bounds its queue.
     pub persister: persister::WalHandle<D>,
-    /// The state machine. Its queue is bounded in the same way.
+    /// The state machine. The Raft core's flow control bounds its queue.
     pub applier: applier::ApplierHandle<D>,
     /// The source of ticks.
     pub ticker: Ticker,
     /// Shows that the loop makes progress.
     pub watchdog: Watchdog,
-    /// Where its status is published.
+    /// The channel on which the loop publishes the member's status.
     pub status: watch::Sender<Arc<Status>>,
-    /// Its metrics.
+    /// The metrics that the loop updates.
     pub metrics: Arc<Metrics>,
     /// The free space on the disk.
     pub disk_space: DiskSpace,
@@ -122,7 +124,8 @@ pub struct DriverParts<D: Disk> {
     pub entry_times: EntryTimes,
     /// Records small writes, for the pacing of large ones.
     pub large_writes: LargeWrites,
-    /// A leader whose quorum contact is older than this many ticks is not confirmed.
+    /// A leader counts as confirmed while its last contact with a quorum is at most this many ticks
+    /// old.
     pub confirm_ticks: u32,
 }
 
@@ -145,7 +148,7 @@ pub struct Driver<S, D: Disk> {
     large_writes: LargeWrites,
     confirm_ticks: u32,
     disk_space: DiskSpace,
-    /// As last reported to the engine.
+    /// Whether disk space is low, as last reported to the engine.
     disk_space_short: bool,
     match_indexes: MatchIndexes,
 }
@@ -181,7 +184,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         }
     }
 
-    /// Makes the log call members by their names in `members`.
+    /// Sets the member list from which log messages take the names of members.
     pub(crate) fn with_names(mut self, members: Members) -> Self {
         self.succession = Succession::new(members);
         self
@@ -189,7 +192,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
 
     /// Runs until every sender of client requests is dropped.
     pub async fn run(mut self) {
-        // The first effect is the table of peers.
+        // Execute the engine's initial effect, which passes the peer table to the transport.
         self.perform();
         let mut timer = DeadlineTimer::new(self.ticker.after(0).into());
         let mut moves_in_tick = 0;
@@ -200,7 +203,8 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             if !is_kept && timer.deadline() != wake.into() {
                 timer.set(wake.into());
                 moves_in_tick += 1;
-                // The indexes in the status would be stale for the whole sleep.
+                // Publish the status before sleeping, or its indexes would be stale until the loop
+                // wakes up.
                 if idle_ticks > 0 {
                     self.update_figures();
                     self.publish(true);
@@ -217,14 +221,16 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
                     None => return,
                 },
             };
-            // Ticks that were slept through count like any others, and precede the new events.
+            // Deliver the ticks that passed during the sleep as ordinary ticks, before the new
+            // events.
             let slept = self.ticker.due_of(idle_ticks);
             (0..slept).for_each(|_| self.engine.handle(Event::Tick));
             if let Some(event) = first {
                 self.take(event);
             }
             self.drain_inboxes();
-            // After every event too: under load the loop never sleeps until the next tick.
+            // Check for due ticks in every iteration, because under load events always arrive
+            // before the timer fires.
             let ticks = self.ticker.due();
             self.tick(ticks);
             let ticked = slept + ticks > 0;
@@ -250,8 +256,9 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         }
     }
 
-    /// Polls the state that no event reports. Also called for ticks that were slept through: a
-    /// follower that receives entries all the time may have no others.
+    /// Polls the state that no event reports. Runs after any tick, including those that the loop
+    /// slept through, because a follower that constantly receives entries may sleep through all of
+    /// its ticks.
     fn check_periodically(&mut self) {
         let (least, longest) = self.engine.election_ticks();
         let seconds = self.timeouts.report(least, longest);
@@ -268,8 +275,8 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         self.update_match_indexes();
     }
 
-    /// The core resets the index of a follower when the connection to it breaks. The latest one is
-    /// kept here, so that the status shows how far a disconnected follower had come.
+    /// Updates the followers' match indexes for the status. The core resets a follower's index when
+    /// its connection breaks. This keeps the last known index, to show how far the follower got.
     fn update_match_indexes(&mut self) {
         let known = &self.match_indexes;
         let latest = |(id, index): (NodeId, Index)| {
@@ -295,7 +302,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         self.handle(event);
     }
 
-    /// Passes an event to the engine, and records the times that it reveals.
+    /// Records the timing of an event, and passes the event to the engine.
     fn handle(&mut self, event: Event<ReplyChannels>) {
         match &event {
             Event::Applied { index, .. } => self.entry_times.applied(*index),
@@ -332,7 +339,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         match effect {
             Effect::Send(message) => self.peer_sender.send(message),
             Effect::Persist(persist) => {
-                // A leader must not block on the write: its followers would wait.
+                // A leader must not block on the write, because that would delay replication.
                 let may_wait = self.engine.seen().role != Role::Leader;
                 self.entry_times.writing(&persist);
                 if let Some(seq) = self.persister.submit(persist, may_wait) {
@@ -348,7 +355,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             Effect::RemoveReceived(last) => self.persister.remove_received(last),
             Effect::SaveSnapshot => self.submit(applier::Job::SaveSnapshot),
             Effect::SendSnapshot { to } => self.peer_sender.send_snapshot(to),
-            // A caller may not be waiting any more.
+            // Send errors are ignored, because a caller may have stopped waiting.
             Effect::ReadReady(replies) => {
                 for reply in replies {
                     let _ = reply.send(Ok(()));
@@ -397,16 +404,19 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             self.metrics.leader_changes.inc();
         }
         self.reporter.transition(before, now, Instant::now());
-        // The known indexes are of an earlier term.
+        // Forget the match indexes, which belong to an earlier term.
         self.match_indexes = MatchIndexes::default();
-        // Seen by the next report; the full status follows at the end of the iteration.
+        // Publish these fields now, because the next call reads them as `before`. The full status
+        // follows at the end of the iteration.
         self.status.send_modify(|status| {
             let status = Arc::make_mut(status);
-            (status.role, status.term, status.leader) = (now.role, now.term, now.leader);
+            status.role = now.role;
+            status.term = now.term;
+            status.leader = now.leader;
         });
     }
 
-    /// Reports the last contact with a leader, and the first commit of a new one.
+    /// Reports the last contact with a leader, and the first commit of a new leader.
     fn report_contact(&mut self, ticked: bool) {
         let (raft, seen) = (self.engine.raft(), self.engine.seen());
         let leads = seen.role == Role::Leader;
@@ -464,12 +474,12 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         let shutting_down = self.engine.stopping();
         let applied_at_start = self.engine.caught_up();
         let lacks_data = self.engine.lacks_data();
-        let (own, config) = (self.identity.node_id, raft.membership());
+        let (node_id, config) = (self.identity.node_id, raft.membership());
         // A node that joins has no configuration yet.
-        let learner = config.learners.contains(&own) || config.voters.is_empty();
-        let replica = config.is_replica(own);
+        let learner = config.learners.contains(&node_id) || config.voters.is_empty();
+        let replica = config.is_replica(node_id);
         Status {
-            node_id: own,
+            node_id,
             cluster_id: self.identity.cluster_id,
             name: Arc::clone(&self.identity.name),
             role: seen.role,
@@ -481,7 +491,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             log_bytes: self.engine.log_bytes(),
             match_indexes: Arc::clone(&self.match_indexes),
             proposals_pending: self.engine.proposals_pending(),
-            // A restart would not free space on the disk.
+            // A member whose log waits for disk space stays alive: a restart would not free any.
             alive: !disk_stalled || self.disk_space.log_is_waiting(),
             ready: seen.leader.is_some()
                 && applied_at_start

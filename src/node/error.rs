@@ -4,7 +4,7 @@ use thiserror::Error;
 
 use crate::raft::ChangeError;
 
-/// A request's failure, before or instead of an outcome of the state machine.
+/// Why a request failed without a result from the state machine.
 ///
 /// Only [`RequestError::is_definite`] failures are known to have had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -33,7 +33,7 @@ pub enum RequestError {
     /// Only the leader can serve the request.
     #[error("not leader")]
     NotLeader,
-    /// That member cannot become the leader.
+    /// The target of a leadership transfer cannot become the leader.
     #[error("bad leader transferee")]
     BadTransferee,
     /// The membership change was refused.

@@ -53,60 +53,61 @@ pub enum Event<T: Replies> {
     },
     /// Every batch up to `seq` is durable.
     Persisted {
-        /// The last batch done.
+        /// The last durable batch.
         seq: PersistSeq,
     },
-    /// The state machine holds everything up to `index`.
+    /// The state machine has applied every entry up to `index`.
     Applied {
         /// The last entry applied.
         index: Index,
-        /// The size of the data, on which the time of the next snapshot depends.
+        /// The size of the data, which determines when the next snapshot is due.
         data_bytes: u64,
         /// Changes of leases, in order.
         leases: Vec<LeaseChange>,
     },
-    /// Requests the remaining time of leases, and may keep them alive.
+    /// Requests the remaining time of leases, and optionally renews them.
     LeaseTimes {
-        /// Which leases.
+        /// The leases to query or renew.
         requests: Vec<LeaseRequest>,
         /// Returned by [`Effect::LeaseTimes`] or [`Effect::Fail`].
         reply: T::LeaseTimes,
     },
-    /// Like `LeaseTimes`, from a follower. The request confirms the leader like a reply to a
-    /// heartbeat (ADR 25).
+    /// A `LeaseTimes` request that a follower forwarded. Like a heartbeat response, it counts
+    /// towards the quorum that confirms the leader (ADR 25).
     ForwardedLeaseTimes {
-        /// Which leases.
+        /// The leases to query or renew.
         requests: Vec<LeaseRequest>,
         /// Returned by [`Effect::LeaseTimes`] or [`Effect::Fail`].
         reply: T::LeaseTimes,
         /// The sender.
         follower: NodeId,
-        /// The sender's term after all of `requests` had reached it. Zero confirms nothing.
+        /// The follower's term after it had received all of `requests`. With term zero, the request
+        /// does not confirm the leader.
         term: Term,
     },
-    /// The state machine has halted before an entry that this version does not understand, until a
-    /// snapshot replaces that.
+    /// The state machine has halted before an entry that this version does not understand. It stays
+    /// halted until a snapshot covers that entry.
     ApplyHalted {
-        /// The entry.
+        /// The index of the entry that could not be applied.
         before: Index,
     },
     /// Compaction has made the data smaller, with no entry applied.
     Shrunk {
-        /// Its size now.
+        /// The new size of the data.
         data_bytes: u64,
     },
     /// Whether free disk space is now low. Sent when that changes.
     DiskSpaceShort(bool),
-    /// A snapshot of this member's own state is durable, and the log names it.
+    /// A snapshot of this member's own state is durable, and is recorded in the log.
     SnapshotSaved {
-        /// Its last entry and configuration.
+        /// The snapshot's last entry and configuration.
         meta: SnapshotMeta,
     },
     /// Forces a snapshot, whether one is due or not.
     SaveSnapshot,
     /// The snapshot up to this index could not be read.
     SnapshotUnreadable {
-        /// Its last index.
+        /// The snapshot's last index.
         upto: Index,
     },
     /// A snapshot could not be written. The next attempt is made when a snapshot is due.
@@ -115,9 +116,9 @@ pub enum Event<T: Replies> {
     SnapshotSent {
         /// The receiver.
         to: NodeId,
-        /// Its last index.
+        /// The snapshot's last index.
         upto: Index,
-        /// Whether it was received completely.
+        /// Whether the peer received the whole snapshot.
         ok: bool,
     },
     /// An operator transfers leadership, to `to` or to the most caught-up voter.
@@ -138,18 +139,20 @@ pub enum Event<T: Replies> {
     Stop,
     /// Sets the extent to which the member takes part in Raft.
     Participate {
-        /// What it does.
+        /// How fully the member takes part.
         extent: Participation,
-        /// The oldest log for which it votes or campaigns.
+        /// The member votes or campaigns only for a log that is at least as up to date as this
+        /// entry.
         floor: EntryId,
-        /// Members that joined after its log ends, and that it accepts as candidates and leaders.
+        /// Members that joined after the end of the local log, and are accepted as candidates and
+        /// leaders all the same.
         newcomers: Vec<NodeId>,
     },
     /// Requests [`Engine::view`](super::Engine::view).
     View {
         /// The entry to compare with another member's.
         probe: Index,
-        /// Called at once.
+        /// Receives the view as soon as the event is handled.
         reply: ViewReply,
     },
 }
@@ -157,7 +160,7 @@ pub enum Event<T: Replies> {
 /// A callback that passes an engine's view to another task.
 pub struct ViewReply(pub Box<dyn FnOnce(LogView) + Send + Sync>);
 
-// A call consumes the callback, so nothing of it is seen after a panic.
+// Calling the callback consumes it, so its state cannot be observed after a panic.
 impl UnwindSafe for ViewReply {}
 impl RefUnwindSafe for ViewReply {}
 
@@ -172,7 +175,7 @@ impl fmt::Debug for ViewReply {
 pub struct LeaseRequest {
     /// The lease.
     pub lease: LeaseId,
-    /// Whether to keep it alive.
+    /// Whether to renew the lease.
     pub keep_alive: bool,
 }
 
@@ -191,17 +194,17 @@ pub struct PeerTable {
 /// An output of [`Engine`](super::Engine).
 #[derive(Debug)]
 pub enum Effect<T: Replies> {
-    /// Send this; it may be lost.
+    /// Send this message. Delivery is not guaranteed.
     Send(Message),
-    /// Make this durable, in order; then report [`Event::Persisted`].
+    /// Make this batch durable, in order; then report [`Event::Persisted`].
     Persist(Persist),
-    /// Apply these in order, reply to their callers, then report [`Event::Applied`] with the last
-    /// entry applied, and [`Event::ApplyHalted`] if not all were.
+    /// Apply these entries in order, reply to their callers, then report [`Event::Applied`] with
+    /// the last entry applied. Also report [`Event::ApplyHalted`] if an entry could not be applied.
     Apply(Vec<(Entry, Option<T::Proposal>)>),
     /// Replace the state machine by this snapshot, which is durable here; then report
     /// [`Event::Applied`].
     Restore(SnapshotMeta),
-    /// Remove a received snapshot up to this entry, which the core has ignored.
+    /// Remove the received snapshot that ends at this entry, because the core has ignored it.
     RemoveReceived(EntryId),
     /// These reads may proceed: their read index is applied.
     ReadReady(Vec<T::Done>),
@@ -214,7 +217,7 @@ pub enum Effect<T: Replies> {
         /// The receiver.
         to: NodeId,
     },
-    /// Another member leads now.
+    /// The leadership transfer has succeeded.
     TransferDone(T::Done),
     /// The membership change is committed.
     ChangeDone(T::Done),
@@ -224,7 +227,7 @@ pub enum Effect<T: Replies> {
     Removed,
     /// The request failed.
     Fail(Reply<T>, RequestError),
-    /// An event of an election, for the log.
+    /// An event to log, such as a step of an election.
     Notice(Notice),
     /// Role, term or leader changed.
     SoftState(SoftState),

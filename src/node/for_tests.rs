@@ -16,7 +16,7 @@ use super::{Event, Handle, Limits, Member, ReplyChannels, Status};
 pub struct TestEnds {
     /// Receives the handle's requests. Requests fail once it is dropped.
     pub requests: mpsc::Receiver<Event<ReplyChannels>>,
-    /// Publishes the status of the member. The last one stays valid once it is dropped.
+    /// Publishes the member's status. The handle keeps the last status if this sender is dropped.
     pub status: watch::Sender<Arc<Status>>,
     /// Needs a regular beat, or the member counts as hung.
     pub watchdog: Watchdog,
@@ -34,7 +34,7 @@ impl Limits {
 }
 
 impl Handle {
-    /// The handle of a member that leads and serves, and the ends that a node would hold.
+    /// Returns the handle of a ready leader, and the channel ends that a real node would hold.
     pub fn for_tests(machine: Arc<RwLock<kv::Machine>>, members: Vec<Member>) -> (Self, TestEnds) {
         let id = NodeId::new(1).expect("positive");
         let (sender, requests) = mpsc::channel(64);

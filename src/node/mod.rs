@@ -5,15 +5,16 @@
 //! | [`engine`] | the member as a state machine without I/O: [`Event`]s in, [`Effect`]s out |
 //! | [`driver`], [`event`], [`clock`] | the event loop, its inputs and outputs, and its ticks |
 //! | `workers` | the threads that write the log, apply it, and write snapshots |
-//! | `client` | the side of the callers: [`Handle`], admission control, batching |
-//! | `space` | whether there is room: the quota, commands in flight, the alarm, held history |
+//! | `client` | the code that runs on callers' threads: [`Handle`], admission control, batching |
+//! | `space` | whether a write fits: the quota, commands in flight, the alarm, pinned history |
 //! | [`survey`] | whether a member may take part with the data directory that it has |
 //! | [`replay`] | rebuilding a member from its data directory |
 //! | `replica_lag` | how far a replica is behind, and when it stops serving |
 //! | [`status`] | the state that probes, metrics, the log and the status page show |
 //!
-//! The threads report by events, and the driver does not wait for them, with two exceptions that it
-//! documents. Messages leave through [`driver::PeerSender`]: the transport is not known here.
+//! The worker threads report their results as events. The driver does not wait for their work, with
+//! two exceptions that [`driver`] documents. Messages leave through [`driver::PeerSender`], so this
+//! module does not depend on the transport.
 
 pub mod client;
 pub mod clock;
@@ -50,7 +51,7 @@ pub use status::timeline::Timeline;
 pub use status::{MatchIndexes, MemberReport, Status, TimelineEvent};
 pub use workers::disk_space::DiskSpace;
 
-// The paths of release 0.1.0.
+// These re-exports keep the import paths of release 0.1.0 working.
 #[doc(hidden)]
 pub use self::{
     engine as replica,

@@ -12,26 +12,27 @@ use serde::{Deserialize, Serialize};
 
 use crate::os::sync::MutexExt;
 
-/// The distance of a replica from its cluster.
+/// How far a replica is behind its cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaLag {
-    /// A lower bound: the observer may not know the newest revision.
+    /// The lag in revisions. A lower bound, because the observer may not know the newest revision.
     pub(crate) revisions: u64,
-    /// An upper bound. None if the replica is not known to have ever been current.
+    /// An upper bound on the age of the data. `None` if the replica is not known to have ever been
+    /// current.
     pub(crate) ms: Option<u64>,
 }
 
 /// What a replica knows about the age of its data.
 #[derive(Debug, Default)]
 pub(crate) struct Freshness {
-    /// `RAFT_REPLICA_MAX_LAG`.
+    /// The maximum age of data that the replica serves (`RAFT_REPLICA_MAX_LAG`).
     lag_max: Option<Duration>,
     known: Mutex<Known>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Known {
-    /// A moment, and the age of the data then.
+    /// The time of the last measurement, and the age of the data at that time.
     age: Option<(Instant, Duration)>,
     newest_revision: i64,
 }
@@ -41,12 +42,12 @@ impl Freshness {
         Self { lag_max, known: Mutex::default() }
     }
 
-    /// The data were `age` old at the moment `at`.
+    /// Records that the data were `age` old at the time `at`.
     pub(crate) fn note_age(&self, at: Instant, age: Duration) {
         self.known.locked().age = Some((at, age));
     }
 
-    /// Another member has reported `revision`.
+    /// Records the newest revision that another member has reported.
     pub(crate) fn note_newest(&self, revision: i64) {
         self.known.locked().newest_revision = revision;
     }
@@ -78,7 +79,8 @@ mod tests {
     #[test]
     fn data_are_stale_beyond_the_limit_and_while_their_age_is_unknown() {
         let (start, ms) = (Instant::now(), Duration::from_millis);
-        let (limited, unlimited) = (Freshness::new(Some(ms(1000))), Freshness::new(None));
+        let limited = Freshness::new(Some(ms(1000)));
+        let unlimited = Freshness::new(None);
         assert!(limited.is_stale(start) && !unlimited.is_stale(start));
         assert_eq!(limited.lag(5, start), ReplicaLag { revisions: 0, ms: None });
         limited.note_age(start, ms(400));
