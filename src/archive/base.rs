@@ -1,4 +1,4 @@
-//! The store as the parts of a base, and as a hash. Both are made from the chunks of a snapshot,
+//! Encodes the store as the parts of a base snapshot, or hashes it. Both read the store in chunks
 //! while writes continue.
 
 use std::sync::RwLock;
@@ -10,10 +10,11 @@ use crate::os::sync::RwLockExt;
 
 use super::error::Error;
 
-/// Bytes read under one hold of the store's lock. Archived hashes depend on it.
+/// How many bytes are read each time the store is locked. Do not change this: archived hashes
+/// depend on it.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Reads one state of a store.
+/// A consistent view of a store, which is read in chunks.
 pub(super) struct Snapshot<'a> {
     machine: &'a RwLock<Machine>,
     cursor: SnapshotCursor,
@@ -21,7 +22,8 @@ pub(super) struct Snapshot<'a> {
 }
 
 impl<'a> Snapshot<'a> {
-    /// Pins the present state, and calls `position` before that state can change.
+    /// Pins the store's current state. Calls `position` under the same lock, so that its result
+    /// matches that state.
     pub(super) fn take<P>(machine: &'a RwLock<Machine>, position: impl FnOnce() -> P) -> (Self, P) {
         let locked = machine.read_locked();
         let cursor = SnapshotCursor::new(locked.store());
@@ -29,13 +31,13 @@ impl<'a> Snapshot<'a> {
     }
 
     async fn next_chunk(&mut self) -> Result<Option<Bytes>, Error> {
-        // Segments are uploaded on the same thread.
+        // Yield between chunks, because the segment uploads run on the same thread.
         tokio::task::yield_now().await;
         let chunk = self.cursor.next_chunk(self.machine.read_locked().store(), CHUNK_BYTES);
         chunk.map_err(|error| Error::Unavailable(error.to_string()))
     }
 
-    /// The next part of about `bytes`, and whether it is the last.
+    /// Reads the next part, about `bytes` long. Also returns whether it is the last part.
     pub(super) async fn next_part(&mut self, bytes: usize) -> Result<(Vec<u8>, bool), Error> {
         let mut part = Vec::with_capacity(bytes + 2 * CHUNK_BYTES);
         part.extend(self.size_bytes.to_le_bytes());
@@ -49,7 +51,7 @@ impl<'a> Snapshot<'a> {
         Ok((part, true))
     }
 
-    /// Covers keys with their history, leases, alarms, users and roles.
+    /// Hashes the keys with their history, and the leases, alarms, users and roles.
     pub(super) async fn hash(mut self) -> Result<[u8; 4], Error> {
         let mut hash = 0;
         while let Some(chunk) = self.next_chunk().await? {
@@ -59,7 +61,8 @@ impl<'a> Snapshot<'a> {
     }
 }
 
-/// Adds a part to `loader`. Returns the memory that the whole store took.
+/// Adds a part of a base snapshot to `loader`. Returns the in-memory size of the whole store, which
+/// every part records.
 pub(super) fn load_part(
     mut part: Bytes,
     loader: &mut SnapshotLoader,

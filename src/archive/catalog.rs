@@ -1,4 +1,5 @@
-//! What one history can restore, and what has expired, as the names of its objects show. No I/O.
+//! Works out from the object names which states a history can restore, and which objects have
+//! expired. This module does no I/O.
 
 use std::collections::BTreeSet;
 
@@ -12,22 +13,23 @@ use super::time::Moment;
 pub struct Catalog {
     /// The history.
     pub history: History,
-    /// In order.
+    /// The segments, sorted by log position.
     pub(super) segments: Vec<Name>,
-    /// Parts of bases, and hashes, in order.
+    /// The parts of base snapshots and the store hashes, sorted by log position.
     pub(super) states: Vec<Name>,
-    /// The complete bases, oldest first.
+    /// The complete base snapshots, oldest first.
     pub(super) bases: Vec<Base>,
-    /// The histories that this one's leaders have seen being written.
+    /// Other histories that this history's leaders found being written at the same time.
     pub(super) overlaps: Vec<History>,
-    /// Unbroken sequences of segments: the index before each, and its last segment.
+    /// The unbroken sequences of segments, each as (index before its first entry, last segment).
     runs: Vec<(u64, Label)>,
 }
 
-/// A snapshot of which every part is in the archive.
+/// A base snapshot whose parts are all in the archive.
 #[derive(Clone, Debug)]
 pub(super) struct Base {
-    /// That of the last part, which is uploaded last and so marks the base as complete.
+    /// The label of the last part. That part is uploaded last, so it marks the snapshot as
+    /// complete.
     pub(super) label: Label,
     pub(super) parts: Vec<Name>,
 }
@@ -35,31 +37,34 @@ pub(super) struct Base {
 /// A span in which every revision can be restored. Between two ranges is a gap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Range {
-    /// Its first base.
+    /// The start of the range, which is its first base snapshot.
     pub from: Moment,
-    /// Its end.
+    /// The newest restorable state in the range.
     pub to: Moment,
 }
 
-/// What decides the age of a segment.
+/// The inputs for deciding whether a segment is older than the retention period.
 #[derive(Clone, Copy, Debug)]
 #[expect(clippy::struct_field_names, reason = "the suffix is the unit")]
 pub(super) struct Retention {
     pub(super) period_ms: u64,
-    /// The longest step between the stamps of two segments that counts as elapsed time.
+    /// The largest difference between two consecutive segment timestamps that counts as elapsed
+    /// time.
     pub(super) step_max_ms: u64,
     /// The age of the newest segment, by a monotonic clock.
     pub(super) newest_age_ms: u64,
 }
 
 impl Catalog {
-    /// Both lists must be in order: the runs and the search for a part depend on that.
+    /// Builds the catalog. Both lists must be sorted, because the gap detection and the binary
+    /// search for a part depend on the order.
     pub(super) fn new(history: History, segments: Vec<Name>, states: Vec<Name>) -> Self {
         let mut runs: Vec<(u64, Label)> = Vec::new();
         for Name { label, .. } in &segments {
             let mut start = label.previous_index();
             mutate!(MissingSegmentListed => start = 0);
-            // A later leader's segment may reach back over several runs, and so close their gaps.
+            // Merge all runs that this segment touches. A later leader's segment may overlap
+            // several runs, and so close the gaps between them.
             while let Some((earlier, _)) = runs.pop_if(|(_, last)| last.end.index >= start) {
                 start = start.min(earlier);
             }
@@ -68,7 +73,7 @@ impl Catalog {
         let parts: Vec<Name> =
             states.iter().copied().filter(|name| name.label.kind != Kind::Hash).collect();
         let upload = |name: &Name| (name.label.end, name.label.time_ms, name.label.writer);
-        let bases = parts.chunk_by(|one, next| upload(one) == upload(next)).filter_map(|parts| {
+        let bases = parts.chunk_by(|part, next| upload(part) == upload(next)).filter_map(|parts| {
             let label = parts.last()?.label;
             let is_whole = (0..).zip(parts).all(|(number, part)| part.label.count == number);
             (is_whole && label.kind == Kind::Base).then(|| Base { label, parts: parts.to_vec() })
@@ -76,7 +81,7 @@ impl Catalog {
         Self { history, bases: bases.collect(), segments, states, overlaps: Vec::new(), runs }
     }
 
-    /// What can be restored, oldest first.
+    /// The restorable ranges, oldest first.
     pub fn ranges(&self) -> Vec<Range> {
         let range = |bases: &[Base]| Range {
             from: bases[0].label.moment(),
@@ -85,12 +90,12 @@ impl Catalog {
         self.chains().map(range).collect()
     }
 
-    /// The bases of each range.
+    /// The base snapshots, grouped by restorable range.
     pub(super) fn chains(&self) -> impl Iterator<Item = &[Base]> {
-        self.bases.chunk_by(|one, next| self.reach(one).end >= next.label.end)
+        self.bases.chunk_by(|base, next| self.reach(base).end >= next.label.end)
     }
 
-    /// The newest state that any object stands for, even if it cannot be restored.
+    /// The label of the newest object, even if its state cannot be restored.
     pub(crate) fn end(&self) -> Option<Label> {
         self.segments.last().max(self.states.last()).map(|name| name.label)
     }
@@ -111,7 +116,7 @@ impl Catalog {
         (self.names().count(), size_bytes(self.names()))
     }
 
-    /// The ids of the keys in use.
+    /// The ids of the encryption keys that the objects use.
     pub(crate) fn key_ids(&self) -> BTreeSet<u32> {
         self.names().map(|name| name.key_id).collect()
     }
@@ -135,30 +140,33 @@ impl Catalog {
         })
     }
 
-    /// The newest segment that is older than the retention. None if the history is younger.
+    /// The newest segment that is older than the retention period, or `None` if no segment is that
+    /// old.
     ///
-    /// No single clock decides that. A running cluster stamps a segment at least every heartbeat,
-    /// so the age of a segment is the sum of the steps from stamp to stamp after it. A step beyond
-    /// `step_max_ms` is a jump of a clock or an outage, and counts for nothing.
+    /// The age does not rely on a single clock reading. A running cluster uploads a segment at
+    /// least once per heartbeat interval, so a segment's age is the sum of the differences between
+    /// the consecutive timestamps after it. A difference above `step_max_ms` is a clock jump or an
+    /// outage, and counts as zero.
     pub(super) fn horizon(&self, retention: Retention) -> Option<Label> {
         let mut age_ms = i128::from(retention.newest_age_ms);
         let mut later_ms = self.segments.last()?.label.time_ms;
         self.segments.iter().rev().map(|name| name.label).find(|label| {
-            let earlier_ms = std::mem::replace(&mut later_ms, label.time_ms);
-            if earlier_ms.abs_diff(label.time_ms) <= retention.step_max_ms {
-                age_ms += i128::from(earlier_ms) - i128::from(label.time_ms);
+            let next_ms = std::mem::replace(&mut later_ms, label.time_ms);
+            if next_ms.abs_diff(label.time_ms) <= retention.step_max_ms {
+                age_ms += i128::from(next_ms) - i128::from(label.time_ms);
             }
             age_ms >= retention.period_ms.into()
         })
     }
 
-    /// The objects that no restore to `horizon` or later needs. Bases come first, so that an
-    /// interrupted deletion shows no gap.
+    /// The objects that are not needed to restore `horizon` or any later state. Base snapshots come
+    /// first in the list, so that an interrupted deletion does not look like a gap.
     pub(super) fn expired(&self, horizon: Option<Label>) -> Vec<Name> {
         let Some(newest) = self.bases.last() else { return Vec::new() };
         let position = |label: Label| (label.end, label.time_ms);
         let is_old = |base: &&Base| Some(position(base.label)) <= horizon.map(position);
-        // A restore to the horizon itself begins at the last base before it.
+        // Keep the last base snapshot before the horizon, because a restore to the horizon starts
+        // there.
         let oldest = self.bases.iter().rfind(is_old).unwrap_or(&self.bases[0]);
         let kept = oldest.parts[0].label;
         let is_expired = |name: &&Name| {
@@ -168,7 +176,8 @@ impl Catalog {
                 Kind::Segment => end < kept.end || (count == 0 && Some(name.label) < horizon),
                 Kind::Hash => end < kept.end,
                 Kind::Part | Kind::Base => {
-                    // Parts after the newest base may belong to an upload in progress.
+                    // Keep incomplete parts after the newest base snapshot: their upload may be in
+                    // progress.
                     let is_used = |base: &Base| base.parts.binary_search(name).is_ok();
                     let is_abandoned = name.label < newest.label && !self.bases.iter().any(is_used);
                     name.label < kept || is_abandoned
@@ -180,14 +189,23 @@ impl Catalog {
         expired
     }
 
-    /// Deleted objects may be the only copy, so a wrong rule must end the process instead.
+    /// Panics if deleting `expired` would break a restore from `oldest` or a later base snapshot.
+    /// The objects may be the only copy, so a bug must end the process before it deletes them.
     fn assert_retained(&self, oldest: &Base, expired: &[Name]) {
         let rest = self.without(expired);
-        assert_eq!(rest.segments.last(), self.segments.last(), "a leader resumes from this one");
+        assert_eq!(
+            rest.segments.last(),
+            self.segments.last(),
+            "the last segment must be kept, because the next leader resumes from it"
+        );
         for base in self.bases.iter().filter(|base| base.label >= oldest.label) {
             let is_whole = rest.bases.iter().any(|left| left.parts == base.parts);
-            assert!(is_whole, "the base {:?} is within the retention", base.label);
-            assert!(rest.chain(base).eq(self.chain(base)), "the chain of {:?} is cut", base.label);
+            assert!(is_whole, "retention would delete the needed base snapshot {:?}", base.label);
+            assert!(
+                rest.chain(base).eq(self.chain(base)),
+                "retention would delete needed segments after {:?}",
+                base.label
+            );
         }
     }
 

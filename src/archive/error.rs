@@ -7,7 +7,8 @@ use bytesize::ByteSize;
 use super::format::keys::NO_KEY;
 use super::time::{Moment, Utc};
 
-/// Why the archive cannot be read or written. A `String` names the object, unless noted.
+/// Why the archive cannot be read or written. A `String` field is the object's path, unless the
+/// variant says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// A request failed with this text. A retry may succeed.
@@ -31,50 +32,53 @@ pub enum Error {
          that contains this key"
     )]
     UnknownKey(String, u32),
-    /// Anybody who can write to the bucket could have made this object.
+    /// The object is unencrypted although encryption is on. It is refused, because anybody who can
+    /// write to the bucket could have forged it.
     #[error(
         "the object {0} is not encrypted. If it was written before encryption was turned on, add \
          the line `none` to the file in RAFT_ARCHIVE_KEY_FILE"
     )]
     Unencrypted(String),
-    /// An unknown format or command.
+    /// The object has a format or a command that this release does not know.
     #[error("the object {0} was written by a later release: use that release")]
     LaterRelease(String),
-    /// The replay and the cluster disagree.
+    /// The replayed state differs from the state that the cluster recorded.
     #[error(
         "the replayed store differs from the cluster's, as the object {0} records it. A member had \
          corrupt data, or a copy of the cluster wrote to the same archive"
     )]
     Mismatch(String),
-    /// An entry was committed at some time between these two.
+    /// The target time is ambiguous, because an entry was committed at an unknown time between
+    /// these two timestamps.
     #[error(
         "the writes between {} and {} have no exact times, because the member that archived them \
          was restarting or catching up. Choose a revision instead",
         Utc(*.0), Utc(*.1)
     )]
     InexactTime(u64, u64),
-    /// The target time fits states from the first to the second of these revisions.
+    /// A clock ran backwards, so the target time could mean any revision between these two.
     #[error(
         "a member's clock ran backwards around this time, so the state of that moment is not \
          known. Choose a revision instead, probably from {0} to {1}: `raft-node archive log \
          --since {0} --until {1}` lists their changes"
     )]
     ClockRanBackwards(i64, i64),
-    /// This member would upload plain text after this history's objects with this key.
+    /// This history is encrypted with this key id, but the member lacks the key and would upload
+    /// plain text.
     #[error(
         "history {0} is encrypted with the key {1:08x}, so this member uploads no plain text: set \
          RAFT_ARCHIVE_KEY_FILE to a file with that key. To end the encryption, put the line `none` \
          before the key"
     )]
     Encrypted(String, u32),
-    /// The newest object has this key id, which this member lacks.
+    /// The newest object uses this key id, which is not among this member's keys.
     #[error(
         "the members' keys differ: the leader writes the archive {}. Give all members the same \
          RAFT_ARCHIVE_KEY_FILE",
         encryption(*.0)
     )]
     OtherKey(u32),
-    /// Another cluster writes this history now.
+    /// Another cluster is currently writing this history to the same archive.
     #[error(
         "another cluster writes history {0} to the same archive, so every restore needs \
          `--history`. Give each cluster its own RAFT_ARCHIVE_URL"
@@ -90,17 +94,17 @@ pub enum Error {
     /// The archive does not cover this target.
     #[error("{0} is outside the archive")]
     Outside(String),
-    /// For this reason, the choice among these histories is the operator's.
+    /// The operator must choose a history. The fields are the reason and the list of candidates.
     #[error("{0}. Choose with `--history NAME`, or with `&history=NAME` in RAFT_RESTORE:{1}")]
     Ambiguous(&'static str, String),
-    /// This history cannot be restored at all.
+    /// This history has no complete base snapshot, so it cannot be restored.
     #[error(
-        "the base of history {0} is missing or incomplete. `raft-node archive list` shows what \
-         other histories restore"
+        "the base snapshot of history {0} is missing or incomplete. `raft-node archive list` \
+         shows what other histories restore"
     )]
     NoBase(String),
-    /// No history has a complete base.
-    #[error("the archive has no complete base, so nothing can be restored: check its URL")]
+    /// No history has a complete base snapshot.
+    #[error("the archive has no complete base snapshot, so nothing can be restored: check its URL")]
     Empty,
 }
 
@@ -112,7 +116,8 @@ fn encryption(key_id: u32) -> String {
 }
 
 impl Error {
-    /// Whether one object cannot be used, so that another with the same content may help.
+    /// Whether the error affects only one object, so that the caller can try another object with
+    /// the same content.
     pub(crate) fn is_unreadable_object(&self) -> bool {
         use Error::{Damaged, Missing, Unencrypted, UnknownKey};
         matches!(self, Missing(_) | Damaged(..) | UnknownKey(..) | Unencrypted(_))
@@ -143,8 +148,8 @@ impl fmt::Display for RestoreFailure {
             (Some(before), Some(after)) => {
                 write!(f, ". The nearest points that can be restored are {before} and {after}")
             }
-            (Some(one), None) | (None, Some(one)) => {
-                write!(f, ". The nearest point that can be restored is {one}")
+            (Some(nearest), None) | (None, Some(nearest)) => {
+                write!(f, ". The nearest point that can be restored is {nearest}")
             }
             (None, None) if self.error.is_unreadable_object() => {
                 f.write_str(". Without this object, nothing can be restored")

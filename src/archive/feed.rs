@@ -4,7 +4,8 @@
 //! feed too, so that a new leader continues where the archive ends.
 //!
 //! A member that catches up applies entries long after their commit. So each entry also gets a
-//! lower bound for its time: the start of the last linearizable read that did not include it.
+//! lower bound for its commit time: the start of the last linearizable read that did not include
+//! the entry.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
@@ -18,17 +19,19 @@ use crate::os::sync::MutexExt;
 pub use super::format::segment::Point;
 use super::format::segment::{ArchivedEntry, Link, RECORDS_MAX, Segment};
 
-/// The buffer grows and shrinks in blocks, so that no append moves much memory.
+/// The size at which a block of the buffer is closed. The buffer grows and shrinks in blocks, so
+/// that no append moves much memory.
 const BLOCK_BYTES_MAX: usize = 64 << 10;
-/// Small enough for one request on a slow link, so no multipart upload is needed.
+/// The cap on the target size of an object. It fits one request on a slow link, so no multipart
+/// upload is needed.
 const OBJECT_BYTES_MAX: usize = 2 << 20;
 
-/// The buffer. Whoever holds both takes the store's lock first.
+/// The ring buffer of applied entries. Lock order: take the store's lock before the buffer's.
 pub struct Feed {
     buffer: Mutex<Buffer>,
     capacity_bytes: usize,
     clock: Box<dyn Fn() -> u64 + Send + Sync>,
-    /// Asks for an upload before the interval has passed.
+    /// Wakes the uploader before the upload interval has passed.
     pub(super) upload_due: Notify,
 }
 
@@ -37,8 +40,8 @@ struct Buffer {
     /// The entry before the oldest record.
     start: Point,
     head: Point,
-    /// Encoded records, with the last entry of each block. They are copies: a command's own bytes
-    /// would keep a network buffer alive.
+    /// Blocks of encoded records, each with the position of its last entry. The commands are
+    /// copied, because sharing their bytes would keep network buffers alive.
     blocks: VecDeque<(Point, Bytes)>,
     open_block: Vec<u8>,
     block_bytes: usize,
@@ -65,7 +68,8 @@ impl Feed {
         Self { buffer, capacity_bytes, clock: Box::new(clock), upload_due: Notify::new() }
     }
 
-    /// The caller holds the store's write lock, so a reader of the store finds its position here.
+    /// Locks the feed for appending. The caller must hold the store's write lock, so that readers
+    /// of the store always see a feed that ends at the same entry.
     pub fn appender(&self) -> Appender<'_> {
         Appender { feed: self, buffer: self.buffer.locked(), now_ms: self.now_ms() }
     }
@@ -79,7 +83,7 @@ impl Feed {
         (self.clock)()
     }
 
-    /// The size at which a segment or a part is complete, before compression.
+    /// The target size of a segment or of a base snapshot's part, before compression.
     pub(super) fn object_bytes(&self) -> usize {
         (self.capacity_bytes / 8).min(OBJECT_BYTES_MAX)
     }
@@ -89,7 +93,7 @@ impl Feed {
         self.buffer.locked().start
     }
 
-    /// The last entry, and a time before which no later entry was committed.
+    /// The last entry, and a lower bound for the commit time of all later entries.
     pub(super) fn head(&self) -> (Point, u64) {
         let buffer = self.buffer.locked();
         (buffer.head, buffer.confirmed_ms)
@@ -100,7 +104,8 @@ impl Feed {
         self.buffer.locked().confirmed_ms = time_ms;
     }
 
-    /// The next segment after the entry `index`. None if the feed does not reach that entry.
+    /// Builds the segment that follows the entry `index`. Returns `None` if `index` is outside the
+    /// feed.
     pub(super) fn read(&self, index: u64) -> Option<Segment> {
         let (start, blocks) = self.blocks_from(index)?;
         let mut segment = Segment { previous: Link::of_snapshot(start), records: Vec::new() };
@@ -108,7 +113,7 @@ impl Feed {
         for mut block in blocks {
             while !block.is_empty() && segment.records.len() < RECORDS_MAX {
                 let record =
-                    ArchivedEntry::decode_length_delimited(&mut block).expect("encoded here");
+                    ArchivedEntry::decode_length_delimited(&mut block).expect("`push` encoded it");
                 at += 1;
                 if at > index {
                     segment.records.push(record);
@@ -120,7 +125,8 @@ impl Feed {
         Some(segment)
     }
 
-    /// The blocks from the one with the entry `index` on, and the entry before them.
+    /// The blocks for one segment, starting with the block that contains the entry `index`. Also
+    /// returns the entry before the first block.
     fn blocks_from(&self, index: u64) -> Option<(Point, Vec<Bytes>)> {
         let buffer = self.buffer.locked();
         if !(buffer.start.index..=buffer.head.index).contains(&index) {
@@ -132,7 +138,8 @@ impl Feed {
         for (last, block) in buffer.blocks.range(first..) {
             blocks.push(block.clone());
             bytes += if last.index > index { block.len() } else { 0 };
-            // With slack, so that a segment that was announced as full leaves no small remainder.
+            // Allow 25% above the target size, so that the upload of a full segment does not leave
+            // a small remainder behind.
             if bytes >= self.object_bytes() * 5 / 4 {
                 return Some((start, blocks));
             }
@@ -154,7 +161,7 @@ impl Appender<'_> {
             uncertainty_ms: self.now_ms.saturating_sub(buffer.confirmed_ms),
             command,
         };
-        record.encode_length_delimited(&mut buffer.open_block).expect("a vector grows");
+        record.encode_length_delimited(&mut buffer.open_block).expect("writing to a Vec succeeds");
         buffer.head = at;
         if buffer.open_block.len() < BLOCK_BYTES_MAX.min(feed.object_bytes()) {
             return;
@@ -164,7 +171,8 @@ impl Appender<'_> {
         buffer.open_block.shrink_to(2 * BLOCK_BYTES_MAX);
         buffer.block_bytes += block.len();
         buffer.unannounced_bytes += block.len();
-        // The new block is added afterwards, so even one above the capacity can be uploaded.
+        // Evict before adding the new block, so that even a block larger than the capacity can be
+        // uploaded.
         while buffer.block_bytes > feed.capacity_bytes
             && let Some((last, oldest)) = buffer.blocks.pop_front()
         {

@@ -2,12 +2,13 @@
 //! recovery). `docs/internals/archive-format.md` describes the objects.
 //!
 //! The applier of every member appends to a [`Feed`]. The leader's [`Uploader`] writes *segments*
-//! of that feed, and now and then a *base*: a snapshot of the store. A [`restore()`] loads a base
-//! and applies the segments after it to the same state machine, so the result is exact.
+//! of that feed, and occasionally a *base snapshot* of the whole store. A [`restore()`] loads a
+//! base snapshot and applies its *chain*, the unbroken sequence of segments after it. It uses the
+//! same state machine as a member, so the result is exact.
 //!
-//! No lock and no conditional write is needed. Committed entries are equal on all members, so the
-//! segments of two leaders may overlap, and a name contains the checksum of its content, so no
-//! object is ever replaced. The names alone make up the [`Catalog`].
+//! No lock and no conditional write is needed. The segments of two leaders may overlap, because
+//! committed entries are equal on all members. No object is ever replaced, because its name
+//! contains the checksum of its content. The [`Catalog`] is built from the names alone.
 
 mod base;
 mod bucket;

@@ -20,7 +20,7 @@ use super::format::segment::Segment;
 /// The time without progress after which [`Archive::report_waits`] reports.
 const WAIT_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A bucket, and the keys for its objects.
+/// A bucket, and the encryption keys for its objects.
 pub struct Archive<B> {
     pub(super) bucket: B,
     pub(super) keys: Keys,
@@ -42,8 +42,9 @@ impl Archive<ObjectStorage> {
         ObjectStorage::open(url, access, usage).map(|bucket| Self::new(bucket, keys))
     }
 
-    /// Describes the transfer every few seconds while `progress` returns the same value, so that
-    /// a slow bucket can be told from one that hangs.
+    /// Calls `report` every few seconds while `progress` does not change. The report gives the
+    /// bytes received or the time without data, so that the user can distinguish a slow bucket from
+    /// a hung one.
     pub(crate) async fn report_waits(
         &self,
         progress: impl Fn() -> u64,
@@ -89,24 +90,28 @@ impl<B: Bucket> Archive<B> {
         self.keys.find(id).is_some()
     }
 
-    /// Oldest first.
+    /// Lists the histories in the archive, oldest first.
     pub(super) async fn histories(&self) -> Result<Vec<History>, Error> {
         let folders = self.bucket.folders().await?;
-        let mut histories: Vec<_> = folders.iter().filter_map(|one| History::parse(one)).collect();
+        let mut histories: Vec<_> =
+            folders.iter().filter_map(|folder| History::parse(folder)).collect();
         histories.sort_unstable();
         Ok(histories)
     }
 
-    /// The histories that the leaders of `history` have seen being written.
+    /// Lists the other histories that the leaders of `history` found being written at the same
+    /// time.
     async fn overlaps(&self, history: History) -> Result<Vec<History>, Error> {
-        let (folder, mut others) = (format!("{history}/{OVERLAPS}"), Vec::new());
+        let folder = format!("{history}/{OVERLAPS}");
+        let mut others = Vec::new();
         let other = |path: &str| History::parse(path.rsplit_once('/')?.1.split_once('.')?.0);
         let visit = |path: &str, _| others.extend(other(path));
         self.bucket.list(&folder, &format!("{folder}/0"), visit).await?;
         Ok(others)
     }
 
-    /// Notes that `other` is written at the same time as `history`. The name says it all.
+    /// Records that `other` is being written at the same time as `history`. Only the object's name
+    /// matters, not its content.
     pub(super) async fn note_overlap(
         &self,
         history: History,
@@ -117,22 +122,24 @@ impl<B: Bucket> Archive<B> {
         self.bucket.put(&path, Bytes::from_static(b"overlap\n")).await
     }
 
-    /// The objects of `history`: all, or those from the base `from` on.
+    /// Lists the objects of `history`, starting at the base snapshot `from` if one is given.
     pub(super) async fn catalog(
         &self,
         history: History,
         from: Option<Label>,
     ) -> Result<Catalog, Error> {
-        // Bases and hashes are written after the segments up to them, so they are listed first.
+        // List base snapshots and hashes first. They are uploaded after the segments that precede
+        // them, so the second listing includes those segments.
         let states = self.list_from(history, STATE, from).await?;
         let mut segments = self.list_from(history, LOG, from).await?;
-        // The listing of a directory may show a new file and miss the one written just before it.
+        // List again from the last gap, which may not be real: a directory listing can show a new
+        // file and miss the file written just before it.
         if let Some(before_hole) = segments
             .windows(2)
             .rposition(|pair| pair[1].label.previous_index() > pair[0].label.end.index)
         {
-            let (from, last) =
-                (segments[before_hole].label.end.index, segments[segments.len() - 1]);
+            let from = segments[before_hole].label.end.index;
+            let last = segments[segments.len() - 1];
             segments.retain(|name| name.label.end.index < from);
             let again = self.list(history, LOG, from).await?;
             segments.extend(again.into_iter().filter(|name| *name <= last));
@@ -157,8 +164,9 @@ impl<B: Bucket> Archive<B> {
         self.list_after(history, folder, &format!("{history}/{folder}/{index:020}")).await
     }
 
-    /// The objects of a folder from the position and time of `from` on, in order. Unlike an index,
-    /// this skips the older heartbeats of an idle cluster.
+    /// Lists the objects of a folder in order, starting at the position and time of `from`. Unlike
+    /// a listing by index, this skips the older empty segments of an idle cluster, which all have
+    /// the same index.
     pub(super) async fn list_from(
         &self,
         history: History,
@@ -214,6 +222,8 @@ impl<B: Bucket> Archive<B> {
         let Label { end, count, .. } = name.label;
         Segment::decode(self.read(history, name).await?)
             .filter(|segment| segment.end() == end && segment.records.len() == count as usize)
-            .ok_or_else(|| Error::Damaged(name.path(history), "it is not the segment of this name"))
+            .ok_or_else(|| {
+                Error::Damaged(name.path(history), "its content does not match its name")
+            })
     }
 }

@@ -1,5 +1,5 @@
-//! The stored format, the choice among histories, and the age of a segment.
-//! `tests/sim/archive` drives the uploader.
+//! Tests of the stored format, of history selection, and of segment ages. The uploader is tested in
+//! `tests/sim/archive`.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ async fn replay_stops_at_the_memory_limit() {
     assert_eq!(failure.error, Error::TooLarge(20));
 }
 
-/// A history with a base and one segment, at these revisions and minutes.
+/// A history with a base snapshot and one segment, at these revisions and minutes.
 fn history(number: u32, revisions: [i64; 2], minutes: [u64; 2]) -> Catalog {
     let name = |at: usize, kind| {
         let end = Point { index: at as u64, term: 1, revision: revisions[at] };
@@ -43,7 +43,7 @@ fn history(number: u32, revisions: [i64; 2], minutes: [u64; 2]) -> Catalog {
         let label = Label { end, time_ms, writer: Writer(1), count, kind };
         vec![Name { label, key_id: 0, checksum: 0, size_bytes: 0 }]
     };
-    let history = History { number, cluster_id: 1, founder: Writer(1) };
+    let history = History { number, cluster_id: 1, creator: Writer(1) };
     Catalog::new(history, name(1, Kind::Segment), name(0, Kind::Base))
 }
 
@@ -52,7 +52,7 @@ fn history_is_chosen_only_where_the_target_is_unambiguous() {
     let restored = history(2, [1050, 1060], [61, 70]);
     let unbumped = history(2, [50, 60], [61, 70]);
     let emptied = history(2, [1, 300], [61, 70]);
-    let neighbour = history(2, [1, 500], [10, 61]);
+    let other_writer = history(2, [1, 500], [10, 61]);
     let outlived = history(2, [1050, 1060], [10, 500]);
     let mut noted = restored.clone();
     noted.overlaps.push(history(1, [1, 100], [0, 60]).history);
@@ -69,8 +69,8 @@ fn history_is_chosen_only_where_the_target_is_unambiguous() {
         (&emptied, Target::Latest, Some("1"), Some(1)),
         (&emptied, Target::Latest, Some("2-0000000000000001-00000001"), Some(2)),
         (&emptied, Target::Latest, Some("3"), None),
-        (&neighbour, Target::Latest, None, None),
-        (&neighbour, minute(30), None, None),
+        (&other_writer, Target::Latest, None, None),
+        (&other_writer, minute(30), None, None),
         (&outlived, Target::Latest, None, None),
         (&outlived, minute(400), None, None),
         (&outlived, Target::Revision(1055), None, None),
@@ -85,19 +85,20 @@ fn history_is_chosen_only_where_the_target_is_unambiguous() {
 }
 
 #[test]
-fn second_restore_gets_a_higher_bump() {
+fn second_restore_gets_a_higher_revision_bump() {
     let first = history(1, [1, 100], [0, 60]);
     assert_eq!(bump(std::slice::from_ref(&first), 50, Duration::ZERO), Some(1_000_000_000));
     let hours_into_2026 = |hours: u64| Duration::from_hours(490_896 + hours);
     let bumps = [2, 3].map(|hours| bump(std::slice::from_ref(&first), 50, hours_into_2026(hours)));
-    assert_eq!(bumps, [None, Some(1_000_000_000)], "a number does not pass the clock");
+    assert_eq!(bumps, [None, Some(1_000_000_000)], "a fixed bump must not exceed `auto`");
     let second = history(2, [1_000_000_050, 1_000_000_060], [61, 70]);
     assert_eq!(bump(&[first, second], 50, Duration::ZERO), Some(2_000_000_000));
 }
 
 #[test]
-fn only_small_steps_of_the_clock_count_towards_the_retention() {
-    // The stamps of the segments; the age of the last; the newest that is 30 ms old.
+fn clock_jumps_do_not_count_towards_the_age_of_a_segment() {
+    // Columns: the segments' timestamps, the age of the last segment, and the index of the newest
+    // segment that is at least 30 ms old.
     for (stamps, newest_age_ms, expected) in [
         (&[0, 10, 20, 30, 40][..], 0, Some(1)),
         (&[0, 10, 20], 0, None),
@@ -112,7 +113,7 @@ fn only_small_steps_of_the_clock_count_towards_the_retention() {
             let label = Label { end, time_ms: *time_ms, writer, count: 1, kind };
             Name { label, key_id: 0, checksum: 0, size_bytes: 0 }
         };
-        let history = History { number: 1, cluster_id: 1, founder: Writer(1) };
+        let history = History { number: 1, cluster_id: 1, creator: Writer(1) };
         let catalog = Catalog::new(history, (0..).zip(stamps).map(name).collect(), Vec::new());
         let horizon = catalog.horizon(Retention { period_ms: 30, step_max_ms: 15, newest_age_ms });
         assert_eq!(horizon.map(|label| label.end.index), expected, "{stamps:?}");

@@ -1,4 +1,5 @@
-//! Times as people type them, and as the archive prints them, in milliseconds since 1970.
+//! Parses the times that users enter, and formats times for output. Internally, a time is in
+//! milliseconds since 1970.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -14,7 +15,7 @@ const FORMS: &str = "expected a revision, or a time such as 10m (ago), 14:02, \"
                      2026-12-27, \"2026-12-27 14:02\" or 2026-12-27T14:02:00Z";
 const YEARS: RangeInclusive<i32> = 1970..=9999;
 const WRONG_YEAR: &str = "a date begins with its year in four digits, as in 2026-12-27";
-/// The offsets that time zones have, in seconds.
+/// The range of UTC offsets of real time zones, in seconds.
 const OFFSETS_S: RangeInclusive<i32> = -12 * 3600..=14 * 3600;
 const OFFSET_STEP_S: i32 = 15 * 60;
 
@@ -22,8 +23,8 @@ const SECOND_MS: i64 = 1000;
 const MINUTE_MS: i64 = 60 * SECOND_MS;
 const DAY_MS: i64 = 24 * 60 * MINUTE_MS;
 
-/// The span that a typed time names, with both ends included. `14:02` names a whole minute, and
-/// `2026-12-27` a whole day.
+/// The interval that an entered time covers, with both ends included. `14:02` covers a whole
+/// minute, and `2026-12-27` a whole day.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Span {
     pub(super) first_ms: i64,
@@ -31,12 +32,12 @@ pub(super) struct Span {
     pub(super) assumption: Option<Assumption>,
 }
 
-/// What a typed time leaves out, and the parser has supplied.
+/// The default that the parser used for a zone or a date that the user left out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Assumption {
     /// The time has no zone, so it is local time, which has this offset.
     LocalZone(FixedOffset),
-    /// The time has a zone but no date, so its date follows the calendar of that zone.
+    /// The time has a zone but no date, so "today" and "yesterday" are taken in that zone.
     DateInZone,
 }
 
@@ -48,7 +49,8 @@ impl Span {
 
 pub(super) fn parse<Z: TimeZone>(raw: &str, now: &DateTime<Z>) -> Result<Span, &'static str> {
     let lower = raw.trim().to_ascii_lowercase();
-    // The case of a unit matters: M may be minutes or months.
+    // Parse an age from the original text, not the lower-case copy: `M` could mean minutes or
+    // months, and must be refused.
     let age = &raw.trim()[..lower.strip_suffix("ago").unwrap_or(&lower).len()];
     if let Ok(age) = parse_duration(if lower == "now" { "0s" } else { age }) {
         let age_ms = age.as_millis().try_into().unwrap_or(i64::MAX);
@@ -60,7 +62,7 @@ pub(super) fn parse<Z: TimeZone>(raw: &str, now: &DateTime<Z>) -> Result<Span, &
         let time = time.ok_or("@ takes seconds since 1970, and no smaller unit")?;
         return Ok(Span::new(time.timestamp_millis(), SECOND_MS));
     }
-    // The end of a backup's name.
+    // Accept the timestamp at the end of a backup's file name.
     let stamp = lower.trim_end_matches(".db").rsplit('-').next().unwrap_or_default();
     if let Ok(time) = NaiveDateTime::parse_from_str(stamp, "%Y%m%dt%H%M%Sz") {
         check_year(time.date())?;
@@ -84,7 +86,7 @@ fn parse_calendar_time<Z: TimeZone>(text: &str, now: &DateTime<Z>) -> Result<Spa
     let first = local(date).single().ok_or(
         "daylight saving time skips or repeats this local time: add an offset such as +01:00",
     )?;
-    // A local day ends where the next begins, because it may have 23 or 25 hours.
+    // Measure a whole day up to the next midnight, because a local day may have 23 or 25 hours.
     let next_day = date.succ_opt().filter(|_| precision_ms == DAY_MS);
     let length_ms = next_day
         .and_then(|next| local(next).earliest())
@@ -136,7 +138,7 @@ struct Clock {
 }
 
 impl Clock {
-    /// An empty text names the whole day.
+    /// Parses a time of day with an optional zone. An empty text means the whole day.
     fn parse(text: &str) -> Result<Self, &'static str> {
         if text.is_empty() {
             return Ok(Self { time: NaiveTime::MIN, precision_ms: DAY_MS, zone: None });
@@ -155,7 +157,8 @@ impl Clock {
     }
 }
 
-/// Only the offset of a real zone is accepted, because the range `14:02-14:05` has the same form.
+/// Parses a UTC offset. Accepts only plausible offsets, so that a range such as `14:02-14:05` is
+/// not mistaken for a time with an offset.
 fn parse_offset(text: &str) -> Result<FixedOffset, &'static str> {
     let zoned = DateTime::parse_from_str(&format!("2000-01-01 00:00 {text}"), "%Y-%m-%d %H:%M %#z");
     let offset = *zoned.map_err(|_| FORMS)?.offset();
@@ -165,7 +168,8 @@ fn parse_offset(text: &str) -> Result<FixedOffset, &'static str> {
         .ok_or("no time zone has this offset. For a range of times, give --since and --until")
 }
 
-/// A time in RFC 3339, with milliseconds, so that a printed time restores exactly.
+/// Displays a time in RFC 3339. It includes milliseconds, so that a printed time can be used as an
+/// exact restore target.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Utc(pub(crate) u64);
 
@@ -197,7 +201,7 @@ mod tests {
     use crate::archive::Target;
 
     #[test]
-    fn times_are_read_as_people_type_them() {
+    fn common_absolute_and_relative_time_formats_are_parsed() {
         let now = DateTime::parse_from_rfc3339("2026-12-27T15:12:00+01:00").expect("a time");
         for (raw, is_local) in [
             ("2026-12-27T14:02:00Z", false),
@@ -282,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn time_lasts_until_the_end_of_its_last_digit() {
+    fn parsed_time_spans_one_unit_of_its_precision() {
         let now = DateTime::parse_from_rfc3339("2026-12-27T15:12:00+01:00").expect("a time");
         for (raw, expected) in [
             ("2026-12-27T05:57:26.907Z", "2026-12-27T05:57:26.907Z"),

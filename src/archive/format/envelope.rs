@@ -22,7 +22,8 @@ const VERSION: u8 = 1;
 /// request.
 pub(crate) const BYTES_MAX: u32 = 64 << 20;
 
-/// The name and the bytes of an object with this content. `nonce` must be random.
+/// Compresses `content`, and encrypts it if there is a key. Returns the object's name and bytes.
+/// `nonce` must be random.
 pub(crate) fn seal(
     history: History,
     label: Label,
@@ -31,7 +32,8 @@ pub(crate) fn seal(
     nonce: [u8; NONCE_LEN],
 ) -> (Name, Bytes) {
     let (key_id, key) = keys.current();
-    // Checksum and size are known only afterwards, so the covered path has neither.
+    // Authenticate the path with a zero checksum, because the real checksum and size are known only
+    // after encryption.
     let name = Name { label, key_id: *key_id, checksum: 0, size_bytes: 0 };
     let path = name.path(history);
     let mut object = [MAGIC.as_slice(), &[VERSION]].concat();
@@ -40,18 +42,21 @@ pub(crate) fn seal(
     }
     let head_bytes = object.len();
     let mut encoder = DeflateEncoder::new(object, Compression::fast());
-    let mut object =
-        encoder.write_all(content).and_then(|()| encoder.finish()).expect("a vector grows");
+    let mut object = encoder
+        .write_all(content)
+        .and_then(|()| encoder.finish())
+        .expect("writing to a Vec succeeds");
     if let Some(key) = key {
-        let (nonce, body) = (Nonce::assume_unique_for_key(nonce), &mut object[head_bytes..]);
+        let nonce = Nonce::assume_unique_for_key(nonce);
+        let body = &mut object[head_bytes..];
         let tag = key.seal_in_place_separate_tag(nonce, Aad::from(&path), body);
-        object.extend(tag.expect("far below the limit of GCM").as_ref());
+        object.extend(tag.expect("an object is far below GCM's size limit").as_ref());
     }
     let (checksum, size_bytes) = (checksum(&path, &object), object.len() as u32);
     (Name { checksum, size_bytes, ..name }, object.into())
 }
 
-/// The content of an object.
+/// Verifies, decrypts and decompresses an object, and returns its content.
 pub(crate) fn open(
     history: History,
     name: Name,
@@ -64,7 +69,7 @@ pub(crate) fn open(
         return Err(damaged("its checksum differs"));
     }
     let mut object = Vec::from(object);
-    // The checksum has matched, so an unknown header is no damage.
+    // The checksum has matched, so an unknown header means a later release, not damage.
     let body = match object.split_first_chunk_mut() {
         Some((magic, [VERSION, body @ ..])) if magic == MAGIC => body,
         _ => return Err(Error::LaterRelease(name.path(history))),
@@ -91,7 +96,7 @@ fn checksum(path: &str, object: &[u8]) -> u64 {
     let mut hash = Context::new(&SHA256);
     hash.update(path.as_bytes());
     hash.update(object);
-    u64::from_be_bytes(*hash.finish().as_ref().first_chunk().expect("a hash is longer"))
+    u64::from_be_bytes(*hash.finish().as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
 }
 
 #[cfg(test)]
@@ -100,7 +105,7 @@ mod tests {
     use super::super::segment::Point;
     use super::*;
 
-    const HISTORY: History = History { number: 1, cluster_id: 2, founder: Writer(3) };
+    const HISTORY: History = History { number: 1, cluster_id: 2, creator: Writer(3) };
     const LABEL: Label = Label {
         end: Point { index: 4, term: 5, revision: 6 },
         time_ms: 7,
@@ -109,9 +114,11 @@ mod tests {
         kind: Kind::Segment,
     };
 
-    /// Each digit stands for a key, and `-` for `none`.
+    /// Builds a key file with one line per character: a digit stands for a key, and `-` for `none`.
     fn keys(lines: &str) -> Keys {
-        let line = |one: char| if one == '-' { "none".into() } else { one.to_string().repeat(64) };
+        let line = |symbol: char| {
+            if symbol == '-' { "none".into() } else { symbol.to_string().repeat(64) }
+        };
         Keys::parse(&lines.chars().map(line).collect::<Vec<_>>().join("\n")).expect("keys")
     }
 
@@ -131,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn forged_checksum_does_not_hide_a_change() {
+    fn tampered_encrypted_object_is_refused_despite_a_matching_checksum() {
         let (name, object) = seal(HISTORY, LABEL, b"secret", &keys("1"), [9; NONCE_LEN]);
         let forged = |history, object: Vec<u8>| {
             let checksum = checksum(&Name { checksum: 0, ..name }.path(history), &object);

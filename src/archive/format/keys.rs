@@ -8,13 +8,13 @@ use ring::digest::{SHA256, digest};
 /// The key id of an unencrypted object.
 pub(crate) const NO_KEY: u32 = 0;
 
-const HOW: &str = "`openssl rand -hex 32` prints a key";
+const KEY_HINT: &str = "`openssl rand -hex 32` prints a key";
 
 /// Keys with their ids. An entry without a key stands for unencrypted objects. Never empty.
 #[derive(Debug)]
 pub struct Keys(Vec<(u32, Option<LessSafeKey>)>);
 
-/// No encryption.
+/// The default is no encryption.
 impl Default for Keys {
     fn default() -> Self {
         Self(vec![(NO_KEY, None)])
@@ -31,13 +31,19 @@ impl Keys {
                 "none" => keys.push((NO_KEY, None)),
                 line => {
                     let (id, key) = parse_key(line).ok_or_else(|| {
-                        format!("line {number} is not a key of 32 bytes in hex or base64; {HOW}")
+                        format!(
+                            "line {number} is not a key of 32 bytes in hex or base64; {KEY_HINT}"
+                        )
                     })?;
                     keys.push((id, Some(key)));
                 }
             }
         }
-        if keys.is_empty() { Err(format!("the file has no key; {HOW}")) } else { Ok(Self(keys)) }
+        if keys.is_empty() {
+            Err(format!("the file has no key; {KEY_HINT}"))
+        } else {
+            Ok(Self(keys))
+        }
     }
 
     /// The key for new objects, and its id.
@@ -67,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spellings_of_a_key_have_one_id() {
+    fn key_has_the_same_id_in_hex_and_base64() {
         let (hex, base64) = ("ab".repeat(32), STANDARD.encode([0xab; 32]));
         let id = |text: &str| Keys::parse(text).expect("a key").current().0;
         for text in [

@@ -1,4 +1,5 @@
-//! The names and the bytes of objects (`docs/internals/archive-format.md`). No I/O.
+//! The naming and encoding of archive objects (`docs/internals/archive-format.md`). This module
+//! does no I/O.
 
 pub(super) mod envelope;
 pub(super) mod keys;

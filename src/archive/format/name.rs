@@ -1,5 +1,5 @@
-//! The names of histories and objects. A name says all that a listing needs, so the archive has no
-//! index object that could be lost or outdated.
+//! The names of histories and objects. A name contains all metadata needed to plan a restore, so
+//! the archive has no index object that could be lost or outdated.
 
 use std::fmt;
 
@@ -7,15 +7,15 @@ use crate::archive::time::Moment;
 
 use super::segment::Point;
 
-/// The folder of a history for segments.
+/// The subfolder of a history that holds the segments.
 pub(crate) const LOG: &str = "log";
-/// The folder of a history for bases and hashes.
+/// The subfolder of a history that holds the base snapshots and the store hashes.
 pub(crate) const STATE: &str = "state";
-/// The folder of a history for its notes of other histories that were written at the same time.
+/// The subfolder of a history that records which other histories were written at the same time.
 pub(crate) const OVERLAPS: &str = "overlaps";
 
-/// Identifies the data directory of the member that uploads. Cluster ids are not unique, but only
-/// members of one history know each other's directories.
+/// Identifies the data directory of the member that uploads. It distinguishes clusters with the
+/// same cluster id, because only the members of one history know each other's directories.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Writer(pub u32);
 
@@ -23,10 +23,11 @@ pub struct Writer(pub u32);
 /// begins another history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct History {
-    /// Counts the histories of the archive from 1.
+    /// The sequence number of the history within the archive, starting at 1.
     pub(crate) number: u32,
     pub(crate) cluster_id: u64,
-    pub(crate) founder: Writer,
+    /// The writer that began this history.
+    pub(crate) creator: Writer,
 }
 
 impl History {
@@ -35,7 +36,7 @@ impl History {
         let history = Self {
             number: fields.next()?.parse().ok()?,
             cluster_id: u64::from_str_radix(fields.next()?, 16).ok()?,
-            founder: Writer(u32::from_str_radix(fields.next()?, 16).ok()?),
+            creator: Writer(u32::from_str_radix(fields.next()?, 16).ok()?),
         };
         (history.to_string() == folder).then_some(history)
     }
@@ -43,16 +44,16 @@ impl History {
 
 impl fmt::Display for History {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{:016x}-{:08x}", self.number, self.cluster_id, self.founder.0)
+        write!(f, "{}-{:016x}-{:08x}", self.number, self.cluster_id, self.creator.0)
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     Segment,
-    /// A part of a base, other than the last.
+    /// A part of a base snapshot, other than the last.
     Part,
-    /// The last part, which completes its base.
+    /// The last part of a base snapshot, which marks the snapshot as complete.
     Base,
     /// The hash of the leader's store.
     Hash,
@@ -71,15 +72,16 @@ impl Kind {
     }
 }
 
-/// What an object holds. Ordered by position in the log; the parts of a base are adjacent.
+/// Describes the content of an object. Labels sort by log position, and the parts of one base
+/// snapshot are adjacent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Label {
     /// The last entry that the object covers.
     pub(crate) end: Point,
-    /// No later entry was committed before this time.
+    /// A lower bound for the commit time of all entries after `end`.
     pub(crate) time_ms: u64,
     pub(crate) writer: Writer,
-    /// The entries of a segment, or the number of a part, from 0.
+    /// For a segment, the number of entries. For a part of a base snapshot, its position, from 0.
     pub(crate) count: u32,
     pub(crate) kind: Kind,
 }
@@ -90,7 +92,7 @@ impl Label {
         self.end.index.saturating_sub(self.count.into())
     }
 
-    /// The path from which a listing of `folder` shows the objects from this one on.
+    /// The offset that makes a listing of `folder` start at this object.
     pub(crate) fn offset(&self, history: History, folder: &str) -> String {
         let Point { index, term, revision } = self.end;
         format!("{history}/{folder}/{index:020}-{term}-{revision}-{}", self.time_ms)
@@ -105,7 +107,7 @@ impl Label {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Name {
     pub(crate) label: Label,
-    /// 0 for an unencrypted object.
+    /// The id of the encryption key, or 0 for an unencrypted object.
     pub(crate) key_id: u32,
     pub(crate) checksum: u64,
     pub(crate) size_bytes: u32,
@@ -124,7 +126,7 @@ impl Name {
         )
     }
 
-    /// None for a file that the archive did not write.
+    /// Parses an object's path. Returns `None` for a file that the archive did not write.
     pub(crate) fn parse(history: History, path: &str, size_bytes: u64) -> Option<Self> {
         let (stem, extension) = path.rsplit_once('/')?.1.split_once('.')?;
         let mut fields = stem.split('-');
@@ -136,7 +138,8 @@ impl Name {
             writer: Writer(next(16)?.try_into().ok()?),
             kind: Kind::ALL.into_iter().find(|kind| kind.extension() == extension)?,
         };
-        let (key_id, checksum) = (next(16)?.try_into().ok()?, next(16)?);
+        let key_id = next(16)?.try_into().ok()?;
+        let checksum = next(16)?;
         let size_bytes = size_bytes.try_into().unwrap_or(u32::MAX);
         let name = Self { label, key_id, checksum, size_bytes };
         (name.path(history) == path).then_some(name)

@@ -6,8 +6,8 @@ use prost::Message;
 /// Maximum entries per segment. It bounds the memory of the parser.
 pub(crate) const RECORDS_MAX: usize = 1 << 17;
 
-/// A time counts as exact if its bounds are this close. The real error is then a few milliseconds,
-/// unless the member stalled.
+/// A commit time counts as exact if its lower and upper bounds differ by at most this. The real
+/// error is then a few milliseconds, unless the member stalled.
 pub(crate) const EXACT_MS: u64 = 1000;
 
 /// A position in the log, and the revision of the store after that entry.
@@ -24,7 +24,7 @@ pub struct Point {
     pub revision: i64,
 }
 
-/// One entry. Its index follows from its position.
+/// An archived log entry. Its index is not stored, but follows from its position in the segment.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct ArchivedEntry {
     #[prost(uint64, tag = "1")]
@@ -37,7 +37,7 @@ pub(crate) struct ArchivedEntry {
     /// How much earlier the entry may have been committed; 0 if the time is exact.
     #[prost(uint64, tag = "4")]
     pub(crate) uncertainty_ms: u64,
-    /// Empty for an entry that only concerns Raft.
+    /// The encoded command. Empty for an entry that only concerns Raft.
     #[prost(bytes = "bytes", tag = "5")]
     pub(crate) command: Bytes,
 }
@@ -61,7 +61,8 @@ impl ArchivedEntry {
 pub(crate) struct Link {
     #[prost(message, required, tag = "1")]
     pub(crate) point: Point,
-    /// Of the command. Unknown for the last entry of a snapshot.
+    /// The checksum of the entry's command. `None` for the last entry of a snapshot, whose command
+    /// is not known.
     #[prost(fixed32, optional, tag = "2")]
     pub(crate) checksum: Option<u32>,
 }
@@ -73,11 +74,11 @@ impl Link {
 
     pub(crate) fn matches(self, other: Self) -> bool {
         let checksums = self.checksum.zip(other.checksum);
-        self.point == other.point && checksums.is_none_or(|(own, theirs)| own == theirs)
+        self.point == other.point && checksums.is_none_or(|(left, right)| left == right)
     }
 }
 
-/// Consecutive entries.
+/// Consecutive log entries, and a link to the entry before them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Segment {
     pub(crate) previous: Link,
@@ -85,16 +86,16 @@ pub struct Segment {
 }
 
 impl Segment {
-    /// The link and each record, as length-delimited protobuf messages.
+    /// Encodes the link and then each record, as length-delimited protobuf messages.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = self.previous.encode_length_delimited_to_vec();
         for record in &self.records {
-            record.encode_length_delimited(&mut out).expect("a vector grows");
+            record.encode_length_delimited(&mut out).expect("writing to a Vec succeeds");
         }
         out
     }
 
-    /// The inverse of [`encode`](Self::encode). The commands share `bytes`.
+    /// The inverse of [`encode`](Self::encode). The commands are slices of `bytes`, not copies.
     pub fn decode(mut bytes: Bytes) -> Option<Self> {
         let previous = Link::decode_length_delimited(&mut bytes).ok()?;
         previous.point.index.checked_add(RECORDS_MAX as u64 + 1)?;
@@ -105,13 +106,13 @@ impl Segment {
         bytes.is_empty().then_some(Self { previous, records })
     }
 
-    /// The last entry, or the previous one if the segment is empty.
+    /// The position of the last entry. For an empty segment, that of the entry before the segment.
     pub fn end(&self) -> Point {
         let index = self.previous.point.index + self.records.len() as u64;
         self.records.last().map_or(self.previous.point, |last| last.point(index))
     }
 
-    /// The link to the entry `index`, which may be the previous one.
+    /// The link to the entry `index`, if that entry is in the segment or directly before it.
     pub(crate) fn link(&self, index: u64) -> Option<Link> {
         match index.checked_sub(self.previous.point.index)? {
             0 => Some(self.previous),

@@ -1,4 +1,5 @@
-//! The changes of keys that a history holds, whatever the cluster has compacted since.
+//! Lists the key changes in an archived history, including those that the cluster has compacted
+//! since.
 //!
 //! A command alone does not say what it changed: a transaction depends on its comparisons, and a
 //! deletion on the keys that existed. So the changes come from a replay.
@@ -21,9 +22,9 @@ use super::target::Target;
 /// The changes to list. Both ends are included.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Window {
-    /// None for the beginning of the history.
+    /// The start of the window, or `None` for the beginning of the history.
     pub since: Option<Target>,
-    /// None for its end.
+    /// The end of the window, or `None` for the end of the history.
     pub until: Option<Target>,
 }
 
@@ -38,17 +39,17 @@ pub enum Cause {
     Expiry(i64),
 }
 
-/// One revision.
+/// The key changes of one revision.
 pub struct Change<'a> {
     /// The revision, and when the uploading member applied it.
     pub at: Moment,
-    /// How much earlier it may have been committed.
+    /// How much earlier than `at` the revision may have been committed.
     pub uncertainty_ms: u64,
-    /// None without authentication, and for the expiry of a lease.
+    /// The user who made the change. `None` without authentication, and for the expiry of a lease.
     pub user: Option<Arc<str>>,
     /// The cause.
     pub cause: Cause,
-    /// Whether the command has the shape of an undo's write.
+    /// Whether the command looks like a transaction that the `undo` command writes.
     pub(crate) is_undo: bool,
     store: &'a Store,
 }
@@ -56,9 +57,9 @@ pub struct Change<'a> {
 /// One key of a [`Change`].
 pub(crate) struct KeyChange {
     pub(crate) key: Bytes,
-    /// None for a deletion.
+    /// The new value, or `None` for a deletion.
     pub(crate) value: Option<Bytes>,
-    /// None if the key was created.
+    /// The key's previous version, or `None` if the key was created.
     pub(crate) previous: Option<KeyValue>,
 }
 
@@ -82,8 +83,8 @@ impl Window {
         self.since.is_some_and(|since| since.compare(moment).is_gt())
     }
 
-    /// The log indexes after which the window begins, and at which it ends. After a wrong clock,
-    /// these are the outermost that fit.
+    /// The window as log indexes: (exclusive start, inclusive end). If a wrong clock makes several
+    /// ranges match, returns the widest.
     fn indexes(self, catalog: &Catalog) -> (u64, u64) {
         let labels = || catalog.segments.iter().map(|name| name.label);
         let first = labels().find(|label| !self.is_after(label.moment()));
@@ -96,8 +97,9 @@ impl Window {
     }
 }
 
-/// Visits the changes within `window`, oldest first. Returns the gaps in the window, each by the
-/// points before and after it: their changes are not known. Also returns the last replayed state.
+/// Visits the changes within `window`, oldest first. Returns the archive's gaps within the window,
+/// and the last replayed state. Each gap is given by the points before and after it; the changes
+/// between them are unknown.
 pub async fn changes<B: Bucket>(
     archive: &Archive<B>,
     catalog: &Catalog,
@@ -113,7 +115,9 @@ pub async fn changes<B: Bucket>(
             visit(&change);
         }
     };
-    let (mut gaps, mut reached, mut state) = (Vec::new(), None::<Label>, None);
+    let mut gaps = Vec::new();
+    let mut reached = None::<Label>;
+    let mut state = None;
     let mut note_gap = |from: Option<Label>, to: Label| {
         let from =
             from.filter(|from| from.end.revision < to.end.revision).map(|from| from.moment());
@@ -128,10 +132,19 @@ pub async fn changes<B: Bucket>(
         let bases: Vec<&Base> = bases[..usable].iter().collect();
         let index = reach.end.index.min(last);
         if index > after.max(bases[usable - 1].label.end.index) {
-            let (target, bytes) = (Target::Entry { revision: reach.end.revision, index }, (0, 0));
+            let target = Target::Entry { revision: reach.end.revision, index };
             let (progress, observe) = (&mut *progress, &mut *observe);
-            let mut replay = Replay { archive, catalog, target, limits, progress, observe, bytes };
-            // Two stores might not fit the memory.
+            let mut replay = Replay {
+                archive,
+                catalog,
+                target,
+                limits,
+                progress,
+                observe,
+                read_bytes: 0,
+                total_bytes: 0,
+            };
+            // Free the previous store first, because two stores might not fit into memory.
             drop(state.take());
             state = Some(replay.run(&bases, next.map(|base| base.label.moment())).await?);
         }

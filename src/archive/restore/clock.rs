@@ -1,11 +1,13 @@
-//! Decides whether the stamps in the archive determine the state at a time.
+//! Checks that the timestamps in the archive identify exactly one state for a target time.
 //!
-//! A replay stops at the first entry that is stamped after its target. That is the target's state
-//! only if time runs forward along the log. After a clock was set back, or a leader with a slower
-//! clock took over, one time fits several states, and nothing tells which clock was right.
+//! A replay stops at the first entry whose timestamp is after the target. That gives the right
+//! state only if the timestamps rise along the log. After a clock was set back, or a leader with a
+//! slower clock took over, one time matches several states, and it is unknown which clock was
+//! right.
 //!
-//! The names of all segments show a long error. A short one may hide within one segment, so the
-//! entries around the result are read too. Further away, the error cannot affect the result.
+//! A long-lasting clock error shows in the timestamps of the segment names. A brief error may be
+//! hidden within one segment, so the entries near the replay's end are read too. A brief error
+//! further away cannot affect the result.
 
 use crate::archive::bucket::Bucket;
 use crate::archive::catalog::Catalog;
@@ -14,16 +16,18 @@ use crate::archive::format::name::Name;
 use crate::archive::format::segment::{EXACT_MS, Point, Segment};
 use crate::archive::objects::Archive;
 
-/// Segments with entries that are read on each side of the result.
-const NEIGHBOURS: usize = 2;
-/// The longest time between two stamps of a running cluster: a heartbeat and an upload interval.
+/// How many non-empty segments are read on each side of the replay's last entry.
+const NEARBY_SEGMENTS: usize = 2;
+/// The longest time between two timestamps of a running cluster: the interval of its empty segments
+/// plus one upload interval.
 const UNSTAMPED_MS_MAX: u64 = 65_000;
 
-/// A reading of a clock.
+/// A timestamp at a log position, with its lower and upper bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Stamp {
     at: Point,
-    /// Whether the clock was read after the entry, for a segment's name, and not for the entry.
+    /// Whether the timestamp comes from a segment's name, and so was taken after the entry `at`.
+    /// Otherwise it is the entry's own timestamp.
     is_label: bool,
     earliest_ms: u64,
     latest_ms: u64,
@@ -34,7 +38,7 @@ struct Stamp {
 struct Conflict {
     /// The lowest and the highest revision that the store may have had at the target.
     revisions: (i64, i64),
-    /// The position of the stamp that is too early.
+    /// The log position of the timestamp that is too early.
     early: Point,
 }
 
@@ -47,14 +51,15 @@ pub(super) async fn check<B: Bucket>(
 ) -> Result<(), Error> {
     let mut stamps: Vec<Stamp> = catalog.segments.iter().map(Stamp::of_name).collect();
     let mut unread: Vec<&Name> =
-        catalog.segments.iter().filter(|one| one.label.count > 0).collect();
+        catalog.segments.iter().filter(|name| name.label.count > 0).collect();
     let cut = unread.partition_point(|name| name.label.end.index <= end.index);
-    let neighbours = cut.saturating_sub(NEIGHBOURS)..unread.len().min(cut + NEIGHBOURS);
-    let mut due: Vec<&Name> = unread.drain(neighbours).collect();
+    let nearby = cut.saturating_sub(NEARBY_SEGMENTS)..unread.len().min(cut + NEARBY_SEGMENTS);
+    let mut due: Vec<&Name> = unread.drain(nearby).collect();
     loop {
         for name in due {
             match archive.segment(catalog.history, *name).await {
-                // The replay did not need it, and its name still counts.
+                // Skip an unreadable segment: the replay did not need it, and the timestamp in its
+                // name is still checked.
                 Err(error) if error.is_unreadable_object() => {}
                 segment => add_entries(&mut stamps, name, &segment?),
             }
@@ -63,7 +68,8 @@ pub(super) async fn check<B: Bucket>(
         let Err(Conflict { revisions: (from, to), early }) = decide(&stamps, end, time_ms) else {
             return Ok(());
         };
-        // The name of a segment from a member that caught up is too early by right clocks too.
+        // Read the segments with the early timestamp before failing. If their writer was catching
+        // up, the time in the name is too early even with correct clocks.
         due = unread.extract_if(.., |name| name.label.end == early).collect();
         if due.is_empty() {
             return Err(Error::ClockRanBackwards(from, to));
@@ -77,7 +83,8 @@ impl Stamp {
     }
 }
 
-/// Also adds the upper bound that the segment's name lacks.
+/// Adds the timestamps of the segment's entries to `stamps`. Also gives the timestamp from the
+/// segment's name an upper bound: the time at which its last entry was applied.
 fn add_entries(stamps: &mut Vec<Stamp>, name: &Name, segment: &Segment) {
     let last_ms = segment.records.last().map_or(0, |last| last.applied_ms);
     if let Some(label) = stamps.iter_mut().find(|stamp| **stamp == Stamp::of_name(name)) {
@@ -93,12 +100,14 @@ fn add_entries(stamps: &mut Vec<Stamp>, name: &Name, segment: &Segment) {
 }
 
 fn decide(stamps: &[Stamp], end: Point, time_ms: u64) -> Result<(), Conflict> {
-    // The heartbeats at `end` lie on both sides of the target.
+    // Split the timestamps at the target. Empty segments at `end` can lie on either side of it, so
+    // their time decides.
     let cut = stamps.partition_point(|stamp| {
         stamp.at < end || (stamp.at == end && (!stamp.is_label || stamp.earliest_ms <= time_ms))
     });
     let (before, after) = stamps.split_at(cut);
-    // The stamps next to the cut say that it is at the target. No other stamp may contradict them.
+    // The timestamps next to the cut enclose the target. Look for a later time before the cut, or
+    // an earlier time after it.
     let at_end = before.iter().rev().take_while(|stamp| stamp.at == end);
     let left_ms = at_end.map(|stamp| stamp.latest_ms).max().unwrap_or(time_ms).min(time_ms);
     let right_ms = after.first().map_or(time_ms, |stamp| stamp.earliest_ms.max(time_ms));
@@ -115,16 +124,17 @@ fn decide(stamps: &[Stamp], end: Point, time_ms: u64) -> Result<(), Conflict> {
     Err(Conflict { revisions: (from.revision, to.revision), early })
 }
 
-/// Finds a step back that may have come after `time_ms`: the clock was set at an unknown time after
-/// its last stamp, and has perhaps run through the target again since. Returns the place of that
-/// stamp, and the position after the step.
+/// Finds a backward clock step that may have happened after `time_ms`. The clock was set at an
+/// unknown time after its last timestamp, so it may have passed the target twice. Returns the index
+/// in `stamps` of that last timestamp, and the log position after the step.
 fn step_back_near(stamps: &[Stamp], time_ms: u64) -> Option<(usize, Point)> {
     let mut peak = (0, 0);
     stamps.iter().enumerate().find_map(|(place, stamp)| {
         peak = peak.max((stamp.earliest_ms, place));
-        let step_ms = peak.0.saturating_sub(stamp.latest_ms);
-        let is_near = time_ms <= peak.0.saturating_add(step_ms.min(UNSTAMPED_MS_MAX));
-        (step_ms > EXACT_MS && is_near).then_some((peak.1, stamp.at))
+        let (peak_ms, peak_place) = peak;
+        let step_ms = peak_ms.saturating_sub(stamp.latest_ms);
+        let is_near = time_ms <= peak_ms.saturating_add(step_ms.min(UNSTAMPED_MS_MAX));
+        (step_ms > EXACT_MS && is_near).then_some((peak_place, stamp.at))
     })
 }
 
@@ -133,9 +143,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_is_refused_only_where_stamps_run_backwards() {
+    fn target_time_is_refused_only_near_a_backward_clock_step() {
         let point = |index: u64| Point { index, term: 1, revision: index.cast_signed() };
-        // The seconds of the entries 1, 2, …; the target; the entry at which a replay stops.
+        // Columns: the times of entries 1, 2, … in seconds, the target time, the entry at which the
+        // replay stops, and the expected result.
         for (seconds, target, end, expected) in [
             (&[10, 20, 30, 40][..], 25, 2, Ok(())),
             (&[10, 20, 30, 29, 40], 25, 2, Ok(())),
@@ -144,11 +155,11 @@ mod tests {
             (&[10, 20, 3630, 40, 50, 60], 35, 2, Err((2, 6))),
             (&[10, 20, 3630, 40, 50, 60], 55, 2, Err((2, 6))),
             (&[10, 20, 3630, 40, 3700, 3710], 3705, 5, Ok(())),
-            // The clock was behind for one entry, or when a base was written.
+            // The clock was behind for one entry, or while a base snapshot was written.
             (&[110, 120, 30, 140, 150], 125, 3, Err((1, 3))),
             (&[110, 120, 30, 140, 200], 190, 4, Ok(())),
             (&[110, 120, 130, 118, 128], 119, 4, Err((1, 4))),
-            // The clock stays behind, and runs through the target a second time.
+            // The clock stays behind, and passes the target time twice.
             (&[110, 120, 105, 122, 130, 140], 123, 4, Err((1, 4))),
             (&[110, 120, 105, 122, 130, 140], 136, 5, Ok(())),
             (&[110, 120, 130, 118, 128, 138], 125, 2, Err((2, 6))),

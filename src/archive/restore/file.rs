@@ -25,18 +25,18 @@ pub(crate) fn export(restored: &Restored, mut out: impl Write) -> io::Result<()>
     out.flush()
 }
 
-/// The place for a backup. A file of that name is replaced only by a complete backup.
+/// The destination of a backup. An existing file there is replaced only by a complete backup.
 pub(crate) struct BackupFile {
     path: PathBuf,
 }
 
 impl BackupFile {
-    /// Checks the place, so that no replay is in vain.
+    /// Checks that a backup can be written at `path`, so that a bad path fails before the replay.
     pub(crate) fn at(path: &Path) -> io::Result<Self> {
         if path.metadata().is_ok_and(|found| !found.is_file()) {
             return Err(io::Error::other("it is a directory or a device; name a file"));
         }
-        // The target of a symbolic link is replaced, and not the link.
+        // Resolve a symbolic link, so that the backup replaces the link's target and not the link.
         let path = path.canonicalize().or_else(|_| std::path::absolute(path))?;
         tempfile::tempfile_in(path.parent().unwrap_or(&path))?;
         Ok(Self { path })

@@ -1,5 +1,5 @@
-//! Loads a base, and applies the segments after it up to a target. The result is the target's state
-//! or an error, never an older state.
+//! Loads a base snapshot, and applies the segments after it up to a target. The result is the
+//! target's state or an error, never an older state.
 
 use std::sync::{PoisonError, RwLock};
 
@@ -25,7 +25,7 @@ use super::target::Target;
 /// Changes examined by one step of physical compaction.
 const COMPACT_CHANGES: usize = 10_000;
 
-/// The resources of a replay.
+/// The resource limits of a replay.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// Maximum size of the store.
@@ -35,7 +35,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// For a process that does nothing else, under this memory limit.
+    /// The limits for a process that only replays, and has a memory limit of `memory_bytes`.
     pub fn offline(memory_bytes: Option<u64>) -> Self {
         let memory_bytes = memory_bytes.unwrap_or(u64::MAX);
         let downloads = (memory_bytes / (64 << 20)).clamp(1, 8) as usize;
@@ -46,18 +46,18 @@ impl Limits {
 /// The result of a replay.
 #[derive(Debug)]
 pub struct Restored {
-    /// The state.
+    /// The restored state machine.
     pub machine: Machine,
     /// The last entry applied.
     pub end: Point,
-    /// The time of the last entry applied, or of the base.
+    /// The time of the last entry applied, or of the base snapshot.
     pub time_ms: u64,
-    /// How much earlier that entry may have been committed.
+    /// How much earlier than `time_ms` the last entry may have been committed.
     pub uncertainty_ms: u64,
-    /// The revision at which the replayed state had the hash of the leader's store. None if the
-    /// archive has no hash between the base and the target.
+    /// The revision at which the replayed state was verified against the leader's store hash.
+    /// `None` if the archive has no hash between the base snapshot and the target.
     pub compared_at: Option<i64>,
-    /// Unreadable objects that the replay could do without.
+    /// The errors for unreadable objects that the replay did not need.
     pub warnings: Vec<Error>,
 }
 
@@ -78,14 +78,16 @@ pub(super) struct Applied<'a> {
     pub(super) store: &'a Store,
 }
 
-/// An undo writes one unconditional transaction of guarded ones, which other clients hardly do.
+/// Whether `command` looks like a write of `undo`: an unconditional transaction that contains only
+/// nested transactions with one comparison each. Other clients rarely send this shape.
 fn is_undo(command: &Command) -> bool {
     let is_guarded = |op: &RequestOp| matches!(op, RequestOp::Txn(txn) if txn.compare.len() == 1);
     let Command::Txn(txn) = command else { return false };
     txn.compare.is_empty() && txn.success.iter().all(is_guarded)
 }
 
-/// Replays the history of `catalog` up to `target`. `progress` gets the bytes read and to be read.
+/// Replays the history of `catalog` up to `target`. `progress` gets the bytes read so far, and the
+/// total to read.
 pub async fn restore<B: Bucket>(
     archive: &Archive<B>,
     catalog: &Catalog,
@@ -116,7 +118,16 @@ pub async fn restore<B: Bucket>(
     let after = later.iter().find(|base| archive.has_key(base.parts[0].key_id));
     let after = after.map(|base| base.label.moment());
     let observe = &mut |_: Applied<'_>| {};
-    let mut replay = Replay { archive, catalog, target, limits, progress, observe, bytes: (0, 0) };
+    let mut replay = Replay {
+        archive,
+        catalog,
+        target,
+        limits,
+        progress,
+        observe,
+        read_bytes: 0,
+        total_bytes: 0,
+    };
     let restored = replay.run(&earlier, after).await?;
     if let Target::Time(time_ms) = target {
         clock::check(archive, catalog, restored.end, time_ms).await?;
@@ -131,13 +142,16 @@ pub(super) struct Replay<'a, B> {
     pub(super) limits: Limits,
     pub(super) progress: &'a mut dyn FnMut(u64, u64),
     pub(super) observe: &'a mut dyn FnMut(Applied<'_>),
-    /// Read so far, and to be read in all.
-    pub(super) bytes: (u64, u64),
+    /// The size of the objects read so far.
+    pub(super) read_bytes: u64,
+    /// The expected size of all objects that the replay reads.
+    pub(super) total_bytes: u64,
 }
 
 impl<B: Bucket> Replay<'_, B> {
-    /// Begins at the last of `bases` that can be read: an older base leads to the same state.
-    /// `after` is the nearest point beyond the target, for a failure.
+    /// Replays from the newest readable snapshot in `bases`; each of them leads to the same state.
+    /// `after` is the nearest restorable point after the target, which a failure suggests to the
+    /// user.
     pub(super) async fn run(
         &mut self,
         bases: &[&Base],
@@ -147,10 +161,14 @@ impl<B: Bucket> Replay<'_, B> {
         for base in bases.iter().rev() {
             match self.load(base).await {
                 Ok(machine) => {
-                    let (end, time_ms) = (base.label.end, base.label.time_ms);
-                    let (uncertainty_ms, compared_at) = (0, None);
-                    let state =
-                        Restored { machine, end, time_ms, uncertainty_ms, compared_at, warnings };
+                    let state = Restored {
+                        machine,
+                        end: base.label.end,
+                        time_ms: base.label.time_ms,
+                        uncertainty_ms: 0,
+                        compared_at: None,
+                        warnings,
+                    };
                     return self.finish(base, state, after).await;
                 }
                 Err(error) if error.is_unreadable_object() => warnings.push(error),
@@ -164,12 +182,14 @@ impl<B: Bucket> Replay<'_, B> {
     async fn load(&mut self, base: &Base) -> Result<Machine, Error> {
         let (archive, history) = (self.archive, self.catalog.history);
         let segments = self.catalog.chain(base).filter(|name| self.includes(name));
-        self.bytes = (0, size_bytes(base.parts.iter().chain(segments)));
+        let total_bytes = size_bytes(base.parts.iter().chain(segments));
+        self.read_bytes = 0;
+        self.total_bytes = total_bytes;
         let invalid = |name: &Name, error: SnapshotError| {
             if error.is_of_later_release() {
                 return Error::LaterRelease(name.path(history));
             }
-            Error::Damaged(name.path(history), "it is no valid snapshot")
+            Error::Damaged(name.path(history), "it is not a valid snapshot")
         };
         let mut parts = stream::iter(&base.parts)
             .map(|name| async move { (name, archive.read(history, *name).await) })
@@ -190,8 +210,8 @@ impl<B: Bucket> Replay<'_, B> {
         after: Option<Moment>,
     ) -> Result<Restored, RestoreFailure> {
         let Err(error) = self.apply_chain(base, &mut state).await else { return Ok(state) };
-        // The failure offers the nearest point that restores. After a mismatch only the base is
-        // certain, because the replay may have gone wrong at any entry since.
+        // Suggest the nearest restorable point in the failure. After a mismatch that is the base
+        // snapshot, because the replay may have diverged at any later entry.
         let before = match error {
             Error::Unavailable(_) | Error::TooLarge(_) => return Err(error.into()),
             Error::Mismatch(_) => base.label.moment(),
@@ -201,11 +221,14 @@ impl<B: Bucket> Replay<'_, B> {
         Err(RestoreFailure { error, before: Some(before), after })
     }
 
+    /// Applies the segments after `base` to `state`, up to the target.
+    ///
     /// Invariant: `link` identifies the last entry applied, and a segment is applied only if it has
     /// the same entry at that index. So the entries of two different logs are never mixed.
     async fn apply_chain(&mut self, base: &Base, state: &mut Restored) -> Result<(), Error> {
         let (archive, catalog) = (self.archive, self.catalog);
-        // A hash reads the whole store and covers its history, so only the last one is compared.
+        // Compare only the last hash before the target. Hashing reads the whole store, and covers
+        // the earlier revisions too.
         let hash = catalog
             .states
             .iter()
@@ -227,7 +250,7 @@ impl<B: Bucket> Replay<'_, B> {
                 Err(error) if error.is_unreadable_object() => {
                     state.warnings.push(error.clone());
                     obstacle = Some(error);
-                    // Another leader may have uploaded the same entries.
+                    // Continue if another segment has the same entries, as after a leader change.
                     if catalog.chain(base).any(|other| other > name && continues(other)) {
                         continue;
                     }
@@ -235,15 +258,15 @@ impl<B: Bucket> Replay<'_, B> {
                 }
                 Err(error) => return Err(error),
             };
-            if !segment.link(at).is_some_and(|theirs| theirs.matches(link)) {
+            if !segment.link(at).is_some_and(|archived| archived.matches(link)) {
                 return Err(Error::Mismatch(name.path(catalog.history)));
             }
             self.apply_segment(name, &segment, hash, state).await?;
-            // The target lies within this segment.
+            // If the segment was applied only in part, the target has been reached.
             if state.end.index < end {
                 return Ok(());
             }
-            link = segment.link(end).expect("its last entry");
+            link = segment.link(end).expect("a segment contains its last entry");
             self.account(name, state.machine.store().size_bytes())?;
         }
         if self.is_at_target(state) {
@@ -252,7 +275,7 @@ impl<B: Bucket> Replay<'_, B> {
         Err(obstacle.unwrap_or(Error::Gap(state.end.index.saturating_add(1))))
     }
 
-    /// Applies the entries of `segment` after `state`, as far as the target includes them.
+    /// Applies the entries of `segment` that follow `state`, up to the target.
     async fn apply_segment(
         &mut self,
         name: &Name,
@@ -279,16 +302,16 @@ impl<B: Bucket> Replay<'_, B> {
                     _ => None,
                 };
                 let is_undo = is_undo(&command.command);
-                // A refusal is an outcome like any other.
+                // Ignore an error: the cluster refused this command in the same way.
                 let _ = state.machine.apply(at, command);
                 let store = state.machine.store();
                 if store.revision() == end.revision && end.revision > state.end.revision {
                     (self.observe)(Applied { record, principal, revocation, is_undo, store });
                 }
-                (state.time_ms, state.uncertainty_ms) = (record.applied_ms, record.uncertainty_ms);
+                state.time_ms = record.applied_ms;
+                state.uncertainty_ms = record.uncertainty_ms;
             }
-            // The leader archived the revision after each entry, so a replay that diverges stops
-            // here.
+            // Detect a diverging replay: each record has the leader's revision after that entry.
             if state.machine.store().revision() != end.revision {
                 return Err(Error::Mismatch(path()));
             }
@@ -297,7 +320,7 @@ impl<B: Bucket> Replay<'_, B> {
                 self.compare(*hash, state).await?;
             }
         }
-        // The scan of a corruption check would pin compacted history.
+        // Discard a replayed corruption check, because its scan would pin compacted history.
         drop(state.machine.take_hash_check());
         while !state.machine.compact_step(COMPACT_CHANGES) {}
         Ok(())
@@ -308,8 +331,8 @@ impl<B: Bucket> Replay<'_, B> {
             Target::Entry { index, .. } => Ok(at > index),
             Target::Revision(revision) => Ok(record.revision > revision),
             Target::Time(time_ms) if time_ms < record.applied_ms => {
-                // If the target lies between the bounds of a write's time, either side would be a
-                // guess.
+                // Fail if the target lies between a write's earliest and latest possible commit
+                // time: including or excluding the write would be a guess.
                 let is_beyond = time_ms <= record.earliest_ms();
                 if is_beyond || record.command.is_empty() {
                     return Ok(is_beyond);
@@ -320,7 +343,7 @@ impl<B: Bucket> Replay<'_, B> {
         }
     }
 
-    /// Whether `state` is the target's, when no further entry can be read.
+    /// Whether `state` has reached the target. Called when no further entry can be read.
     fn is_at_target(&self, state: &Restored) -> bool {
         match self.target {
             Target::Latest => self.catalog.end().is_some_and(|last| last.end == state.end),
@@ -356,10 +379,10 @@ impl<B: Bucket> Replay<'_, B> {
         self.target.includes(name.label)
     }
 
+    /// Reports the progress after reading `name`, and fails if the store exceeds its size limit.
     fn account(&mut self, name: &Name, store_bytes: u64) -> Result<(), Error> {
-        let (read, total) = &mut self.bytes;
-        *read += u64::from(name.size_bytes);
-        (self.progress)(*read, *total.max(read));
+        self.read_bytes += u64::from(name.size_bytes);
+        (self.progress)(self.read_bytes, self.total_bytes.max(self.read_bytes));
         if store_bytes > self.limits.store_bytes {
             return Err(Error::TooLarge(self.limits.store_bytes));
         }

@@ -1,4 +1,5 @@
-//! The state that a restore is to reach. No I/O.
+//! The target of a restore: a revision, a log entry, a time, or the latest state. This module does
+//! no I/O.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -10,15 +11,16 @@ use crate::archive::error::{Error, RestoreFailure};
 use crate::archive::format::name::Label;
 use crate::archive::time::{self, Assumption, Moment, Span, Utc};
 
-/// A state of the store.
+/// The state of the store that a restore should produce.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     /// The newest state.
     Latest,
-    /// The last state with this revision. Changes of leases and users do not raise the revision.
+    /// The last state with this revision. There can be several, because changes of leases and users
+    /// do not raise the revision.
     Revision(i64),
-    /// The state after the log entry `index`. Unlike the last state with a revision, it does not
-    /// change while the cluster goes on.
+    /// The state after the log entry `index`. Unlike `Revision`, this target keeps its meaning
+    /// while the cluster appends more entries.
     Entry {
         /// The revision of that state.
         revision: i64,
@@ -29,8 +31,8 @@ pub enum Target {
     Time(u64),
 }
 
-/// A target as the user has typed it. A time such as `14:02` names a span, and all other targets
-/// have equal ends.
+/// A target as the user entered it. A time such as `14:02` covers the interval from `first` to
+/// `last`. For all other targets, `first` equals `last`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TypedTarget {
     pub(crate) first: Target,
@@ -72,7 +74,7 @@ impl Target {
         }
     }
 
-    /// Whether the state that an object ends with is at or before the target.
+    /// Whether the object with this `label` ends at or before the target.
     pub(super) fn includes(self, label: Label) -> bool {
         match self {
             Self::Entry { index, .. } => label.end.index <= index,

@@ -1,5 +1,5 @@
-//! Writes bases and hashes. A snapshot pins compacted history in memory, so it is read at the speed
-//! of the CPU, and released before anything waits for the bucket.
+//! Writes base snapshots and store hashes. An open snapshot pins compacted history in memory, so it
+//! is read at full speed, and released before the upload begins.
 
 use std::time::Duration;
 
@@ -17,13 +17,15 @@ use super::observe::Job;
 use super::spool::Spool;
 use super::{Member, Uploader};
 
-/// The segments after a base may grow to twice its size, and at least to this. That bounds the time
-/// of a restore, and keeps the bases a small part of the uploads.
+/// A new base snapshot is due when the segments after the last one exceed both this size and twice
+/// that snapshot's size. This bounds the time of a restore, and keeps snapshots a small share of
+/// the uploads.
 const CHAIN_BYTES_MIN: u64 = 64 << 20;
 const BASE_AGE_MAX: Duration = Duration::from_hours(24);
-/// Upload intervals for which a base or a hash waits for failing uploads of segments.
-const INTERVALS_OF_WAITING: u32 = 6;
-/// Attempts for one part. After them, the next base begins from the start.
+/// How long a base snapshot or a hash waits for the preceding segments while their upload is
+/// failing, in upload intervals.
+const SEGMENT_WAIT_INTERVALS: u32 = 6;
+/// Maximum upload attempts for one part. If all fail, the whole base snapshot is abandoned.
 const PART_ATTEMPTS: u32 = 4;
 const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -32,9 +34,10 @@ fn behind() -> Error {
 }
 
 impl<B: Bucket, M: Member> Uploader<B, M> {
-    /// Writes a base if one is due, or else a hash if the store has changed.
+    /// Writes a base snapshot if one is due. Otherwise writes a hash if the store has changed.
     pub(super) async fn write_state(&self, catalog: Catalog) -> Result<(), Error> {
-        let (history, is_base_due) = (catalog.history, self.is_base_due(&catalog));
+        let history = catalog.history;
+        let is_base_due = self.is_base_due(&catalog);
         let hashed = catalog.states.last().map(|last| last.label.end);
         drop(catalog);
         if self.health.borrow().is_failing(Job::Upload) {
@@ -52,14 +55,18 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         Ok(())
     }
 
-    /// A change of the key makes a base due too, so that the newest range needs only the new key.
+    /// Whether a new base snapshot is due: the last one is unusable or too old, its segments are
+    /// too large, or the encryption key has changed. After a key change, the newest state should be
+    /// restorable with the new key alone.
     fn is_base_due(&self, catalog: &Catalog) -> bool {
         let Some(base) = self.health.borrow().base.and(catalog.bases.last()) else { return true };
         let has_other_key = |name: &Name| name.key_id != self.archive.keys.current().0;
-        let (chain_bytes, now_ms) = (size_bytes(catalog.chain(base)), self.feed.now_ms());
+        let chain_bytes = size_bytes(catalog.chain(base));
+        let now_ms = self.feed.now_ms();
         let age = Duration::from_millis(now_ms.abs_diff(base.label.time_ms));
-        // Even an idle cluster renews its base, or a lifecycle rule would delete the only one. But
-        // a base that is stamped in the future stays the newest until an entry follows.
+        // Renew the base snapshot even in an idle cluster, or a bucket lifecycle rule would delete
+        // the only one. The exception is a snapshot with a future timestamp: until an entry
+        // follows, it would still sort after its replacement.
         let is_renewable = chain_bytes > 0 || base.label.time_ms < now_ms;
         base.parts.iter().chain(catalog.chain(base)).any(has_other_key)
             || chain_bytes > CHAIN_BYTES_MIN.max(2 * size_bytes(&base.parts))
@@ -67,7 +74,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
     }
 
     async fn snapshot(&self, kind: Kind) -> Result<(Snapshot<'_>, Label), Error> {
-        // A leader that was deposed unawares would stamp an old state with the present time.
+        // Catch up first. A deposed leader could otherwise give a stale state the current time.
         self.confirm().await?;
         let position = || (self.feed.head().0, self.feed.now_ms());
         let (snapshot, (end, time_ms)) = Snapshot::take(&self.machine, position);
@@ -82,7 +89,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         loop {
             let shipped =
                 tips.wait_for(|tip| tip.is_some_and(|tip| tip.label.end.index >= label.end.index));
-            if timeout(self.settings.interval * INTERVALS_OF_WAITING, shipped).await.is_ok() {
+            if timeout(self.settings.interval * SEGMENT_WAIT_INTERVALS, shipped).await.is_ok() {
                 return Ok(());
             }
             if self.health.borrow().is_failing(Job::Upload) {
@@ -94,7 +101,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
     pub(super) async fn write_base(&self, history: History) -> Result<(), Error> {
         let mut sent = Vec::new();
         if let Err(error) = self.upload_base(history, &mut sent).await {
-            // In an archive that is nearly full, the parts would take the room of the segments.
+            // Delete the uploaded parts: in a nearly full archive, they would take space that
+            // segments need.
             for name in sent.iter().rev() {
                 if self.archive.bucket.delete(&name.path(history)).await.is_err() {
                     break;
@@ -102,10 +110,11 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             }
             return Err(error);
         }
-        self.look_at_chain(history).await.map(drop)
+        self.list_newest_chain(history).await.map(drop)
     }
 
-    /// The last part goes last, because the catalog takes it for the proof of a complete base.
+    /// Uploads a base snapshot, and adds the name of each attempted part to `sent`. The final part
+    /// is uploaded last, because it marks the snapshot as complete.
     async fn upload_base(&self, history: History, sent: &mut Vec<Name>) -> Result<(), Error> {
         let mut spool = Spool::new(self.member.spool_file(), self.settings.replay_bytes);
         let (mut snapshot, mut label) = self.snapshot(Kind::Part).await?;
@@ -117,23 +126,26 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             if is_last {
                 break (name, part);
             }
-            // Without room, the snapshot waits for the bucket, and the store may revoke its pin.
+            // If the spool is full, upload the part now. The snapshot stays open meanwhile, so the
+            // store may abort it to free pinned history.
             if let Some(part) = spool.push(name, part, self.member.disk_room()) {
                 self.upload_part(history, (name, part), &spool, sent).await?;
             }
             label.count += 1;
         };
         drop(snapshot);
-        let unreadable = |error| Error::Unavailable(format!("cannot read a spooled base: {error}"));
+        let unreadable =
+            |error| Error::Unavailable(format!("cannot read a spooled base snapshot: {error}"));
         while let Some(part) = spool.pop().map_err(unreadable)? {
             self.upload_part(history, part, &spool, sent).await?;
         }
         self.upload_part(history, last, &spool, sent).await?;
-        debug!(revision = label.end.revision, parts = sent.len(), "base archived");
+        debug!(revision = label.end.revision, parts = sent.len(), "base snapshot archived");
         Ok(())
     }
 
-    /// Fails as soon as the log needs the space of `spool`, however long the bucket takes.
+    /// Uploads one part, with retries. Aborts as soon as the log needs the disk space that `spool`
+    /// occupies.
     async fn upload_part(
         &self,
         history: History,
@@ -143,7 +155,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
     ) -> Result<(), Error> {
         let upload = async {
             self.await_segments(name.label).await?;
-            // Before the upload, because a put that fails may still have stored the object.
+            // Record the name first, because a put that fails may still have stored the object.
             sent.push(name);
             let path = name.path(history);
             for _ in 1..PART_ATTEMPTS {
@@ -158,7 +170,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             while !spool.crowds_the_log(self.member.disk_room()) {
                 sleep(ROOM_CHECK_INTERVAL).await;
             }
-            Error::Unavailable("the log needs the disk space of the base being uploaded".to_owned())
+            let why = "aborted a base snapshot's upload, because the log needs the disk space";
+            Error::Unavailable(why.to_owned())
         };
         tokio::select! {
             biased;

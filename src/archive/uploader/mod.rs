@@ -1,13 +1,13 @@
-//! The archive's task in a member. Clock, bucket and leadership are arguments, so the simulation
-//! runs this code as it is.
+//! The member's task that writes the archive. The clock, the bucket and the leadership are
+//! injected, so the simulation runs this code unchanged.
 //!
-//! A leader finds where to continue ([`resume`]), and then uploads segments ([`ship`]) while it
-//! writes bases ([`bases`]), verifies and deletes ([`upkeep`]), and looks for other clusters
-//! ([`other_writers`]). A follower only lists the archive ([`observe`]), so that every member can say
-//! what is restorable.
+//! A leader finds where to continue ([`resume`]), and then uploads segments ([`ship`]). Meanwhile
+//! it writes base snapshots ([`bases`]), verifies and deletes objects ([`upkeep`]), and looks for
+//! other clusters ([`other_writers`]). A follower only lists the archive ([`observe`]), so that
+//! every member can report what is restorable.
 //!
-//! A listing costs as much as an upload. So the regular listings begin at the newest base or
-//! later, and the time between two listings of a whole history grows with the retention.
+//! A list request costs as much as an upload. So routine listings start at the newest base snapshot
+//! or later, and a whole history is listed less often the longer the retention period is.
 
 mod bases;
 mod observe;
@@ -40,43 +40,46 @@ use resume::Inspection;
 use ship::Shipped;
 pub use spool::DiskRoom;
 
-/// The time between the linearizable reads that bound the times of entries.
+/// The interval of the linearizable reads that give entries a lower bound for their commit time.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum pause after a failed upload.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Upload intervals between two rounds of the upkeep: 10 minutes by default.
+/// The time between two upkeep rounds, in upload intervals: 10 minutes by default.
 const INTERVALS_PER_ROUND: u32 = 120;
-/// Listings of the whole history within one retention: one a day by default.
+/// How often the whole history is listed per retention period: once a day by default.
 const WHOLE_LISTINGS_PER_RETENTION: u32 = 7;
-/// An idle cluster uploads an empty segment this often. Without it, a restore could not tell a time
-/// without writes from a time whose writes were never uploaded.
+/// An idle cluster uploads an empty segment this often. It lets a restore distinguish a period
+/// without writes from a period whose writes were never uploaded.
 const HEARTBEAT: Duration = Duration::from_mins(1);
 
-/// What the uploader needs of its member.
+/// The uploader's interface to the member in which it runs.
 #[expect(async_fn_in_trait, reason = "the archive runs on one thread")]
 pub trait Member {
-    /// Waits until the term in which the member leads differs from `known`, and returns that term.
+    /// Waits until the member's leadership differs from `known`, and returns the new value: the
+    /// term if the member leads, otherwise `None`.
     async fn leadership_change(&self, known: Option<u64>) -> Option<u64>;
 
-    /// Waits until all entries committed before the call are applied. False without a quorum.
+    /// Waits until all entries committed before the call are applied. Returns false without a
+    /// quorum.
     async fn catch_up(&self) -> bool;
 
-    /// The data directories of the other members.
+    /// The writer ids of the other members' data directories.
     fn peers(&self) -> Vec<Writer>;
 
-    /// An empty file on the member's disk. It has no name, so even a crash frees its space.
+    /// Creates a temporary file on the member's disk. It has no name, so even a crash frees its
+    /// space.
     fn spool_file(&self) -> Option<File>;
 
-    /// The space on that disk.
+    /// The free and the reserved space on the member's disk.
     fn disk_room(&self) -> DiskRoom;
 }
 
 /// The settings of an uploader.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// The member's cluster.
+    /// The id of the member's cluster.
     pub cluster_id: u64,
-    /// The member's data directory.
+    /// The writer id of the member's data directory.
     pub writer: Writer,
     /// The time between two segments.
     pub interval: Duration,
@@ -84,7 +87,7 @@ pub struct Settings {
     pub retention: Duration,
     /// The time between two verifications.
     pub verify_interval: Duration,
-    /// Maximum memory for a verification's copy of the store, or for the parts of a base.
+    /// Maximum memory for a verification's copy of the store, or for the parts of a base snapshot.
     pub replay_bytes: u64,
 }
 
@@ -98,7 +101,8 @@ impl Settings {
         self.retention / WHOLE_LISTINGS_PER_RETENTION
     }
 
-    /// The time after which an empty segment is due. The retention is measured in these steps.
+    /// The idle time after which an empty segment is uploaded. Retention measures ages by the
+    /// timestamps of segments, so a short retention period shortens this interval.
     fn heartbeat(&self) -> Duration {
         HEARTBEAT.min(self.retention / 4)
     }
@@ -109,23 +113,24 @@ impl Settings {
 struct Tip {
     history: History,
     label: Label,
-    /// When this member learnt of it.
+    /// When this member uploaded or listed the segment.
     seen: Instant,
 }
 
-/// What a member does for the archive.
+/// The uploader's current role.
 #[derive(Debug)]
 enum State {
-    /// It does not lead.
+    /// The member is not the leader, and only lists the archive.
     Observing,
-    /// It leads, and does not know yet which history continues its log.
+    /// The member leads, and is looking for the history that matches its log.
     Resuming,
-    /// It has proven, as the leader of `term`, that the tip is part of its own log. The state
-    /// outlasts the leadership by one interval, for a last upload.
+    /// The member uploads segments. As the leader of `term`, it has verified that the archive's
+    /// last segment is part of its own log. It stays in this state for one interval after losing
+    /// leadership, for a final upload.
     Shipping { term: u64, inspection: Inspection },
 }
 
-/// The task.
+/// The task that writes the archive on the leader, and monitors it on followers.
 pub struct Uploader<B, M> {
     archive: Archive<B>,
     member: M,
@@ -134,10 +139,10 @@ pub struct Uploader<B, M> {
     settings: Settings,
     metrics: ArchiveMetrics,
     tip: watch::Sender<Option<Tip>>,
-    /// Only [`play_role`](Self::play_role) changes the variant.
+    /// The current role. Only [`play_role`](Self::play_role) changes the variant.
     state: RefCell<State>,
     base_needed: Notify,
-    /// For reports, and for the upkeep's decisions.
+    /// The archive's known health. Status reports and the upkeep read it.
     health: RefCell<Health>,
 }
 
@@ -165,7 +170,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         }
     }
 
-    /// Runs until it is dropped, which is safe at any point.
+    /// Runs the uploader forever. The future can be dropped safely at any point.
     pub async fn run(&self) -> Infallible {
         tokio::select! {
             biased;
@@ -189,7 +194,9 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
     async fn play_role(&self, leader_term: Option<u64>) -> Infallible {
         self.health.borrow_mut().change_role();
         let Some(term) = leader_term else {
-            // There may be no successor. A member that stops within the pause flushes again.
+            // A former leader uploads its remaining entries, because there may be no next leader.
+            // It stays in `Shipping` for one interval, so that a shutdown in that time can still
+            // flush.
             if self.shipping_term().is_some()
                 && self.note(Job::Upload, self.ship_applied().await) != Some(Shipped::TakenOver)
             {
@@ -209,7 +216,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             tokio::select! {
                 biased;
                 () = self.ship_until_taken_over() => may_continue = false,
-                never = self.keep_up(tip.history) => match never {},
+                never = self.run_upkeep(tip.history) => match never {},
                 never = self.watch_other_writers(tip.history) => match never {},
             }
         }
@@ -217,12 +224,15 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
 
     async fn confirm_regularly(&self) -> Infallible {
         loop {
-            // Without a quorum, the last bound stays true.
+            // Ignore a failure: without a quorum, the previous lower bound for commit times stays
+            // valid.
             let _ = self.confirm().await;
             sleep(CONFIRM_INTERVAL).await;
         }
     }
 
+    /// Makes a linearizable read. Its start time becomes the lower bound for the commit time of all
+    /// entries that are not in the feed yet.
     async fn confirm(&self) -> Result<(), Error> {
         let began_ms = self.feed.now_ms();
         if !self.member.catch_up().await {

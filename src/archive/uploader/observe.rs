@@ -1,4 +1,4 @@
-//! What a member knows of the archive's health, for the log, the metrics and the console.
+//! Tracks the archive's health, for the log, the metrics and the console.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -14,19 +14,20 @@ use crate::telemetry::metrics::ArchiveReport;
 
 use super::{CONFIRM_INTERVAL, Member, Settings, Tip, Uploader};
 
-/// Upload intervals between two listings of a follower. The first listings come sooner.
+/// The time between two listings by a follower, in upload intervals. The first listings come
+/// sooner.
 const INTERVALS_PER_LISTING: u32 = 12;
 
-/// Work that fails on its own, the gravest first.
+/// The jobs whose failures are tracked separately, ordered from most to least severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Job {
-    /// At a follower: the listing.
+    /// The upload of segments or, on a follower, the listing of the archive.
     Upload,
     Verification,
-    /// A follower's comparison of its keys with the leader's.
+    /// A follower's check that it has the leader's encryption key.
     Keys,
     Upkeep,
-    /// The search for other clusters.
+    /// The search for other clusters that write to the same archive.
     OtherWriters,
 }
 
@@ -35,13 +36,13 @@ pub(super) enum Job {
 pub(super) struct Verified {
     pub(super) at: Instant,
     pub(super) time_ms: u64,
-    /// False if only the checksums were compared.
+    /// Whether the objects were replayed. False if only their checksums were compared.
     pub(super) is_replayed: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Health {
-    /// The first part of the newest base, if a replay from that base reaches the tip.
+    /// The first part of the newest base snapshot, if a replay from it reaches the last segment.
     pub(super) base: Option<Label>,
     pub(super) verified: Option<Verified>,
     pub(super) ranges: Vec<Range>,
@@ -60,7 +61,8 @@ impl Health {
         self.errors.contains_key(&job)
     }
 
-    /// Forgets the errors of the jobs that only one role repeats.
+    /// Clears the errors of leader-only and follower-only jobs, which the new role would never
+    /// retry.
     pub(super) fn change_role(&mut self) {
         self.errors.retain(|job, _| *job == Job::Upload);
     }
@@ -83,7 +85,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         let is_unavailable = errors.values().any(|known| matches!(known, Error::Unavailable(_)));
         match &error {
             _ if job == Job::Verification => {
-                warn!(%error, "the archive failed its verification. A new base follows");
+                warn!(%error, "the archive failed its verification; writing a new base snapshot");
             }
             Error::Unavailable(_) if is_unavailable => {}
             Error::Unavailable(_) => {
@@ -93,15 +95,16 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             _ => warn!(%error, "the archive needs attention. Clients are not affected"),
         }
         if matches!(error, Error::OtherKey(_) | Error::Shared(_)) {
-            // These cause no lag, so no other alert would fire.
+            // Count these errors as failed verifications: they cause no lag, so no other alert
+            // would fire.
             self.metrics.verification_failures.inc();
         }
         errors.insert(job, error);
         None
     }
 
-    /// Lists a whole history, and notes what it restores.
-    pub(super) async fn look(&self, history: History) -> Result<Catalog, Error> {
+    /// Lists a whole history, and records its restorable ranges.
+    pub(super) async fn list_history(&self, history: History) -> Result<Catalog, Error> {
         let (catalog, base) = self.listed(history, None).await?;
         let mut health = self.health.borrow_mut();
         let had_base = std::mem::replace(&mut health.base, base).is_some();
@@ -109,7 +112,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         if base.is_none() {
             health.covered_ms = health.ranges.last().map(|range| range.to.time_ms);
             if had_base && self.shipping_term().is_some() {
-                warn!(%history, "objects are missing from the archive. A new base follows");
+                warn!(%history, "objects are missing from the archive; writing a base snapshot");
                 self.metrics.verification_failures.inc();
                 self.base_needed.notify_one();
             }
@@ -117,27 +120,29 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         Ok(catalog)
     }
 
-    /// Lists a history from its newest base on, or all of it if that base does not reach the tip.
-    pub(super) async fn look_at_chain(&self, history: History) -> Result<Catalog, Error> {
+    /// Lists a history from its newest base snapshot on. Lists the whole history instead if a
+    /// replay from that snapshot does not reach the last segment.
+    pub(super) async fn list_newest_chain(&self, history: History) -> Result<Catalog, Error> {
         let from = self.health.borrow().base;
         if from.is_some()
             && let (catalog, Some(newest)) = self.listed(history, from).await?
-            // A gap may have begun during the listing.
+            // Check `base` again, because a new gap may have cleared it during the listing.
             && let Some(base) = &mut self.health.borrow_mut().base
         {
             *base = newest;
             return Ok(catalog);
         }
-        self.look(history).await
+        self.list_history(history).await
     }
 
-    /// The catalog, and the value for [`Health::base`].
+    /// Lists `history` from `from` on. Returns the catalog, and the new value for [`Health::base`].
     async fn listed(
         &self,
         history: History,
         from: Option<Label>,
     ) -> Result<(Catalog, Option<Label>), Error> {
-        // Read before the listing, so that an upload in between does not look like a lost object.
+        // Read the last upload's position before listing, so that a concurrent upload does not look
+        // like a lost object.
         let uploaded = self.tip().map(|tip| tip.label.end);
         let catalog = self.archive.catalog(history, from).await?;
         let is_whole = catalog.restores_its_end() && catalog.end().map(|last| last.end) >= uploaded;
@@ -145,11 +150,12 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         Ok((catalog, base))
     }
 
-    /// A follower's work.
+    /// A follower's loop: lists the archive periodically to track what is restorable.
     pub(super) async fn observe(&self) -> Infallible {
         let Settings { interval, .. } = self.settings;
         let whole_interval = self.settings.whole_listing_interval().max(self.settings.round());
-        let (mut whole_due, mut pause) = (Instant::now(), interval);
+        let mut whole_due = Instant::now();
+        let mut pause = interval;
         loop {
             let is_due = Instant::now() >= whole_due;
             let is_failing = self.health.borrow().is_failing(Job::Upload);
@@ -164,12 +170,14 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         }
     }
 
-    /// Moves the tip over the leader's new segments. False if they do not continue the known range.
+    /// Lists the leader's new segments, and advances the tip to the last of them. Returns false if
+    /// they do not continue the known range.
     async fn follow_tip(&self) -> Result<bool, Error> {
         let Some(tip) = self.tip().filter(|_| self.health.borrow().base.is_some()) else {
             return Ok(false);
         };
-        let (head, mut end) = (self.feed.head().0, tip.label.end);
+        let head = self.feed.head().0;
+        let mut end = tip.label.end;
         if end.index >= head.index {
             return Ok(end == head);
         }
@@ -181,7 +189,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             end = name.label.end;
         }
         let Some(last) = names.last() else {
-            // The leader may have begun another history.
+            // No new segment has appeared. After three intervals of lag, search again: the leader
+            // may have begun another history.
             return Ok(self.report().lag_ms < 3 * self.settings.interval.as_millis() as u64);
         };
         self.see_upload(tip.history, *last);
@@ -198,17 +207,19 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             }
             self.see_upload(history, last);
             if is_due || self.health.borrow().base.is_none() {
-                self.look(history).await?;
+                self.list_history(history).await?;
             }
             return Ok(());
         }
         let mut health = self.health.borrow_mut();
-        (health.base, health.ranges) = (None, Vec::new());
+        health.base = None;
+        health.ranges = Vec::new();
         Ok(())
     }
 
-    /// Notes the leader's newest segment. If this member lacks its key, a failover would change
-    /// the archive's key, or end the uploads.
+    /// Records the leader's newest segment, and reports an error if this member lacks its
+    /// encryption key. A failover to this member would then change the archive's key, or stop the
+    /// uploads.
     fn see_upload(&self, history: History, Name { label, key_id, .. }: Name) {
         self.set_tip(history, label);
         let has_key = self.archive.has_key(key_id);
@@ -225,7 +236,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
     fn report(&self) -> ArchiveReport {
         let mut health = self.health.borrow_mut();
         let (head, confirmed_ms) = self.feed.head();
-        // Segments without a base restore nothing, so they count as lag.
+        // Segments cannot be restored without a base snapshot, so they count as lag until there is
+        // one.
         let tip = self.tip().filter(|_| health.base.is_some()).map(|tip| tip.label);
         let is_complete = tip.is_some_and(|tip| tip.end == head);
         let now_ms = self.feed.now_ms();
@@ -235,7 +247,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         let behind_since_ms = covered_ms.unwrap_or(0).max(health.started_ms);
         let from_ms = health.ranges.last().map(|range| range.from.time_ms);
         let to_ms = from_ms.and(from_ms.max(health.covered_ms));
-        // A follower learns late of what the leader has deleted.
+        // On a follower, limit the reported range to the retention period, because a follower sees
+        // the leader's deletions late.
         let retained_ms = now_ms.saturating_sub(self.settings.retention.as_millis() as u64);
         let retained_ms = self.shipping_term().is_none().then_some(retained_ms);
         ArchiveReport {

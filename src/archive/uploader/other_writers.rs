@@ -1,8 +1,8 @@
-//! Notices another cluster that writes to the same archive, such as a copy for staging.
+//! Detects another cluster that writes to the same archive, such as a copy for staging.
 //!
-//! A restore cannot tell which of two such clusters is meant. The times of their objects show an
+//! A restore cannot know which of two such clusters the operator means. Object timestamps show the
 //! overlap only if the clocks are right, and only until those objects expire. So a leader also
-//! leaves a note in its own history, and retention never deletes a note.
+//! writes an overlap marker into its own history. Retention never deletes these markers.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -18,16 +18,18 @@ use crate::archive::format::name::{History, LOG, Name};
 use super::observe::Job;
 use super::{HEARTBEAT, Member, Uploader};
 
-/// Upload intervals between the first listings of another history. The pause doubles while that
-/// history is silent.
+/// The initial time between two listings of another history, in upload intervals. It doubles while
+/// that history gets no new segment.
 const INTERVALS_PER_PROBE_MIN: u32 = 3;
 const INTERVALS_PER_PROBE_MAX: u32 = 2880;
-/// Upload intervals between two listings of the histories, while this cluster has writes.
+/// The time between two searches for new histories while this cluster has writes, in upload
+/// intervals.
 const INTERVALS_PER_SEARCH: u32 = 24;
-/// A lifecycle rule deletes old notes too.
+/// How often an overlap marker is written again, because a bucket lifecycle rule may delete old
+/// markers.
 const NOTE_INTERVAL: Duration = Duration::from_hours(24);
 
-/// Another history.
+/// The polling state for another history in the same archive.
 struct OtherWriter {
     newest: Option<Name>,
     pause: Duration,
@@ -40,17 +42,18 @@ struct OtherWriter {
 #[derive(Default)]
 struct OtherWriters {
     known: BTreeMap<History, OtherWriter>,
-    /// The last listing of the histories, and this cluster's last entry at that time.
+    /// When the histories were last listed, and this cluster's last log index at that time.
     searched: Option<(Instant, u64)>,
 }
 
 impl<B: Bucket, M: Member> Uploader<B, M> {
-    pub(super) async fn watch_other_writers(&self, own: History) -> Infallible {
+    pub(super) async fn watch_other_writers(&self, own_history: History) -> Infallible {
         let mut other_writers = OtherWriters::default();
         let silence = 5 * HEARTBEAT.max(self.settings.interval);
         loop {
-            // The other jobs report a bucket that is down.
-            let is_listed = self.probe(own, &mut other_writers).await.is_ok();
+            // Do not report a failed listing here: the other jobs already report a bucket that is
+            // down.
+            let is_listed = self.probe(own_history, &mut other_writers).await.is_ok();
             let is_written =
                 |other: &OtherWriter| other.written.is_some_and(|at| at.elapsed() < silence);
             let written = other_writers.known.iter().find(|(_, other)| is_written(other));
@@ -61,8 +64,13 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         }
     }
 
-    async fn probe(&self, own: History, other_writers: &mut OtherWriters) -> Result<(), Error> {
-        let (interval, index) = (self.settings.interval, self.feed.head().0.index);
+    async fn probe(
+        &self,
+        own_history: History,
+        other_writers: &mut OtherWriters,
+    ) -> Result<(), Error> {
+        let interval = self.settings.interval;
+        let index = self.feed.head().0.index;
         let is_search_due = other_writers.searched.is_none_or(|(at, then)| {
             at.elapsed() >= self.settings.round()
                 || (index > then && at.elapsed() >= interval * INTERVALS_PER_SEARCH)
@@ -70,7 +78,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         if is_search_due {
             let histories = self.archive.histories().await?;
             other_writers.known.retain(|history, _| histories.contains(history));
-            for history in histories.into_iter().filter(|history| *history != own) {
+            for history in histories.into_iter().filter(|history| *history != own_history) {
                 if let Entry::Vacant(entry) = other_writers.known.entry(history) {
                     let newest = self.archive.newest(history).await?;
                     let pause = interval * INTERVALS_PER_PROBE_MIN;
@@ -89,10 +97,11 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             if newest > other.newest {
                 other.written = Some(Instant::now());
                 if other.noted.is_none_or(|at| at.elapsed() >= NOTE_INTERVAL) {
-                    self.archive.note_overlap(own, history, self.feed.now_ms()).await?;
+                    self.archive.note_overlap(own_history, history, self.feed.now_ms()).await?;
                     other.noted = Some(Instant::now());
                 }
-                (other.newest, other.pause) = (newest, HEARTBEAT / 2);
+                other.newest = newest;
+                other.pause = HEARTBEAT / 2;
             }
             other.pause = (other.pause * 2).min(interval * INTERVALS_PER_PROBE_MAX);
             other.due = Instant::now() + other.pause;

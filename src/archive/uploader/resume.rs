@@ -18,23 +18,27 @@ use crate::testpoints::mutate;
 
 use super::{Member, State, Tip, Uploader};
 
-/// How many entries back the first listing begins. A listing of a whole week takes many seconds.
+/// The search for a history's last segments starts this many entries before the newest entry.
+/// Listing a whole week instead would take many seconds.
 const TAIL_ENTRIES: u64 = 512;
-/// Maximum segments whose entries are compared.
+/// Maximum number of archived segments whose entries are compared with this member's log.
 const COMPARED_MAX: usize = 4;
-/// A leader spends at most about a twentieth of its time on inspections.
+/// Inspections are at least this many times their duration apart, so they take at most about a
+/// twentieth of a leader's time.
 const PAUSE_PER_INSPECTION: u32 = 20;
-/// Upload intervals between two inspections, at most.
+/// The time after which the next inspection is due, in upload intervals.
 const INTERVALS_PER_INSPECTION: u32 = 18;
-/// Upload intervals without new entries after which a copy may have started.
-const INTERVALS_OF_A_PAUSE: u32 = 3;
+/// After this many upload intervals without new entries, a copy of the cluster may have continued
+/// the history.
+const IDLE_INTERVALS: u32 = 3;
 
-/// The search for segments of other writers.
+/// The state of the leader's periodic check for segments that other writers have added to its
+/// history.
 #[derive(Debug)]
 pub(super) struct Inspection {
     /// The segments up to this index have been inspected.
     index: u64,
-    /// This member's segments since then.
+    /// The segments that this member has uploaded since the last inspection.
     uploaded: Vec<Label>,
     /// The start of the last inspection, and its duration.
     last: (Instant, Duration),
@@ -55,12 +59,12 @@ impl Inspection {
         }
     }
 
-    /// A copy continues a history only if it has the history's last entry. So it cannot while the
-    /// original keeps uploading entries, and the first entries after a pause need an inspection.
+    /// Whether an inspection is due: periodically, and before the first entries after an idle
+    /// period. A copy of the cluster can continue the history only while the original is idle,
+    /// because the copy must have the history's last entry.
     fn is_due(&self, has_entries: bool, interval: Duration) -> bool {
         let (began, took) = self.last;
-        let is_after_pause =
-            self.written.is_none_or(|at| at.elapsed() > interval * INTERVALS_OF_A_PAUSE);
+        let is_after_pause = self.written.is_none_or(|at| at.elapsed() > interval * IDLE_INTERVALS);
         began.elapsed() >= took * PAUSE_PER_INSPECTION
             && ((has_entries && is_after_pause)
                 || began.elapsed() >= interval * INTERVALS_PER_INSPECTION)
@@ -68,14 +72,16 @@ impl Inspection {
 }
 
 impl<B: Bucket, M: Member> Uploader<B, M> {
-    /// Sets the tip, and returns it.
+    /// Finds the history to continue, or begins a new one. Sets the tip to its last segment, and
+    /// returns the tip.
     pub(super) async fn resume(&self, may_continue: bool) -> Result<Tip, Error> {
         let histories = self.archive.histories().await?;
         for &history in histories.iter().rev().filter(|_| may_continue) {
             let tail = self.own_tail(history).await?;
             let Some(last) = tail.last() else { continue };
             self.check_encryption(history, *last)?;
-            // After this, the feed has every entry of this cluster that the listing can have shown.
+            // Catch up first, so that the feed has every entry of this cluster that the listing may
+            // contain.
             self.confirm().await?;
             if self.agrees(history, &tail).await? {
                 debug!(%history, index = last.label.end.index, "continuing the archive");
@@ -89,10 +95,12 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
                 "the archive has writes that this cluster lacks, as after a start from older \
                  volumes. That history is kept, and is not continued"
             );
-            // An older history ended for the same reason, even if the feed no longer shows that.
+            // Do not try older histories. They diverged too, even if the feed no longer has the
+            // entries that show it.
             break;
         }
-        // New machines after a disaster are where the key file is forgotten.
+        // Refuse to begin an unencrypted history beside an encrypted one. The key file is easily
+        // forgotten on new machines after a disaster.
         if self.archive.keys.current().0 == NO_KEY {
             for &other in &histories {
                 if let Some(newest) = self.archive.newest(other).await? {
@@ -103,7 +111,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         let history = History {
             number: histories.last().map_or(1, |last| last.number.saturating_add(1)),
             cluster_id: self.settings.cluster_id,
-            founder: self.settings.writer,
+            creator: self.settings.writer,
         };
         self.skip_to_head(history).await?;
         if histories.iter().any(|other| other.cluster_id == history.cluster_id) {
@@ -115,11 +123,12 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         } else {
             info!(%history, "archiving into a new history");
         }
-        Ok(self.tip().expect("the first segment"))
+        Ok(self.tip().expect("the first upload has set the tip"))
     }
 
-    /// A member that lacks the key file would upload the whole store unencrypted. Whoever turns
-    /// encryption off on purpose keeps the old key in the file for a while.
+    /// Fails if `last` is encrypted with an unknown key and this member would upload plain text, as
+    /// with a forgotten key file. To turn encryption off on purpose, the operator keeps the old key
+    /// in the file for a while.
     fn check_encryption(&self, history: History, last: Name) -> Result<(), Error> {
         if self.archive.keys.current().0 == NO_KEY && !self.archive.has_key(last.key_id) {
             return Err(Error::Encrypted(history.to_string(), last.key_id));
@@ -127,7 +136,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         Ok(())
     }
 
-    /// The uploads go on, because that is the way out after the loss of a key.
+    /// Warns if the archive was written with a key that this member lacks. Uploads continue with
+    /// this member's key, so that a cluster can recover from a lost key.
     fn warn_of_other_key(&self, key_id: u32) {
         if key_id != NO_KEY && !self.archive.has_key(key_id) {
             self.metrics.verification_failures.inc();
@@ -140,8 +150,9 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         }
     }
 
-    /// Whether a writer with other entries has added segments to `history`. `has_entries` says
-    /// whether the upload that is to follow `tip` has any.
+    /// Whether another writer has added segments to `history` that conflict with this member's log.
+    /// Checks only if an inspection is due. `has_entries` is whether the next upload contains
+    /// entries.
     pub(super) async fn is_taken_over(
         &self,
         history: History,
@@ -191,35 +202,37 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         };
         let mut known = self.member.peers();
         known.push(self.settings.writer);
-        let is_own = known.contains(&history.founder)
+        let is_own = known.contains(&history.creator)
             || tail.iter().any(|name| known.contains(&name.label.writer));
         Ok(if is_own { tail } else { Vec::new() })
     }
 
-    /// Whether `tail` is part of this member's log, as far as the feed shows.
+    /// Whether the segments in `tail` match this member's log. Only entries that are still in the
+    /// feed can be compared.
     async fn agrees(&self, history: History, tail: &[Name]) -> Result<bool, Error> {
         mutate!(RollbackArchivedOver => return Ok(true));
         let end = tail[tail.len() - 1].label.end;
-        let Some(own) = self.feed.read(end.index) else {
-            // An archive that is ahead of the feed has entries that this cluster lacks. For one
-            // that is behind it, only the order of terms and revisions is left to compare.
+        let Some(local) = self.feed.read(end.index) else {
+            // If the archive ends after the feed, it has entries that this cluster lacks. If it
+            // ends before the feed, only the order of terms and revisions can be checked.
             let start = self.feed.start();
             let is_behind = end.index < start.index;
             return Ok(is_behind && end.term <= start.term && end.revision <= start.revision);
         };
-        if own.previous.point != end {
+        if local.previous.point != end {
             return Ok(false);
         }
         for name in tail.iter().rev().filter(|name| name.label.count > 0).take(COMPARED_MAX) {
             let from = name.label.previous_index().max(self.feed.start().index);
-            let Some(own) = self.feed.read(from) else { break };
+            let Some(local) = self.feed.read(from) else { break };
             let archived = match self.archive.segment(history, *name).await {
-                // The upkeep finds it too, and writes a base.
+                // Skip an unreadable segment. The upkeep detects it too, and writes a new base
+                // snapshot.
                 Err(error) if error.is_unreadable_object() => continue,
                 archived => archived?,
             };
-            let mut pairs = (from..).map_while(|index| own.link(index).zip(archived.link(index)));
-            if !pairs.all(|(own, archived)| own.matches(archived)) {
+            let mut pairs = (from..).map_while(|index| local.link(index).zip(archived.link(index)));
+            if !pairs.all(|(local, archived)| local.matches(archived)) {
                 return Ok(false);
             }
         }

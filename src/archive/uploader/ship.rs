@@ -12,11 +12,11 @@ use crate::testpoints::mutate;
 use super::observe::Job;
 use super::{Member, State, Tip, Uploader};
 
-/// How an upload of all applied entries has ended.
+/// The outcome of uploading all applied entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Shipped {
     All,
-    /// A copy of the cluster continues the history, so this cluster must not.
+    /// A copy of the cluster has continued the history, so this cluster must stop writing to it.
     TakenOver,
 }
 
@@ -37,7 +37,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         self.ship_applied().await.map(drop)
     }
 
-    /// Ends at the head that it finds at its start, so it ends under any rate of writes.
+    /// Uploads the entries that were applied before this call. It does not wait for later entries,
+    /// so it finishes under any write rate.
     pub(super) async fn ship_applied(&self) -> Result<Shipped, Error> {
         let (head, confirmed_ms) = self.feed.head();
         let heartbeat_ms = self.settings.heartbeat().as_millis() as u64;
@@ -45,7 +46,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         while let Some((Tip { history, label: tip, .. }, term)) =
             self.tip().zip(self.shipping_term())
         {
-            // A wrong clock may have stamped the tip in the future.
+            // Compare the times in both directions, because a wrong clock may have given the last
+            // segment a future timestamp.
             let is_heartbeat_due = confirmed_ms.abs_diff(tip.time_ms) >= heartbeat_ms
                 && (confirmed_ms > tip.time_ms || is_fresh);
             if tip.end.index > head.index || (tip.end == head && !is_heartbeat_due) {
@@ -65,7 +67,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
                 warn!(
                     after_revision = tip.end.revision,
                     "the archive has a gap: the entries after this revision left memory before \
-                     they could be uploaded. A new base follows"
+                     they could be uploaded. A new base snapshot will be written"
                 );
                 self.base_needed.notify_one();
                 break;
@@ -75,8 +77,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             }
             let last_ms = segment.records.last().map_or(0, ArchivedEntry::earliest_ms);
             let is_last = segment.end().index >= head.index;
-            // A stamp promises that the archive has every earlier write. The confirmed time holds
-            // only for a segment that reaches the head.
+            // Use the confirmed time only for the segment that reaches the newest entry, because a
+            // segment's timestamp guarantees that the archive has every earlier write.
             let time_ms = if is_last { last_ms.max(confirmed_ms) } else { last_ms };
             self.upload(history, segment, time_ms).await?;
             if is_last {
@@ -86,9 +88,11 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         Ok(Shipped::All)
     }
 
-    /// Continues `history` after the newest entry. Nothing there restores until a base follows.
+    /// Continues `history` at the newest entry, by uploading an empty segment. The entries after it
+    /// cannot be restored until a base snapshot is written.
     pub(super) async fn skip_to_head(&self, history: History) -> Result<(), Error> {
-        // An old bound would look like a clock that was set back.
+        // Refresh the confirmed time, because a stale timestamp would look like a clock that was
+        // set back.
         self.confirm().await?;
         let (head, confirmed_ms) = self.feed.head();
         let segment = Segment { previous: Link::of_snapshot(head), records: Vec::new() };
@@ -97,10 +101,11 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         Ok(())
     }
 
-    /// The tip moves only after the bucket has acknowledged the segment. So after a failure the
-    /// next segment begins at the same entry, and no gap opens.
+    /// Uploads a segment, and advances the tip only after the bucket has acknowledged it. So after
+    /// a failure, the next segment begins at the same entry and leaves no gap.
     async fn upload(&self, history: History, segment: Segment, time_ms: u64) -> Result<(), Error> {
-        let (writer, count) = (self.settings.writer, segment.records.len() as u32);
+        let writer = self.settings.writer;
+        let count = segment.records.len() as u32;
         let label = Label { end: segment.end(), time_ms, writer, count, kind: Kind::Segment };
         let content = segment.encode();
         drop(segment);
@@ -115,8 +120,9 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
     }
 }
 
-/// Narrows the time of an entry that was committed after `archived_ms`. A leader applies the
-/// entries of its own term as it commits them.
+/// Reduces the uncertainty of an entry's commit time, given that the commit was after
+/// `archived_ms`. The time is exact for entries of `leader_term`, because a leader applies them as
+/// it commits them.
 fn narrow_time(record: &mut ArchivedEntry, leader_term: u64, archived_ms: u64) {
     let uncertainty_ms = record.uncertainty_ms.min(record.applied_ms.abs_diff(archived_ms));
     let is_exact = record.term == leader_term || uncertainty_ms <= EXACT_MS;

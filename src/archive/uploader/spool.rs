@@ -1,5 +1,6 @@
-//! Holds the sealed parts of a base until their upload, so that a slow bucket does not keep the
-//! store's history pinned. The parts go to the member's disk while it has room, and then to memory.
+//! Buffers the encoded parts of a base snapshot until their upload, so that a slow bucket does not
+//! keep the store's history pinned. The parts go to the member's disk while it has room, and then
+//! to memory.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -13,9 +14,9 @@ use crate::archive::format::name::Name;
 /// The space on a member's disk.
 #[derive(Clone, Copy, Debug)]
 pub struct DiskRoom {
-    /// Free now.
+    /// The space that is currently free.
     pub free_bytes: u64,
-    /// What the log and the next snapshot may need.
+    /// The space that must stay free for the log and the next snapshot.
     pub reserve_bytes: u64,
 }
 
@@ -34,7 +35,7 @@ impl Spool {
         Self { file, file_bytes: 0, on_disk, in_memory, memory_bytes_max }
     }
 
-    /// Adds a part. Returns it if neither disk nor memory has room.
+    /// Adds a part. Gives the part back to the caller if neither disk nor memory has room.
     pub(super) fn push(&mut self, name: Name, part: Bytes, room: DiskRoom) -> Option<Bytes> {
         let (offset, part_bytes) = (self.file_bytes, part.len() as u64);
         let has_room = room.free_bytes >= room.reserve_bytes.saturating_add(part_bytes);
@@ -48,12 +49,13 @@ impl Spool {
         if held_bytes + part_bytes > self.memory_bytes_max {
             return Some(part);
         }
-        // A copy has no spare capacity.
+        // Copy the part, to release the unused capacity of its buffer.
         self.in_memory.push_back((name, Bytes::copy_from_slice(&part)));
         None
     }
 
-    /// Takes a part out. The file's parts come first, and its space is free after the last.
+    /// Removes and returns the next part. Parts on disk come first, and the file is freed after the
+    /// last of them.
     pub(super) fn pop(&mut self) -> io::Result<Option<(Name, Bytes)>> {
         let Some(((name, offset), file)) = self.on_disk.pop_front().zip(self.file.as_ref()) else {
             return Ok(self.in_memory.pop_front());
@@ -66,8 +68,8 @@ impl Spool {
         Ok(Some((name, part.into())))
     }
 
-    /// Whether the log needs the file's space. Half the reserve is the hysteresis that lets a spool
-    /// stay which has just filled the room.
+    /// Whether the log needs the disk space of the spool file. The threshold is half the reserve,
+    /// so that a spool that has just filled the disk up to the reserve is not aborted at once.
     pub(super) fn crowds_the_log(&self, room: DiskRoom) -> bool {
         !self.on_disk.is_empty() && room.free_bytes < room.reserve_bytes / 2
     }

@@ -1,6 +1,6 @@
-//! The leader's work besides segments: bases, hashes, verification and retention. Each round starts
-//! from a listing, so it also repairs what a crash or a deletion has left. `archive::catalog`
-//! decides which objects have expired.
+//! The leader's periodic maintenance of the archive: base snapshots, hashes, verification and
+//! retention. Each round starts from a listing, so it also repairs the effects of a crash or a
+//! deletion. `archive::catalog` decides which objects have expired.
 
 use std::convert::Infallible;
 
@@ -19,34 +19,37 @@ use crate::os::sync::RwLockExt;
 use super::observe::{Job, Verified};
 use super::{Member, Uploader};
 
-/// Upload intervals before a leader first verifies, so that a failover adds no load at once.
+/// The delay before a new leader's first verification, in upload intervals. It avoids extra load
+/// right after a failover.
 const INTERVALS_BEFORE_VERIFYING: u32 = 12;
-/// Maximum rounds between two deletions while uploads fail: the archive may be full.
-const ROUNDS_PER_RELIEF: u32 = 6;
-/// Heartbeats between two segments beyond which their stamps do not prove that time has passed.
+/// While uploads fail, expired objects are deleted at least once in this many rounds, because the
+/// archive may be full.
+const ROUNDS_PER_EARLY_CLEANUP: u32 = 6;
+/// If two consecutive segment timestamps are more than this many heartbeat intervals apart,
+/// retention does not count the difference as elapsed time.
 const HEARTBEATS_PER_STEP_MAX: u32 = 3;
 const CONCURRENT_DELETIONS: usize = 16;
 
-/// When the jobs that do not run in every round are due.
+/// The due times of the jobs that do not run in every round.
 struct Schedule {
     /// Whether this leader has listed the whole history yet.
-    has_looked: bool,
+    has_listed: bool,
     verification: Instant,
-    /// The verification, if uploads fail.
-    relief: Instant,
-    /// The first verification from then on also deletes.
+    /// If uploads fail, verification and deletion are brought forward to this time.
+    early_cleanup: Instant,
+    /// The first verification after this time also deletes the expired objects.
     expiry: Instant,
 }
 
 impl<B: Bucket, M: Member> Uploader<B, M> {
-    pub(super) async fn keep_up(&self, history: History) -> Infallible {
+    pub(super) async fn run_upkeep(&self, history: History) -> Infallible {
         let round = self.settings.round();
         let first = Instant::now() + self.settings.interval * INTERVALS_BEFORE_VERIFYING;
         let verified = self.health.borrow().verified;
         let verification =
             verified.map_or(first, |last| first.max(last.at + self.settings.verify_interval));
         let mut schedule =
-            Schedule { has_looked: false, verification, relief: first, expiry: first };
+            Schedule { has_listed: false, verification, early_cleanup: first, expiry: first };
         let mut backoff = self.retry_pause();
         loop {
             let is_done =
@@ -59,7 +62,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
                 backoff = self.retry_pause();
                 drop(timeout_at(next, self.base_needed.notified()).await);
             } else if self.health.borrow().is_failing(Job::Upload) {
-                // The bucket is down. A base may be needed as soon as a segment gets through.
+                // The bucket is down. Retry as soon as a segment is uploaded, because a base
+                // snapshot may be needed then.
                 drop(timeout_at(next, self.tip.subscribe().changed()).await);
             } else {
                 sleep(backoff.min(next - now)).await;
@@ -69,17 +73,18 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
     }
 
     async fn round(&self, history: History, schedule: &mut Schedule) -> Result<(), Error> {
-        let catalog = if schedule.has_looked {
-            self.look_at_chain(history).await?
+        let catalog = if schedule.has_listed {
+            self.list_newest_chain(history).await?
         } else {
-            self.look(history).await?
+            self.list_history(history).await?
         };
-        schedule.has_looked = true;
-        // A full archive refuses this, and must still reach the deletion.
+        schedule.has_listed = true;
+        // Do not return early on an error: a full archive refuses this write, and needs the
+        // deletion below.
         let written = self.write_state(catalog).await;
         if written.is_err() {
-            schedule.verification = schedule.verification.min(schedule.relief);
-            schedule.expiry = schedule.expiry.min(schedule.relief);
+            schedule.verification = schedule.verification.min(schedule.early_cleanup);
+            schedule.expiry = schedule.expiry.min(schedule.early_cleanup);
         }
         if schedule.verification > Instant::now() {
             return written;
@@ -87,27 +92,33 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         self.verify_and_expire(history, schedule).await.and(written)
     }
 
-    /// Deletes only right after a verification, so that a chain that restores always remains.
+    /// Verifies the newest base snapshot and its segments, and then deletes expired objects if that
+    /// is due. Deleting only after a successful verification ensures that a restorable state
+    /// remains.
     async fn verify_and_expire(
         &self,
         history: History,
         schedule: &mut Schedule,
     ) -> Result<(), Error> {
         let expires = schedule.expiry <= Instant::now();
-        let catalog =
-            if expires { self.look(history).await? } else { self.look_at_chain(history).await? };
+        let catalog = if expires {
+            self.list_history(history).await?
+        } else {
+            self.list_newest_chain(history).await?
+        };
         let reaches_tip = self.health.borrow().base.is_some();
         let verified = match catalog.bases.last() {
             Some(base) => Some(self.verify(&catalog, base).await),
             None => None,
         };
-        // A bucket that is down says nothing about its objects, and causes no new base.
+        // An unreachable bucket is not a failed verification, so write no new base snapshot for it.
         if let Some(Err(error @ Error::Unavailable(_))) = verified {
             return Err(error);
         }
-        let (at, interval) = (Instant::now(), self.settings.verify_interval);
+        let at = Instant::now();
+        let interval = self.settings.verify_interval;
         schedule.verification = at + interval.min(self.settings.round());
-        schedule.relief = at + self.settings.round() * ROUNDS_PER_RELIEF;
+        schedule.early_cleanup = at + self.settings.round() * ROUNDS_PER_EARLY_CLEANUP;
         let Some(verified) = verified else { return Ok(()) };
         let Some(is_replayed) = self.note(Job::Verification, verified) else {
             self.metrics.verification_failures.inc();
@@ -125,8 +136,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         Ok(())
     }
 
-    /// Replays the chain of `base`, or only reads it if a second store does not fit into memory.
-    /// Returns whether it was replayed.
+    /// Replays `base` and the segments after it, or only reads them if a second store does not fit
+    /// into memory. Returns whether they were replayed.
     async fn verify(&self, catalog: &Catalog, base: &Base) -> Result<bool, Error> {
         let limits = Limits { store_bytes: self.settings.replay_bytes, downloads: 1 };
         if self.machine.read_locked().store().size_bytes() <= limits.store_bytes {
@@ -162,7 +173,7 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         while let Some(outcome) = deletions.next().await {
             if let Err(error) = outcome {
                 self.metrics.deletion_failures.inc();
-                warn!(%error, "expired objects stay in the archive; uploads continue");
+                warn!(%error, "could not delete expired objects in the archive; uploads continue");
                 break;
             }
             deleted += 1;
