@@ -31,7 +31,7 @@ pub mod config;
 pub mod embed;
 pub mod proto;
 
-// In reading order.
+// The internal modules follow in the recommended reading order.
 #[doc(hidden)]
 pub mod raft;
 
@@ -86,7 +86,7 @@ pub mod app;
 mod os;
 mod version;
 
-// The paths of release 0.1.0.
+// These re-exports keep the module paths of release 0.1.0 working.
 #[doc(hidden)]
 pub use self::{
     api::{admin, gateway},

@@ -1,4 +1,5 @@
-//! `raft-node`: environment → configuration → node → exit code.
+//! The `raft-node` binary: reads the configuration from the environment and runs a node, or runs a
+//! subcommand.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -9,10 +10,11 @@ use raft_node::etcd::launcher::{self, Launch};
 use raft_node::output::{exit, log};
 use raft_node::{app, cli};
 
-/// glibc's allocator retains freed memory, so a member whose data shrank would stay at its peak
-/// size. mimalloc returns free pages within seconds. It is built without transparent huge pages:
-/// the kernel zeroes 2 MiB at the first touch of each, which costs up to a quarter of a put's CPU
-/// time.
+/// The binary uses mimalloc, which returns free pages to the system within seconds. glibc's
+/// allocator retains freed memory, so a member whose data shrank would stay at its peak size.
+///
+/// mimalloc is built without transparent huge pages: the kernel zeroes 2 MiB at the first touch of
+/// each, which costs up to a quarter of a put's CPU time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -35,7 +37,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Runs with etcd's command line.
+/// Interprets `arguments` as etcd's command line, and runs what they ask for.
 fn launch(arguments: &[OsString]) -> ExitCode {
     match launcher::launch(arguments, std::env::vars_os()) {
         Ok(Launch::Run(config)) => run(&config),
@@ -47,7 +49,7 @@ fn launch(arguments: &[OsString]) -> ExitCode {
         }
         Ok(Launch::Check(dry_run)) => app::check(&dry_run),
         Ok(Launch::Help(text)) => cli::answer(&text),
-        // Scripts take the version from the first line.
+        // Print etcd's version first, because scripts parse the first line.
         Ok(Launch::Version) => {
             cli::answer(&format!("etcd Version: {}\n{}", raft_node::api::VERSION, cli::version()))
         }

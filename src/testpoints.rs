@@ -6,14 +6,14 @@
 //! They exist only with the feature `sim` *and* the profile `dev`: in a production build [`mark`]
 //! does nothing and every [`mutate!`] is dead code, since [`mutant`] is the constant `false`.
 
-/// Whether the instruments are in this build.
+/// Whether this build has test points.
 pub const ENABLED: bool = cfg!(testpoints);
 
-/// An environment variable of builds with test points: a new cluster forms without the waiting that
-/// protects an emptied member.
+/// The environment variable that makes a new cluster form immediately. It skips the wait that
+/// protects a member whose directory was emptied. Only builds with test points read it.
 pub const FORM_AT_ONCE: &str = "TEST_FORM_AT_ONCE";
 
-/// Declares a closed set of instruments: each with its name and what it stands for.
+/// Declares an enum of test points, each with a name and a description.
 macro_rules! instruments {
     ($(#[$meta:meta])* $type:ident { $($name:ident = $what:literal,)* }) => {
         $(#[$meta])*
@@ -24,22 +24,22 @@ macro_rules! instruments {
 
         #[cfg(feature = "sim")]
         impl $type {
-            /// All of them, in the order in which they are declared.
+            /// All variants, in declaration order.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
-            /// Its name.
+            /// The name of the variant.
             pub fn name(self) -> &'static str {
                 match self { $(Self::$name => stringify!($name),)* }
             }
 
-            /// Its description.
+            /// The description of the variant.
             pub fn what(self) -> &'static str {
                 match self { $(Self::$name => $what,)* }
             }
 
-            /// The instrument with this name.
+            /// The test point with this name.
             pub fn named(name: &str) -> Option<Self> {
-                Self::ALL.iter().copied().find(|one| one.name() == name)
+                Self::ALL.iter().copied().find(|point| point.name() == name)
             }
         }
     };
@@ -48,7 +48,7 @@ macro_rules! instruments {
 instruments! {
     /// A rare path that a run should reach.
     Mark {
-        // The core.
+        // The Raft core.
         CandidateRefusedByLease = "a member with a live leader refused a candidate",
         CommittedSkipped = "an append overlapped committed entries",
         ConfirmedInPart = "a follower acknowledged the part of an append that was durable",
@@ -137,7 +137,7 @@ instruments! {
 instruments! {
     /// A deliberate bug. The discriminants are public, so new ones go at the end.
     Mutant {
-        // The core. The first half is about who leads, the second about what is final.
+        // The Raft core: first elections, then replication and commitment.
         VoteBlind = "a vote is granted to a candidate whose log is not up to date (§5.4.1)",
         VoteTwice = "a second candidate of the term gets a vote",
         VoteUnsaved = "a vote is not written to disk",
@@ -307,7 +307,7 @@ instruments! {
         ContestIgnored = "a member keeps running although a peer knows it by another directory",
         StartedForgotten = "an emptied member counts as new where no peer has met it",
         OlderYields = "of two histories, the older one stops",
-        SideNotTold = "members that joined a newer history keep running when its founders stop",
+        SideNotTold = "members that joined a newer history outlive its stopped initial members",
         FenceForgotten = "a restart serves a fenced directory",
         ContradictionIgnored = "a member keeps running although a leader contradicts its commits",
         ProbeIgnored = "committed entries with equal ids count as equal",
@@ -318,7 +318,7 @@ instruments! {
         UnlistedCompared = "members are compared although neither lists the other",
         JoinerClaimed = "a member that joined yields to a cluster that lists its address",
         ConflictIgnored = "clusters whose members have other addresses count as one",
-        EmptyInitialMemberClaimed = "an empty founder joins a cluster that lists its address",
+        EmptyInitialMemberClaimed = "an empty initial member joins a cluster listing its address",
         FamilyIgnored = "a restored cluster replaces one with another token",
         FamilyNotLearned = "members that joined do not know their cluster's plain id",
         RestoreYields = "a restored cluster yields to an old directory",
@@ -334,7 +334,7 @@ instruments! {
         NewestLogIgnored = "members that start together elect a log that is not the newest",
         AssemblySkipped = "members that start together do not wait for each other",
         LearnerLogIgnored = "members that start together ignore the newer log of a learner",
-        LearnerKeepsLeading = "a learner that was elected for its log does not hand over",
+        LearnerKeepsLeading = "a learner that was elected for its log keeps the leadership",
         SoleVoterBelowFloor = "a sole voter elects itself although a learner has a newer log",
         NewcomerIgnored = "members that start together ignore one that joined after their logs end",
         NewcomerUnheard = "members that start together elect before others can have called them",
@@ -364,7 +364,7 @@ instruments! {
         JoinTokenIgnored = "an empty member joins a cluster with another token",
         OwnClusterNotPreferred = "an empty member joins another cluster although its own lists it",
 
-        // Space.
+        // Quota accounting.
         KeptValueUncharged = "a put with `ignore_value` is charged only for what it carries",
         KeptValueCannotGrow = "a kept value is charged as if no other command could enlarge it",
         InFlightUncounted = "commands in flight do not count against the quota",
@@ -377,14 +377,14 @@ instruments! {
         SmallMemberSilent = "a member beyond its quota raises no alarm before it refuses a write",
         AlarmClearedByLargerMember = "a leader clears another member's alarm by its own quota",
 
-        // An operator who follows the advice.
+        // Recovery steps that an operator takes on the advice of a member's messages.
         RevertedCopyDisplaces = "a reverted member stops the cluster that it has left",
         SuccessorUnheard = "empty members form their old cluster although its successor calls them",
         RevisionsReused = "a forced cluster continues with the survivor's revision",
         EmptyEtcdAllowed = "etcd may start empty beside the data of a cluster that began empty",
         ForeignVolumeServed = "a pod starts on a volume from another namespace",
 
-        // A decision fires once.
+        // Forced starts, restores and replacements must take effect exactly once.
         ForceNotReplicated = "only the forced member knows which cluster it has left",
         SuccessorUnasked = "a member is forced although it reaches a successor of its cluster",
         ForceCodeReusable = "the code of a force also works on an older copy of the directory",
