@@ -116,7 +116,8 @@ impl<D: Disk> Snapshotter<D> {
                     self.persister.send(persister::Job::Release(meta)).is_ok()
                 }
                 Err(error) => {
-                    warn!(last_index = meta.last.index.0, %error, "snapshot not written; it will be retried");
+                    let last_index = meta.last.index.0;
+                    warn!(last_index, %error, "snapshot not written; it will be retried");
                     self.done.blocking_send(Event::SnapshotFailed).is_ok()
                 }
             };
