@@ -1,8 +1,8 @@
 //! Whether a member continues alone (`RAFT_FORCE_NEW_CLUSTER`, ADR 22).
 //!
-//! The operator confirms that with a value that names the member, its cluster and its log. The
-//! member refuses if it reaches a successor of its cluster, or a quorum of the voters, itself
-//! included. A refusal voids the value.
+//! The operator confirms the step with a code that names the member, its cluster and the state of
+//! its log. The member refuses if its cluster was already forced elsewhere, or if it reaches a
+//! quorum of the voters, itself included. A refusal invalidates the code.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow::{Break, Continue};
@@ -21,14 +21,14 @@ use crate::testpoints::mutate;
 use super::step::{OpenAct, Rule, Rules, Step, act};
 
 impl Rules<'_> {
-    /// Whether the variable applies to this member of `cluster_id`, either as a confirmation or as
-    /// a request to print one.
+    /// Whether `RAFT_FORCE_NEW_CLUSTER` applies to this member of `cluster_id`, either as a
+    /// confirmation code or as a request to print one.
     pub(super) fn is_to_force(&self, identity: &Identity, cluster_id: u64) -> bool {
         let this = LastMember { node_id: identity.id, cluster_id };
         let applies = |asked: ForceNewCluster| match asked {
             ForceNewCluster::Unconfirmed => true,
             ForceNewCluster::Confirmed(named) => named == this,
-            // Otherwise the code is left from an earlier directory.
+            // Ignore the code if this directory never printed one: it was for an earlier directory.
             ForceNewCluster::ConfirmedFor(named, _) => {
                 named == this && self.held.own.has_force_nonce
             }
@@ -36,40 +36,49 @@ impl Rules<'_> {
         self.config.force_new_cluster.is_some_and(applies)
     }
 
+    /// Decides whether to print a confirmation code, force a new cluster, or ignore the variable.
     pub(super) fn force(&mut self, identity: &Identity, log: &Log) -> Rule<OpenAct> {
         let refuse = |error| Break(Step::Refuse(Cause::Force(error)));
         let this = LastMember { node_id: identity.id, cluster_id: log.cluster_id };
-        let (state, members) = (state_checksum(log), log.members.members());
-        let (named, holds) = match self.config.force_new_cluster {
+        let state = state_checksum(log);
+        let members = log.members.members();
+        let (named, is_code_valid) = match self.config.force_new_cluster {
+            // An interrupted attempt is completed, even if the variable is unset by now.
             _ if log.is_half_forced() => return act(OpenAct::Force),
             None => return Continue(()),
-            // etcd's flag changes nothing in a cluster of one, so deployments leave it set.
+            // Ignore etcd's `--force-new-cluster` in a single-member cluster. It has no effect
+            // there in etcd, so deployments leave it set.
             Some(ForceNewCluster::Unconfirmed)
                 if identity.is_launched && members == [identity.node_id()].into() =>
             {
                 return self.ignore_force("this is the only member");
             }
+            // Before a code is printed, store the nonce that is part of it.
             Some(ForceNewCluster::Unconfirmed) if log.nonce == 0 => {
                 return act(OpenAct::WriteNonce);
             }
+            // Exit with an error that contains the code.
             Some(ForceNewCluster::Unconfirmed) => {
                 let (last, revision, confirmed) = (log.last, log.revision, this);
                 return refuse(NewClusterError::Unconfirmed { last, revision, confirmed, state });
             }
+            // A code without a checksum is valid until the first refusal.
             Some(ForceNewCluster::Confirmed(named)) => (named, log.refusals == 0),
+            // A code with a checksum is valid only for the state in which it was printed.
             Some(ForceNewCluster::ConfirmedFor(named, given)) => (named, given == state),
         };
         if named.node_id != this.node_id {
             self.ignore_force("it names another member")
         } else if named != this {
             self.ignore_force("it names a cluster that this member is not in, or has left")
-        } else if !holds {
+        } else if !is_code_valid {
             self.ignore_force(
                 "it was refused, has expired, or is for another state of the directory; `true` \
                  prints a new one",
             )
         } else if members.is_empty() {
-            // The cluster has taken it back and not sent the data yet, so the majority is not lost.
+            // The log has no members: the cluster has accepted this member, but not sent the data
+            // yet. So there is nothing to continue with, and the majority is not lost.
             refuse(NewClusterError::NoData { directory: self.config.data_dir.clone() })
         } else {
             self.force_unless_refuted(identity, log)
@@ -81,8 +90,11 @@ impl Rules<'_> {
         Continue(())
     }
 
-    /// The members of a successor may be unknown to this log, so the member listens for their
-    /// calls.
+    /// Forces a new cluster, unless the old one still has a quorum or was already forced elsewhere.
+    ///
+    /// The member also listens for calls from members that its log does not list. Example: member 2
+    /// was forced earlier, and now only member 4 of that new cluster is up. Member 1 learns of that
+    /// cluster only if member 4 calls it.
     fn force_unless_refuted(&self, identity: &Identity, log: &Log) -> Rule<OpenAct> {
         let question = Question::Reports { inquiry: Box::new(identity.inquiry()), listens: true };
         if !self.facts.has_listened {
@@ -100,40 +112,47 @@ impl Rules<'_> {
         let members = log.members.members().into_iter().filter(|id| *id != own).filter_map(address);
         let others: BTreeSet<_> = members.chain(identity.others.iter().cloned()).collect();
         let answers = self.ask(question.clone(), &Vec::from_iter(others))?;
-        let successor = self.reports(&question).into_iter().find(|one| is_successor(one, log));
+        let successor =
+            self.reports(&question).into_iter().find(|report| is_successor(report, log));
         mutate!(SuccessorUnasked => let successor = None);
         if let Some(successor) = successor {
             return act(OpenAct::RefuseForce(Cause::AlreadyForced(successor.address.clone())));
         }
-        let is_there = |id: &NodeId| {
-            let mut answered = answers.iter().filter(|(_, one)| !matches!(one, Answer::Silence(_)));
+        let is_reachable = |id: &NodeId| {
+            let mut answered =
+                answers.iter().filter(|(_, answer)| !matches!(answer, Answer::Silence(_)));
             *id == own || answered.any(|(at, _)| address(*id).as_ref() == Some(at))
         };
-        // A leader knows the present voters, which may have replaced those of this log.
-        let leaders = self.reports(&question).into_iter().filter(|one| {
-            one.leads && one.cluster_id == log.cluster_id && one.origin_ms == log.lineage.origin_ms
+        // Also refuse if a leader reports a quorum of its own voters, because this log may be out
+        // of date. Example: member 1's log has the voters 1, 2 and 3. Members 4 and 5 have since
+        // replaced 2 and 3, and form a quorum.
+        let leaders = self.reports(&question).into_iter().filter(|report| {
+            report.leads
+                && report.cluster_id == log.cluster_id
+                && report.origin_ms == log.lineage.origin_ms
         });
         let mut quorums = leaders.filter_map(|leader| {
-            quorum(&leader.voters, |id| *id == leader.id || leader.reached.contains(id))
+            quorum_error(&leader.voters, |id| *id == leader.id || leader.reached.contains(id))
         });
-        act(match quorum(&log.members.voters, is_there).or_else(|| quorums.next()) {
+        act(match quorum_error(&log.members.voters, is_reachable).or_else(|| quorums.next()) {
             Some(refusal) => OpenAct::RefuseForce(Cause::Force(refusal)),
             None => OpenAct::Force,
         })
     }
 }
 
-/// The refusal, if most of the `voters` are there.
-fn quorum(
+/// Returns the error that refuses the force, if a majority of the `voters` is reachable.
+fn quorum_error(
     voters: &BTreeSet<NodeId>,
-    is_there: impl Fn(&NodeId) -> bool,
+    is_reachable: impl Fn(&NodeId) -> bool,
 ) -> Option<NewClusterError> {
-    let there: Vec<_> = voters.iter().copied().filter(is_there).collect();
+    let there: Vec<_> = voters.iter().copied().filter(is_reachable).collect();
     (there.len() > voters.len() / 2)
         .then_some(NewClusterError::Quorum { there, voters: voters.len() })
 }
 
-/// The last part of a code. Without a nonce, it is the one that release 0.4.0 prints.
+/// The checksum at the end of a confirmation code. Without a nonce it equals the checksum of
+/// release 0.4.0.
 fn state_checksum(log: &Log) -> u32 {
     let state = [log.last.term.0, log.last.index.0, log.refusals].map(u64::to_le_bytes);
     let checksum = crc32c::crc32c(state.as_flattened());
@@ -144,14 +163,17 @@ fn state_checksum(log: &Log) -> u32 {
     }
 }
 
-/// Whether the cluster of `theirs` was forced from the history of `log`, and is no predecessor of
-/// this one. Only a force gives another cluster id to a history with the same founding time.
-fn is_successor(theirs: &Report, log: &Log) -> bool {
+/// Whether `report` comes from a cluster that was forced from the history in `log`. A cluster that
+/// `log` itself was forced from does not count.
+///
+/// A report without ancestry is recognised by having the same founding time but another cluster id,
+/// which only a force produces.
+fn is_successor(report: &Report, log: &Log) -> bool {
     let Lineage { origin_ms, ancestry, .. } = &log.lineage;
-    let is_forced = theirs.ancestry.force_from(log.cluster_id).is_some()
-        || (*origin_ms != 0 && theirs.cluster_id != log.cluster_id && !theirs.began_empty());
+    let is_forced = report.ancestry.force_from(log.cluster_id).is_some()
+        || (*origin_ms != 0 && report.cluster_id != log.cluster_id && !report.began_empty());
     is_forced
-        && theirs.origin_ms == *origin_ms
-        && theirs.has_history()
-        && ancestry.force_from(theirs.cluster_id).is_none()
+        && report.origin_ms == *origin_ms
+        && report.has_history()
+        && ancestry.force_from(report.cluster_id).is_none()
 }

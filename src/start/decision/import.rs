@@ -5,21 +5,44 @@ use std::ops::ControlFlow::{Break, Continue};
 use std::time::Duration;
 
 use crate::config::{ForceNewCluster, LastMember, NodeConfig};
-use crate::etcd::data_dir::{Outcome, Position, Turn, is_outvoted};
+use crate::etcd::data_dir::{Offer, Outcome, Position, Turn, is_outvoted};
 use crate::net::address::HostPort;
 use crate::node::survey::Report;
 use crate::start::cause::Cause;
 use crate::start::import::decision::{Decision, Found, decide};
-use crate::start::import::{EtcdCopy, ImportRecord, Reporter};
+use crate::start::import::{EtcdCopy, ImportRecord, Responder};
 use crate::start::round::{Answer, Question};
 
 use super::step::{IdentifyAct, ImportAct, Rule, Rules, Step, act};
 
-/// How long a reverted member waits for its cluster to elect a leader, as after a reboot of all.
+/// How long a member that was rolled back to etcd waits for its former cluster to elect a leader,
+/// for example after all machines have rebooted.
 const ELECTION_WAIT: Duration = Duration::from_secs(15);
 
+/// The other members' answers about their copies of etcd's data, sorted by kind.
+#[derive(Default)]
+struct OtherCopies<'a> {
+    /// The offers from members of the same etcd cluster.
+    offers: Vec<Offer>,
+    /// The addresses that gave no usable offer, each with its reason.
+    failures: Vec<String>,
+    former_peers: Vec<FormerPeer<'a>>,
+    /// Whether a peer still runs on an import that is older than this member's copy.
+    has_older_import: bool,
+    /// Whether some address answered with the data of another cluster or member.
+    has_rival: bool,
+}
+
+/// A peer that stayed on raft-node when this member was rolled back to etcd.
+struct FormerPeer<'a> {
+    address: &'a HostPort,
+    /// Whether the peer's cluster has a leader, and all data of this member's copy.
+    supersedes_copy: bool,
+}
+
 impl Rules<'_> {
-    /// The record of a member that succeeds an etcd member, and `None` for any other.
+    /// Starts an import if one is due. Otherwise returns the record of the completed import, or
+    /// `None` if the member does not continue an etcd cluster.
     pub(super) fn import(&mut self) -> Rule<IdentifyAct, Option<ImportRecord>> {
         let directory = || self.config.etcd_data_dir.clone().unwrap_or_default();
         let files = &self.held.import;
@@ -42,74 +65,47 @@ impl Rules<'_> {
         }
     }
 
-    /// Compares this member's copy with the others', until one member has imported its own.
-    pub(super) fn agree(&self, reporter: &Reporter) -> Rule<ImportAct, ImportAct> {
-        let copy = &reporter.copy;
+    /// Compares this member's copy of etcd's data with the other members' copies, and decides
+    /// whether to import it, follow another member's import, wait or refuse.
+    pub(super) fn agree(&self, responder: &Responder) -> Rule<ImportAct, ImportAct> {
+        let copy = &responder.copy;
         let is_alone = match check_copy(self.config, copy) {
             Ok(is_alone) => is_alone,
             Err(cause) => return Break(Step::Refuse(*cause)),
         };
-        let own = copy.offer;
-        // A member that lags may know the present members only from its settings.
-        let mut addresses: BTreeSet<HostPort> = self.config.other_members().into_iter().collect();
-        let known = copy.members.iter().chain(&copy.voters).filter(|one| one.id != own.member_id);
-        addresses.extend(known.filter_map(|member| member.address().parse().ok()));
-        // An offer of a member that continues alone could complete the import of another.
-        let question = Question::Copies { own: Box::new(reporter.clone()), offers: !is_alone };
-        let (mut offers, mut failures, mut left) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut is_ahead, mut has_rival) = (false, false);
-        for (address, answer) in self.ask(question, &Vec::from_iter(addresses))? {
-            match answer {
-                Answer::Offer(offer) if offer.cluster_id == own.cluster_id => {
-                    // The way back gives members other ids than they had before the import.
-                    let mut expected =
-                        copy.voters.iter().filter(|one| one.address() == address.as_str());
-                    if expected.any(|voter| voter.id != offer.member_id) {
-                        has_rival = true;
-                        failures.push(format!("{address}: it has the data of another member"));
-                    }
-                    offers.push(*offer);
-                }
-                Answer::Imported(outcome, theirs) if outcome.cluster_id == own.cluster_id => {
-                    if !copy.is_after(outcome) {
-                        return self.succeed(copy, outcome);
-                    }
-                    is_ahead = true;
-                    left.push((theirs.as_ref().is_some_and(|one| supersedes(one, copy)), address));
-                }
-                Answer::Report(theirs) if copy.was_in(theirs) && supersedes(theirs, copy) => {
-                    left.push((true, address));
-                }
-                Answer::Report(theirs) if copy.was_in(theirs) && may_revert(copy, theirs) => {
-                    left.push((false, address));
-                }
-                Answer::Report(theirs) if !theirs.has_history() => {
-                    failures.push(format!("{address}: it has no data"));
-                }
-                Answer::Silence(why) => failures.push(format!("{address}: {why}")),
-                _ => {
-                    has_rival = true;
-                    failures.push(format!("{address}: it has the data of another cluster"));
-                }
-            }
-        }
-        let reverted = left.into_iter().max();
+        let OtherCopies { offers, failures, former_peers, has_older_import, has_rival } =
+            self.ask_for_copies(responder, is_alone)?;
+        let former_peer =
+            former_peers.into_iter().max_by_key(|peer| (peer.supersedes_copy, peer.address));
+        let is_outdated = former_peer.as_ref().is_some_and(|peer| peer.supersedes_copy);
         let reverted =
-            reverted.map(|(is_outdated, at)| Cause::Reverted { at: at.clone(), is_outdated });
-        Break(match (own.turn(&copy.voters, &offers), reverted) {
-            (_, Some(cause @ Cause::Reverted { is_outdated: false, .. }))
-                if is_ahead && self.facts.waited < ELECTION_WAIT =>
-            {
-                Step::Wait(cause)
-            }
-            (_, Some(cause)) if is_ahead || is_alone => Step::Refuse(cause),
+            former_peer.map(|peer| Cause::Reverted { at: peer.address.clone(), is_outdated });
+        let awaits_election = has_older_import && !is_outdated && self.facts.waited < ELECTION_WAIT;
+        let turn = copy.offer.turn(&copy.voters, &offers);
+        Break(match (turn, reverted) {
+            // Wait briefly before refusing, because the remedy depends on whether the former
+            // cluster has a leader. Example: member 1 was rolled back to etcd, all machines reboot,
+            // and members 2 and 3 are still electing.
+            (_, Some(cause)) if awaits_election => Step::Wait(cause),
+            // Never import next to the former cluster. Example: only member 1 was rolled back to
+            // etcd, and is migrated again. Its import would compete with members 2 and 3.
+            (_, Some(cause)) if has_older_import || is_alone => Step::Refuse(cause),
+            // The operator has confirmed that this member imports without the others.
             _ if is_alone => Step::Act(ImportAct::Install { is_alone }),
+            // Refuse the longest log if most voters lack its committed entries. Example: members 2
+            // and 3 were restored from a backup, and member 1 was forgotten. Importing member 1's
+            // log would undo the restore.
             (Turn::Own, _) if is_outvoted(copy.committed, &copy.voters, &offers) => {
                 Step::Refuse(Cause::Outvoted)
             }
+            // All voters have made offers, and this member's copy is the best.
             (Turn::Own, _) => Step::Act(ImportAct::Install { is_alone }),
+            // All voters have made offers, and another member imports its copy.
             (Turn::Other, _) => Step::Wait(Cause::Importer { failures }),
+            // Offers are missing, and a peer was not rolled back: report that peer as the cause.
             (Turn::Missing(_), Some(cause)) => Step::Wait(cause),
+            // Wait for offers from all voters, not only a majority. Example: members 1 and 2 are
+            // migrated while member 3 still runs etcd, so neither imports yet.
             (Turn::Missing(missing), None) => {
                 let missing = missing.into_iter().cloned().collect();
                 Step::Wait(Cause::NotMigrated { missing, failures, has_rival })
@@ -117,32 +113,105 @@ impl Rules<'_> {
         })
     }
 
-    /// Another member has imported its copy, and sends the data to this one.
-    fn succeed(&self, copy: &EtcdCopy, outcome: &Outcome) -> Rule<ImportAct, ImportAct> {
+    /// Asks the other members for their copies of etcd's data. Ends the decision if one of them
+    /// has already completed the import.
+    fn ask_for_copies(
+        &self,
+        responder: &Responder,
+        is_alone: bool,
+    ) -> Rule<ImportAct, OtherCopies<'_>> {
+        let copy = &responder.copy;
+        let Offer { cluster_id, member_id, .. } = copy.offer;
+        // Ask the configured peers too: a lagging member's log may lack the current members.
+        let mut addresses: BTreeSet<HostPort> = self.config.other_members().into_iter().collect();
+        let known = copy.members.iter().chain(&copy.voters).filter(|member| member.id != member_id);
+        addresses.extend(known.filter_map(|member| member.address().parse().ok()));
+        // A member that continues alone makes no offer. Example: if member 1 made one, members 2
+        // and 3 would have all offers, and could import a second cluster.
+        let question = Question::Copies { own: Box::new(responder.clone()), offers: !is_alone };
+        let mut others = OtherCopies::default();
+        for (address, answer) in self.ask(question, &Vec::from_iter(addresses))? {
+            match answer {
+                // The peer waits to import the same etcd cluster.
+                Answer::Offer(offer) if offer.cluster_id == cluster_id => {
+                    // Check the peer's id too. A rollback to etcd changes the member ids, so a
+                    // mismatch can mean that only one of the two copies comes from a rollback.
+                    let mut expected =
+                        copy.voters.iter().filter(|voter| voter.address() == address.as_str());
+                    if expected.any(|voter| voter.id != offer.member_id) {
+                        others.has_rival = true;
+                        others
+                            .failures
+                            .push(format!("{address}: it has the data of another member"));
+                    }
+                    others.offers.push(*offer);
+                }
+                // The peer has imported this etcd cluster. Follow it, unless this copy is newer.
+                Answer::Imported(outcome, report) if outcome.cluster_id == cluster_id => {
+                    if !copy.is_after(outcome) {
+                        return Break(self.follow_import(copy, outcome));
+                    }
+                    others.has_older_import = true;
+                    let supersedes_copy =
+                        report.as_ref().is_some_and(|report| supersedes(report, copy));
+                    others.former_peers.push(FormerPeer { address, supersedes_copy });
+                }
+                // The peer's cluster once had this member, and still serves all of its data.
+                Answer::Report(report) if copy.was_in(report) && supersedes(report, copy) => {
+                    others.former_peers.push(FormerPeer { address, supersedes_copy: true });
+                }
+                // The peer's cluster once had this member, but lacks a leader or some of its data.
+                Answer::Report(report) if copy.was_in(report) && may_revert(copy, report) => {
+                    others.former_peers.push(FormerPeer { address, supersedes_copy: false });
+                }
+                // The peer runs raft-node on an empty directory.
+                Answer::Report(report) if !report.has_history() => {
+                    others.failures.push(format!("{address}: it has no data"));
+                }
+                // The peer is unreachable, or still runs etcd.
+                Answer::Silence(why) => others.failures.push(format!("{address}: {why}")),
+                // The peer belongs to an unrelated cluster.
+                _ => {
+                    others.has_rival = true;
+                    others.failures.push(format!("{address}: it has the data of another cluster"));
+                }
+            }
+        }
+        Continue(others)
+    }
+
+    /// The step after another member has imported its copy: follow that member, unless etcd's
+    /// cluster had removed this one.
+    fn follow_import(&self, copy: &EtcdCopy, outcome: &Outcome) -> Step<ImportAct> {
         match copy.record(outcome.clone()) {
-            Some(record) => Continue(ImportAct::Follow(record)),
-            None if self.config.pod.is_some() => Continue(ImportAct::Leave),
-            None => Break(Step::Refuse(Cause::RemovedFromEtcd)),
+            Some(record) => Step::Act(ImportAct::Follow(record)),
+            None if self.config.pod.is_some() => Step::Act(ImportAct::Leave),
+            None => Step::Refuse(Cause::RemovedFromEtcd),
         }
     }
 }
 
-/// Whether the cluster of `theirs` goes on, with all that is in the `copy`. A leader alone does not
-/// show that: a member takes an election timeout to notice that its majority was reverted.
-fn supersedes(theirs: &Report, copy: &EtcdCopy) -> bool {
-    let committed = Position { term: theirs.committed.term.0, index: theirs.committed.index.0 };
-    let has_all = theirs.cluster_id != copy.offer.cluster_id || committed >= copy.offer.last;
-    theirs.has_leader == Some(true) && has_all
+/// Whether the cluster that sent `report` has a leader, and all data of `copy`.
+///
+/// A leader alone is not enough. Example: members 1 and 2 are rolled back to etcd. Member 3 may
+/// lack their last writes, but still reports a leader until its election timeout.
+fn supersedes(report: &Report, copy: &EtcdCopy) -> bool {
+    let committed = Position { term: report.committed.term.0, index: report.committed.index.0 };
+    let has_all = report.cluster_id != copy.offer.cluster_id || committed >= copy.offer.last;
+    report.has_leader == Some(true) && has_all
 }
 
-/// Whether the way back at the member that has sent `theirs` would give a copy like this one.
-fn may_revert(copy: &EtcdCopy, theirs: &Report) -> bool {
-    let is_member = copy.members.iter().any(|member| member.address() == theirs.address);
-    theirs.cluster_id == copy.offer.cluster_id && theirs.has_history() && is_member
+/// Whether rolling the sender of `report` back to etcd would give it a copy of the same etcd
+/// cluster as `copy`.
+fn may_revert(copy: &EtcdCopy, report: &Report) -> bool {
+    let is_member = copy.members.iter().any(|member| member.address() == report.address);
+    report.cluster_id == copy.offer.cluster_id && report.has_history() && is_member
 }
 
-/// Whether this member imports its `copy` without the others. etcd's `--force-new-cluster` names
-/// nobody, and on several members it would make several clusters, so it needs a confirmation.
+/// Checks that `copy` belongs to this member, and returns whether the member imports it alone.
+///
+/// Importing alone needs a confirmation code. Example: members 1, 2 and 3 share a flag file with
+/// `--force-new-cluster`. Without a code that names one member, they would become three clusters.
 pub(crate) fn check_copy(config: &NodeConfig, copy: &EtcdCopy) -> Result<bool, Box<Cause>> {
     if let Some(why) = copy.crossed(config) {
         return Err(Box::new(Cause::Crossed(why)));
@@ -151,10 +220,13 @@ pub(crate) fn check_copy(config: &NodeConfig, copy: &EtcdCopy) -> Result<bool, B
     let this = LastMember { node_id: config.node_id, cluster_id: copy.offer.cluster_id };
     let state = crc32c::crc32c([term, index].map(u64::to_le_bytes).as_flattened());
     match config.force_new_cluster.filter(|_| copy.members.len() > 1) {
+        // The code names this member and the current end of its log.
         Some(asked) if asked == ForceNewCluster::ConfirmedFor(this, state) => Ok(true),
+        // The code is missing, or is for another state of this member: print the right code.
         Some(asked) if asked.member().is_none_or(|named| named == this) => {
             Err(Box::new(Cause::UnconfirmedImport { last, code: format!("{this}-{state:08x}") }))
         }
+        // The code names another member or cluster, or no force applies.
         Some(_) | None => Ok(false),
     }
 }

@@ -16,11 +16,11 @@ use crate::testpoints::mutate;
 
 use super::step::{ClusterAct, IdentifyAct, Rule, Rules, Step, act};
 
-const FOREIGN: &str = "it belongs to a cluster with another RAFT_CLUSTER_TOKEN. Correct the \
-                       address in RAFT_JOIN or RAFT_PEERS, or set that cluster's token to join it";
+pub(super) const FOREIGN: &str = "it belongs to a cluster with another RAFT_CLUSTER_TOKEN. Correct \
+    the address in RAFT_JOIN or RAFT_PEERS, or set that cluster's token to join it";
 
 impl Rules<'_> {
-    /// `etcdctl member add` chooses an id, and the new member finds it by its peer address.
+    /// Asks the cluster which id `etcdctl member add` has assigned to this node's peer address.
     pub(super) fn look_up_id(&self) -> Rule<IdentifyAct, NodeId> {
         let config = self.config;
         let candidate = Candidate { id: None, address: config.peer_advertise.clone(), token: None };
@@ -36,7 +36,7 @@ impl Rules<'_> {
             }
         }
         match has_answer {
-            // A replica needs no `member add`: it can take the id of its name.
+            // A replica needs no `etcdctl member add`: it uses the id derived from its name.
             true if config.role.joins_as_replica => Continue(config.node_id.into()),
             true => Break(Step::Wait(Cause::Unlisted)),
             false => {
@@ -45,37 +45,48 @@ impl Rules<'_> {
         }
     }
 
-    /// Sends the request to one sponsor after the other. Returns why none has accepted it yet.
+    /// Sends the join request to each join target in turn. Once all have been tried, returns why
+    /// none has accepted it.
     pub(super) fn ask_to_join(
         &mut self,
         identity: &Identity,
         applicant: &Applicant,
         addresses: &[HostPort],
     ) -> Rule<ClusterAct, Cause> {
-        // A cluster id is better evidence than a token. And etcd ignores the token of a member that
-        // joins, so its flags often lack it.
+        // Skip the token check if the request carries a cluster id, which is better evidence. Skip
+        // it under the launcher too: etcd ignores a joining member's token, so flags often omit it.
         let names_cluster = matches!(applicant, Applicant::Lost { is_empty: false, .. })
             && self.held.own.cluster.is_some();
         let token =
             Token::of(self.config, identity).filter(|_| !names_cluster && !identity.is_launched);
-        let own =
+        let candidate =
             Candidate { id: Some(identity.node_id()), address: identity.address.clone(), token };
-        let answers = self.ask(Question::Members(own.clone()), addresses)?;
-        let is_home =
-            |answer: &Answer| matches!(answer, Answer::Members(one) if own.is_at_home(one));
-        let has_home = answers.iter().any(|(_, answer)| is_home(answer));
-        mutate!(OwnClusterNotPreferred => let has_home = false);
+        let answers = self.ask(Question::Members(candidate.clone()), addresses)?;
+        let lists_candidate = |answer: &Answer| match answer {
+            Answer::Members(cluster) => candidate.is_listed_in(cluster),
+            _ => false,
+        };
+        let is_listed_anywhere = answers.iter().any(|(_, answer)| lists_candidate(answer));
+        mutate!(OwnClusterNotPreferred => let is_listed_anywhere = false);
         let declined = &self.facts.round.declined;
-        // An address that has not answered may still lead to a later release.
-        let is_too_old = |one| declined.get(one).is_some_and(|one| one.why == Why::TooOld);
+        // Give up over old releases only if every address has one: a silent address may be newer.
+        let is_too_old =
+            |address| declined.get(address).is_some_and(|refusal| refusal.why == Why::TooOld);
         let are_too_old = addresses.iter().all(is_too_old);
         let mut failures = Vec::new();
         for (address, answer) in answers {
             let why = match (answer, declined.get(address)) {
-                (Answer::Members(cluster), _) if own.is_foreign(cluster) => FOREIGN,
-                (Answer::Members(_), _) if has_home && !is_home(answer) => continue,
+                // Never join a cluster that has another token.
+                (Answer::Members(cluster), _) if candidate.is_foreign(cluster) => FOREIGN,
+                // If some cluster lists this member, skip the others. Example: member 3 is rebuilt,
+                // and a test cluster now has member 1's old address. Only member 2 gets the
+                // request.
+                (Answer::Members(_), _) if is_listed_anywhere && !lists_candidate(answer) => {
+                    continue;
+                }
+                // This join target has not been tried in this round: send the request.
                 (Answer::Members(_), None) => {
-                    let is_new_voter = *applicant == Applicant::Voter && !has_home;
+                    let is_new_voter = *applicant == Applicant::Voter && !is_listed_anywhere;
                     let replaces = match self.config.replaces.filter(|_| is_new_voter) {
                         Some(old) => self.member_to_replace(identity, address, old.into())?,
                         None => None,
@@ -83,9 +94,11 @@ impl Rules<'_> {
                     let (join_target, applicant) = (address.clone(), applicant.clone());
                     return act(ClusterAct::Join { join_target, applicant, replaces });
                 }
-                (_, Some(one)) if are_too_old || is_final(one, address, applicant) => {
-                    return Break(Step::Refuse(Cause::Declined(address.clone(), one.clone())));
+                // A permanent refusal ends the start.
+                (_, Some(refusal)) if are_too_old || is_final(refusal, address, applicant) => {
+                    return Break(Step::Refuse(Cause::Declined(address.clone(), refusal.clone())));
                 }
+                // After a temporary refusal or no answer, note the reason and try the next address.
                 (_, Some(Declined { text, .. })) | (Answer::Silence(text), None) => text,
                 (_, None) => continue,
             };
@@ -98,8 +111,11 @@ impl Rules<'_> {
         Continue(Cause::NotAccepted { is_lost, failures, refused })
     }
 
-    /// Only a member that does not answer is replaced. Otherwise the node joins beside the `old`
-    /// member: a node that waited or exited would replace it during its next restart.
+    /// Returns `old` if that member is down and may be replaced. Returns `None` if it answers or
+    /// its state is unknown, so that this node joins as an additional member.
+    ///
+    /// Example: node 4 has `RAFT_REPLACES=2` by mistake, and member 2 is healthy. If node 4 kept
+    /// retrying instead of joining, it would remove member 2 during that member's next restart.
     fn member_to_replace(
         &mut self,
         identity: &Identity,
@@ -111,15 +127,15 @@ impl Rules<'_> {
             self.warn_of_kept_member(old, "is not known to be down");
             return Continue(None);
         };
-        // The cluster itself answers for an id that is no member.
+        // If `old` is not a member, send the request anyway, and let the cluster decide.
         let Some(address) = cluster.members.get(&old).and_then(|at| at.parse().ok()) else {
             return Continue(Some(old));
         };
-        let answers = match self.inquire(identity, &address)? {
-            Answer::Report(theirs) => theirs.id == old && theirs.cluster_id == cluster.cluster_id,
+        let is_running = match self.inquire(identity, &address)? {
+            Answer::Report(report) => report.id == old && report.cluster_id == cluster.cluster_id,
             answer => *answer == Answer::Yes,
         };
-        if answers || cluster.id == old {
+        if is_running || cluster.id == old {
             self.warn_of_kept_member(old, "answers");
             Continue(None)
         } else if cluster.reached.contains(&old) {
@@ -138,8 +154,11 @@ impl Rules<'_> {
     }
 }
 
-/// Whether no member would accept the request, now or later. A member that returns has `contacts`.
-/// Its other addresses may have been reused, and the refusal of another cluster must not end it.
+/// Whether a refusal is permanent, so that the start fails instead of retrying.
+///
+/// A rejoining member that has `contacts` in its fence takes only their refusals as permanent.
+/// Example: member 3 asks to be rebuilt, and another cluster now has member 1's old address. That
+/// cluster answers "no such member", and member 3 must keep trying member 2.
 fn is_final(declined: &Declined, by: &HostPort, applicant: &Applicant) -> bool {
     let contacts = match applicant {
         Applicant::Voter | Applicant::Replica => None,

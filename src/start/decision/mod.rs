@@ -1,8 +1,8 @@
 //! The next step of a start, from the settings, the directories and the answers. No I/O.
 //!
-//! Each phase has one function, which tries its rules in order. A rule that applies ends the
-//! decision with its step, by `?`. The driver carries the step out, adds the result to the
-//! [`StartFacts`], and decides again.
+//! Each phase has one function, which tries its rules in order. A rule that applies returns
+//! `Break(step)`, and `?` ends the decision with that step. The driver carries the step out, adds
+//! the result to the [`StartFacts`], and decides again.
 
 mod force;
 mod import;
@@ -26,7 +26,7 @@ use super::description::Description;
 use super::directory::Log;
 use super::error::NewClusterError;
 use super::identity::{Bootstrap, Identity};
-use super::import::Reporter;
+use super::import::Responder;
 use super::join::Applicant;
 use super::misplaced::Misplaced;
 use super::round::{Answer, Question};
@@ -38,19 +38,21 @@ pub(super) use step::{
     ClusterAct, Decision, IdentifyAct, ImportAct, OpenAct, Record, Search, StartFacts, Step,
 };
 
+/// The next step of the first phase, which determines the member's id.
 pub(super) fn identify(config: &NodeConfig, facts: &StartFacts) -> Decision<IdentifyAct> {
     Rules::decide(config, facts, Rules::identify)
 }
 
-/// For a member that has its `own` copy of etcd's data open.
+/// The next step of an import, once the member has opened its `own` copy of etcd's data.
 pub(super) fn import(
     config: &NodeConfig,
     facts: &StartFacts,
-    own: &Reporter,
+    own: &Responder,
 ) -> Decision<ImportAct> {
     Rules::decide(config, facts, |rules| rules.agree(own))
 }
 
+/// The next step of the second phase, which determines the member's cluster.
 pub(super) fn find_cluster(
     config: &NodeConfig,
     facts: &StartFacts,
@@ -67,7 +69,8 @@ pub(super) fn find_cluster(
     })
 }
 
-/// `has_forced`: this start has forced the cluster of the `log`.
+/// The next step of the third phase, which checks the replayed `log`. `has_forced` means that this
+/// start has already forced a new cluster.
 pub(super) fn open(
     config: &NodeConfig,
     facts: &StartFacts,
@@ -102,7 +105,8 @@ pub(crate) fn refusal(config: &NodeConfig, held: Description) -> Option<Cause> {
 }
 
 impl Rules<'_> {
-    /// Which member is this?
+    /// Determines the member's identity: from an import, a pod's volume, the settings, the data
+    /// directory or the cluster, in that order.
     fn identify(&mut self) -> Rule<IdentifyAct, IdentifyAct> {
         let config = self.config;
         if let Some(record) = self.import()? {
@@ -110,24 +114,29 @@ impl Rules<'_> {
             return Continue(IdentifyAct::Become(self.recall(identity), Record::Import(record)));
         }
         if let Some(pod) = &config.pod {
-            return self.take_owner(pod);
+            return self.identify_pod(pod);
         }
-        // etcd's flags list a replica among the initial members.
+        // A replica is never an initial member, although etcd's flags list it among them.
         let is_initial = |id| {
             !config.role.joins_as_replica && config.peers.iter().any(|peer| id == peer.id.into())
         };
         let identity = match self.held.own.owner.map(|owner| owner.node_id) {
+            // An id that is set explicitly always wins.
             _ if !config.node_id_is_auto => Identity::configured(config),
-            // The log may lack the addresses of initial members, but has all once one was added.
+            // An initial member keeps the configured peers, because its log may lack their
+            // addresses.
             Some(id) if is_initial(id) => Identity::initial(config, id),
+            // An added member needs no configured peers: adding it put all addresses into the log.
             Some(id) => Identity::added(config, id),
+            // An empty member with no cluster to join derives its id from its name.
             None if config.join.is_empty() => Identity::configured(config),
+            // An empty member that joins asks the cluster for its id.
             None => Identity::added(config, self.look_up_id()?),
         };
         Continue(IdentifyAct::Become(self.recall(identity), Record::Nothing))
     }
 
-    /// In which cluster does the member start?
+    /// Determines the cluster in which the member starts. The member may first have to join it.
     fn find_cluster(
         &mut self,
         identity: &Identity,
@@ -138,24 +147,32 @@ impl Rules<'_> {
         self.lift_fence_for_restore(identity)?;
         self.rebuild_if_lost(identity, search)?;
         self.check_growth(identity)?;
-        // Without data it knows only the configured members, which may have been replaced.
+        // A member that was accepted but has no data yet repeats its join request, to learn the
+        // current members. Example: member 4 joins and stops before it gets the log. Meanwhile
+        // member 5 replaces member 1, and becomes the leader. Member 4's settings do not list 5.
         let asks_again = !own.has_history
             && !identity.others.is_empty()
             && own.owner.is_none_or(|owner| owner.node_id == identity.node_id())
             && !own.accepted_by().is_some_and(|cluster| self.is_to_force(identity, cluster));
         if own.rejoined.is_some() && asks_again {
-            // The present members call this one only once it listens, so it does not wait.
+            // Start even if nobody accepts the request: the current members can contact this member
+            // only once it listens.
             self.ask_to_join(identity, &Applicant::Rejoined, &identity.others)?;
         }
         let cluster = match (own.rejoined, &identity.imported, own.owner) {
+            // A rebuilt directory belongs to the cluster that accepted it.
             (Some(cluster_id), ..) => Bootstrap::joined(cluster_id, identity.peer_addresses()),
+            // An imported member continues etcd's cluster.
             (None, Some(outcome), _) => Bootstrap::imported(outcome),
+            // An initial member derives its cluster from its settings.
             (None, None, _) if !identity.peers.is_empty() => {
                 self.initial_cluster(identity, search)?
             }
+            // A member that joined earlier has the cluster id in its directory.
             (None, None, Some(owner)) if !asks_again => {
                 Bootstrap::joined(owner.cluster_id, identity.peer_addresses())
             }
+            // Any other node waits until a cluster accepts it.
             (None, None, _) => {
                 let is_replica = config.role.joins_as_replica;
                 let applicant = if is_replica { Applicant::Replica } else { Applicant::Voter };
@@ -177,8 +194,9 @@ impl Rules<'_> {
         }
     }
 
-    /// May empty members form a cluster? The pods and the survey apply the result to the answers
-    /// that they get. `identity` is `None` in a pod that has no id yet.
+    /// How many members must be empty for a new cluster to form. This is `RAFT_BOOTSTRAP`, or
+    /// `Never` if the settings imply that data exist elsewhere. `identity` is `None` in a pod that
+    /// has no id yet.
     fn formation(&self, identity: Option<&Identity>) -> Formation {
         let config = self.config;
         let expects_data = match identity {
@@ -200,7 +218,10 @@ impl Rules<'_> {
         self.formation(Some(identity)) != Formation::Never && self.config.restore.is_none()
     }
 
-    /// An operator who changes the program and keeps the volume must not get an empty store.
+    /// Refuses a first start next to etcd files that would not be imported. Later starts only warn.
+    ///
+    /// Example: an operator replaces etcd on member 1, and points `RAFT_DATA_DIR` at etcd's
+    /// directory. Without this rule, member 1 would serve an empty store.
     fn check_misplaced_data(&mut self, identity: &Identity) -> Rule<ClusterAct> {
         let has_source = self.config.restore.is_some() || identity.imported.is_some();
         let counts = |misplaced: &&Misplaced| {
@@ -217,33 +238,45 @@ impl Rules<'_> {
         Continue(())
     }
 
-    /// A directory is given up only if the cluster has all that it holds, and only once the cluster
-    /// has agreed.
+    /// Asks the cluster to rebuild a damaged, emptied or rolled-back directory. The old files are
+    /// removed only after the cluster has agreed. Any other fence refuses the start, because the
+    /// directory may have data that the cluster lacks.
     fn rebuild_if_lost(&mut self, identity: &Identity, search: &Search) -> Rule<ClusterAct> {
-        let (own, directory) = (&self.held.own, self.config.data_dir.clone());
+        let own = &self.held.own;
+        let directory = self.config.data_dir.clone();
         let fenced = |fence: &Fence| Cause::Fenced(identity.node_id(), fence.clone());
         let fence = own.fence.as_ref();
         mutate!(FenceForgotten => let fence = None);
         let is_emptied = fence.is_some_and(|fence| fence.reason == FenceReason::Emptied);
         let forced = self.config.force_new_cluster.filter(|_| own.accepted_by().is_none());
-        // The fence comes first: a damaged directory must not bypass it by being rebuilt.
+        // Check the fence before the damage, so that a rebuild for damage cannot bypass a fence.
         let cause = match (fence, &own.damage, forced) {
+            // Keep a directory that got a write after it was fenced as empty. Example: empty
+            // members 1 and 2 form a cluster, member 3 returns with the old data, and a client
+            // writes just before member 1 stops. A rebuild would lose that write.
             (Some(fence), ..) if is_emptied && own.has_late_writes => {
                 let reason = FenceReason::Superseded;
                 return Break(Step::Fence(Fence { reason, ..fence.clone() }));
             }
+            // An emptied or rolled-back directory is rebuilt.
             (Some(fence), ..) if fence.reason.is_rebuilt() => fenced(fence),
+            // Any other fence needs a decision by the operator.
             (Some(fence), ..) => return Break(Step::Refuse(fenced(fence))),
+            // A damaged directory is rebuilt.
             (None, Some(damage), _) => Cause::Damaged(damage.clone()),
+            // An empty member has no data from which to force a new cluster.
             (None, None, Some(ForceNewCluster::Unconfirmed)) => {
                 return Break(Step::Refuse(Cause::Force(NewClusterError::NoData { directory })));
             }
+            // An empty initial member rejoins while a confirmation code is set. Example: members 2
+            // and 3 lose their disks, and all three get member 1's code. Members 2 and 3 must join
+            // member 1 instead of forming an empty cluster.
             (None, None, Some(_)) if !identity.peers.is_empty() => {
                 Cause::Force(NewClusterError::Emptied { directory })
             }
             (None, None, _) => return Continue(()),
         };
-        // Recently seen addresses come first: the configured ones may be gone.
+        // Try the addresses in the fence first: they are more recent than the configured ones.
         let contacts = fence.iter().flat_map(|fence| &fence.contacts);
         let contacts: Vec<_> = contacts.filter_map(|text| text.parse().ok()).collect();
         let configured = identity.others.iter().filter(|other| !contacts.contains(*other));
@@ -260,14 +293,18 @@ impl Rules<'_> {
         Break(Step::Wait(self.ask_to_join(identity, &applicant, &addresses)?))
     }
 
-    /// Empty initial members wait only for each other, so they would form a cluster while the data
-    /// are on added members that are down. With `RAFT_BOOTSTRAP_SHARED`, an added member sees that.
+    /// Refuses to join while the initial members could still form a new cluster. A joining node
+    /// knows their `RAFT_BOOTSTRAP` only if `RAFT_BOOTSTRAP_SHARED` is set.
+    ///
+    /// Example: member 1 is the only initial member, and members 2 and 3 join. Member 1 loses its
+    /// volume while 2 and 3 are down. It waits for neither, and forms an empty cluster.
     fn check_growth(&mut self, identity: &Identity) -> Rule<ClusterAct> {
         let config = self.config;
         let is_added = identity.peers.is_empty() && identity.imported.is_none();
         let is_shared = config.is_bootstrap_shared && config.pod.is_none();
         if is_added && is_shared && config.bootstrap != BootstrapPolicy::Never {
-            // A stop of a member would protect no data, and could cost the quorum.
+            // A member that has already joined only warns: stopping it would protect no data, and
+            // could cost the quorum.
             if self.held.own.accepted_by().is_none() {
                 return Break(Step::Refuse(Cause::UnknownToEmptyMembers));
             }
@@ -279,15 +316,20 @@ impl Rules<'_> {
     /// The cluster of an initial member, which may begin with a backup.
     fn initial_cluster(&self, identity: &Identity, search: &Search) -> Rule<ClusterAct, Bootstrap> {
         let (config, own) = (self.config, &self.held.own);
+        // Form no empty cluster while a peer still runs etcd with the data. Example: members 1 and
+        // 2 are migrated without their volumes, while member 3's etcd lists both as started.
         if identity.is_launched && self.may_begin_empty(identity) && !own.has_history {
             let answers = self.ask(Question::Etcd(identity.address.clone()), &identity.others)?;
-            if let Some((address, _)) = answers.into_iter().find(|(_, one)| **one == Answer::Yes) {
+            if let Some((address, _)) =
+                answers.into_iter().find(|(_, answer)| **answer == Answer::Yes)
+            {
                 return Break(Step::Refuse(Cause::EtcdHasData(address.clone())));
             }
         }
         let restore = self.plan_restore(identity, search)?;
         let cluster_id = match (own.owner, restore) {
-            // etcd ignores its list of initial members once it has data, so operators change it.
+            // With an automatic id, the recorded cluster id wins over the settings. etcd ignores
+            // `--initial-cluster` once it has data, so operators change that flag freely.
             (Some(owner), _) if config.node_id_is_auto => owner.cluster_id,
             (_, Some(fingerprint)) => {
                 super::restore::cluster_id(identity.plain_cluster_id, fingerprint)
@@ -295,7 +337,8 @@ impl Rules<'_> {
             (_, None) => identity.plain_cluster_id,
         };
         let peers = identity.peer_addresses();
-        let first = Configuration::of_voters(identity.peers.iter().map(|one| NodeId::from(one.id)));
+        let first =
+            Configuration::of_voters(identity.peers.iter().map(|peer| NodeId::from(peer.id)));
         let formation =
             if own.has_history { Formation::Never } else { self.formation(Some(identity)) };
         Continue(Bootstrap { cluster_id, first, peers, restore, formation })

@@ -1,5 +1,5 @@
-//! Which member a pod of a `StatefulSet` is (`RAFT_POD_VOLUME`, ADR 47). A pod with data is the
-//! member that it was, and asks nobody.
+//! Determines the member id of a pod in a `StatefulSet` (`RAFT_POD_VOLUME`, ADR 47). A pod with
+//! data keeps its id, without asking the other pods.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
@@ -19,12 +19,14 @@ use crate::testpoints::mutate;
 
 use super::step::{IdentifyAct, OpenAct, Record, Rule, Rules, Step};
 
-/// A pod that outlives its member's removal by this long is to stay, and joins again.
+/// How long a pod waits to be deleted after its member was removed. It then joins as a new member.
 const DELETION_WAIT: Duration = Duration::from_mins(2);
 
 impl Rules<'_> {
-    pub(super) fn take_owner(&mut self, pod: &Pod) -> Rule<IdentifyAct, IdentifyAct> {
-        let (config, own, record) = (self.config, &self.held.own, self.held.owner.as_ref());
+    /// Chooses the member that this pod runs, from its volume and the other pods' answers.
+    pub(super) fn identify_pod(&mut self, pod: &Pod) -> Rule<IdentifyAct, IdentifyAct> {
+        let (config, own) = (self.config, &self.held.own);
+        let record = self.held.owner.as_ref();
         let uid = (self.facts.waited < DELETION_WAIT).then_some(pod.uid);
         let Some(volume) = Volume::of(own, record.and_then(ChosenMember::owner), uid) else {
             let (path, what) = (config.data_dir.clone(), "no file names the member of its data");
@@ -35,7 +37,7 @@ impl Rules<'_> {
         let formation = self.formation(None);
         let present = config.join.iter().filter_map(|addr| pod.address.ordinal_of(addr.as_str()));
         let mut others: BTreeSet<u64> = present.collect();
-        // Bitnami's chart counts from 0.
+        // Ordinals begin at 1, or at 0 in a set that was taken over from Bitnami's chart.
         let first = u64::from(!others.contains(&0));
         others.extend((first..first + initial_replicas).filter(|_| formation != Formation::Never));
         let is_awaited = others.remove(&ordinal);
@@ -58,10 +60,13 @@ impl Rules<'_> {
             if let Decision::Begin(VolumeOwner { initial_members: 1.., .. })
             | Decision::Resume(VolumeOwner { initial_members: 1.., .. }) = decide(&answers)
             {
-                // Release 0.2.0 let pods join that the settings lack. Those count if they answer.
-                let all = (first..first + Pod::REPLICAS_MAX).filter(|one| *one != ordinal);
-                let (further, _) = self.ask_pods(pod, volume, all)?;
-                answers.extend(further.into_iter().filter(|(_, one)| *one != pod::Answer::Silence));
+                // Before forming a cluster, also ask the pods that the settings omit, because
+                // release 0.2.0 let those join. Example: the settings list pods 1 to 3, and pod 4
+                // has data. Such a pod counts only if it answers.
+                let all = (first..first + Pod::REPLICAS_MAX).filter(|other| *other != ordinal);
+                let (mut further, _) = self.ask_pods(pod, volume, all)?;
+                further.retain(|_, reply| *reply != pod::Answer::Silence);
+                answers.extend(further);
             }
         } else if !is_awaited && formation != Formation::Never {
             self.warnings.push(Cause::UnknownToEmptyMembers.explain(config));
@@ -71,26 +76,23 @@ impl Rules<'_> {
         let further = further.filter(|addr| !config.join.contains(addr));
         let join = config.join.iter().cloned().chain(further).collect();
         Break(match decide(&answers) {
+            // The pod continues as the member that its volume records.
             Decision::Resume(owner) => {
                 let initial_members =
                     record.map(|record| record.initial_members.clone()).unwrap_or_default();
                 let identity = Identity::new(config, owner.id, initial_members, join);
                 Step::Act(IdentifyAct::Become(self.recall(identity), Record::Nothing))
             }
+            // The pod starts with an empty directory, and records its member on the volume.
             Decision::Begin(owner) => {
-                let initial_member = |id| {
-                    Some(Peer {
-                        id: NonZeroU64::new(id)?,
-                        addr: pod.address.sibling(first + id - 1)?,
-                    })
-                };
-                let initial_members: Vec<Peer> =
-                    (1..=owner.initial_members).filter_map(initial_member).collect();
+                let initial_members = initial_peers(pod, first, owner.initial_members);
                 let identity = Identity::new(config, owner.id, initial_members.clone(), join);
                 let chosen = ChosenMember { id: Some(identity.id), initial_members };
                 Step::Act(IdentifyAct::Become(identity, Record::VolumeOwner(volume, chosen)))
             }
-            // If the data vanish before they have a leader, this pod must not start empty.
+            // Record with a fence that other pods have data. Example: empty pod 1 finds data on pod
+            // 2, which has no leader. If pod 2 then loses its volume, pod 1 must not form an empty
+            // cluster.
             Decision::Wait(Wait::Leader(_)) if volume.is_new() && formation != Formation::Never => {
                 Step::Fence(Fence {
                     reason: FenceReason::Emptied,
@@ -103,7 +105,7 @@ impl Rules<'_> {
         })
     }
 
-    /// The answers of these pods, and the reason for each silence.
+    /// Asks the pods with these `ordinals`. Returns their answers, and why any of them gave none.
     fn ask_pods(
         &self,
         pod: &Pod,
@@ -112,11 +114,11 @@ impl Rules<'_> {
     ) -> Rule<IdentifyAct, (BTreeMap<u64, pod::Answer>, Vec<String>)> {
         let ordinal_of = |address: &str| pod.address.ordinal_of(address);
         let (ordinals, addresses): (Vec<_>, Vec<_>) =
-            ordinals.filter_map(|one| Some((one, pod.address.sibling(one)?))).unzip();
-        let replies = self.ask(Question::Pods { is_vacant: volume.is_empty() }, &addresses)?;
+            ordinals.filter_map(|other| Some((other, pod.address.sibling(other)?))).unzip();
+        let replies = self.ask(Question::Pods { is_empty: volume.is_empty() }, &addresses)?;
         let (mut answers, mut failures) = (BTreeMap::new(), Vec::new());
         for (other, (_, reply)) in ordinals.into_iter().zip(replies) {
-            // The DNS may still give an address that another pod has now.
+            // Check which pod has answered: a stale DNS record may point to another pod.
             let answer = match reply {
                 Answer::Report(report) if ordinal_of(&report.address) == Some(other) => {
                     Ok(pod::Answer::of(report, ordinal_of))
@@ -135,8 +137,10 @@ impl Rules<'_> {
         Continue((answers, failures))
     }
 
-    /// Refuses a volume that was moved or copied from another namespace or release. Its member
-    /// would wait for pods that are gone, or take the seat of the original in a cluster that runs.
+    /// Refuses a volume that was moved or copied from another namespace or Helm release.
+    ///
+    /// Example: member 1's volume is copied from `prod` to `test`. The copy would dial the pods in
+    /// `prod`, and either wait for ever or displace the real member 1.
     pub(super) fn check_set(
         &self,
         identity: &Identity,
@@ -145,7 +149,8 @@ impl Rules<'_> {
     ) -> Rule<OpenAct> {
         mutate!(ForeignVolumeServed => return Continue(()));
         let Some(pod) = &self.config.pod else { return Continue(()) };
-        // A sole voter dials nobody, and overrides are the operator's own way to the others.
+        // Allow a sole voter, which dials nobody, and a member whose operator has set the new
+        // addresses in `RAFT_PEER_OVERRIDES`.
         if is_quorum(&log.members, |id| id == identity.node_id())
             || !self.config.peer_overrides.is_empty()
         {
@@ -163,4 +168,11 @@ impl Rules<'_> {
             _ => Continue(()),
         }
     }
+}
+
+/// The initial members with the ids 1 to `count`. Member 1 runs in the pod with ordinal `first`.
+fn initial_peers(pod: &Pod, first: u64, count: u64) -> Vec<Peer> {
+    let peer =
+        |id| Some(Peer { id: NonZeroU64::new(id)?, addr: pod.address.sibling(first + id - 1)? });
+    (1..=count).filter_map(peer).collect()
 }

@@ -1,7 +1,8 @@
 //! Whether a member begins with a backup (`RAFT_RESTORE`), and at which revision (ADR 56).
 //!
-//! With the bump `auto`, each initial member proposes the revision of its clock, and all adopt the
-//! highest. The cluster id depends on the revision, so members that disagree never share a log.
+//! With the bump `auto`, each initial member proposes a revision derived from its clock, and all
+//! adopt the highest. The cluster id depends on the revision, so members that disagree never share
+//! a log.
 
 use std::ops::ControlFlow::{Break, Continue};
 
@@ -20,8 +21,11 @@ use super::step::{ClusterAct, OpenAct, Rule, Rules, Search, Step, act};
 const EMPTY_REVISION: i64 = 1;
 
 impl Rules<'_> {
-    /// An empty member is fenced by a peer that got `RAFT_RESTORE` first. That peer can rebuild
-    /// nobody, so the member takes part in the restore once it has the variable too.
+    /// Lifts the fence of an empty member if the peer that caused it is itself waiting to restore.
+    ///
+    /// Example: member 2 gets `RAFT_RESTORE` first, so empty member 1 fences itself and waits to be
+    /// rebuilt. Member 2 has no quorum to do that. Once member 1 has the variable too, it must take
+    /// part in the restore.
     pub(super) fn lift_fence_for_restore(&self, identity: &Identity) -> Rule<ClusterAct> {
         let own = &self.held.own;
         let may_restore = self.config.restore.is_some()
@@ -29,21 +33,22 @@ impl Rules<'_> {
             && own.rejoined.is_none()
             && !own.has_late_writes;
         let fence =
-            own.fence.as_ref().filter(|one| may_restore && one.reason == FenceReason::Emptied);
-        let Some(address) = fence.and_then(|one| one.reporter.as_ref()?.address.parse().ok())
+            own.fence.as_ref().filter(|fence| may_restore && fence.reason == FenceReason::Emptied);
+        let Some(address) = fence.and_then(|fence| fence.reporter.as_ref()?.address.parse().ok())
         else {
             return Continue(());
         };
         let is_restoring =
-            |one: &Report| one.names_backup && !one.has_history() && !one.has_quorum();
+            |report: &Report| report.names_backup && !report.has_history() && !report.has_quorum();
         if self.inquire(identity, &address)?.report().is_some_and(is_restoring) {
             return act(ClusterAct::Clear);
         }
         Continue(())
     }
 
-    /// The fingerprint of the backup with which the cluster of an initial member begins. Until a
-    /// directory has a history, the present settings decide, so that the operator can correct them.
+    /// Plans the restore at an initial member, and returns the fingerprint of its backup, if any.
+    /// The plan follows the current settings until the directory has a history, so that the
+    /// operator can correct them.
     pub(super) fn plan_restore(
         &self,
         identity: &Identity,
@@ -74,6 +79,7 @@ impl Rules<'_> {
         }
     }
 
+    /// Waits until enough initial members propose the same revision for the same backup.
     fn agree_on_revision(&self, identity: &Identity, plan: Plan) -> Rule<ClusterAct> {
         let family = Some(identity.plain_cluster_id);
         let ancestry = Ancestry { restore: Some(plan.point), forces: Vec::new() };
@@ -81,35 +87,44 @@ impl Rules<'_> {
         let question = Question::Reports { inquiry: Box::new(inquiry), listens: true };
         let answers = self.ask(question.clone(), &identity.others)?;
         let mut reports = self.reports(&question);
-        reports.retain(|one| one.family == family && one.id != identity.node_id());
-        let revision_of = |one: &Report| {
-            Some(one.ancestry.restore.filter(|point| point.hash == plan.point.hash)?.revision)
+        reports.retain(|report| report.family == family && report.id != identity.node_id());
+        let revision_of = |report: &Report| {
+            Some(report.ancestry.restore.filter(|point| point.hash == plan.point.hash)?.revision)
         };
         let adopt =
             |revision| match (Plan { point: RestorePoint { revision, ..plan.point }, ..plan }) {
                 same if same == plan => Continue(()),
                 other => act(ClusterAct::Propose(other)),
             };
-        for theirs in reports.iter().filter(|one| one.has_history()) {
-            match revision_of(theirs) {
-                Some(revision) if self.is_latecomer(identity, theirs) => return adopt(revision),
-                None if !can_rebuild(theirs, identity) => {}
-                // The variable is left from an earlier restore, and this member has lost its disk.
-                Some(_) | None => return Break(Step::Fence(emptied(theirs, identity))),
+        for report in reports.iter().filter(|report| report.has_history()) {
+            match revision_of(report) {
+                // Adopt the revision of a restore that went ahead. Example: members 1 and 2 have
+                // restored the backup and serve, and member 3 starts an hour later.
+                Some(revision) if self.is_latecomer(identity, report) => return adopt(revision),
+                // Ignore a peer with other data if its cluster cannot rebuild this member.
+                None if !can_rebuild(report, identity) => {}
+                // Rejoin instead of restoring. Example: member 3 loses its disk months after a
+                // restore, with `RAFT_RESTORE` still set. Members 1 and 2 have newer data.
+                Some(_) | None => return Break(Step::Fence(emptied(report, identity))),
             }
         }
-        // Members that have restored the backup cannot change their revision, so they count first.
+        // Prefer the revision that most members have already restored, since they cannot change it,
+        // and then the highest. Example: member 2 has restored at revision 40, so member 1 drops
+        // its proposal of 50.
         let holders =
-            |revision| reports.iter().filter(move |one| revision_of(one) == Some(revision));
-        let rank =
-            |&revision: &i64| (holders(revision).filter(|one| !one.is_inquiry()).count(), revision);
-        let proposed =
-            reports.iter().filter(|one| one.names_backup).filter_map(|one| revision_of(one));
+            |revision| reports.iter().filter(move |report| revision_of(report) == Some(revision));
+        let rank = |&revision: &i64| {
+            (holders(revision).filter(|report| !report.is_inquiry()).count(), revision)
+        };
+        let proposed = reports
+            .iter()
+            .filter(|report| report.names_backup)
+            .filter_map(|report| revision_of(report));
         adopt(
-            proposed.fold(plan.point.revision, |best, one| std::cmp::max_by_key(best, one, rank)),
+            proposed.fold(plan.point.revision, |best, next| std::cmp::max_by_key(best, next, rank)),
         )?;
 
-        let agrees = |id| holders(plan.point.revision).any(|one| one.id == id);
+        let agrees = |id| holders(plan.point.revision).any(|report| report.id == id);
         let others = identity.peers.iter().filter(|peer| peer.id != identity.id);
         let missing: Vec<_> = others.filter(|peer| !agrees(peer.id.into())).collect();
         let do_most_agree = 2 * missing.len() < identity.peers.len();
@@ -122,14 +137,18 @@ impl Rules<'_> {
         Break(Step::Wait(Cause::Restoring { failures: failures.collect() }))
     }
 
-    /// Whether the restore of `theirs` has gone ahead without this member, which has lost nothing.
-    fn is_latecomer(&self, identity: &Identity, theirs: &Report) -> bool {
-        let has_begun = self.held.own.accepted_by() == Some(theirs.cluster_id);
-        theirs.ancestry.forces.is_empty() && (has_begun || !theirs.has_met(identity.node_id()))
+    /// Whether the cluster that sent `report` completed the restore before this member did. False
+    /// if this member ran in that cluster and has lost its directory since.
+    fn is_latecomer(&self, identity: &Identity, report: &Report) -> bool {
+        let has_begun = self.held.own.accepted_by() == Some(report.cluster_id);
+        report.ancestry.forces.is_empty() && (has_begun || !report.has_met(identity.node_id()))
     }
 
-    /// The backup is written only into a blank directory. A cluster that has formed empty between
-    /// two steps of a restore must not pass for the restored one.
+    /// Restores the backup if the directory is blank. A directory with data ignores `RAFT_RESTORE`
+    /// with a warning, but is refused if its cluster began empty and never had a key.
+    ///
+    /// Example: members 1 and 2 are wiped for a restore, restart before the variable is set, and
+    /// form an empty cluster. The operator must not mistake that for the restored cluster.
     pub(super) fn restore(&mut self, cluster: &Bootstrap, log: &Log) -> Rule<OpenAct> {
         let names_backup = self.config.restore.is_some();
         match cluster.restore.filter(|_| log.is_blank) {
@@ -154,25 +173,25 @@ impl Rules<'_> {
     }
 }
 
-/// Whether the cluster of `theirs` serves data, and has this member.
-fn can_rebuild(theirs: &Report, identity: &Identity) -> bool {
-    let is_empty = theirs.is_unused || (theirs.began_empty() && theirs.revision == EMPTY_REVISION);
+/// Whether the cluster that sent `report` has data and a quorum, and lists this member.
+fn can_rebuild(report: &Report, identity: &Identity) -> bool {
+    let is_empty = report.is_unused || (report.began_empty() && report.revision == EMPTY_REVISION);
     let is_listed =
-        theirs.members.get(&identity.node_id()).is_some_and(|at| *at == identity.address);
-    theirs.has_quorum() && is_listed && !is_empty
+        report.members.get(&identity.node_id()).is_some_and(|at| *at == identity.address);
+    report.has_quorum() && is_listed && !is_empty
 }
 
-fn emptied(theirs: &Report, identity: &Identity) -> Fence {
-    let contacts = theirs.members.values().filter(|at| **at != identity.address).cloned().collect();
-    let reporter = Reporter { id: theirs.id, address: theirs.address.clone(), newer: Newer::There };
+fn emptied(report: &Report, identity: &Identity) -> Fence {
+    let contacts = report.members.values().filter(|at| **at != identity.address).cloned().collect();
+    let reporter = Reporter { id: report.id, address: report.address.clone(), newer: Newer::There };
     Fence { reason: FenceReason::Emptied, contacts, reporter: Some(reporter) }
 }
 
 fn disagreement(answer: &Answer, family: Option<u64>) -> &'static str {
     match answer {
-        Answer::Report(theirs) if theirs.has_history() => "it still has its data directory",
-        Answer::Report(theirs) if !theirs.names_backup => "it lacks RAFT_RESTORE",
-        Answer::Report(theirs) if theirs.family != family => {
+        Answer::Report(report) if report.has_history() => "it still has its data directory",
+        Answer::Report(report) if !report.names_backup => "it lacks RAFT_RESTORE",
+        Answer::Report(report) if report.family != family => {
             "it has another token, or other initial members"
         }
         Answer::Report(_) => "it has another backup or bump",

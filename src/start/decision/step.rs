@@ -25,36 +25,37 @@ pub(in crate::start) struct StartFacts {
     pub round: Round,
     /// For how long the phase has waited.
     pub waited: Duration,
-    /// Since [`Step::Listen`].
+    /// Whether this phase has completed a [`Step::Listen`].
     pub has_listened: bool,
 }
 
-/// How far the search for a cluster has come.
+/// The progress of the second phase, which finds the member's cluster.
 #[derive(Clone, Debug, Default)]
 pub(in crate::start) struct Search {
-    /// False where the caller's program waits for the start, which a rebuild could block for ever.
+    /// Whether a lost directory may be rebuilt. False if a calling program blocks on the start,
+    /// because a rebuild can wait for ever.
     pub may_rebuild: bool,
     /// The cluster that has accepted a [`ClusterAct::Join`].
     pub joined: Option<Bootstrap>,
-    /// Since [`ClusterAct::ReadBackup`].
+    /// The restore plan. Set by [`ClusterAct::ReadBackup`].
     pub plan: Option<Plan>,
-    /// Since [`ClusterAct::Record`].
+    /// Whether [`ClusterAct::Record`] has written the plan to the directory.
     pub is_plan_recorded: bool,
 }
 
 #[derive(Clone, Debug)]
 pub(in crate::start) struct Decision<A> {
     pub step: Step<A>,
-    /// To be logged once.
+    /// Warnings for the operator. The driver logs each only once per phase.
     pub warnings: Vec<String>,
 }
 
-/// `A` has the acts that only one phase knows.
-#[derive(Clone, Debug)]
+/// The next step of a start. `A` is the type of the actions that are specific to one phase.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::start) enum Step<A> {
     /// Add the answers of these addresses to the round.
     Ask(Question, Vec<HostPort>),
-    /// Open the peer port for this question, until each member that knows the address has called.
+    /// Open the peer port for this question, and wait long enough for running members to call.
     Listen(Question),
     /// Pause, and begin another round.
     Wait(Cause),
@@ -71,21 +72,21 @@ pub(in crate::start) enum IdentifyAct {
     Import(PathBuf),
     /// Delete the member's own record of an import, so that a backup can be restored.
     ForgetImport,
-    /// Write the record, and be this member from now on.
+    /// Write the record, and end the phase with this identity.
     Become(Identity, Record),
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::start) enum ImportAct {
     /// Turn this member's copy of etcd's data into the first snapshot.
     Install { is_alone: bool },
-    /// Start empty in the cluster of another member's import.
+    /// Start empty, and receive the data from the member that imported them.
     Follow(ImportRecord),
     /// Record in a pod that etcd's cluster has removed its member.
     Leave,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(clippy::large_enum_variant, reason = "a start has few steps")]
 pub(in crate::start) enum ClusterAct {
     /// Send a request to join to the `join_target`.
@@ -94,41 +95,41 @@ pub(in crate::start) enum ClusterAct {
     Clear,
     /// Read the backup in `RAFT_RESTORE`, and make a plan for it.
     ReadBackup,
-    /// Show this plan to the other initial members instead, in a new round.
+    /// Replace the restore plan with this one, and propose it to the other members in a new round.
     Propose(Plan),
-    /// Set the directory up for this plan.
+    /// Clear the directory, and record this restore plan in it.
     Record(Plan),
     /// Replay the directory.
     Open(Bootstrap),
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::start) enum OpenAct {
     /// Write the backup with this fingerprint into the blank directory, and replay it again.
     Restore(u64),
-    /// Record the time at which the code for a force is printed.
+    /// Record the current time as the nonce of the confirmation code for `RAFT_FORCE_NEW_CLUSTER`.
     WriteNonce,
     /// Continue alone as a new cluster, and replay the directory again.
     Force,
-    /// Count a refused confirmation, which makes it void, and refuse.
+    /// Invalidate the confirmation code, and refuse the start.
     RefuseForce(Cause),
     Serve,
 }
 
-/// What a start writes down before it is a member.
+/// What the driver writes to disk once the member's identity is decided.
 #[derive(Clone, Debug)]
 pub(in crate::start) enum Record {
     Nothing,
     /// Both copies of the record of an import.
     Import(ImportRecord),
-    /// A pod sets this volume aside, and becomes this member.
+    /// In a pod: move any old data directory aside, and record the chosen member on the volume.
     VolumeOwner(Volume, ChosenMember),
 }
 
 /// The result of a rule: a step that ends the decision, or a value for the next rules.
 pub(super) type Rule<A, T = ()> = ControlFlow<Step<A>, T>;
 
-/// Ends the decision with an act of its phase.
+/// Ends the decision with a phase-specific action.
 pub(super) fn act<A, T>(act: A) -> Rule<A, T> {
     Break(Step::Act(act))
 }
@@ -151,7 +152,8 @@ impl<'a> Rules<'a> {
         Decision { step, warnings: rules.warnings }
     }
 
-    /// The answers at `addresses`, in their order, once the round has them all.
+    /// Returns the answers from `addresses`, in their order. If the round lacks any, ends the
+    /// decision with a [`Step::Ask`] for them.
     pub(super) fn ask<A>(
         &self,
         question: Question,
@@ -160,15 +162,15 @@ impl<'a> Rules<'a> {
         let Some(answers) = self.facts.round.answers(&question) else {
             return Break(Step::Ask(question, addresses.to_vec()));
         };
-        let missing = addresses.iter().filter(|one| !answers.contains_key(*one));
+        let missing = addresses.iter().filter(|address| !answers.contains_key(*address));
         let missing: Vec<_> = missing.cloned().collect();
         if !missing.is_empty() {
             return Break(Step::Ask(question, missing));
         }
-        Continue(addresses.iter().filter_map(|one| answers.get_key_value(one)).collect())
+        Continue(addresses.iter().filter_map(|address| answers.get_key_value(address)).collect())
     }
 
-    /// The answer at `address` to a request for its report.
+    /// Asks the member at `address` for its survey report.
     pub(super) fn inquire<A>(
         &self,
         identity: &Identity,
@@ -185,7 +187,7 @@ impl<'a> Rules<'a> {
         answers.filter_map(|(_, answer)| answer.report()).collect()
     }
 
-    /// Corrects the `identity` that the settings give by the members at the previous start.
+    /// Merges the member list that the previous start saved, if any, into `identity`.
     pub(super) fn recall(&self, identity: Identity) -> Identity {
         match &self.held.known {
             Some(known) => known.correct(self.config, identity, self.held.own.has_history),

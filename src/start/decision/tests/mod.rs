@@ -1,10 +1,10 @@
-//! Each guard with the case that it stops, and the nearest case that it lets pass. Whole lives of
-//! clusters are in `tests/sim/starts`.
+//! Tests each rule of the start with a case that it stops, and the most similar case that it
+//! allows. `tests/sim/starts` tests whole cluster lifecycles.
 
 mod single_acts;
+mod steps;
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::time::Duration;
 
 use crate::config::member_id;
@@ -17,20 +17,27 @@ use crate::start::join::{Declined, Why};
 use crate::start::round::{Listing, Token};
 use crate::storage::NewCluster;
 
+use super::join_targets::FOREIGN;
 use super::*;
+
+use steps::{
+    Act, Decided, address, cluster_act, fences, finds_quorum, forces, import_act, initial_cluster,
+    joins, map_act, not_joined, not_rebuilt, open_act, opens_initial, opens_joined, refuses,
+    refuses_force_without_data, serves, strings, waits, warned,
+};
 
 const INITIAL_MEMBER: &str = "NODE_ID=1 PEERS=1=a:1,2=b:1,3=c:1";
 const JOINER: &str = "NODE_ID=4 PEER_ADVERTISE=d:1 JOIN=a:1,b:1";
 const POD: &str = "NODE_ID=auto NODE_NAME=kv-1 PEER_ADVERTISE=kv-1.kv.prod.svc:1 POD_VOLUME=/v \
                    DATA_DIR=/v/d POD_UID=u POD_INITIAL_REPLICAS=1 JOIN=kv-1.kv.prod.svc:1";
 
-/// `RAFT_` is left out of the names.
+/// Parses `NAME=value` pairs, whose names omit the prefix `RAFT_`.
 fn config(variables: &str) -> NodeConfig {
     let pairs = variables.split_whitespace().map(|pair| pair.split_once('=').unwrap());
     NodeConfig::from_pairs(pairs.map(|(name, value)| (format!("RAFT_{name}"), value))).unwrap()
 }
 
-/// The member `a` of etcd's `a`, `b` and `c`.
+/// The launcher's variables for member `a` of an etcd cluster with the members `a`, `b` and `c`.
 fn launched() -> String {
     let peers = ["a", "b", "c"].map(|name| format!("{}={name}:1", member_id(name)));
     format!("NODE_ID=auto NODE_NAME=a ETCD_DATA_DIR=/e DATA_DIR=/e/r PEERS={}", peers.join(","))
@@ -42,20 +49,21 @@ fn id(raw: u64) -> NodeId {
 
 /// A directory with data of the cluster that `config` forms.
 fn formed(config: &NodeConfig) -> Directory {
-    let (cluster_id, node_id) = (config.cluster_id_of(&config.peers), config.node_id.into());
+    let cluster_id = config.cluster_id_of(&config.peers);
+    let node_id = config.node_id.into();
     let owner = Some(storage::Identity { cluster_id, node_id });
     Directory { owner, is_used: true, has_history: true, ..Directory::default() }
 }
 
-/// What the driver would know in all phases of one start.
+/// The inputs for all phases of one start.
 #[derive(Clone, Debug, Default)]
 struct Case {
     facts: StartFacts,
     search: Search,
-    /// With a log, the start goes on to its last phase.
+    /// The replayed log. If set, the test also runs the third phase.
     log: Option<Log>,
-    etcd: Option<Reporter>,
-    /// The answers to requests for a report. Other questions get the answers of the test's row.
+    etcd: Option<Responder>,
+    /// The answers to [`Question::Reports`], by address. They override the test row's answers.
     reports: BTreeMap<&'static str, Answer>,
     is_warned: bool,
 }
@@ -66,7 +74,8 @@ fn case(own: Directory) -> Case {
 }
 
 impl Case {
-    /// Decides until a step needs more than `answers`, one for each address that is asked.
+    /// Calls `decide` until it returns a step other than asking or listening. The addresses that
+    /// are asked give `answers` in order, and any further addresses are silent.
     fn next<A>(&mut self, answers: &[Answer], decide: impl Fn(&Self) -> Decision<A>) -> Step<A> {
         loop {
             let Decision { step, warnings } = decide(self);
@@ -75,8 +84,10 @@ impl Case {
                 Step::Ask(question, addresses) => {
                     let answers = answers.iter().cloned().chain(std::iter::repeat(silence()));
                     let mut answers: Vec<_> = addresses.into_iter().zip(answers).collect();
-                    let reports =
-                        self.reports.iter().map(|(at, one)| (at.parse().unwrap(), one.clone()));
+                    let reports = self
+                        .reports
+                        .iter()
+                        .map(|(at, answer)| (at.parse().unwrap(), answer.clone()));
                     answers
                         .extend(reports.filter(|_| matches!(question, Question::Reports { .. })));
                     self.facts.round.record(question, answers);
@@ -87,45 +98,36 @@ impl Case {
         }
     }
 
-    /// The first step that needs the driver, as text.
-    fn run(&mut self, config: &NodeConfig, answers: &[Answer]) -> String {
-        fn text<A: Debug>(step: Step<A>) -> String {
-            if let Step::Act(act) = step { format!("{act:?}") } else { format!("{step:?}") }
-        }
-        if let Some(own) = self.etcd.clone() {
-            return text(self.next(answers, |case| import(config, &case.facts, &own)));
+    /// Runs the phases up to the first step that needs the driver.
+    fn run(&mut self, config: &NodeConfig, answers: &[Answer]) -> Step<Act> {
+        if let Some(responder) = self.etcd.clone() {
+            let step = self.next(answers, |case| import(config, &case.facts, &responder));
+            return map_act(step, Act::Import);
         }
         let identity = match self.next(answers, |case| identify(config, &case.facts)) {
             Step::Act(IdentifyAct::Become(identity, Record::Nothing)) => identity,
-            step => return text(step),
+            step => panic!("the first phase did not identify the member: {step:?}"),
         };
         let step =
             self.next(answers, |case| find_cluster(config, &case.facts, &identity, &case.search));
         match (step, self.log.clone()) {
             (Step::Act(ClusterAct::Open(cluster)), Some(log)) => {
                 let log = Log { cluster_id: cluster.cluster_id, ..log };
-                text(self.next(answers, |case| {
+                let step = self.next(answers, |case| {
                     open(config, &case.facts, &identity, &cluster, &log, false)
-                }))
+                });
+                map_act(step, Act::Open)
             }
-            (Step::Act(ClusterAct::Open(cluster)), None)
-                if cluster.formation != Formation::Never =>
-            {
-                "Form".into()
-            }
-            (Step::Act(ClusterAct::Join { applicant, join_target, replaces }), _) => {
-                format!("Join({applicant:?}, {join_target}, {:?})", replaces.map(NodeId::get))
-            }
-            (step, _) => text(step),
+            (step, _) => map_act(step, Act::Cluster),
         }
     }
 }
 
 #[track_caller]
-fn check(config: &NodeConfig, mut case: Case, answers: &[Answer], expected: &str) {
+fn check(config: &NodeConfig, mut case: Case, answers: &[Answer], expected: &Decided) {
     let step = case.run(config, answers);
-    let found = format!("{}{step}", if case.is_warned { "warned " } else { "" });
-    assert!(found.starts_with(expected), "not {expected}: {found}\n{case:?}");
+    let decided = Decided { step, is_warned: case.is_warned };
+    assert_eq!(&decided, expected, "{case:?}");
 }
 
 fn silence() -> Answer {
@@ -141,87 +143,101 @@ fn only_an_empty_initial_member_that_expects_no_data_may_form_a_cluster() {
     let unused = Directory { has_history: false, ..formed(&config(INITIAL_MEMBER)) };
     let forced = "FORCE_NEW_CLUSTER=2@0000000000000007";
     for (more, own, expected) in [
-        ("", Directory::default(), "Form"),
-        ("", unused.clone(), "Form"),
-        ("", formed(&config(INITIAL_MEMBER)), "Open"),
-        ("BOOTSTRAP=never", Directory::default(), "Open"),
-        (forced, unused, "Open"),
-        (forced, Directory::default(), "warned Wait(NotAccepted { is_lost: true"),
-        ("FORCE_NEW_CLUSTER=true", Directory::default(), "Refuse(Force(NoData"),
+        ("", Directory::default(), opens_initial(Formation::Majority)),
+        ("", unused.clone(), opens_initial(Formation::Majority)),
+        ("", formed(&config(INITIAL_MEMBER)), opens_initial(Formation::Never)),
+        ("BOOTSTRAP=never", Directory::default(), opens_initial(Formation::Never)),
+        (forced, unused, opens_initial(Formation::Never)),
+        (forced, Directory::default(), warned(waits(not_rebuilt(&["b:1: down", "c:1: down"])))),
+        ("FORCE_NEW_CLUSTER=true", Directory::default(), refuses_force_without_data()),
     ] {
-        check(&config(&format!("{INITIAL_MEMBER} {more}")), case(own), &[], expected);
+        check(&config(&format!("{INITIAL_MEMBER} {more}")), case(own), &[], &expected);
     }
     let launched = config(&launched());
-    check(&launched, case(Directory::default()), &[], "Form");
-    check(&launched, case(Directory::default()), &[Answer::Yes], "Refuse(EtcdHasData");
+    let forms = cluster_act(ClusterAct::Open(initial_cluster(&launched, Formation::Majority)));
+    check(&launched, case(Directory::default()), &[], &forms);
+    let finds_etcd = refuses(Cause::EtcdHasData(launched.other_members().remove(0)));
+    check(&launched, case(Directory::default()), &[Answer::Yes], &finds_etcd);
 }
 
 #[test]
-fn member_asks_a_cluster_only_while_it_has_no_history() {
-    let (config, home) = (config(JOINER), [cluster(Some(4), &[])]);
-    let (data, rejoined) = (formed(&config), Some(7));
-    let accepted = Directory { rejoined, ..Directory::default() };
+fn member_sends_a_join_request_only_while_it_has_no_data() {
+    let config = config(JOINER);
+    let home = [cluster(Some(4), &[])];
+    let data = formed(&config);
+    let accepted = Directory { rejoined: Some(7), ..Directory::default() };
     for (own, answers, expected) in [
-        (Directory::default(), &home[..], "Join(Voter"),
-        (Directory::default(), &[], "Wait(NotAccepted"),
-        (Directory { has_history: false, ..data.clone() }, &home, "Join(Voter"),
-        (data, &home, "Open"),
-        (accepted.clone(), &home, "Join(Rejoined"),
-        (accepted.clone(), &[], "Open"),
-        (Directory { has_history: true, ..accepted }, &home, "Open"),
+        (Directory::default(), &home[..], joins(Applicant::Voter, "a:1")),
+        (Directory::default(), &[], waits(not_joined(&["a:1: down", "b:1: down"]))),
+        (Directory { has_history: false, ..data.clone() }, &home, joins(Applicant::Voter, "a:1")),
+        (data, &home, opens_joined(config.cluster_id_of(&[]))),
+        (accepted.clone(), &home, joins(Applicant::Rejoined, "a:1")),
+        (accepted.clone(), &[], opens_joined(7)),
+        (Directory { has_history: true, ..accepted }, &home, opens_joined(7)),
     ] {
-        check(&config, case(own), answers, expected);
+        check(&config, case(own), answers, &expected);
     }
 }
 
 #[test]
-fn only_a_directory_that_the_cluster_can_replace_is_given_up() {
+fn only_a_damaged_emptied_or_rolled_back_directory_is_rebuilt() {
     let config = config(INITIAL_MEMBER);
-    let fenced = |reason| {
-        let fence = Some(Fence { reason, contacts: Vec::new(), reporter: None });
-        Directory { fence, ..formed(&config) }
-    };
-    let (home, damage) = ([cluster(Some(1), &[])], Some(Damage::default()));
+    let fence = |reason| Fence { reason, contacts: Vec::new(), reporter: None };
+    let fenced = |reason| Directory { fence: Some(fence(reason)), ..formed(&config) };
+    let stays_fenced = |reason| refuses(Cause::Fenced(id(1), fence(reason)));
+    let rejoins = |is_empty| warned(joins(Applicant::Lost { is_empty, contacts: vec![] }, "b:1"));
+    let home = [cluster(Some(1), &[])];
+    let damage = Some(Damage::default());
     for (own, expected) in [
-        (Directory { damage: damage.clone(), ..formed(&config) }, "warned Join(Lost"),
-        (fenced(FenceReason::Emptied), "warned Join(Lost { is_empty: true"),
-        (fenced(FenceReason::RolledBack), "warned Join(Lost { is_empty: false"),
-        (Directory { has_late_writes: true, ..fenced(FenceReason::Emptied) }, "Fence("),
-        (Directory { damage: damage.clone(), ..fenced(FenceReason::Cloned) }, "Refuse(Fenced"),
-        (fenced(FenceReason::Superseded), "Refuse(Fenced"),
-        (fenced(FenceReason::Contradicted), "Refuse(Fenced"),
-        (fenced(FenceReason::ClusterLeft), "Refuse(Fenced"),
-        (fenced(FenceReason::Unknown), "Refuse(Fenced"),
+        (Directory { damage: damage.clone(), ..formed(&config) }, rejoins(false)),
+        (fenced(FenceReason::Emptied), rejoins(true)),
+        (fenced(FenceReason::RolledBack), rejoins(false)),
+        (
+            Directory { has_late_writes: true, ..fenced(FenceReason::Emptied) },
+            fences(fence(FenceReason::Superseded)),
+        ),
+        (
+            Directory { damage: damage.clone(), ..fenced(FenceReason::Cloned) },
+            stays_fenced(FenceReason::Cloned),
+        ),
+        (fenced(FenceReason::Superseded), stays_fenced(FenceReason::Superseded)),
+        (fenced(FenceReason::Contradicted), stays_fenced(FenceReason::Contradicted)),
+        (fenced(FenceReason::ClusterLeft), stays_fenced(FenceReason::ClusterLeft)),
+        (fenced(FenceReason::Unknown), stays_fenced(FenceReason::Unknown)),
     ] {
-        check(&config, case(own), &home, expected);
+        check(&config, case(own), &home, &expected);
     }
     let embedded = Case { search: Search::default(), ..case(fenced(FenceReason::Emptied)) };
-    check(&config, embedded, &home, "Refuse(Fenced");
+    check(&config, embedded, &home, &stays_fenced(FenceReason::Emptied));
     let alone = self::config("");
-    check(&alone, case(Directory { damage, ..formed(&alone) }), &[], "Refuse(Damaged");
+    let expected = refuses(Cause::Damaged(Damage::default()));
+    check(&alone, case(Directory { damage, ..formed(&alone) }), &[], &expected);
 }
 
 #[test]
-fn request_goes_to_the_cluster_with_the_same_token_or_the_member() {
-    let (named, unnamed) = (config(&format!("{JOINER} CLUSTER_TOKEN=blue")), config(JOINER));
-    let (own, other) = (Token::of(&named, &Identity::configured(&named)).unwrap(), Token(2));
-    let (first, second) = ("Join(Voter, a:1", "Join(Voter, b:1");
+fn join_skips_foreign_tokens_and_prefers_a_cluster_that_lists_the_member() {
+    let named = config(&format!("{JOINER} CLUSTER_TOKEN=blue"));
+    let unnamed = config(JOINER);
+    let own = Token::of(&named, &Identity::configured(&named)).unwrap();
+    let other = Token(2);
+    let asks = |target: &str| joins(Applicant::Voter, target);
+    let asks_nobody = waits(not_joined(&[format!("a:1: {FOREIGN}").as_str(), "b:1: down"]));
     for (config, answers, expected) in [
-        (&named, [cluster(None, &[other]), silence()], "Wait"),
-        (&named, [cluster(Some(4), &[other]), cluster(None, &[own])], second),
-        (&named, [cluster(None, &[own]), cluster(None, &[own])], first),
-        (&named, [cluster(None, &[]), silence()], first),
-        (&named, [cluster(None, &[own, other]), silence()], first),
-        (&named, [cluster(None, &[own]), cluster(Some(4), &[own])], second),
-        (&unnamed, [cluster(None, &[other]), silence()], first),
-        (&unnamed, [cluster(Some(9), &[other]), cluster(Some(4), &[own])], second),
+        (&named, [cluster(None, &[other]), silence()], asks_nobody),
+        (&named, [cluster(Some(4), &[other]), cluster(None, &[own])], asks("b:1")),
+        (&named, [cluster(None, &[own]), cluster(None, &[own])], asks("a:1")),
+        (&named, [cluster(None, &[]), silence()], asks("a:1")),
+        (&named, [cluster(None, &[own, other]), silence()], asks("a:1")),
+        (&named, [cluster(None, &[own]), cluster(Some(4), &[own])], asks("b:1")),
+        (&unnamed, [cluster(None, &[other]), silence()], asks("a:1")),
+        (&unnamed, [cluster(Some(9), &[other]), cluster(Some(4), &[own])], asks("b:1")),
     ] {
-        check(config, case(Directory::default()), &answers, expected);
+        check(config, case(Directory::default()), &answers, &expected);
     }
 }
 
 #[test]
-fn only_its_own_cluster_ends_a_rejoin() {
+fn rejoin_fails_only_on_a_permanent_refusal_from_the_members_own_cluster() {
     let config = config(INITIAL_MEMBER);
     for (contacts, why, is_final) in [
         (&["b:1"][..], Why::NoMember, true),
@@ -232,16 +248,34 @@ fn only_its_own_cluster_ends_a_rejoin() {
         (&[], Why::IdSpent(id(9)), true),
         (&[], Why::NoMember, false),
     ] {
-        let answers = [vec![silence(); usize::from(contacts == ["x:1"])], vec![cluster(None, &[])]];
-        let contacts = contacts.iter().map(ToString::to_string).collect();
-        let fence = Some(Fence { reason: FenceReason::Emptied, contacts, reporter: None });
-        let mut case = case(Directory { fence, ..Directory::default() });
-        assert!(case.run(&config, &answers.concat()).ends_with("b:1, None)"));
-        case.facts
-            .round
-            .declined
-            .insert("b:1".parse().unwrap(), Declined { why, text: String::new() });
-        check(&config, case, &[], if is_final { "warned Refuse(Declined" } else { "warned Wait" });
+        // Only `b:1` answers. A contact at `x:1` is asked before it.
+        let (mut answers, mut failures) = (Vec::new(), Vec::new());
+        if contacts == ["x:1"] {
+            answers.push(silence());
+            failures.push("x:1: down");
+        }
+        answers.push(cluster(None, &[]));
+        failures.extend(["b:1: declined", "c:1: down"]);
+        let fence =
+            Fence { reason: FenceReason::Emptied, contacts: strings(contacts), reporter: None };
+        let mut case = case(Directory { fence: Some(fence), ..Directory::default() });
+        let contacts = contacts.iter().copied().map(address).collect();
+        let request = joins(Applicant::Lost { is_empty: true, contacts }, "b:1");
+        assert_eq!(case.run(&config, &answers), request.step);
+
+        let declined = Declined { why, text: "declined".to_owned() };
+        case.facts.round.declined.insert(address("b:1"), declined.clone());
+        let expected = if is_final {
+            refuses(Cause::Declined(address("b:1"), declined))
+        } else {
+            let refusal = (why != Why::NotNow).then(|| (address("b:1"), why));
+            waits(Cause::NotAccepted {
+                is_lost: true,
+                failures: strings(&failures),
+                refused: refusal,
+            })
+        };
+        check(&config, case, &[], &warned(expected));
     }
 }
 
@@ -252,82 +286,94 @@ fn automatic_id_comes_from_the_directory_the_cluster_or_the_name() {
         let owner = recorded.map(|raw| storage::Identity { cluster_id: 7, node_id: id(raw) });
         let mut case = case(Directory { owner, ..Directory::default() });
         match case.next(&[answer], |case| identify(&config, &case.facts)) {
-            Step::Act(IdentifyAct::Become(identity, _)) => Some(identity.id.get()),
-            _ => None,
+            Step::Act(IdentifyAct::Become(identity, Record::Nothing)) => Ok(identity.id.get()),
+            Step::Wait(cause) => Err(Box::new(cause)),
+            step => panic!("expected an identity or a wait: {step:?}"),
         }
     };
-    let named = Some(member_id("d").get());
-    assert_eq!(found("", None, silence()), named);
-    assert_eq!(found("JOIN=a:1", Some(9), cluster(Some(8), &[])), Some(9));
-    assert_eq!(found("JOIN=a:1", None, cluster(Some(8), &[])), Some(8));
-    assert_eq!(found("JOIN=a:1", None, cluster(None, &[])), None);
-    assert_eq!(found("JOIN=a:1 ROLE=replica", None, cluster(None, &[])), named);
-    assert_eq!(found("JOIN=a:1 ROLE=replica", None, silence()), None);
+    let named = member_id("d").get();
+    assert_eq!(found("", None, silence()), Ok(named));
+    assert_eq!(found("JOIN=a:1", Some(9), cluster(Some(8), &[])), Ok(9));
+    assert_eq!(found("JOIN=a:1", None, cluster(Some(8), &[])), Ok(8));
+    assert_eq!(found("JOIN=a:1", None, cluster(None, &[])), Err(Box::new(Cause::Unlisted)));
+    assert_eq!(found("JOIN=a:1 ROLE=replica", None, cluster(None, &[])), Ok(named));
+    let unanswered = Box::new(not_joined(&["a:1: down"]));
+    assert_eq!(found("JOIN=a:1 ROLE=replica", None, silence()), Err(unanswered));
 }
 
 #[test]
-fn node_joins_only_if_no_initial_member_may_form_a_cluster() {
+fn join_with_shared_bootstrap_setting_requires_bootstrap_never() {
+    let cluster_id = config(JOINER).cluster_id_of(&[]);
+    let tries_to_join = waits(not_joined(&["a:1: down", "b:1: down"]));
     for (variables, has_data, expected) in [
-        (format!("{JOINER} BOOTSTRAP_SHARED=true"), false, "Refuse(Unawaited"),
-        (format!("{JOINER} BOOTSTRAP_SHARED=true"), true, "warned Open"),
-        (format!("{JOINER} BOOTSTRAP_SHARED=true BOOTSTRAP=never"), false, "Wait"),
-        (format!("{INITIAL_MEMBER} BOOTSTRAP_SHARED=true"), false, "Form"),
-        (JOINER.to_owned(), false, "Wait"),
+        (format!("{JOINER} BOOTSTRAP_SHARED=true"), false, refuses(Cause::UnknownToEmptyMembers)),
+        (format!("{JOINER} BOOTSTRAP_SHARED=true"), true, warned(opens_joined(cluster_id))),
+        (format!("{JOINER} BOOTSTRAP_SHARED=true BOOTSTRAP=never"), false, tries_to_join.clone()),
+        (
+            format!("{INITIAL_MEMBER} BOOTSTRAP_SHARED=true"),
+            false,
+            opens_initial(Formation::Majority),
+        ),
+        (JOINER.to_owned(), false, tries_to_join),
     ] {
         let config = config(&variables);
         let own = if has_data { formed(&config) } else { Directory::default() };
-        check(&config, case(own), &[], expected);
+        check(&config, case(own), &[], &expected);
     }
 }
 
 #[test]
-fn files_of_etcd_stop_only_a_member_that_would_begin_empty() {
-    let (inside, near) =
-        (Misplaced::DatabaseInOwn("/db".into()), Misplaced::DatabaseNearNamed("/db".into()));
+fn misplaced_etcd_files_stop_a_first_start_that_would_ignore_them() {
+    let inside = Misplaced::DatabaseInOwn("/db".into());
+    let near = Misplaced::DatabaseNearNamed("/db".into());
     for (more, misplaced, is_used, expected) in [
-        ("", &inside, false, "Refuse(Stray"),
-        ("", &near, false, "Refuse(Stray"),
-        ("", &inside, true, "warned Form"),
-        ("RESTORE=/file", &inside, false, "ReadBackup"),
-        ("BOOTSTRAP=never", &near, false, "Open"),
-        ("BOOTSTRAP=never", &inside, false, "Refuse(Stray"),
+        ("", &inside, false, refuses(Cause::Misplaced(inside.clone()))),
+        ("", &near, false, refuses(Cause::Misplaced(near.clone()))),
+        ("", &inside, true, warned(opens_initial(Formation::Majority))),
+        ("RESTORE=/file", &inside, false, cluster_act(ClusterAct::ReadBackup)),
+        ("BOOTSTRAP=never", &near, false, opens_initial(Formation::Never)),
+        ("BOOTSTRAP=never", &inside, false, refuses(Cause::Misplaced(inside.clone()))),
     ] {
         let mut case = case(Directory { is_used, ..Directory::default() });
         case.facts.held.misplaced = Some(misplaced.clone());
-        check(&config(&format!("{INITIAL_MEMBER} {more}")), case, &[], expected);
+        check(&config(&format!("{INITIAL_MEMBER} {more}")), case, &[], &expected);
     }
 }
 
 #[test]
 fn recorded_cluster_id_wins_only_with_an_automatic_id() {
-    for (variables, expected) in
-        [(INITIAL_MEMBER.to_owned(), "Refuse(Foreign"), (launched(), "Open")]
+    let explicit = config(INITIAL_MEMBER);
+    let automatic = config(&launched());
+    let found = storage::Identity { cluster_id: 7, node_id: id(1) };
+    let foreign = Cause::Foreign { found, expected: formed(&explicit).owner.unwrap() };
+    let recorded = Bootstrap { cluster_id: 7, ..initial_cluster(&automatic, Formation::Never) };
+    for (config, expected) in
+        [(explicit, refuses(foreign)), (automatic, cluster_act(ClusterAct::Open(recorded)))]
     {
-        let config = config(&variables);
         let owner = Some(storage::Identity { cluster_id: 7, node_id: config.node_id.into() });
-        check(&config, case(Directory { owner, ..formed(&config) }), &[], expected);
+        check(&config, case(Directory { owner, ..formed(&config) }), &[], &expected);
     }
 }
 
 #[test]
 fn backup_is_written_only_into_a_blank_directory() {
-    let (plain, named) =
-        (config(INITIAL_MEMBER), config(&format!("{INITIAL_MEMBER} RESTORE=/file")));
+    let plain = config(INITIAL_MEMBER);
+    let named = config(&format!("{INITIAL_MEMBER} RESTORE=/file"));
     let cluster_id = crate::start::restore::cluster_id(plain.cluster_id_of(&plain.peers), 5);
     let owner = Some(storage::Identity { cluster_id, node_id: id(1) });
     let restored = Directory { owner, restored_from: Some(5), ..formed(&plain) };
     let staged = Directory { has_staged_backup: true, ..Directory::default() };
     for (config, own, is_blank, expected) in [
-        (&named, &staged, true, "ReadBackup"),
-        (&plain, &staged, true, "Refuse(HalfReplayed"),
-        (&named, &restored, true, "Restore(5)"),
-        (&plain, &restored, true, "Refuse(HalfRestored(5"),
-        (&named, &restored, false, "warned Serve"),
-        (&plain, &restored, false, "Serve"),
-        (&named, &formed(&plain), true, "warned Serve"),
+        (&named, &staged, true, cluster_act(ClusterAct::ReadBackup)),
+        (&plain, &staged, true, refuses(Cause::HalfReplayed)),
+        (&named, &restored, true, open_act(OpenAct::Restore(5))),
+        (&plain, &restored, true, refuses(Cause::HalfRestored(5))),
+        (&named, &restored, false, warned(serves())),
+        (&plain, &restored, false, serves()),
+        (&named, &formed(&plain), true, warned(serves())),
     ] {
         let log = Some(Log { is_blank, ..Log::default() });
-        check(config, Case { log, ..case(own.clone()) }, &[], expected);
+        check(config, Case { log, ..case(own.clone()) }, &[], &expected);
     }
 }
 
@@ -344,98 +390,107 @@ fn member_continues_alone_only_when_confirmed_and_without_a_quorum() {
         let config = config(&format!("{INITIAL_MEMBER} FORCE_NEW_CLUSTER={value}"));
         (Case { log: Some(log.clone()), ..case(formed(&config)) }, config)
     };
-    let (config, mut asked) =
-        (config(&format!("{INITIAL_MEMBER} FORCE_NEW_CLUSTER=true")), case(Directory::default()));
-    let (identity, cluster) = (Identity::configured(&config), Bootstrap::joined(0, Vec::new()));
+    let config = config(&format!("{INITIAL_MEMBER} FORCE_NEW_CLUSTER=true"));
+    let mut asked = case(Directory::default());
+    let identity = Identity::configured(&config);
+    let cluster = Bootstrap::joined(0, Vec::new());
     let opened = Log { cluster_id: identity.plain_cluster_id, ..log.clone() };
     let Step::Refuse(Cause::Force(NewClusterError::Unconfirmed { confirmed, state, .. })) =
         asked.next(&[], |case| open(&config, &case.facts, &identity, &cluster, &opened, false))
     else {
-        panic!("no confirmation is printed")
+        panic!("expected a refusal with a confirmation code")
     };
     let older_copy = Log { nonce: 0, ..log.clone() };
     let state_of_0_4 = crc32c::crc32c([2, 30, 0].map(u64::to_le_bytes).as_flattened());
-    let (unbound, code) = (confirmed.to_string(), format!("{confirmed}-{state:08x}"));
+    let without_checksum = confirmed.to_string();
+    let code = format!("{confirmed}-{state:08x}");
     let next = EntryId { index: Index(31), ..last };
     let refused = Log { refusals: 1, ..log.clone() };
     let begun = Log { forced: Some(NewCluster::after(None, 7, 8, next)), ..log.clone() };
     let four = Log { members: Configuration::of_voters([1, 2, 3, 4].map(id)), ..log.clone() };
     for (value, log, answer, expected) in [
-        (code.as_str(), &log, silence(), "Force"),
-        (&unbound, &log, silence(), "Force"),
-        (&code, &log, Answer::Yes, "RefuseForce"),
-        (&code, &four, Answer::Yes, "Force"),
-        (&code, &refused, silence(), "warned Serve"),
-        (&unbound, &refused, silence(), "warned Serve"),
-        (&code, &Log { last: next, ..log.clone() }, silence(), "warned Serve"),
-        (&code.replacen('1', "2", 1), &log, silence(), "warned Serve"),
-        ("1@0000000000000007", &log, silence(), "warned Serve"),
-        (&code, &Log { last, nonce: 5, ..Log::default() }, silence(), "Refuse(Force(NoData"),
-        ("true", &older_copy, silence(), "WriteNonce"),
-        (&code, &older_copy, silence(), "warned Serve"),
-        (&format!("{confirmed}-{state_of_0_4:08x}"), &older_copy, silence(), "Force"),
-        ("", &log, silence(), "Serve"),
-        ("", &begun, Answer::Yes, "Force"),
+        (code.as_str(), &log, silence(), forces()),
+        (&without_checksum, &log, silence(), forces()),
+        (&code, &log, Answer::Yes, finds_quorum([1, 2])),
+        (&code, &four, Answer::Yes, forces()),
+        (&code, &refused, silence(), warned(serves())),
+        (&without_checksum, &refused, silence(), warned(serves())),
+        (&code, &Log { last: next, ..log.clone() }, silence(), warned(serves())),
+        (&code.replacen('1', "2", 1), &log, silence(), warned(serves())),
+        ("1@0000000000000007", &log, silence(), warned(serves())),
+        (&code, &Log { last, nonce: 5, ..Log::default() }, silence(), refuses_force_without_data()),
+        ("true", &older_copy, silence(), open_act(OpenAct::WriteNonce)),
+        (&code, &older_copy, silence(), warned(serves())),
+        (&format!("{confirmed}-{state_of_0_4:08x}"), &older_copy, silence(), forces()),
+        ("", &log, silence(), serves()),
+        ("", &begun, Answer::Yes, forces()),
     ] {
         let (case, config) = start(value, log);
-        check(&config, case, &[answer], expected);
+        check(&config, case, &[answer], &expected);
     }
 }
 
 #[test]
 fn volume_is_foreign_only_if_all_members_are_pods_of_other_sets() {
     let config = config(POD);
+    let foreign = |recorded: &str| refuses(Cause::ForeignVolume(recorded.to_owned()));
     for (addresses, expected) in [
-        (&["kv-1.kv.prod.svc:1", "kv-2.kv.prod.svc:1"][..], "Serve"),
-        (&["kv-1.kv.prod.svc.cluster.local:1", "kv-2.kv.prod.svc.cluster.local:1"], "Serve"),
-        (&["kv-1.kv.old.svc:1", "kv-1.kv.prod.svc:1"], "Serve"),
-        (&["10.0.0.1:1", "10.0.0.2:1"], "Serve"),
-        (&["kv-1.kv.test.svc:1"], "Serve"),
-        (&["kv-1.kv.test.svc:1", "kv-2.kv.test.svc:1"], "Refuse(ForeignVolume"),
-        (&["db-1.db.prod.svc:1", "db-2.db.prod.svc:1"], "Refuse(ForeignVolume"),
+        (&["kv-1.kv.prod.svc:1", "kv-2.kv.prod.svc:1"][..], serves()),
+        (&["kv-1.kv.prod.svc.cluster.local:1", "kv-2.kv.prod.svc.cluster.local:1"], serves()),
+        (&["kv-1.kv.old.svc:1", "kv-1.kv.prod.svc:1"], serves()),
+        (&["10.0.0.1:1", "10.0.0.2:1"], serves()),
+        (&["kv-1.kv.test.svc:1"], serves()),
+        (&["kv-1.kv.test.svc:1", "kv-2.kv.test.svc:1"], foreign("kv-1.kv.test.svc:1")),
+        (&["db-1.db.prod.svc:1", "db-2.db.prod.svc:1"], foreign("db-1.db.prod.svc:1")),
     ] {
         let listed = (1..).map(id).zip(addresses.iter().map(ToString::to_string));
         let mut members = Configuration::of_voters(listed.clone().map(|(id, _)| id));
         members.addresses.extend(listed);
         let owner = Some(storage::Identity { cluster_id: 7, node_id: id(1) });
         let own = Directory { owner, ..formed(&config) };
-        check(
-            &config,
-            Case { log: Some(Log { members, ..<_>::default() }), ..case(own) },
-            &[],
-            expected,
-        );
+        let log = Some(Log { members, ..Log::default() });
+        check(&config, Case { log, ..case(own) }, &[], &expected);
     }
 }
 
-/// The facts of etcd's member `a`, whose log ends at index 20.
-fn with_copy() -> Case {
+/// The copy of etcd's member `a`, whose log ends at index 20.
+fn etcd_copy() -> EtcdCopy {
     let names = (1..).zip(["a", "b", "c"]);
     let members: Vec<_> =
         names.map(|(id, name)| Member::new(id, name, &format!("{name}:1"), false)).collect();
-    let (last, voters) = (Position { term: 2, index: 20 }, members.clone());
-    let offer = Offer { cluster_id: 7, member_id: 1, last, is_candidate: true };
-    let copy = EtcdCopy {
-        offer,
+    let last = Position { term: 2, index: 20 };
+    EtcdCopy {
+        offer: Offer { cluster_id: 7, member_id: 1, last, is_candidate: true },
         committed: last,
+        voters: members.clone(),
         members,
-        voters,
         has_data: true,
         last_entry: last,
         database_checksum: None,
-    };
+    }
+}
+
+/// A start that has opened [`etcd_copy`], and has waited for a minute.
+fn with_copy() -> Case {
     let facts = StartFacts { waited: Duration::from_mins(1), ..StartFacts::default() };
-    Case { facts, etcd: Some(Reporter { copy, process: 1 }), ..Case::default() }
+    Case { facts, etcd: Some(Responder { copy: etcd_copy(), process: 1 }), ..Case::default() }
+}
+
+/// The import waits for offers from the etcd members with these `ids`.
+fn lacks_offers(ids: &[u64], failures: &[&str]) -> Decided {
+    let mut missing = etcd_copy().voters;
+    missing.retain(|voter| ids.contains(&voter.id));
+    waits(Cause::NotMigrated { missing, failures: strings(failures), has_rival: false })
 }
 
 #[test]
-fn copy_is_imported_only_after_all_offers_and_never_beside_its_own_cluster() {
+fn import_waits_for_all_voters_and_is_refused_after_a_partial_rollback() {
     let at = |index| Position { term: 2, index };
     let offer = |member_id, index| {
         Answer::Offer(Offer { cluster_id: 7, member_id, last: at(index), is_candidate: true })
     };
     let emptied = Report::inquiry(id(2), "b:1".to_owned());
-    // It has a leader, or has not noticed yet that its leader is gone.
+    // The report of a member that has a leader, or has not noticed yet that its leader is gone.
     let running = |known: NodeId, index| {
         let last = EntryId { term: Term(2), index: Index(index) };
         let (started, has_leader) = ([known].into(), Some(true));
@@ -448,47 +503,43 @@ fn copy_is_imported_only_after_all_offers_and_never_beside_its_own_cluster() {
             ..emptied.clone()
         })
     };
-    let imported = |index, etcd_id, committed| {
+    let outcome = |index, etcd_id| {
         let members = vec![Successor {
             etcd_id,
             id: member_id("a"),
             address: "a:1".into(),
             is_learner: false,
         }];
-        let outcome = Outcome { cluster_id: 7, last: at(index), members, store_checksum: None };
-        Answer::Imported(outcome, Some(running(id(1), committed)))
+        Outcome { cluster_id: 7, last: at(index), members, store_checksum: None }
     };
+    let imported = |index, etcd_id, committed| {
+        Answer::Imported(outcome(index, etcd_id), Some(running(id(1), committed)))
+    };
+    let outdated_by = |peer: &str| Cause::Reverted { at: address(peer), is_outdated: true };
+    let not_reverted = |peer: &str| Cause::Reverted { at: address(peer), is_outdated: false };
+    let record = etcd_copy().record(outcome(20, 1)).unwrap();
     let (by_name, by_id) = (member_id("a").into(), id(1));
     for (answers, expected) in [
-        ([offer(2, 20), offer(3, 19)], "Install { is_alone: false"),
-        ([offer(2, 21), offer(3, 19)], "Wait(Importer"),
-        ([offer(2, 19), offer(3, 19)], "Refuse(Outvoted"),
-        ([offer(2, 20), silence()], "Wait(Unswapped"),
-        ([offer(2, 20), Answer::Report(Box::new(emptied.clone()))], "Wait(Unswapped"),
+        ([offer(2, 20), offer(3, 19)], import_act(ImportAct::Install { is_alone: false })),
+        ([offer(2, 21), offer(3, 19)], waits(Cause::Importer { failures: Vec::new() })),
+        ([offer(2, 19), offer(3, 19)], refuses(Cause::Outvoted)),
+        ([offer(2, 20), silence()], lacks_offers(&[3], &["c:1: down"])),
         (
-            [offer(2, 20), Answer::Report(running(by_name, 20))],
-            "Wait(Reverted { at: HostPort(\"c:1\"), is_outdated: true",
+            [offer(2, 20), Answer::Report(Box::new(emptied.clone()))],
+            lacks_offers(&[3], &["c:1: it has no data"]),
         ),
-        ([offer(2, 20), Answer::Report(running(by_id, 20))], "Wait(Reverted"),
-        (
-            [Answer::Report(running(by_id, 19)), silence()],
-            "Wait(Reverted { at: HostPort(\"b:1\"), is_outdated: false",
-        ),
-        ([imported(20, 1, 20), silence()], "Follow"),
-        ([imported(20, 9, 20), silence()], "Refuse(RemovedFromEtcd"),
-        (
-            [imported(19, 1, 20), silence()],
-            "Refuse(Reverted { at: HostPort(\"b:1\"), is_outdated: true",
-        ),
-        (
-            [imported(19, 1, 19), offer(3, 20)],
-            "Refuse(Reverted { at: HostPort(\"b:1\"), is_outdated: false",
-        ),
+        ([offer(2, 20), Answer::Report(running(by_name, 20))], waits(outdated_by("c:1"))),
+        ([offer(2, 20), Answer::Report(running(by_id, 20))], waits(outdated_by("c:1"))),
+        ([Answer::Report(running(by_id, 19)), silence()], waits(not_reverted("b:1"))),
+        ([imported(20, 1, 20), silence()], import_act(ImportAct::Follow(record))),
+        ([imported(20, 9, 20), silence()], refuses(Cause::RemovedFromEtcd)),
+        ([imported(19, 1, 20), silence()], refuses(outdated_by("b:1"))),
+        ([imported(19, 1, 19), offer(3, 20)], refuses(not_reverted("b:1"))),
     ] {
-        check(&config(&launched()), with_copy(), &answers, expected);
+        check(&config(&launched()), with_copy(), &answers, &expected);
     }
     let booting = Case { facts: StartFacts::default(), ..with_copy() };
-    check(&config(&launched()), booting, &[imported(19, 1, 19)], "Wait(Reverted");
+    check(&config(&launched()), booting, &[imported(19, 1, 19)], &waits(not_reverted("b:1")));
 }
 
 #[test]
@@ -497,22 +548,25 @@ fn only_the_confirmed_member_imports_without_the_others() {
     let Step::Refuse(Cause::UnconfirmedImport { code, .. }) =
         import(&forced("true"), &StartFacts::default(), &with_copy().etcd.unwrap()).step
     else {
-        panic!("no confirmation is printed")
+        panic!("expected a refusal with a confirmation code")
     };
-    let (unbound, _) = code.rsplit_once('-').unwrap();
-    check(&forced(&code), with_copy(), &[], "Install { is_alone: true");
-    check(&forced(unbound), with_copy(), &[], "Refuse(UnconfirmedImport");
-    check(&forced(&format!("{unbound}-00000000")), with_copy(), &[], "Refuse(UnconfirmedImport");
-    check(&forced("2@0000000000000007"), with_copy(), &[], "Wait(Unswapped");
+    let (without_checksum, _) = code.rsplit_once('-').unwrap();
+    let last = etcd_copy().offer.last;
+    let prints_code = refuses(Cause::UnconfirmedImport { last, code: code.clone() });
+    check(&forced(&code), with_copy(), &[], &import_act(ImportAct::Install { is_alone: true }));
+    check(&forced(without_checksum), with_copy(), &[], &prints_code);
+    check(&forced(&format!("{without_checksum}-00000000")), with_copy(), &[], &prints_code);
+    let expected = lacks_offers(&[2, 3], &["b:1: down", "c:1: down"]);
+    check(&forced("2@0000000000000007"), with_copy(), &[], &expected);
 }
 
 #[test]
-fn remedy_is_in_the_terms_of_the_deployment() {
+fn remedy_names_variables_flags_or_kubectl_to_match_the_deployment() {
     let fence =
         Fence { reason: FenceReason::ClusterLeft, contacts: vec!["x:1".into()], reporter: None };
     let spent = Declined { why: Why::IdSpent(id(9)), text: String::new() };
-    let (left, removed) =
-        (Cause::Fenced(id(1), fence), Cause::Declined("x:1".parse().unwrap(), spent));
+    let left = Cause::Fenced(id(1), fence);
+    let removed = Cause::Declined(address("x:1"), spent);
     for (variables, cause, expected) in [
         (
             INITIAL_MEMBER.to_owned(),

@@ -1,4 +1,5 @@
-//! A force, a restore and a replacement ask the peers before they act (ADR 56).
+//! A member asks its peers before it forces a new cluster, restores a backup or replaces a member
+//! (ADR 56).
 
 use crate::node::survey::{Lineage, Stall};
 use crate::start::restore::Plan;
@@ -40,7 +41,7 @@ fn starting() -> Report {
 }
 
 #[test]
-fn only_a_successor_or_a_quorum_of_the_same_history_prevents_a_force() {
+fn force_is_refused_only_if_the_cluster_has_a_quorum_or_was_already_forced() {
     let config = config(&format!("{INITIAL_MEMBER} FORCE_NEW_CLUSTER=1@{:016x}", family()));
     let left = |left| {
         let force = Force { left, by: id(2), first: EntryId::default(), at_ms: 0 };
@@ -49,19 +50,20 @@ fn only_a_successor_or_a_quorum_of_the_same_history_prevents_a_force() {
     let successor = Report { ancestry: left(family()), ..member() };
     let leader =
         Report { cluster_id: family(), leads: true, voters: [1, 2, 5].map(id).into(), ..member() };
+    let already_forced = open_act(OpenAct::RefuseForce(Cause::AlreadyForced("b:1".into())));
     for (own, caller, expected) in [
-        (Ancestry::default(), successor.clone(), "RefuseForce(AlreadyForced"),
-        // A member of release 0.4.0 that has joined a forced cluster.
-        (Ancestry::default(), member(), "RefuseForce(AlreadyForced"),
-        (Ancestry::default(), Report { origin_ms: 200, ..successor }, "Force"),
-        (Ancestry::default(), Report { cluster_id: family(), ..member() }, "Force"),
-        (left(9), member(), "Force"),
+        (Ancestry::default(), successor.clone(), already_forced.clone()),
+        // A member of release 0.4.0 has joined a forced cluster, and reports no ancestry.
+        (Ancestry::default(), member(), already_forced),
+        (Ancestry::default(), Report { origin_ms: 200, ..successor }, forces()),
+        (Ancestry::default(), Report { cluster_id: family(), ..member() }, forces()),
+        (left(9), member(), forces()),
         (
             Ancestry::default(),
             Report { reached: [id(5)].into(), ..leader.clone() },
-            "RefuseForce(Force(Quorum",
+            finds_quorum([2, 5]),
         ),
-        (Ancestry::default(), leader, "Force"),
+        (Ancestry::default(), leader, forces()),
     ] {
         let lineage = Lineage { origin_ms: 100, family: None, ancestry: own };
         let log = Some(Log {
@@ -70,7 +72,7 @@ fn only_a_successor_or_a_quorum_of_the_same_history_prevents_a_force() {
             ..Log::default()
         });
         let reports = [("unlisted:1", answer(caller))].into();
-        check(&config, Case { log, reports, ..case(formed(&config)) }, &[], expected);
+        check(&config, Case { log, reports, ..case(formed(&config)) }, &[], &expected);
     }
 }
 
@@ -79,56 +81,73 @@ fn initial_members_restore_once_enough_of_them_propose_one_revision() {
     let plan = Plan { saved_revision: 5, point: RestorePoint { hash: 1, revision: 50 } };
     let leading = Report { leads: true, ..member() };
     let formed_empty = Report { cluster_id: family(), revision: 1, ..leading.clone() };
+    let proposes = |revision| {
+        cluster_act(ClusterAct::Propose(Plan { point: RestorePoint { hash: 1, revision }, ..plan }))
+    };
+    let down = "it is down, or its own log says what it waits for";
+    let other_backup = "it has another backup or bump";
+    let has_data = "it still has its data directory";
+    // Member 3 is down in every row. The argument says why member 2 disagrees, if it does.
+    let waits_because = |second: Option<&str>| {
+        let second = second.map(|why| format!("b:1: {why}"));
+        let failures = second.into_iter().chain([format!("c:1: {down}")]).collect();
+        waits(Cause::Restoring { failures })
+    };
+    let rejoins = fences(Fence {
+        reason: FenceReason::Emptied,
+        contacts: strings(&["b:1"]),
+        reporter: Some(storage::Reporter { id: id(2), address: "b:1".into(), newer: Newer::There }),
+    });
     for (more, peer, expected) in [
-        ("", silence(), "Wait(Restoring"),
-        ("", restoring(1, 50, starting()), "Record"),
-        ("BOOTSTRAP=all", restoring(1, 50, starting()), "Wait(Restoring"),
-        ("", restoring(2, 50, starting()), "Wait(Restoring"),
-        ("", restoring(1, 60, starting()), "Propose"),
-        ("", restoring(1, 40, starting()), "Wait(Restoring"),
-        ("", restoring(1, 40, Report { cluster_id: 9, ..starting() }), "Propose"),
-        ("", restoring(1, 40, Report { started: [].into(), ..member() }), "Propose"),
-        ("", restoring(1, 40, member()), "Fence"),
-        ("", answer(leading), "Fence"),
-        ("", answer(member()), "Wait(Restoring"),
-        ("", answer(formed_empty), "Wait(Restoring"),
+        ("", silence(), waits_because(Some(down))),
+        ("", restoring(1, 50, starting()), cluster_act(ClusterAct::Record(plan))),
+        ("BOOTSTRAP=all", restoring(1, 50, starting()), waits_because(None)),
+        ("", restoring(2, 50, starting()), waits_because(Some(other_backup))),
+        ("", restoring(1, 60, starting()), proposes(60)),
+        ("", restoring(1, 40, starting()), waits_because(Some(other_backup))),
+        ("", restoring(1, 40, Report { cluster_id: 9, ..starting() }), proposes(40)),
+        ("", restoring(1, 40, Report { started: [].into(), ..member() }), proposes(40)),
+        ("", restoring(1, 40, member()), rejoins.clone()),
+        ("", answer(leading), rejoins),
+        ("", answer(member()), waits_because(Some(has_data))),
+        ("", answer(formed_empty), waits_because(Some(has_data))),
     ] {
         let mut case = case(Directory::default());
         case.search.plan = Some(plan);
-        check(&config(&format!("{INITIAL_MEMBER} {AUTO} {more}")), case, &[peer], expected);
+        check(&config(&format!("{INITIAL_MEMBER} {AUTO} {more}")), case, &[peer], &expected);
     }
 }
 
 #[test]
-fn only_a_reporter_that_restores_lifts_the_fence_of_an_empty_member() {
+fn empty_member_lifts_its_fence_only_if_the_reporter_also_waits_to_restore() {
     let reporter =
         Some(storage::Reporter { id: id(2), address: "b:1".into(), newer: Newer::There });
     let fence = Some(Fence { reason: FenceReason::Emptied, contacts: Vec::new(), reporter });
     for (more, peer, expected) in [
-        (AUTO, restoring(1, 50, starting()), "Clear"),
-        ("", restoring(1, 50, starting()), "warned Wait"),
-        (AUTO, restoring(1, 50, member()), "warned Wait"),
-        (AUTO, silence(), "warned Wait"),
+        (AUTO, restoring(1, 50, starting()), cluster_act(ClusterAct::Clear)),
+        ("", restoring(1, 50, starting()), warned(waits(not_rebuilt(&["c:1: down"])))),
+        (AUTO, restoring(1, 50, member()), warned(waits(not_rebuilt(&["c:1: down"])))),
+        (AUTO, silence(), warned(waits(not_rebuilt(&["b:1: down", "c:1: down"])))),
     ] {
         let own = Directory { fence: fence.clone(), ..Directory::default() };
-        check(&config(&format!("{INITIAL_MEMBER} {more}")), case(own), &[peer], expected);
+        check(&config(&format!("{INITIAL_MEMBER} {more}")), case(own), &[peer], &expected);
     }
 }
 
 #[test]
-fn only_a_cluster_without_keys_is_refused_for_an_ignored_restore() {
+fn ignored_restore_stops_the_start_only_if_the_store_never_had_a_key() {
     for (more, revision, expected) in
-        [(AUTO, 1, "Refuse(RestoreIgnored"), (AUTO, 2, "warned Serve"), ("", 1, "Serve")]
+        [(AUTO, 1, refuses(Cause::RestoreIgnored)), (AUTO, 2, warned(serves())), ("", 1, serves())]
     {
         let config = config(&format!("{INITIAL_MEMBER} {more}"));
         let lineage = Lineage { family: Some(family()), ..Lineage::default() };
         let log = Some(Log { revision, lineage, ..Log::default() });
-        check(&config, Case { log, ..case(formed(&config)) }, &[], expected);
+        check(&config, Case { log, ..case(formed(&config)) }, &[], &expected);
     }
 }
 
 #[test]
-fn restoring_member_names_the_missing_step() {
+fn remedy_during_a_restore_names_the_missing_step_instead_of_a_restore() {
     let unaccepted = Cause::NotAccepted { is_lost: true, failures: Vec::new(), refused: None };
     for (variables, cause, step) in [
         (
@@ -158,16 +177,21 @@ fn restoring_member_names_the_missing_step() {
 #[test]
 fn only_a_member_that_does_not_answer_is_replaced() {
     let join_target = Report { id: id(1), ..member() };
-    let hearing = Report { reached: [id(2)].into(), ..join_target.clone() };
+    let reaches_second = Report { reached: [id(2)].into(), ..join_target.clone() };
+    let replaces_second = cluster_act(ClusterAct::Join {
+        join_target: address("a:1"),
+        applicant: Applicant::Voter,
+        replaces: Some(id(2)),
+    });
     for (join_target, replaced, expected) in [
-        (&join_target, silence(), "Join(Voter, a:1, Some(2))"),
-        (&join_target, answer(Report { cluster_id: 8, ..member() }), "Join(Voter, a:1, Some(2))"),
-        (&join_target, answer(member()), "warned Join(Voter, a:1, None)"),
-        (&join_target, Answer::Yes, "warned Join(Voter, a:1, None)"),
-        (&hearing, silence(), "Wait(ReplacedMemberRuns"),
+        (&join_target, silence(), replaces_second.clone()),
+        (&join_target, answer(Report { cluster_id: 8, ..member() }), replaces_second),
+        (&join_target, answer(member()), warned(joins(Applicant::Voter, "a:1"))),
+        (&join_target, Answer::Yes, warned(joins(Applicant::Voter, "a:1"))),
+        (&reaches_second, silence(), waits(Cause::ReplacedMemberRuns(id(2)))),
     ] {
         let reports = [("a:1", answer(join_target.clone())), ("b:1", replaced)].into();
         let case = Case { reports, ..case(Directory::default()) };
-        check(&config(&format!("{JOINER} REPLACES=2")), case, &[cluster(None, &[])], expected);
+        check(&config(&format!("{JOINER} REPLACES=2")), case, &[cluster(None, &[])], &expected);
     }
 }
