@@ -19,7 +19,8 @@ use super::join::{Declined, Why};
 use super::misplaced::Misplaced;
 use super::pod::Wait;
 
-/// `failures` name the addresses that gave no useful answer, each with its reason.
+/// The reason for a refusal, a stop or a wait. A `failures` field lists the addresses that gave no
+/// useful answer, each with its reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cause {
     // The member's own directory.
@@ -30,7 +31,7 @@ pub enum Cause {
         found: storage::Identity,
         expected: storage::Identity,
     },
-    /// A pod's volume belongs to the set that has this address.
+    /// A pod's volume belongs to another `StatefulSet`. The value is a pod address in that set.
     ForeignVolume(String),
     Force(NewClusterError),
     /// The directory was set up for the backup with this fingerprint, and `RAFT_RESTORE` is unset.
@@ -42,9 +43,10 @@ pub enum Cause {
     // The cluster.
     /// Empty members would form a cluster without asking this member for its data.
     UnknownToEmptyMembers,
-    /// The cluster has no member at this address.
+    /// The cluster lists no member at this node's peer address.
     Unlisted,
-    /// A cluster that has `refused` the member may be another one than its own.
+    /// No cluster has accepted the join request yet. A refusal in `refused` is not final, because
+    /// it may come from an unrelated cluster.
     NotAccepted {
         is_lost: bool,
         failures: Vec<String>,
@@ -61,7 +63,7 @@ pub enum Cause {
     Restoring {
         failures: Vec<String>,
     },
-    /// The cluster still hears from the member in `RAFT_REPLACES`, and this node does not.
+    /// The member in `RAFT_REPLACES` does not answer this node, but the cluster still reaches it.
     ReplacedMemberRuns(NodeId),
     /// A second cluster serves at this address.
     Rival(String),
@@ -71,36 +73,39 @@ pub enum Cause {
 
     // etcd's data.
     Misplaced(Misplaced),
-    /// The etcd at this address has seen this empty member start.
+    /// This member is empty, but the etcd at this address lists it as started, so it once had data.
     EtcdHasData(HostPort),
     EtcdRuns,
     EtcdRanAgain,
     TwoSources,
     UnreadableRecord(String),
-    /// The volume belongs to another member of etcd, as this text says.
+    /// The volume belongs to another etcd member. The text names both members.
     Crossed(String),
     UnconfirmedImport {
         last: Position,
         code: String,
     },
-    /// `has_rival`: a member has the data of another cluster.
+    /// The `missing` voters have not offered their copies of etcd's data. `has_rival` means that
+    /// some address answered with the data of another cluster or member.
     NotMigrated {
         missing: Vec<Member>,
         failures: Vec<String>,
         has_rival: bool,
     },
-    /// Another member's copy is chosen.
+    /// This member waits for another member, whose copy of etcd's data was chosen, to import it.
     Importer {
         failures: Vec<String>,
     },
+    /// This member has the longest etcd log, but most voters lack entries that it has committed.
     Outvoted,
-    /// This member has gone back to etcd, and the member `at` that address has not.
+    /// This member was rolled back to etcd, but the member at address `at` was not. `is_outdated`
+    /// means that the cluster there has a leader, and all data of this copy.
     Reverted {
         at: HostPort,
         is_outdated: bool,
     },
     RemovedFromEtcd,
-    /// The result of an import is gone.
+    /// etcd's data were imported earlier, but the data directory is empty now.
     ImportLost,
 }
 
@@ -123,7 +128,7 @@ impl Cause {
         }
     }
 
-    /// The cause in an `error` whose own text has no remedy.
+    /// Recovers the cause from an `error` whose text lacks a remedy. `None` for all other errors.
     pub(crate) fn of(error: &StartError, id: NodeId) -> Option<Self> {
         match error {
             StartError::Fenced(fence) => Some(Self::Fenced(id, fence.clone())),

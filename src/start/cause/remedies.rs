@@ -1,5 +1,5 @@
-//! The remedy for each cause. None deletes data, and none lets an empty member form a cluster while
-//! there may be data.
+//! The remedy for each cause. No remedy deletes data, or lets an empty member form a cluster while
+//! another member may have data.
 
 use crate::config::{BootstrapPolicy, NodeConfig};
 use crate::net::address::HostPort;
@@ -27,7 +27,8 @@ use super::text::is_outdated;
 const FROM_ETCD: &str = "docs/from-etcd.md";
 
 impl Cause {
-    /// A member that has `RAFT_RESTORE` never advises a restore: it names what that restore lacks.
+    /// What the operator can do about this cause. If `RAFT_RESTORE` is already set, the advice to
+    /// restore a backup is replaced by the steps that this restore still needs.
     pub fn remedy(&self, config: &NodeConfig) -> Remedy {
         let mut remedy = self.usual_remedy(config);
         mutate!(RestoreAdvisesRestore => return remedy);
@@ -188,7 +189,7 @@ impl Cause {
                     .or(When::MajorityIsLost, [Force])
                     .see("\"Another cluster\" in docs/recovery.md")
             }
-            // The next start of the pod names the step.
+            // A removed pod needs no remedy yet: it restarts, and its next start prints one.
             Self::Removed if config.pod.is_some() => Remedy::default(),
             Self::Removed | Self::RemovedFromEtcd => {
                 Remedy::of(When::ToReuseMachine, as_new_member(config, None, configured()))
@@ -250,7 +251,7 @@ impl Cause {
     }
 }
 
-/// All members are stopped for the `steps`, so that none acts on half of the change.
+/// Applies `steps` to all members while they are stopped, so that none runs with a partial change.
 fn on_all(steps: Vec<Action>) -> [Action; 3] {
     [StopAll, OnAllMembers(steps), StartAll]
 }
@@ -265,7 +266,8 @@ fn after_refusal(config: &NodeConfig, by: &HostPort, why: Why) -> Vec<Action> {
     match why {
         Why::IdSpent(free) => as_new_member(config, Some(free), contacts),
         Why::NoMember | Why::IdInUse => as_new_member(config, None, contacts),
-        // An automatic id is found by the address.
+        // Advise setting the id, unless it is automatic: the member then looks it up by its
+        // address.
         Why::AddressInUse(id) if !config.node_id_is_auto => {
             vec![TakeId(Some(id)), JoinOnly(contacts), StartAgain]
         }
@@ -273,7 +275,7 @@ fn after_refusal(config: &NodeConfig, by: &HostPort, why: Why) -> Vec<Action> {
     }
 }
 
-/// A pod chooses its new id itself.
+/// The steps to join again with a new id. A pod needs no extra step, because it chooses its own id.
 fn as_new_member(config: &NodeConfig, id: Option<NodeId>, contacts: Vec<String>) -> Vec<Action> {
     let mut actions = Action::rejoin(config, contacts);
     match Deployment::of(config) {

@@ -1,4 +1,5 @@
-//! The description of each cause. That of a wait is the predicate of a sentence about the member.
+//! The description of each cause. The text for a wait has no subject, because the caller puts "this
+//! member" before it.
 
 use crate::config::NodeConfig;
 use crate::etcd::data_dir::{Member, Position};
@@ -35,7 +36,7 @@ impl Cause {
             ),
             Self::AlreadyForced(at) => format!(
                 "this cluster was forced already, and its successor runs at {at}. A second force \
-                 would make two clusters, so this confirmation is void"
+                 would make two clusters, so this confirmation code is no longer valid"
             ),
             Self::Restoring { failures } => {
                 format!(
@@ -135,8 +136,9 @@ impl Cause {
                  with RAFT_FORCE_NEW_CLUSTER={code}. Writes that only the others had are then lost"
             ),
             Self::NotMigrated { missing, failures, .. } => {
-                let named =
-                    |one: &Member| format!("{:x} ({}, {})", one.id, one.name, one.address());
+                let named = |member: &Member| {
+                    format!("{:x} ({}, {})", member.id, member.name, member.address())
+                };
                 format!(
                     "has changed nothing yet, because all members of etcd must be swapped \
                      together. These still run etcd, are down, or lack their data: {}{}",
@@ -182,9 +184,9 @@ fn details(items: &[String]) -> String {
 }
 
 fn waiting_pod(config: &NodeConfig, wait: &Wait) -> String {
-    let pod = config.pod.as_ref().expect("only a pod waits so");
+    let pod = config.pod.as_ref().expect("only a pod has this cause");
     let names = |pods: &[u64]| {
-        pods.iter().map(|one| pod.address.name_of(*one)).collect::<Vec<_>>().join(", ")
+        pods.iter().map(|ordinal| pod.address.name_of(*ordinal)).collect::<Vec<_>>().join(", ")
     };
     match wait {
         Wait::Deletion => "was removed from the cluster".into(),
@@ -208,7 +210,8 @@ fn waiting_pod(config: &NodeConfig, wait: &Wait) -> String {
 }
 
 fn misplaced_data(config: &NodeConfig, misplaced: &Misplaced) -> String {
-    let (own, file) = (config.data_dir.display(), misplaced.file().display());
+    let own = config.data_dir.display();
+    let file = misplaced.file().display();
     let named = config.etcd_data_dir.clone().unwrap_or_default();
     let named = std::path::absolute(&named).unwrap_or(named);
     match misplaced {
@@ -232,13 +235,16 @@ fn misplaced_data(config: &NodeConfig, misplaced: &Misplaced) -> String {
 
 fn fenced(config: &NodeConfig, id: NodeId, fence: &Fence) -> String {
     let directory = config.data_dir.display();
-    // As `etcdctl member list` shows ids.
+    // Under the launcher, print ids in hexadecimal, like `etcdctl member list`.
     let shown =
         |id: NodeId| if is_launched(config) { format!("{:x}", id.get()) } else { id.to_string() };
-    let named =
-        fence.reporter.as_ref().map(|one| format!("member {} at {}", shown(one.id), one.address));
+    let named = fence
+        .reporter
+        .as_ref()
+        .map(|peer| format!("member {} at {}", shown(peer.id), peer.address));
     let id = if is_launched(config) { config.node_name.clone() } else { id.to_string() };
-    let (reporter, newer) = (named.unwrap_or_else(|| "a peer".to_owned()), newer(fence));
+    let reporter = named.unwrap_or_else(|| "a peer".to_owned());
+    let newer = newer(fence);
     match fence.reason {
         FenceReason::Emptied => format!(
             "{directory} is empty, and {reporter} shows that this node has to get its data from the \
@@ -295,7 +301,7 @@ fn newer(fence: &Fence) -> &'static str {
         Some(Newer::Here) if fence.reason == FenceReason::ClusterLeft => {
             "This directory has entries that the new cluster lacks"
         }
-        // Release 0.2.0 recorded `Here` for a superseded directory without evidence.
+        // Ignore `Here` for a superseded directory: release 0.2.0 recorded it without evidence.
         Some(Newer::Here) if fence.reason != FenceReason::Superseded => {
             "This side has the newer data"
         }
