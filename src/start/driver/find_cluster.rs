@@ -13,11 +13,11 @@ use super::Start;
 use super::runner::PhaseFailure;
 
 impl<P: Platform> Start<'_, P> {
-    /// Waits until the member has a cluster to open its directory in. If it `may_rebuild`, the
-    /// cluster replaces a directory that is lost.
+    /// Determines the member's cluster, and waits to be accepted if it has to join. With
+    /// `may_rebuild`, asks the cluster to rebuild a lost directory.
     pub async fn find_cluster(&mut self, may_rebuild: bool) -> Result<Bootstrap, PhaseFailure> {
         let Self { runner, identity } = self;
-        // Each request must name the same directory in place of a lost one.
+        // Choose the new directory id once, so that every retry of a rejoin offers the same id.
         let offered = DirectoryId::new(0, runner.platform.random());
         let mut search = Search { may_rebuild, ..Search::default() };
         loop {
@@ -54,7 +54,8 @@ impl<P: Platform> Start<'_, P> {
                         Some(Plan::new(runner.config, backup, runner.platform.unix_time())?);
                 }
                 ClusterAct::Propose(plan) => {
-                    (search.plan, runner.facts.round) = (Some(plan), Round::default());
+                    search.plan = Some(plan);
+                    runner.facts.round = Round::default();
                 }
                 ClusterAct::Record(plan) => {
                     plan.record(runner.config, &runner.disk()?, identity.plain_cluster_id)?;

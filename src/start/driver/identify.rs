@@ -55,7 +55,8 @@ impl<P: Platform> Runner<'_, P> {
         let own = Responder { copy: etcd.copy().clone(), process: self.platform.random() };
         let record = match self.next(|config, facts| decision::import(config, facts, &own)).await? {
             ImportAct::Install { is_alone } => {
-                let (files, config) = (self.platform.files().clone(), self.config.clone());
+                let files = self.platform.files().clone();
+                let config = self.config.clone();
                 let now = self.platform.unix_time();
                 let install = move || import::install(&files, &config, &etcd, is_alone, now);
                 self.platform.run_blocking(install).await?

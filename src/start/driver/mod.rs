@@ -42,7 +42,8 @@ impl<P: Platform> Start<'_, P> {
         &mut self.runner.platform
     }
 
-    /// The node has ended with a `fence` that asks for a rebuild.
+    /// Prepares the next start after the node has stopped with a `fence` that calls for a rebuild.
+    /// `has_writes` says whether a client wrote before the node stopped.
     pub fn on_fence(&mut self, fence: Fence, has_writes: bool) -> Result<(), StartError> {
         let Self { runner, identity } = self;
         runner.read_own_directory()?;
@@ -54,11 +55,13 @@ impl<P: Platform> Start<'_, P> {
             );
         }
         let own = &mut runner.facts.held.own;
-        (own.fence, own.has_late_writes) = (Some(fence), has_writes);
+        own.fence = Some(fence);
+        own.has_late_writes = has_writes;
         Ok(())
     }
 
-    /// Takes note of damage that the replay has found. Returns any other `error`.
+    /// Records damage that the replay has found, so that the next attempt rebuilds the directory.
+    /// Returns any other `error`.
     pub fn on_error(&mut self, error: StartError) -> Result<(), StartError> {
         match error {
             StartError::Storage(error) if self.runner.facts.held.own.damage.is_none() => {

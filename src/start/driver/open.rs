@@ -1,4 +1,4 @@
-//! The third phase: is the replayed log the one to serve?
+//! The third phase: replays the log, and applies any restore or forced new cluster.
 
 use tracing::info;
 
@@ -39,7 +39,8 @@ impl<P: Platform> Start<'_, P> {
         let Self { runner, identity } = self;
         let (config, node_id) = (runner.config, identity.node_id());
         let owner = storage::Identity { cluster_id: cluster.cluster_id, node_id };
-        let (began, mut has_forced) = (runner.platform.uptime(), false);
+        let began = runner.platform.uptime();
+        let mut has_forced = false;
         let (replayed, log) = 'replay: loop {
             let mut replayed =
                 replay(disk, options, owner, &cluster.first, config.log_cache_bytes)?;
@@ -58,8 +59,8 @@ impl<P: Platform> Start<'_, P> {
                 };
                 match runner.next(decide).await? {
                     OpenAct::Restore(fingerprint) => {
-                        let (backup, ancestry) =
-                            (runner.platform.read_backup()?, &log.lineage.ancestry);
+                        let backup = runner.platform.read_backup()?;
+                        let ancestry = &log.lineage.ancestry;
                         restore::write(config, backup, fingerprint, ancestry, &mut replayed)?;
                         continue 'replay;
                     }
@@ -68,13 +69,14 @@ impl<P: Platform> Start<'_, P> {
                         storage::FORCE_NONCE.write(disk, log.nonce)?;
                     }
                     OpenAct::Force => {
-                        let (random, now) = (runner.platform.random(), runner.platform.unix_time());
+                        let random = runner.platform.random();
+                        let now = runner.platform.unix_time();
                         force::continue_alone(disk, &mut replayed, &log, node_id, random, now)?;
                         has_forced = true;
                         continue 'replay;
                     }
                     OpenAct::RefuseForce(cause) => {
-                        force::void_confirmation(disk)?;
+                        force::invalidate_confirmation(disk)?;
                         return Err(PhaseFailure::Refused(Box::new(cause)));
                     }
                     OpenAct::Serve => break 'replay (replayed, log),
@@ -92,7 +94,8 @@ impl<P: Platform> Start<'_, P> {
         Ok(self.finish(Bootstrap { cluster_id: log.cluster_id, ..cluster }, disk, replayed, log)?)
     }
 
-    /// Records what later starts need. A directory without a history gets its founding time now.
+    /// Saves the member list and, in a directory without a history, the founding time. Then builds
+    /// the settings for the survey.
     fn finish(
         &mut self,
         bootstrap: Bootstrap,
@@ -100,8 +103,9 @@ impl<P: Platform> Start<'_, P> {
         mut replayed: Replayed<DiskOf<P>>,
         Log { members, mut lineage, .. }: Log,
     ) -> Result<Opened<DiskOf<P>>, StartError> {
-        let (config, platform, identity) =
-            (self.runner.config, &mut self.runner.platform, &self.identity);
+        let config = self.runner.config;
+        let platform = &mut self.runner.platform;
+        let identity = &self.identity;
         restore::remove_staged(platform.files(), config);
         if let Some(known) = KnownMembers::of(identity, &bootstrap, &members) {
             known.write(platform.files(), config);
@@ -138,6 +142,6 @@ fn log_replica_progress<D: Disk>(disk: &D, replayed: &Replayed<D>, owner: storag
     if replayed.restored.membership().is_replica(owner.node_id) {
         let progress = storage::ReplicaProgress::read(disk, replayed.wal.last().index);
         let unknown = || "no record of how recent its data are".to_owned();
-        info!("this replica has {}", progress.map_or_else(unknown, |one| one.to_string()));
+        info!("this replica has {}", progress.map_or_else(unknown, |known| known.to_string()));
     }
 }

@@ -18,7 +18,8 @@ use crate::start::platform::{DiskOf, Platform};
 use crate::start::round::{Answer, Question, Round};
 use crate::storage::{self, Fence};
 
-/// The pause between two rounds grows with the wait, since a running etcd logs each question.
+/// The bounds of the backoff between rounds. It grows because a peer that still runs etcd logs
+/// every request.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -59,7 +60,7 @@ impl<'a, P: Platform> Runner<'a, P> {
         Self { config, platform, facts, warned: BTreeSet::new(), waiting_since: None }
     }
 
-    /// Decides until the phase has to act.
+    /// Calls `decide` and carries out the shared steps, until it returns a phase-specific action.
     pub(super) async fn next<A>(
         &mut self,
         decide: impl Fn(&NodeConfig, &StartFacts) -> Decision<A>,
@@ -88,14 +89,14 @@ impl<'a, P: Platform> Runner<'a, P> {
         let mut answers = self.platform.ask(&question, addresses).await?;
         if let Question::Reports { .. } = question {
             let mut callers = self.platform.take_callers();
-            // A caller without a cluster or a backup only asks, like an empty pod, and must not
-            // count as a voter that runs.
+            // Drop callers that have neither a cluster nor a backup, such as empty pods. They must
+            // not count as running voters.
             callers.retain(|caller| !caller.is_inquiry() || caller.names_backup);
-            // An answer is newer than a call.
+            // If a member has both called and answered, keep its answer, which is more recent.
             callers.retain(|caller| {
                 !answers
                     .iter()
-                    .any(|(at, one)| at.as_str() == caller.address && one.report().is_some())
+                    .any(|(at, answer)| at.as_str() == caller.address && answer.report().is_some())
             });
             let as_answer = |caller: Report| {
                 Some((caller.address.parse().ok()?, Answer::Report(Box::new(caller))))
@@ -120,11 +121,12 @@ impl<'a, P: Platform> Runner<'a, P> {
         Ok(())
     }
 
-    /// Frees the peer port, and forgets all but the directories.
+    /// Closes the peer port, and resets all facts except the contents of the directories.
     pub(super) fn end_phase(&mut self) -> Result<(), StartError> {
         self.facts =
             StartFacts { held: std::mem::take(&mut self.facts.held), ..StartFacts::default() };
-        (self.warned, self.waiting_since) = (BTreeSet::new(), None);
+        self.warned = BTreeSet::new();
+        self.waiting_since = None;
         self.platform.show(None)
     }
 
