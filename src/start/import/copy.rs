@@ -24,20 +24,20 @@ pub struct EtcdCopy {
     pub voters: Vec<Member>,
     /// False if etcd has only been started on an empty directory.
     pub has_data: bool,
-    /// With these two, a later start notices that etcd has run again.
+    /// The last log entry. A later start compares it and `database_checksum` with etcd's files, to
+    /// detect that etcd has run again.
     pub last_entry: Position,
     pub database_checksum: Option<u32>,
 }
 
 impl EtcdCopy {
     pub(crate) fn of(etcd: &DataDir) -> Self {
-        let (members, voters) = (etcd.members().to_vec(), etcd.voters().to_vec());
-        let (offer, committed) = (etcd.offer(), etcd.committed());
+        let offer = etcd.offer();
         Self {
             offer,
-            committed,
-            members,
-            voters,
+            committed: etcd.committed(),
+            members: etcd.members().to_vec(),
+            voters: etcd.voters().to_vec(),
             has_data: true,
             last_entry: offer.last,
             database_checksum: None,
@@ -48,24 +48,31 @@ impl EtcdCopy {
         self.members.iter().find(|member| member.id == self.offer.member_id)
     }
 
-    /// Whether this member has run in the cluster of `theirs`. Then etcd's data came into its
-    /// directory later, by a restore or the way back, and one member's copy displaces no cluster.
-    pub(in crate::start) fn was_in(&self, theirs: &Report) -> bool {
-        // The way back keeps a member's id, which is not that of its name if it was added.
+    /// Whether this member has run in the cluster that sent `report`. If so, its etcd files come
+    /// from a later restore or rollback, and must not displace that cluster.
+    ///
+    /// Example: only member 1 is rolled back to etcd and migrated again. Members 2 and 3 keep
+    /// serving.
+    pub(in crate::start) fn was_in(&self, report: &Report) -> bool {
+        // Try the id derived from the name, and the id in etcd's files. A rollback keeps the
+        // member's id, and an added member's id is not derived from its name.
         let ids = [self.own().map(id_of), NodeId::new(self.offer.member_id)];
-        ids.into_iter().flatten().any(|id| has_met(theirs, id))
+        ids.into_iter().flatten().any(|id| has_met(report, id))
     }
 
     /// Whether this copy was made after the import with this `outcome`.
     pub(in crate::start) fn is_after(&self, outcome: &Outcome) -> bool {
         let own = self.offer;
-        let is_reverted =
-            |one: &Successor| one.id.get() == own.member_id && one.etcd_id != own.member_id;
+        let is_reverted = |member: &Successor| {
+            member.id.get() == own.member_id && member.etcd_id != own.member_id
+        };
         (own.is_candidate && own.last > outcome.last) || outcome.members.iter().any(is_reverted)
     }
 
-    /// Why the data are not those of the member with these settings. The peers would look for each
-    /// member at an address where another one answers, and elect no leader.
+    /// Returns an error text if this copy belongs to another member than the settings describe.
+    ///
+    /// Example: members 1 and 2 get each other's volumes. Each would answer at the other's address,
+    /// and no leader would be elected.
     pub(in crate::start) fn crossed(&self, config: &NodeConfig) -> Option<String> {
         let others = self.members.iter().filter(|member| member.id != self.offer.member_id);
         let others: Vec<_> =
@@ -80,7 +87,8 @@ impl EtcdCopy {
         Some(ImportRecord { last_entry, database_checksum, ..record })
     }
 
-    /// The cluster that continues with this copy, with all members or with this one alone.
+    /// The cluster that importing this copy creates: with all of etcd's members, or with only this
+    /// member if `is_alone`.
     pub(crate) fn outcome(&self, config: &NodeConfig, is_alone: bool) -> Result<Outcome, String> {
         let mut members = self.members.clone();
         if is_alone {
@@ -98,7 +106,7 @@ impl EtcdCopy {
         })
     }
 
-    /// Whether the members that `outcome` leaves behind may have acknowledged further revisions.
+    /// Whether `outcome` drops members that may have acknowledged writes which this copy lacks.
     pub(super) fn may_lack_writes(&self, outcome: &Outcome) -> bool {
         let is_sole_voter = self.voters.iter().all(|voter| voter.id == self.offer.member_id);
         outcome.members.len() < self.members.len() && !is_sole_voter
@@ -109,15 +117,16 @@ pub(super) fn id_of(member: &Member) -> NodeId {
     NodeId::from(config::member_id(&member.name))
 }
 
-/// Whether `id` has run in the cluster of `theirs`.
-pub(super) fn has_met(theirs: &Report, id: NodeId) -> bool {
+/// Whether member `id` has run in the cluster that sent `report`.
+pub(super) fn has_met(report: &Report, id: NodeId) -> bool {
     mutate!(RevertedCopyDisplaces => return false);
-    theirs.has_met(id)
+    report.has_met(id)
 }
 
 fn successors(config: &NodeConfig, members: &[Member]) -> Result<Vec<Successor>, String> {
     let successor = |member: &Member| {
-        // A member that loses its whole volume has only its name to find its id.
+        // Derive the id from the name if that is unique, so that a member that loses its whole
+        // volume can compute its id again.
         let namesakes = members.iter().filter(|other| other.name == member.name).count();
         let is_named = namesakes == 1 && !member.name.is_empty();
         let id = if is_named {
@@ -126,13 +135,13 @@ fn successors(config: &NodeConfig, members: &[Member]) -> Result<Vec<Successor>,
             member.id.try_into().ok()
         };
         let address = match members {
-            [_] => Some(address_of_only(config, member)),
+            [_] => Some(address_of_sole_member(config, member)),
             _ => member.address().parse::<HostPort>().ok(),
         };
         let (Some(id), Some(address)) = (id, address) else {
             return Err(format!(
                 "member {:x} has the peer URL {:?}, which names no host and port. Start etcd \
-                 again, change it with `etcdctl member update`, and repeat the swap",
+                 again, change it with `etcdctl member update`, and repeat the migration",
                 member.id,
                 member.address()
             ));
@@ -147,9 +156,11 @@ fn successors(config: &NodeConfig, members: &[Member]) -> Result<Vec<Successor>,
     Ok(members)
 }
 
-/// A single etcd is never dialled, so its peer URL is often an unusable default. Any other URL
-/// stays, unless the settings advertise an address: members that join later dial it.
-fn address_of_only(config: &NodeConfig, member: &Member) -> HostPort {
+/// The peer address for the only member of an imported cluster. Members that join later dial it.
+///
+/// An explicitly advertised address wins. Otherwise etcd's peer URL is kept, if it is usable.
+/// Nobody dials a single etcd, so its URL is often a default such as `localhost`.
+fn address_of_sole_member(config: &NodeConfig, member: &Member) -> HostPort {
     let is_derived = identity::lacks_address(config)
         || (identity::is_launched(config)
             && config.peer_advertise.as_str() == config.peer_listen.to_string());
@@ -165,19 +176,20 @@ fn address_of_only(config: &NodeConfig, member: &Member) -> HostPort {
 /// The name and the peer address of a member.
 type Place<'a> = (&'a str, &'a str);
 
-/// The one of the `others` that the `settings` describe in place of the `owner` of the data. A new
-/// name or a stale address alone is no evidence: etcd accepts both.
+/// Returns the member among `others` that the `settings` describe, unless they describe the `owner`
+/// of the data. A changed name or a stale address alone is no mismatch, because etcd accepts both.
 fn decide<'a>(settings: Place, owner: Place, others: &[Place<'a>]) -> Option<Place<'a>> {
     let (name, address) = settings;
-    let has_name = |other: &&Place| other.0 == name;
-    if owner.1 == address || (owner.0 == name && !others.iter().any(|other| has_name(&other))) {
+    let (owner_name, owner_address) = owner;
+    let by_name = others.iter().find(|(other_name, _)| *other_name == name);
+    if owner_address == address || (owner_name == name && by_name.is_none()) {
         return None;
     }
-    let by_name = || others.iter().find(has_name).filter(|_| owner.0 != name);
-    others.iter().find(|other| other.1 == address).or_else(by_name).copied()
+    let by_address = others.iter().find(|(_, other_address)| *other_address == address);
+    by_address.or(by_name.filter(|_| owner_name != name)).copied()
 }
 
-/// Why the data of `owner` are not those of the member with these settings.
+/// Returns an error text if the data belong to `owner`, but `config` describes one of the `others`.
 pub(crate) fn crossed(config: &NodeConfig, owner: Place, others: &[Place]) -> Option<String> {
     let other = decide((&config.node_name, config.peer_advertise.as_str()), owner, others)?;
     Some(format!(
@@ -205,7 +217,11 @@ mod tests {
             (unnamed, ("x", "localhost:1"), false),
             (unnamed, ("x", "b:1"), true),
         ] {
-            assert_eq!(decide(settings, owner, &[other]).is_some(), is_crossed, "{settings:?}");
+            assert_eq!(
+                decide(settings, owner, &[other]),
+                is_crossed.then_some(other),
+                "{settings:?}"
+            );
         }
     }
 }

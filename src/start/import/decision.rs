@@ -1,7 +1,7 @@
 //! Whether a member imports etcd's data. The files stay beside the member after an import, and grow
 //! stale, so a second import would silently undo every write since the first.
 
-/// What a record or a data directory belongs to.
+/// The cluster id that was found in an import record or a data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Found {
     #[default]
@@ -17,17 +17,18 @@ pub struct ImportFacts {
     pub own: Found,
     /// The record beside etcd's files.
     pub marker: Found,
-    /// The member's data.
+    /// The cluster id in the member's data directory.
     pub directory: Found,
     /// Whether `RAFT_RESTORE` is set.
     pub names_backup: bool,
     /// Whether etcd's directory has data, and no marker.
     pub has_unmarked_data: bool,
-    /// Whether the member has none of those data, despite its own record.
+    /// Whether the import was interrupted: the member has written its record, but not the data.
     pub is_unfinished: bool,
     /// Whether etcd's log ends elsewhere than the record says.
     pub has_etcd_run_again: bool,
-    /// Whether `member/` has other data than the recorded ones, or has any after its retirement.
+    /// Whether etcd's `member/` has another database than at the import, or has data again after it
+    /// was moved away.
     pub is_replaced: bool,
 }
 
@@ -36,13 +37,13 @@ pub enum Decision {
     /// The member does not continue etcd's cluster.
     Skip,
     Import,
-    /// It imports again, after an interruption.
+    /// Repeat an interrupted import.
     Repeat,
-    /// It starts as the member in the record, and writes the copy that is missing.
+    /// Start as the member in the import record, and rewrite any missing copy of the record.
     Resume,
-    /// Like `Resume`, after the loss of its directory: another member has to send the data.
+    /// Like `Resume`, but the data directory is lost, so another member has to send the data.
     ResumeEmpty,
-    /// It removes its own record, and begins with the backup.
+    /// Delete the member's import record, and restore the backup in `RAFT_RESTORE`.
     Forget,
     Refuse(Refusal),
 }
@@ -52,7 +53,7 @@ pub enum Refusal {
     UnreadableRecord,
     /// etcd's data were never imported, and there are other data too.
     TwoSources,
-    /// Or a backup was restored into its directory.
+    /// etcd has run since the import, or a backup was restored into its directory.
     EtcdRanAgain,
 }
 
@@ -65,18 +66,26 @@ pub fn decide(facts: ImportFacts) -> Decision {
         _ => decision,
     };
     match (facts.own, facts.marker) {
+        // The import stopped before it wrote the data and the marker.
         (Found::Cluster(_), Found::Nothing) if facts.is_unfinished => Decision::Repeat,
+        // The member's own record shows a completed import.
         (Found::Cluster(_), _) => resume(Decision::Resume),
+        // Only the marker in etcd's directory shows the import.
         (_, Found::Cluster(marked)) => match facts.directory {
-            // A backup has been restored since.
+            // The data belong to another cluster, so a backup was restored after the import.
             Found::Cluster(other) if other != marked && !facts.is_replaced => Decision::Skip,
             Found::Cluster(_) | Found::Unreadable => resume(Decision::Resume),
+            // Never import marked files again. Example: member 1 loses its data directory a week
+            // after the import. etcd's files lack that week, so member 2 or 3 must send the data.
             Found::Nothing => resume(Decision::ResumeEmpty),
         },
+        // Without a readable record, it is unknown whether etcd's files are stale.
         (Found::Unreadable, _) | (_, Found::Unreadable) => {
             Decision::Refuse(Refusal::UnreadableRecord)
         }
+        // There is nothing to import.
         _ if !facts.has_unmarked_data => Decision::Skip,
+        // The operator must choose between etcd's data and the existing data or the backup.
         _ if !is_empty || facts.names_backup => Decision::Refuse(Refusal::TwoSources),
         _ => Decision::Import,
     }
@@ -106,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn first_import_needs_etcds_data_and_no_other() {
+    fn first_import_runs_only_if_etcd_is_the_sole_source_of_data() {
         let migrated = ImportFacts { has_unmarked_data: true, ..BLANK };
         check(&[
             (BLANK, Skip),
@@ -122,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_unmarked_import_without_data_is_repeated() {
+    fn only_an_interrupted_import_is_repeated() {
         let unmarked = ImportFacts { own: Cluster(7), has_unmarked_data: true, ..BLANK };
         check(&[
             (ImportFacts { is_unfinished: true, ..unmarked }, Repeat),
@@ -133,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn marked_data_are_never_imported_again() {
+    fn completed_import_is_never_repeated() {
         let done =
             ImportFacts { own: Cluster(7), marker: Cluster(7), directory: Cluster(7), ..BLANK };
         let emptied = ImportFacts { own: Nothing, directory: Nothing, ..done };
@@ -155,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn replaced_files_are_never_ignored() {
+    fn start_is_refused_if_etcd_files_were_replaced_after_the_import() {
         let marked = ImportFacts { marker: Cluster(7), is_replaced: true, ..BLANK };
         let cases = [
             marked,

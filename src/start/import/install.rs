@@ -25,7 +25,7 @@ use super::record::ImportRecord;
 use super::stale::store_checksum;
 use super::{refusal, write_own};
 
-/// etcd's directory, on which no etcd starts while it is open.
+/// etcd's data directory. It is locked while this value exists, so that etcd cannot start on it.
 pub trait EtcdDirectory: Send + 'static {
     fn copy(&self) -> &EtcdCopy;
     /// The latest term that this member of etcd has seen.
@@ -38,19 +38,19 @@ pub trait EtcdDirectory: Send + 'static {
 pub(crate) struct OpenCopy {
     copy: EtcdCopy,
     directory: DataDir,
-    /// Damage counts only in the copy that is chosen.
+    /// The size of the data. An error is reported only if this copy is chosen for the import.
     measured: Result<(Footprint, History), data_dir::Error>,
 }
 
 impl OpenCopy {
-    /// None while etcd runs on the directory. Every member has to hold the data, so each measures
-    /// its own copy.
+    /// Locks and reads etcd's directory. Returns `None` while etcd runs on it. Fails if the data do
+    /// not fit this member, which has to hold them whichever copy is imported.
     pub(in crate::start) fn open(
         config: &NodeConfig,
-        named: &Path,
+        etcd_dir: &Path,
     ) -> Result<Option<Self>, StartError> {
-        let (paths, capacity) =
-            (Paths::new(named, config.etcd_wal_dir.as_deref()), Capacity::of(config));
+        let paths = Paths::new(etcd_dir, config.etcd_wal_dir.as_deref());
+        let capacity = Capacity::of(config);
         let directory = match DataDir::open(&paths) {
             Err(data_dir::Error::InUse) => return Ok(None),
             opened => opened.map_err(refusal)?,
@@ -68,7 +68,8 @@ impl OpenCopy {
             Ok(footprint) => Ok((footprint, capacity.decide(&footprint).map_err(refusal)?)),
             Err(error) => Err(error),
         };
-        // Only a leader appends in a later term. A restored directory begins in the first too.
+        // An entry after term 1 shows that etcd had a leader. In term 1, check the database too,
+        // because a restored directory also starts in that term.
         let is_unused =
             |(size, _): &(Footprint, _)| size.revision <= 1 && size.users + size.leases == 0;
         copy.has_data = copy.offer.last.term > 1 || !measured.as_ref().is_ok_and(is_unused);
@@ -90,7 +91,8 @@ impl EtcdDirectory for OpenCopy {
     fn load(&self, config: &NodeConfig) -> Result<Machine, StartError> {
         let etcd = &self.directory;
         let (footprint, history) = self.measured.as_ref().map_err(refusal)?;
-        let (database_bytes, unapplied_entries) = (etcd.database_bytes(), etcd.unapplied());
+        let database_bytes = etcd.database_bytes();
+        let unapplied_entries = etcd.unapplied();
         info!(database_bytes, unapplied_entries, "importing this member's copy of etcd's data");
         if *history == History::Compacted {
             warn!(
@@ -106,8 +108,10 @@ impl EtcdDirectory for OpenCopy {
     }
 }
 
-/// Writes nothing before the whole store is read. The marker is not written, so until it is, the
-/// next start repeats the import. `now` is the time since 1970.
+/// Imports etcd's data as the first snapshot. `now` is the time since 1970.
+///
+/// Nothing is written until the whole store has been read. The caller writes the marker afterwards,
+/// so the next start repeats an import that is interrupted here.
 pub(in crate::start) fn install(
     fs: &impl FileSystem,
     config: &NodeConfig,
@@ -115,7 +119,8 @@ pub(in crate::start) fn install(
     is_alone: bool,
     now: Duration,
 ) -> Result<ImportRecord, StartError> {
-    let (copy, began) = (etcd.copy(), Instant::now());
+    let copy = etcd.copy();
+    let began = Instant::now();
     let outcome = copy.outcome(config, is_alone).map_err(refusal)?;
     let mut record = copy.record(outcome).ok_or(StartError::RemovedFromEtcd)?;
     if etcd.term().max(copy.offer.last.index) > NUMBER_MAX / 2 {
@@ -149,8 +154,8 @@ pub(crate) fn load(etcd: &DataDir, history: History) -> Result<Machine, StartErr
     etcd.load(history, |txn| convert::txn(txn).ok()).map_err(refusal)
 }
 
-/// The index of the imported snapshot. An index above the first tells the other members that the
-/// cluster has data.
+/// The index of the imported snapshot. It is always above `FIRST_INDEX`, which is how other members
+/// recognise that the cluster has data.
 pub(crate) fn snapshot_index(outcome: &Outcome) -> Index {
     Index(outcome.last.index).max(FIRST_INDEX.next())
 }
@@ -163,9 +168,9 @@ fn write_snapshot<D: Disk>(
     record: &ImportRecord,
 ) -> Result<(), storage::Error> {
     assert!(blank.is_blank(), "existing data is never replaced");
-    // An interrupted import may have left other members.
+    // Reset the membership: an interrupted import may have recorded a different one.
     blank.config = Bootstrap::imported(&record.outcome).first;
-    // Clients that remember the cluster's id and term must not see the term decrease.
+    // Keep etcd's term: clients that remember the cluster's id and term must not see it decrease.
     let index = snapshot_index(&record.outcome);
     blank.restart_with(EntryId { term: Term(term.max(1)), index }, machine)
 }

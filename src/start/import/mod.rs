@@ -7,9 +7,10 @@
 //! 3. The others learn the outcome from it, and start empty. They never form a cluster, so they
 //!    elect that member, and receive its snapshot like any follower.
 //!
-//! Each keeps a `record` of the outcome. As in etcd, that names the cluster and its members at all
-//! later starts, whatever the settings say. Once the store changes, etcd's files are `stale`.
-//! Meanwhile the `responder` keeps members without data from serving an empty store.
+//! Each member keeps a `record` of the outcome. At later starts the record determines the cluster
+//! and its members, whatever the settings say, as in etcd. Once the store changes, `stale` moves
+//! etcd's files away. While the import waits, the `responder` keeps members without data from
+//! serving an empty store.
 
 mod copy;
 pub mod decision;
@@ -56,28 +57,29 @@ pub(super) use stale::{began_empty, note_in};
 #[derive(Clone, Debug, Default)]
 pub struct ImportFiles {
     pub facts: ImportFacts,
-    /// The record that counts: the member's own, or else the marker.
+    /// The import record from the member's directory, or else the copy in etcd's directory.
     pub record: Option<ImportRecord>,
     /// Why a record cannot be read.
     pub unreadable: Option<String>,
 }
 
 impl ImportFiles {
-    /// After the import that has written `record`.
+    /// The state right after the import that produced `record`.
     pub(super) fn of(record: ImportRecord) -> Self {
         let cluster = Found::Cluster(record.outcome.cluster_id);
         let facts = ImportFacts { own: cluster, directory: cluster, ..ImportFacts::default() };
         Self { facts, record: Some(record), ..Self::default() }
     }
 
-    /// Writes nothing.
+    /// Reads both import records and compares etcd's files with them, without changing anything.
     pub(crate) fn read(
         fs: &impl FileSystem,
         config: &NodeConfig,
         own: &Directory,
     ) -> Result<Self, StartError> {
-        let (mut files, named) = (Self::default(), config.etcd_data_dir.as_deref());
-        let [marker, recorded] = [named.map(marker_path), Some(own_path(config))].map(|path| {
+        let mut files = Self::default();
+        let etcd_dir = config.etcd_data_dir.as_deref();
+        let [marker, recorded] = [etcd_dir.map(marker_path), Some(own_path(config))].map(|path| {
             match path.as_ref().map(|path| (path, ImportRecord::read(fs, path))) {
                 None | Some((_, Ok(None))) => Found::Nothing,
                 Some((_, Ok(Some(record)))) => {
@@ -90,30 +92,33 @@ impl ImportFiles {
             }
         });
         let facts = &mut files.facts;
-        (facts.own, facts.marker, facts.names_backup) =
-            (recorded, marker, config.restore.is_some());
+        facts.own = recorded;
+        facts.marker = marker;
+        facts.names_backup = config.restore.is_some();
         facts.directory = match (own.owner, &own.damage) {
             (Some(owner), _) => Found::Cluster(owner.cluster_id),
             (None, Some(_)) => Found::Unreadable,
             (None, None) => Found::Nothing,
         };
-        let Some(named) = named else { return Ok(files) };
+        let Some(etcd_dir) = etcd_dir else { return Ok(files) };
         let wal_dir = config.etcd_wal_dir.as_deref();
-        // Once there is a marker, etcd's files are not needed, so they may be gone or damaged.
+        // Look for data to import only without a marker. After an import, etcd's files may be gone
+        // or damaged.
         let is_unmarked = recorded != Found::Unreadable && marker == Found::Nothing;
         facts.has_unmarked_data =
-            is_unmarked && fs.has_etcd_data(named, wal_dir).map_err(refusal)?;
+            is_unmarked && fs.has_etcd_data(etcd_dir, wal_dir).map_err(refusal)?;
         if let Some(record) = &files.record {
             let unreadable = |cause: String| unreadable(&cause, config);
             facts.has_etcd_run_again =
-                has_run_again(fs, config, named, record).map_err(unreadable)?;
-            facts.is_replaced = is_replaced(fs, config, named, record).map_err(unreadable)?;
+                has_run_again(fs, config, etcd_dir, record).map_err(unreadable)?;
+            facts.is_replaced = is_replaced(fs, config, etcd_dir, record).map_err(unreadable)?;
         }
         Ok(files)
     }
 
-    /// Finds out whether the recorded import was interrupted before its snapshot took effect. That
-    /// opens the member's directory. Damage is left to the replay, which can have it rebuilt.
+    /// Checks whether the recorded import was interrupted before its snapshot took effect. This
+    /// opens the member's directory. Damage is ignored here: the later replay finds it, and can
+    /// trigger a rebuild.
     pub(super) fn check_unfinished(
         &mut self,
         fs: &impl FileSystem,
@@ -128,34 +133,35 @@ impl ImportFiles {
     }
 }
 
-/// Whether etcd's log differs from the `record`. A log that is gone does not; one that cannot be
-/// read may.
+/// Whether etcd's log ends at another entry than at the import. A missing log counts as unchanged.
+/// An unreadable log is an error, because it may have changed.
 fn has_run_again(
     fs: &impl FileSystem,
     config: &NodeConfig,
-    named: &Path,
+    etcd_dir: &Path,
     record: &ImportRecord,
 ) -> Result<bool, String> {
-    match fs.last_etcd_entry(named, config.etcd_wal_dir.as_deref()) {
-        // Without its database, etcd cannot have run.
+    match fs.last_etcd_entry(etcd_dir, config.etcd_wal_dir.as_deref()) {
+        // Ignore the error if etcd's database was moved away: etcd cannot have run without it.
         Err(_) if record.is_retired => Ok(false),
         last => Ok(last?.is_some_and(|last| last != record.last_entry)),
     }
 }
 
-/// Whether the rest of `member` differs from the `record`. The log does not show that, because the
-/// logs of all restored directories end alike.
+/// Whether etcd's database was replaced since the import, as by a restore. The log cannot show
+/// this, because every restored etcd directory has the same last entry.
 fn is_replaced(
     fs: &impl FileSystem,
     config: &NodeConfig,
-    named: &Path,
+    etcd_dir: &Path,
     record: &ImportRecord,
 ) -> Result<bool, String> {
     match record.database_checksum {
-        // A log in a directory of its own stays when `member` is retired.
-        _ if record.is_retired => fs.has_etcd_data(named, None),
+        // After `member` was moved away, any data in it are new. Ignore a separate `--wal-dir`,
+        // which may still have the old log.
+        _ if record.is_retired => fs.has_etcd_data(etcd_dir, None),
         Some(recorded) => {
-            let found = fs.etcd_checksum(named, Capacity::of(config).keys_max())?;
+            let found = fs.etcd_checksum(etcd_dir, Capacity::of(config).keys_max())?;
             Ok(found.is_some_and(|found| found != recorded))
         }
         None => Ok(false),
@@ -194,14 +200,15 @@ pub(super) fn write_records(
     record: &ImportRecord,
 ) -> Result<(), StartError> {
     write_own(fs, config, record)?;
-    let Some(named) = config.etcd_data_dir.as_deref().filter(|named| fs.is_dir(named)) else {
+    let Some(etcd_dir) = config.etcd_data_dir.as_deref().filter(|etcd_dir| fs.is_dir(etcd_dir))
+    else {
         return Ok(());
     };
-    let path = marker_path(named);
+    let path = marker_path(etcd_dir);
     match record.write(fs, &path) {
         Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => {
             warn!(
-                directory = %named.display(),
+                directory = %etcd_dir.display(),
                 "etcd's directory is read-only, so the import is not marked there. Unset \
                  RAFT_ETCD_DATA_DIR: a member that loses its data would import the stale files"
             );

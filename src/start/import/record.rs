@@ -13,7 +13,7 @@ use crate::etcd::data_dir::{Outcome, Position, Successor};
 use crate::start::file_system::FileSystem;
 use crate::start::json_file;
 
-/// Version 1 has no checksums, and its files are never retired.
+/// The format version of the record. Version 1 lacks the checksums and `is_retired`.
 const VERSION: u32 = 2;
 
 pub(super) fn own_path(config: &NodeConfig) -> PathBuf {
@@ -31,20 +31,26 @@ pub struct ImportRecord {
     pub own: Successor,
     /// The last entry of etcd's log on this member, at the time of the import.
     pub last_entry: Position,
-    /// Of etcd's database on this member, at that time. Earlier releases do not record it.
+    /// The checksum of this member's etcd database at the import. Earlier releases omit it.
     pub(super) database_checksum: Option<u32>,
-    /// Whether etcd's files were moved away. Any in their place are new.
+    /// Whether etcd's files were moved away. If so, any files found there later are new.
     #[serde(default)]
     pub is_retired: bool,
     pub outcome: Outcome,
 }
 
 impl ImportRecord {
-    /// None if the member with `etcd_id` is not in the cluster.
+    /// The record for etcd's member `etcd_id`. Returns `None` if `outcome` does not list it.
     pub(super) fn new(etcd_id: u64, outcome: Outcome) -> Option<Self> {
         let own = outcome.members.iter().find(|member| member.etcd_id == etcd_id)?.clone();
-        let (last_entry, database_checksum, is_retired) = Default::default();
-        Some(Self { version: VERSION, own, last_entry, database_checksum, is_retired, outcome })
+        Some(Self {
+            version: VERSION,
+            own,
+            last_entry: Position::default(),
+            database_checksum: None,
+            is_retired: false,
+            outcome,
+        })
     }
 
     pub(super) fn retired(self) -> Self {
@@ -92,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn version_2_is_read() {
+    fn version_2_record_is_read_with_its_checksums() {
         let member = r#"{"etcd_id": 9, "id": 4, "address": "a:2380", "is_learner": false}"#;
         let last = r#"{"term": 2, "index": 30}"#;
         let text = format!(

@@ -1,9 +1,10 @@
-//! Answers surveys while the import waits. Members that lost their volumes in the swap would
-//! otherwise form an empty cluster beside this copy of etcd's data.
+//! Answers surveys while the import waits. Example: members 1 and 2 lose their volumes in the
+//! migration, and only member 3 has etcd's data. Without its answer, they would form an empty
+//! cluster.
 //!
 //! The answer is the report of a member with an older history, so the rules of ADR 28 apply: the
-//! caller waits to be rebuilt, or stops if clients have written to it. A member whose flags name no
-//! other calls nobody, so the witness calls that one.
+//! caller waits to be rebuilt, or stops if clients have written to it. An empty member whose flags
+//! list no peers sends no surveys, so the responder calls it instead.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use crate::raft::{DirectoryId, EntryId, Index, NodeId, Term};
 
 use super::copy::{EtcdCopy, has_met, id_of};
 
-/// A member that has etcd's data.
+/// Answers surveys for a member that has etcd's data and waits for the import.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Responder {
     pub copy: EtcdCopy,
@@ -22,10 +23,12 @@ pub struct Responder {
 }
 
 impl Responder {
-    /// None unless `caller` has taken the place of one of etcd's members by accident.
+    /// Answers the survey of a `caller` that began empty at the address of an etcd member. Returns
+    /// `None` for any other caller.
     pub fn answer(&self, caller: &Report) -> Option<Report> {
         let id = *caller.targets.first()?;
-        let mut others = self.copy.members.iter().filter(|one| one.id != self.copy.offer.member_id);
+        let mut others =
+            self.copy.members.iter().filter(|member| member.id != self.copy.offer.member_id);
         let is_listed = others.any(|other| other.address().eq_ignore_ascii_case(&caller.address));
         if !self.copy.has_data || !is_listed || !caller.began_empty() || has_met(caller, id) {
             return None;
@@ -39,15 +42,17 @@ impl Responder {
         self.copy.own().map(|own| Report::inquiry(id_of(own), own.address().to_owned()))
     }
 
-    /// The survey for the member at `address`, which runs this program without etcd's data and has
-    /// sent `theirs`. None if it has never had any, or serves a cluster that this member was in.
-    pub fn call(&self, address: &HostPort, theirs: &Report) -> Option<Report> {
+    /// Builds the survey that informs the member at `address` that it has lost etcd's data.
+    /// `peer_report` is that member's report. Returns `None` if it never had data, or if this
+    /// member has run in its cluster.
+    pub fn call(&self, address: &HostPort, peer_report: &Report) -> Option<Report> {
         let own = self.copy.own()?;
-        let other = self.copy.members.iter().find(|one| one.address() == address.as_str())?;
+        let other = self.copy.members.iter().find(|member| member.address() == address.as_str())?;
         let [from, to] = [own, other].map(id_of);
         let report = self.report(from, own.address().to_owned());
         let directories = BTreeMap::from([(to, DirectoryId::new(0, !self.process).digest())]);
-        let is_emptied = self.copy.has_data && !other.name.is_empty() && !self.copy.was_in(theirs);
+        let is_emptied =
+            self.copy.has_data && !other.name.is_empty() && !self.copy.was_in(peer_report);
         is_emptied.then(|| Report { targets: [to].into(), directories, ..report })
     }
 

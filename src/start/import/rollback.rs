@@ -1,4 +1,4 @@
-//! The settings that the way back needs, recorded at each start (ADR 49).
+//! The settings that a rollback to etcd needs, recorded at each start (ADR 49).
 
 use std::path::PathBuf;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::config::NodeConfig;
 
 pub(crate) const FILE: &str = "way-back";
-/// All that release 0.3.0 records: the file exists if the member ran with `--wal-dir`.
+/// The only file that release 0.3.0 writes for a rollback. It exists if `--wal-dir` was set.
 pub(crate) const WAL_FLAG: &str = "etcd-wal-dir";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,15 +17,17 @@ pub(crate) struct Record {
     /// etcd's directories as absolute paths.
     pub(crate) data_dir: Option<PathBuf>,
     pub(crate) wal_dir: Option<PathBuf>,
-    /// The log lacks the addresses of the initial members until the membership changes.
+    /// The initial members' ids and addresses, which the log lacks until the membership changes.
     pub(crate) peers: Vec<(u64, String)>,
 }
 
 impl Record {
     pub(crate) fn of(config: &NodeConfig) -> Self {
         let absolute = |path: &Option<PathBuf>| std::path::absolute(path.as_ref()?).ok();
-        let (data_dir, wal_dir) = (absolute(&config.etcd_data_dir), absolute(&config.etcd_wal_dir));
-        let peers = config.peers.iter().map(|one| (one.id.get(), one.addr.to_string())).collect();
+        let data_dir = absolute(&config.etcd_data_dir);
+        let wal_dir = absolute(&config.etcd_wal_dir);
+        let peers =
+            config.peers.iter().map(|peer| (peer.id.get(), peer.addr.to_string())).collect();
         Self { version: 1, is_https: config.peer_tls.is_some(), data_dir, wal_dir, peers }
     }
 }

@@ -1,5 +1,6 @@
-//! Retires etcd's files once they are stale (ADR 40). Otherwise a job that copies `member/snap/db`
-//! would go on succeeding, and an etcd that is started again would serve the old data.
+//! *Retires* etcd's files once they are stale: moves them away, and leaves a *note* file in their
+//! place (ADR 40). Otherwise a job that copies `member/snap/db` would keep succeeding, and a
+//! restarted etcd would serve the old data.
 
 use std::ffi::OsString;
 use std::io;
@@ -19,9 +20,11 @@ use super::record::{ImportRecord, marker_path, own_path};
 
 pub(crate) const MEMBER: &str = "member";
 pub(crate) const RETIRED: &str = "member.imported";
-/// Inside etcd's `--wal-dir`, which is often a mount point and cannot be renamed.
+/// The subdirectory of `--wal-dir` to which etcd's log is moved. `--wal-dir` itself is often a
+/// mount point, which cannot be renamed.
 const RETIRED_LOG: &str = "imported";
-/// etcd needs a directory of this name, and has its database there.
+/// The name of the note file in `member/`. etcd needs a directory of this name for its database, so
+/// the file keeps etcd from starting.
 pub(crate) const NOTE: &str = "snap";
 /// An empty file beside the note. See [`began_empty`].
 const BEGAN_EMPTY: &str = "began-empty";
@@ -34,7 +37,8 @@ The present data are in ../raft-node. For a backup, use `etcdctl snapshot save`.
 etcd, use `raft-node etcd --revert`. See docs/from-etcd.md.
 ";
 
-/// Changes with every write of a client that a return to etcd's files would lose.
+/// A checksum of the store's revisions, auth switch and lease count. It detects client writes that
+/// etcd's files lack.
 pub(crate) fn store_checksum(store: &Store) -> u32 {
     let auth = store.auth();
     let numbers = [
@@ -53,33 +57,34 @@ fn has_other_members(imported: &Outcome, now: &Configuration) -> bool {
         || first.addresses.iter().any(has_moved)
 }
 
-/// The note in place of retired files, if etcd's `directory` has one.
+/// The path of the note file that replaced etcd's files in `directory`, if there is one.
 pub(crate) fn note_in(fs: &impl FileSystem, directory: &Path) -> Option<PathBuf> {
     Some(directory.join(MEMBER).join(NOTE)).filter(|note| fs.is_file(note))
 }
 
-/// Whether the note in `directory` is of a cluster that the member's flags formed without data.
+/// Whether the note file in `directory` was written by a cluster that began without data.
 pub(crate) fn began_empty(fs: &impl FileSystem, directory: &Path) -> bool {
     fs.exists(&directory.join(MEMBER).join(BEGAN_EMPTY))
 }
 
-/// For an empty member that has heard of data: etcd would form an empty cluster in its directory.
+/// Writes the note file, so that etcd cannot form an empty cluster in this directory. Called when
+/// an empty member learns that other members have data.
 pub(crate) fn keep_etcd_out(fs: &impl FileSystem, config: &NodeConfig, is_launched: bool) {
     if let Some(files) =
-        EtcdFiles::find(fs, config, is_launched).filter(|one| one.records.is_empty())
+        EtcdFiles::find(fs, config, is_launched).filter(|files| files.records.is_empty())
     {
         EtcdFiles { began_empty: true, ..files }.retire();
     }
 }
 
-/// The files of an import that are not retired yet.
+/// etcd's files, which have to be moved away once they are stale.
 #[derive(Debug)]
 pub struct EtcdFiles<F> {
     fs: F,
     directory: PathBuf,
     wal_dir: Option<PathBuf>,
     records: Vec<(PathBuf, ImportRecord)>,
-    /// The database at the start, which has compared it with the records.
+    /// The metadata of etcd's database at startup, to detect that it was replaced since.
     database: Option<Metadata>,
     /// See [`began_empty`].
     began_empty: bool,
@@ -87,8 +92,9 @@ pub struct EtcdFiles<F> {
 }
 
 impl<F: FileSystem> EtcdFiles<F> {
-    /// `is_launched`: the member runs in etcd's place. If it has imported nothing, it needs the
-    /// note all the same, or etcd would form an empty cluster here.
+    /// Finds the files to retire. Returns `None` if nothing is left to do. A member under the
+    /// launcher needs the note file even without an import, or etcd could form an empty cluster
+    /// here.
     fn find(fs: &F, config: &NodeConfig, is_launched: bool) -> Option<Self> {
         let directory = config.etcd_data_dir.as_deref().filter(|directory| fs.is_dir(directory))?;
         let files = Self::of(fs, config, directory);
@@ -125,20 +131,22 @@ impl<F: FileSystem> EtcdFiles<F> {
     ) -> Option<Self> {
         let files = Self::find(fs, config, identity.is_launched)?;
         let began_empty = identity.imported.is_none() && cluster_id == identity.plain_cluster_id;
-        // With a note, a change has made the files stale before this start.
+        // If the note file exists, the files were already stale, so skip the comparison with the
+        // import.
         let imported =
             identity.imported.clone().filter(|_| note_in(fs, &files.directory).is_none());
         Some(Self { began_empty, imported, ..files })
     }
 
-    /// Whether etcd would serve other data than `store` on this directory, or have other `members`.
-    /// Without the checksum of an imported store, any store counts as changed. If the cluster began
-    /// empty, etcd would form the same one, and may do so until the first write.
+    /// Whether etcd's files no longer match `store` and `members`. An import without a recorded
+    /// checksum always counts as stale. In a cluster that began empty, the directory is stale from
+    /// the first write on: until then, etcd would form an equivalent cluster.
     pub fn are_stale(&self, store: &Store, members: &Configuration) -> bool {
         mutate!(EmptyEtcdAllowed if self.imported.is_none() => return false);
         match &self.imported {
-            Some(one) => {
-                one.store_checksum != Some(store_checksum(store)) || has_other_members(one, members)
+            Some(outcome) => {
+                outcome.store_checksum != Some(store_checksum(store))
+                    || has_other_members(outcome, members)
             }
             None => !(self.began_empty && store.is_unused()),
         }
@@ -168,7 +176,7 @@ impl<F: FileSystem> EtcdFiles<F> {
             return Err(io::Error::other("they have changed since this member started"));
         }
         if note_in(fs, directory).is_none() {
-            // Prepared first: without `member`, etcd would start empty.
+            // Prepare the replacement first: while `member` is missing, etcd would start empty.
             let prepared = directory.join("member.tmp");
             fs.create_dir_all(&prepared)?;
             fs.replace(&prepared.join(NOTE), 0o666, NOTE_TEXT.as_bytes())?;
@@ -188,7 +196,8 @@ impl<F: FileSystem> EtcdFiles<F> {
         Ok(())
     }
 
-    /// etcd would replay a log in a directory of its own over any database that it finds later.
+    /// Moves the log in a separate `--wal-dir` away. Otherwise etcd would replay it over any
+    /// database that is put here later.
     fn retire_log(&self) -> io::Result<()> {
         let (fs, segments) = (&self.fs, self.segments()?);
         let Some(wal_dir) = self.wal_dir.as_deref().filter(|_| !segments.is_empty()) else {
@@ -196,7 +205,7 @@ impl<F: FileSystem> EtcdFiles<F> {
         };
         let retired = unused_name(fs, wal_dir, RETIRED_LOG);
         fs.create_dir_all(&retired)?;
-        // Oldest first, so that the log ends as recorded after an interruption.
+        // Move the oldest segment first, so that after a crash the log still ends as recorded.
         for name in segments {
             fs.rename(&wal_dir.join(&name), &retired.join(&name))?;
         }
@@ -226,7 +235,8 @@ fn database_in(fs: &impl FileSystem, directory: &Path) -> Option<Metadata> {
     fs.metadata(&directory.join("member/snap/db")).ok()
 }
 
-/// The files of earlier imports are kept.
+/// The first unused path among `name`, `name.2`, `name.3` and so on, so that no files of an earlier
+/// import are overwritten.
 pub(crate) fn unused_name(fs: &impl FileSystem, directory: &Path, name: &str) -> PathBuf {
     let (mut path, mut number) = (directory.join(name), 1);
     while fs.exists(&path) {
@@ -267,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn separate_log_is_retired_also_after_the_database() {
+    fn separate_wal_is_moved_away_even_if_the_database_already_was() {
         let root = tempfile::tempdir().unwrap();
         let wal = root.path().join("wal");
         put_database(root.path(), "imported");
@@ -282,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_change_of_members_counts_as_one() {
+    fn membership_comparison_covers_roles_and_addresses_but_not_attributes() {
         let member = |id: u64, is_learner| Successor {
             etcd_id: id,
             id: id.try_into().unwrap(),
@@ -318,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn restore_beside_a_running_member_stays_for_the_next_start() {
+    fn database_restored_while_the_member_runs_is_not_moved_away() {
         let root = tempfile::tempdir().unwrap();
         put_database(root.path(), "imported");
         let imported = files(root.path());
