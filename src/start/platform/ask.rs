@@ -23,12 +23,13 @@ use crate::start::import::Responder;
 use crate::start::round::{Answer, Candidate, Listing, Question, Token};
 use crate::transport::{CallTimeouts, Callee, PeerClient};
 
-/// No answer needs a quorum.
+/// The timeout of a question. It is short, because a member answers without consulting a quorum.
 const TIMEOUT: Duration = Duration::from_secs(2);
 const TIMEOUTS: CallTimeouts = CallTimeouts { dial: TIMEOUT, response: TIMEOUT };
 
-/// How long the other addresses may take, once a candidate's own cluster has answered. A dead
-/// address must not delay a rebuild, but the first to answer may be cut off from its leader.
+/// The timeout for further answers once a cluster that lists the candidate has answered. It is
+/// short so that a dead address does not delay a rebuild. It is not zero, because the first member
+/// to answer may be partitioned from its leader.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
 
 const NO_PEER_PORT: &str = "its member waits to restore a backup or to import etcd's data, or it \
@@ -48,16 +49,17 @@ impl Asker<'_> {
         addresses: &[HostPort],
     ) -> Vec<(HostPort, Answer)> {
         let late = || Answer::Silence("it has not answered in time".to_owned());
-        let mut answers: Vec<_> = addresses.iter().map(|one| (one.clone(), late())).collect();
+        let mut answers: Vec<_> =
+            addresses.iter().map(|address| (address.clone(), late())).collect();
         let ask = async |(at, address)| (at, self.ask_one(question, address).await);
         let mut pending: FuturesUnordered<_> = addresses.iter().enumerate().map(ask).collect();
-        let mut patience = Duration::MAX;
-        while let Ok(Some((at, answer))) = timeout(patience, pending.next()).await {
+        let mut next_timeout = Duration::MAX;
+        while let Ok(Some((at, answer))) = timeout(next_timeout, pending.next()).await {
             if let (Question::Members(candidate), Ok(Answer::Members(cluster))) =
                 (question, &answer)
-                && candidate.is_at_home(cluster)
+                && candidate.is_listed_in(cluster)
             {
-                patience = STRAGGLER_TIMEOUT;
+                next_timeout = STRAGGLER_TIMEOUT;
             }
             answers[at].1 = answer.unwrap_or_else(|why| Answer::Silence(why.message().to_owned()));
         }
@@ -88,14 +90,15 @@ impl Asker<'_> {
     }
 
     async fn pod(&self, address: &HostPort) -> Result<Answer, Status> {
-        // A certificate that lists ids has the ordinals.
+        // Use the ordinal as the caller's id: a certificate that lists member ids lists the
+        // ordinals.
         let ordinal = self.config.pod.as_ref().and_then(|pod| NodeId::new(pod.address.ordinal));
         let id = ordinal.unwrap_or(self.config.node_id.into());
         let inquiry = Report::inquiry(id, self.config.peer_advertise.to_string());
         match self.exchange(address, inquiry).await {
             Ok(report) => Ok(Answer::Report(Box::new(report))),
             Err(status) => match empty_pod::address_in(&status) {
-                Some(vacant) => Ok(Answer::EmptyPod(vacant.to_owned())),
+                Some(pod_address) => Ok(Answer::EmptyPod(pod_address.to_owned())),
                 None => Err(status),
             },
         }
@@ -109,12 +112,12 @@ impl Asker<'_> {
                 Ok(Answer::Imported(outcome, report().await.map(Box::new)))
             }
             Err(status) if status.code() == Code::NotFound => {
-                let theirs = report().await.ok_or(status)?;
-                if let Some(call) = responder.call(address, &theirs) {
-                    // The next round repeats a call that fails.
+                let peer_report = report().await.ok_or(status)?;
+                if let Some(call) = responder.call(address, &peer_report) {
+                    // Ignore a failure: the next round retries the call.
                     drop(self.exchange(address, call).await);
                 }
-                Ok(Answer::Report(Box::new(theirs)))
+                Ok(Answer::Report(Box::new(peer_report)))
             }
             Err(status) => Err(status),
         }
@@ -128,9 +131,10 @@ impl Asker<'_> {
             let others = others.filter(|other| *other != candidate.address);
             let ask = async |other: HostPort| self.list(&other).await;
             let mut lists: FuturesUnordered<_> = others.map(ask).collect();
-            // The address of a dead member may belong to a third cluster by now.
-            let is_peer = |(theirs, _): &(BTreeMap<String, String>, _)| {
-                let shared = theirs.iter().filter(|(at, id)| members.get(*at) == Some(*id));
+            // Count a peer's token only if it lists most of the same members: the address of a dead
+            // member may belong to another cluster by now.
+            let is_peer = |(peer_members, _): &(BTreeMap<String, String>, _)| {
+                let shared = peer_members.iter().filter(|(at, id)| members.get(*at) == Some(*id));
                 2 * shared.count() > members.len()
             };
             while !tokens.contains(&own)
@@ -164,9 +168,10 @@ impl Asker<'_> {
         Ok((members.collect(), token.map(Token)))
     }
 
-    /// etcd answers no survey, so it is asked as etcd asks it: with `GET /members`.
+    /// Fetches the member list from an etcd at `address`, with etcd's own peer request `GET
+    /// /members`.
     async fn etcd_members(&self, address: &HostPort) -> Option<Vec<u8>> {
-        // A member of this program would log that request as a fault.
+        // First check that the peer is not raft-node, which would log that request as an error.
         let asked = self.client.call_peer(Callee::Address(address), TIMEOUTS, import::ask);
         if let Ok(answer) = timeout(TIMEOUT, asked).await
             && answer.err().is_none_or(|status| status.code() == Code::NotFound)
@@ -192,7 +197,9 @@ fn has_run(list: &[u8], address: &HostPort) -> bool {
         url.split_once("://").is_some_and(|(_, at)| at.eq_ignore_ascii_case(address.as_str()))
     };
     let members: Vec<EtcdMember> = serde_json::from_slice(list).unwrap_or_default();
-    members.iter().any(|one| !one.client_urls.is_empty() && one.peer_urls.iter().any(is_own))
+    members
+        .iter()
+        .any(|member| !member.client_urls.is_empty() && member.peer_urls.iter().any(is_own))
 }
 
 #[cfg(test)]
@@ -200,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_started_member_of_etcd_at_this_address_counts() {
+    fn etcd_member_counts_as_started_only_if_it_has_client_urls() {
         let list = br#"[{"id": 1, "peerURLs": ["https://a:1"], "clientURLs": ["https://a:2"]},
                         {"id": 2, "peerURLs": ["https://b:1"], "name": "b"}]"#;
         let has_run = |list, own: &str| has_run(list, &own.parse().unwrap());

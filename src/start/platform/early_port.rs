@@ -28,7 +28,7 @@ use crate::transport;
 /// Maximum number of surveys that wait for an answer, and of callers that are remembered.
 const CALLS_MAX: usize = 64;
 
-/// The port is open until this is dropped.
+/// The peer port during a start. It stays open until this value is dropped.
 pub(super) struct EarlyPort {
     surveys: Arc<Mutex<Surveys>>,
     end: Option<oneshot::Sender<()>>,
@@ -64,9 +64,10 @@ impl EarlyPort {
         let surveys = Arc::new(Mutex::new(Surveys { shown, callers: BTreeMap::new() }));
         let runtime = runtime(Builder::new_current_thread())?;
         let incoming = peer_port(&runtime, listeners, PortMetrics::default(), security)?;
-        // The server takes only limits and times from these.
+        // The ids are placeholders: the server reads only limits and timeouts from these settings.
         let settings = transport::Config::new(1, NodeId::from(config.node_id));
-        let ((end, ended), shared) = (oneshot::channel(), Arc::clone(&surveys));
+        let (end, ended) = oneshot::channel();
+        let shared = Arc::clone(&surveys);
         let thread = start_thread("early-port", move || {
             runtime.spawn(async move {
                 while let Some(call) = called.recv().await {
@@ -87,7 +88,7 @@ impl EarlyPort {
         Ok(Self { surveys, end: Some(end), thread: Some(thread) })
     }
 
-    /// Returns false if `shown` needs other routes.
+    /// Replaces what the port serves. Returns false if the port must be reopened with other routes.
     pub(super) fn update(&self, shown: &Shown) -> bool {
         let before = std::mem::replace(&mut self.surveys.locked().shown, shown.clone());
         std::mem::discriminant(&before) == std::mem::discriminant(shown)

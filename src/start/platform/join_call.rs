@@ -17,9 +17,9 @@ use crate::start::join::{Applicant, Declined, Why};
 use crate::transport::{CallTimeouts, Callee, PeerClient};
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// A response needs a leader and a quorum.
+/// The timeout of a join request. It is long, because the response needs a leader and a quorum.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// For a member that can start without a response.
+/// The shorter timeout for a member that was accepted before, and can start without a response.
 const REPEAT_TIMEOUT: Duration = Duration::from_secs(2);
 
 const TOO_OLD: &str = "its release knows no replicas. Upgrade that member, or name a member of \

@@ -34,9 +34,9 @@ pub trait Platform {
     fn files(&self) -> &Self::Files;
     /// Locks and reads etcd's directory at `path`. `None` while etcd runs on it.
     async fn open_etcd(&mut self, path: &Path) -> Result<Option<Self::Etcd>, StartError>;
-    /// Makes a file of the backup in `RAFT_RESTORE`, if that variable names an archive.
+    /// Replays the archive into a local backup file, if `RAFT_RESTORE` names an archive.
     async fn stage_backup(&mut self) -> Result<(), StartError>;
-    /// Reads the file of that backup.
+    /// Reads the backup file: the one in `RAFT_RESTORE`, or the one made from the archive.
     fn read_backup(&self) -> Result<Backup, StartError>;
     /// Runs long `work` so that a signal still ends the process at once.
     async fn run_blocking<T: Send + 'static>(
@@ -46,14 +46,14 @@ pub trait Platform {
 
     /// The time since 1970.
     fn unix_time(&self) -> Duration;
-    /// A time that never goes back.
+    /// The time on a monotonic clock.
     fn uptime(&self) -> Duration;
     async fn sleep(&mut self, time: Duration);
     fn random(&mut self) -> u64;
-    /// Tells the operator why the start has `waited`.
+    /// Reports to the operator why the start is waiting. `waited` is the time so far.
     fn report_wait(&mut self, cause: &Cause, waited: Duration);
 
-    /// Opens the peer port, or with `None` closes it.
+    /// Serves `shown` at the peer port. `None` closes the port.
     fn show(&mut self, shown: Option<Shown>) -> Result<(), StartError>;
     /// The reports that have arrived at the peer port since the last call.
     fn take_callers(&mut self) -> Vec<Report>;

@@ -30,13 +30,13 @@ use super::ask::Asker;
 use super::early_port::EarlyPort;
 use super::{Platform, join_call};
 
-/// A shorter wait is ordinary, and is not logged.
+/// A wait is logged only once it has lasted longer than this.
 const WAIT_NOTICE: Duration = Duration::from_secs(1);
 /// How often a longer wait is logged again.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// What a start waits for, as the predicate of a sentence about the member. The advice shows it.
-/// Clones share the text.
+/// The text that says what a start waits for, shown in the advice to the operator. It continues the
+/// words "this member". Clones share the text.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Awaited(Arc<Mutex<String>>);
 
@@ -54,7 +54,7 @@ pub(crate) struct RealPlatform<'a> {
     config: &'a NodeConfig,
     security: Security,
     pub(crate) awaited: Awaited,
-    /// The sockets of the peer port, while the node that is being assembled has bound them.
+    /// The peer port's sockets, if the node under construction has already bound them.
     pub(crate) peer_listeners: Vec<TcpListener>,
     port: Option<EarlyPort>,
     began: Instant,
@@ -136,7 +136,8 @@ impl Platform for RealPlatform<'_> {
     fn report_wait(&mut self, cause: &Cause, waited: Duration) {
         let text = cause.explain(self.config);
         if waited <= WAIT_NOTICE || self.logged_since.elapsed() > NOTICE_INTERVAL {
-            (self.logged_since, self.logged) = (Instant::now(), BTreeSet::new());
+            self.logged_since = Instant::now();
+            self.logged = BTreeSet::new();
         }
         if waited > WAIT_NOTICE && self.logged.insert(text.clone()) {
             warn!(target: "raft_node::start::driver", "not ready: this member {text}");
@@ -161,7 +162,8 @@ impl Platform for RealPlatform<'_> {
         question: &Question,
         addresses: &[HostPort],
     ) -> Result<Vec<(HostPort, Answer)>, StartError> {
-        // A node that joined and could not write or listen would be a member that never starts.
+        // Before joining, check that the data directory and the peer port are usable. Otherwise the
+        // cluster would gain a member that can never start.
         if let Question::Members(_) = question {
             RealDisk::open(&self.config.data_dir)?;
             listen_for_peers(self.config, &[])?;
