@@ -1,9 +1,13 @@
 //! What a pod does with its volume, given the answers of the other pods. No I/O.
 //!
-//! Three rules keep empty volumes from outvoting data. A cluster forms only if every pod answers
-//! that it is empty. A pod that would not be asked never becomes a member. And data is set aside
-//! only after its own history has removed its member: the member learns that while it runs, from
-//! its log or from a peer that shares the history.
+//! Three rules keep empty pods from displacing a cluster with data:
+//!
+//! 1. A cluster forms only if every pod answers that it is empty. Example: pods 1 and 2 lose their
+//!    volumes while pod 3 is down. They wait for pod 3, although they are a majority.
+//! 2. A pod that empty pods would not ask never becomes a member.
+//! 3. Data is moved aside only after its member has learned of its own removal, from its log or
+//!    from a peer with the same history. Example: pod 1 serves a cluster that does not list pod 2.
+//!    Pod 2 keeps its data, because that cluster may have begun empty.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,17 +29,17 @@ pub struct VolumeOwner {
 /// The state of a pod's data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Volume {
-    /// No member has opened it.
+    /// No member has opened the directory.
     Empty,
-    /// As `Empty`, but the pod has heard of data.
+    /// The directory is empty, but the pod has learned that another pod has data.
     Informed,
-    /// Its member has voted at most.
+    /// A member has opened the directory and may have voted, but has no history.
     Unused(VolumeOwner),
-    /// Its member has lost its data, and has not got them back yet.
+    /// The member has lost its data, and the cluster has not rebuilt it yet.
     Rebuilding(VolumeOwner),
-    /// It has a history, or may have one.
+    /// The directory has a history, or may have one.
     Data(VolumeOwner),
-    /// Its history has removed its member.
+    /// The member has learned that it was removed from its cluster.
     Removed {
         /// The member.
         id: NodeId,
@@ -45,15 +49,17 @@ pub enum Volume {
 }
 
 impl Volume {
-    /// The directory of the `recorded` member. `uid` is the pod's, unless the pod has stopped
-    /// waiting for its deletion. `None` if the directory has data, and no file names their member.
+    /// Classifies the directory `own`. `recorded` is the member that the volume records. `uid` is
+    /// the pod's UID hash, or `None` once the pod has stopped waiting for its deletion.
+    ///
+    /// Returns `None` if the directory has data, but no file says which member owns them.
     pub fn of(own: &Directory, recorded: Option<VolumeOwner>, uid: Option<u64>) -> Option<Self> {
         if let Some(id) = own.removed {
             return Some(Self::Removed { id, is_same_pod: Some(own.served_in) == uid });
         }
         let has_data = own.has_history || own.damage.is_some();
-        let Some(owner) =
-            recorded.or(own.owner.map(|one| VolumeOwner { id: one.node_id, initial_members: 0 }))
+        let Some(owner) = recorded
+            .or(own.owner.map(|identity| VolumeOwner { id: identity.node_id, initial_members: 0 }))
         else {
             return (!has_data)
                 .then_some(own.fence.as_ref().map_or(Self::Empty, |_| Self::Informed));
@@ -63,17 +69,18 @@ impl Volume {
             (None, None, None) => Self::Empty,
             (_, None, None) => Self::Unused(owner),
             (_, None | Some(FenceReason::Emptied), _) => Self::Rebuilding(owner),
-            // The ordinary start reports what is wrong with it.
+            // Treat a directory with any other fence as data, so that the next phase handles the
+            // fence.
             _ => Self::Data(owner),
         })
     }
 
-    /// Whether the pod has never heard of data.
+    /// Whether the pod has never had data, nor learned of data on another pod.
     pub fn is_new(self) -> bool {
         matches!(self, Self::Empty | Self::Unused(_))
     }
 
-    /// Whether the pod tells other pods that it is empty.
+    /// Whether the pod answers other pods that it is empty.
     pub fn is_empty(self) -> bool {
         !matches!(self, Self::Data(_) | Self::Removed { .. })
     }
@@ -82,13 +89,13 @@ impl Volume {
 /// The answer of another pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// It is down, or it has data and does not run as a member.
+    /// The pod is down, or has data but does not run as a member.
     Silence,
-    /// It has no history.
+    /// The pod has no history.
     Empty,
-    /// It has a history, and no leader.
+    /// The pod has a history, but no leader.
     Leaderless,
-    /// It takes part in a cluster that has a leader.
+    /// The pod is in a cluster that has a leader.
     Serving(Roster),
 }
 
@@ -122,7 +129,7 @@ impl Answer {
     }
 }
 
-/// A pod that starts.
+/// The inputs of the decision for a starting pod.
 #[derive(Clone, Copy, Debug)]
 pub struct PodFacts<'a> {
     /// Its number in the set.
@@ -131,34 +138,36 @@ pub struct PodFacts<'a> {
     pub volume: Volume,
     /// The lowest ordinal of the set.
     pub first: u64,
-    /// This many pods, from the first, form a new cluster. Their ids count from 1.
+    /// How many pods form a new cluster, counted from `first`. Their member ids begin at 1.
     pub initial_replicas: u64,
-    /// How many pods must be empty for that.
+    /// How many pods must be empty for a new cluster to form.
     pub formation: Formation,
-    /// Whether the settings, which all pods share, name this pod as present or initial.
+    /// Whether the shared settings list this pod, so that empty pods ask it before forming a
+    /// cluster.
     pub is_awaited: bool,
-    /// Every other pod that is present or initial, by ordinal.
+    /// The answers of the other pods, by ordinal.
     pub answers: &'a BTreeMap<u64, Answer>,
 }
 
 /// What a pod does.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// It starts as the member that it was.
+    /// Start as the member that the volume records.
     Resume(VolumeOwner),
-    /// It sets any directory aside, and starts as this member: an initial one, or one that joins.
+    /// Move any old directory aside, and start empty as this initial or joining member.
     Begin(VolumeOwner),
-    /// It asks again later.
+    /// Ask the other pods again later.
     Wait(Wait),
-    /// It exits, because empty pods would form a cluster without asking it for its data. Its
-    /// settings may differ at the next start.
+    /// Exit, because empty pods would form a cluster without asking this pod for its data. Unlike
+    /// waiting, a restart picks up corrected settings.
     Refuse,
 }
 
 /// What a pod waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// Its deletion. `raft-node shrink` removes a member before its pod is deleted.
+    /// The pod's own deletion. `raft-node shrink`, which only chart 0.3.0 runs, removes a member
+    /// before its pod is deleted.
     Deletion,
     /// A leader among these pods, which have data.
     Leader(Vec<u64>),
@@ -168,7 +177,7 @@ pub enum Wait {
     Cluster,
 }
 
-/// What the pod does.
+/// Decides which member a starting pod runs, or what it waits for.
 pub fn decide(facts: PodFacts) -> Decision {
     let PodFacts { ordinal, volume, answers, .. } = facts;
     let rosters = answers.values().filter_map(|answer| match answer {
@@ -181,11 +190,16 @@ pub fn decide(facts: PodFacts) -> Decision {
         return Decision::Begin(VolumeOwner { id: new_id(facts, roster.expect("checked")), initial_members: 0 });
     });
     let is_listed = |owner: VolumeOwner| listed == Some(owner.id);
-    let has_cluster = roster.is_some() || answers.values().any(|one| *one == Answer::Leaderless);
+    let has_cluster =
+        roster.is_some() || answers.values().any(|reply| *reply == Answer::Leaderless);
     let may_join = facts.is_awaited || facts.formation == Formation::Never;
     mutate!(UnknownPodJoins => let may_join = true);
     match (volume, roster) {
+        // A pod with data keeps its member, whatever the other pods answer.
         (Volume::Data(owner), _) => Decision::Resume(owner),
+        // A pod whose member was just removed waits to be deleted. Example: `raft-node shrink` (run
+        // only by chart 0.3.0) removes member 3, and its container restarts before pod 3 is
+        // deleted. Joining again would leave a dead member in the cluster.
         (Volume::Removed { is_same_pod: true, .. }, _) => {
             mutate!(RemovedPodReturns if roster.is_some() && listed.is_none() => {
                 let id = new_id(facts, roster.expect("checked"));
@@ -193,18 +207,25 @@ pub fn decide(facts: PodFacts) -> Decision {
             });
             Decision::Wait(Wait::Deletion)
         }
-        // The list is older than the removal.
+        // The member list is stale, because it still has the removed member. Wait for a newer one.
         (Volume::Removed { id, .. }, _) if listed == Some(id) => Decision::Wait(Wait::Cluster),
+        // The cluster still lists the member, so its rebuild continues.
         (Volume::Rebuilding(owner), _) if is_listed(owner) => Decision::Resume(owner),
-        // The directory of a sole founder would elect itself.
+        // Reuse an unused directory, except that of a sole initial member. Example: pod 1's
+        // directory has member 1 as the only voter, so it would elect itself while pods 2 and 3
+        // serve.
         (Volume::Unused(owner), _) if is_listed(owner) && owner.initial_members != 1 => {
             Decision::Resume(owner)
         }
-        // The other founders may need its vote.
+        // Without a leader, an initial member resumes, because its vote may be needed. Example:
+        // members 1 and 2 form a cluster, and member 1 restarts before it gets any entry.
         (Volume::Unused(owner), None) if has_cluster && owner.initial_members > 1 => {
             Decision::Resume(owner)
         }
+        // A pod that the settings omit must not join. Example: `kubectl scale` adds pod 4. If pods
+        // 1 to 3 later lost their volumes, they would not wait for pod 4's data.
         (_, Some(_)) if listed.is_none() && !may_join => Decision::Refuse,
+        // Join the serving cluster, with the id that it lists for this pod, or else a new id.
         (_, Some(roster)) => {
             let id = listed.unwrap_or_else(|| new_id(facts, roster));
             Decision::Begin(VolumeOwner { id, initial_members: 0 })
@@ -213,19 +234,22 @@ pub fn decide(facts: PodFacts) -> Decision {
     }
 }
 
+/// The decision when no pod has a leader: form a new cluster, or wait.
 fn without_leader(facts: PodFacts) -> Decision {
     let PodFacts { ordinal, volume, first, initial_replicas, formation, answers, .. } = facts;
     let pods_with = |answer: Answer| -> Vec<u64> {
-        answers.iter().filter(|(_, one)| **one == answer).map(|(pod, _)| *pod).collect()
+        answers.iter().filter(|(_, reply)| **reply == answer).map(|(pod, _)| *pod).collect()
     };
-    let (with_data, silent) = (pods_with(Answer::Leaderless), pods_with(Answer::Silence));
+    let with_data = pods_with(Answer::Leaderless);
+    let silent = pods_with(Answer::Silence);
     if !with_data.is_empty() {
         return Decision::Wait(Wait::Leader(with_data));
     }
-    let are_enough = formation.allows(2 * silent.len() <= answers.len(), silent.is_empty());
+    let are_most_empty = 2 * silent.len() <= answers.len();
+    let are_enough = formation.allows(are_most_empty, silent.is_empty());
     mutate!(LaterPodsUnheard => let are_enough = silent.iter().all(|pod| *pod > initial_replicas));
-    let may_found = volume.is_new() && are_enough && ordinal < first + initial_replicas;
-    let initial_member = NodeId::new(ordinal + 1 - first).filter(|_| may_found);
+    let may_form_cluster = volume.is_new() && are_enough && ordinal < first + initial_replicas;
+    let initial_member = NodeId::new(ordinal + 1 - first).filter(|_| may_form_cluster);
     match initial_member.map(|id| VolumeOwner { id, initial_members: initial_replicas }) {
         _ if !are_enough && !silent.is_empty() => Decision::Wait(Wait::Answers(silent)),
         Some(owner) if volume == Volume::Unused(owner) => Decision::Resume(owner),
@@ -234,8 +258,10 @@ fn without_leader(facts: PodFacts) -> Decision {
     }
 }
 
-/// An id that the cluster has never had: the ordinal, if possible. Pods that start together choose
-/// different ids. If two choose the same after all, the cluster refuses one, which starts again.
+/// Chooses an id that the cluster has never used, preferably the pod's ordinal.
+///
+/// Pods that start together choose different ids. Example: after member 8 was removed, pods 3, 4
+/// and 5 choose 9, 10 and 11. If two still collide, the cluster refuses one, which restarts.
 fn new_id(PodFacts { ordinal, answers, .. }: PodFacts, roster: &Roster) -> NodeId {
     let is_unused = |id: &NodeId| id.get() > roster.last_removed && !roster.members.contains(id);
     let last_member = roster.members.last().map_or(0, |id| id.get());
@@ -270,7 +296,7 @@ mod tests {
         Answer::Serving(Roster { committed: EntryId::default(), pods, members, last_removed })
     }
 
-    /// `others` are the answers in the order of the ordinals from 1, without the pod's own.
+    /// Decides for pod `ordinal`. `others` are the other pods' answers, in order from pod 1.
     fn decided(
         ordinal: u64,
         volume: Volume,
@@ -292,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn pod_that_initial_members_would_not_await_becomes_no_member() {
+    fn pod_missing_from_the_settings_cannot_join_while_bootstrap_is_allowed() {
         use Formation::{All, Never};
         let (without, with) = (serving(&[(1, 1)], 0), serving(&[(1, 1), (2, 2)], 0));
         let removed = Volume::Removed { id: id(7), is_same_pod: false };
@@ -345,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn data_is_set_aside_only_after_its_own_removal() {
+    fn data_is_moved_aside_only_after_the_member_recorded_its_removal() {
         let (without, with) = (serving(&[(1, 1)], 2), serving(&[(1, 1), (2, 2)], 0));
         let (successor, data) = (serving(&[(1, 1), (2, 7)], 2), Volume::Data(owner(2, 0)));
         let removed = |is_same_pod| Volume::Removed { id: id(2), is_same_pod };

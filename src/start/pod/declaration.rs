@@ -1,4 +1,5 @@
-//! What a pod knows of its own and its set's future, without Kubernetes' API (ADR 54).
+//! How a pod learns the desired size of its set (from the DNS) and its own deletion (from a marker
+//! file), without the Kubernetes API (ADR 54).
 
 use std::fs;
 use std::io;
@@ -11,10 +12,10 @@ use tokio::time::timeout;
 
 use crate::config::Pod;
 
-/// Long enough for a DNS server on a busy node.
+/// The timeout of a DNS lookup, long enough for a DNS server on a busy node.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The addresses of `host`. None if the DNS fails.
+/// Resolves `host`. Returns an empty list if the lookup fails.
 pub(crate) async fn resolve(host: &str) -> Vec<IpAddr> {
     let found = timeout(LOOKUP_TIMEOUT, lookup_host((host, 0))).await.ok().and_then(Result::ok);
     found.into_iter().flatten().map(|address| address.ip()).collect()
@@ -37,7 +38,8 @@ fn marker(pod: &Pod) -> PathBuf {
     pod.volume.join("deleted")
 }
 
-/// The preStop hook tells its member by an empty file, for which a full disk still has room.
+/// Signals from the `preStop` hook to the member that the pod is being deleted. The marker is an
+/// empty file, so that this works on a full disk.
 pub(crate) fn mark_deleted(pod: &Pod) -> io::Result<()> {
     fs::write(marker(pod), "")
 }
@@ -46,7 +48,7 @@ pub(crate) fn is_deleted(pod: &Pod) -> bool {
     marker(pod).exists()
 }
 
-/// The mark of an earlier container.
+/// Removes a deletion marker that an earlier container left on the volume.
 pub(super) fn forget_deletion(pod: &Pod) -> io::Result<()> {
     if is_deleted(pod) { fs::remove_file(marker(pod)) } else { Ok(()) }
 }

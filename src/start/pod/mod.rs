@@ -1,5 +1,6 @@
-//! A pod in a `StatefulSet` (`RAFT_POD_VOLUME`, ADR 47): the `decision` about its `volume`, and the
-//! `size` that the set's `declaration` asks for.
+//! A member in a pod of a `StatefulSet` (`RAFT_POD_VOLUME`, ADR 47). `decision` chooses the pod's
+//! member id, and `volume` stores it. `declaration` reads the desired number of pods, and `size`
+//! chooses the members that a scale-down removes.
 
 mod decision;
 pub(crate) mod declaration;
@@ -20,23 +21,23 @@ pub use volume::ChosenMember;
 pub(super) use volume::derive_secret;
 pub(crate) use volume::{BITNAMI_RECORD, check_layout, derives_secret, may_write};
 
-/// Checks the volume, and writes the file that `Security` reads from it.
+/// Checks the volume, clears an old deletion marker, and writes the derived peer secret.
 pub(crate) fn prepare(config: &NodeConfig) -> Result<(), StartError> {
     let Some(pod) = &config.pod else { return Ok(()) };
-    // First, so that a wrong user leaves no file that the right one cannot read.
+    // Check before writing, so that a start as the wrong user leaves no unreadable files behind.
     volume::check_layout(config, pod)?;
     declaration::forget_deletion(pod).map_err(volume::failed("clean", &pod.volume))?;
     derive_secret(config).map(drop)
 }
 
-/// Makes the `volume` that of the `chosen` member.
+/// Moves any old data directory aside, and records the `chosen` member on the volume.
 pub(super) fn begin(
     fs: &impl FileSystem,
     config: &NodeConfig,
     volume: Volume,
     chosen: &ChosenMember,
 ) -> Result<(), StartError> {
-    let pod = config.pod.as_ref().expect("only a pod chooses");
+    let pod = config.pod.as_ref().expect("only a pod chooses its member");
     match volume {
         Volume::Removed { id, .. } => {
             if let Some(path) = volume::set_aside(fs, config, pod, "removed")? {
@@ -71,6 +72,6 @@ pub fn record_service(fs: &impl FileSystem, config: &NodeConfig) {
     let written =
         fs.open_disk(&config.data_dir).and_then(|disk| storage::SERVED_IN.write(&disk, pod.uid));
     if let Err(error) = written {
-        warn!(%error, "the pod is not recorded: if its member is removed, the pod joins again");
+        warn!(%error, "could not record this pod's UID; if its member is removed, it joins again");
     }
 }

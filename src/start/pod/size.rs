@@ -1,15 +1,15 @@
 //! Which members a scale-down removes (ADR 54). No I/O, no clock.
 //!
-//! The declared size comes through the DNS, whose caches may give an earlier one. So a declaration
-//! counts only against members that are older than any cached answer, and whose pods are deleted
-//! or silent.
+//! The desired size comes from the DNS, whose caches may be stale. So a member is removed only if
+//! it is older than any cached answer, and its pod is deleted or does not answer. Example: a set
+//! grows from 3 to 4 pods, and a cache still says 3. The new member 4 must not be removed.
 
 use std::time::Duration;
 
 use crate::raft::NodeId;
 use crate::testpoints::mutate;
 
-/// Longer than a cluster's DNS caches an address, which is usually 30 s.
+/// An upper bound on how long the cluster's DNS caches an address, which is usually 30 s.
 pub const DNS_CACHE_MAX: Duration = Duration::from_secs(40);
 
 /// A member that runs in a pod of the set.
@@ -19,38 +19,40 @@ pub struct PodMember {
     pub id: NodeId,
     /// The number of its pod.
     pub ordinal: u64,
-    /// For how long the member that decides has known of it.
+    /// How long the local member has known of this member.
     pub known_for: Duration,
-    /// `None` if it does not answer.
+    /// The state that the member reports, or `None` if it does not answer.
     pub state: Option<PodState>,
 }
 
-/// What a member says of itself.
+/// The state that a member reports about itself.
 #[derive(Clone, Copy, Debug)]
 pub struct PodState {
     /// Whether it is a voter that serves.
     pub is_ready: bool,
-    /// Whether its pod is deleted, and stays only for the quorum.
+    /// Whether the pod is being deleted, and keeps running only to preserve the quorum.
     pub is_deleted: bool,
     /// The time since its start.
     pub uptime: Duration,
 }
 
-/// The members to remove, if the pod with the ordinal `last` is declared the last one. They go in
-/// one change, so that no configuration on the way depends on a pod that has stopped.
+/// The members to remove when the set is scaled down to end at ordinal `last`. They are removed in
+/// one change, so that no intermediate configuration needs a stopped pod for its quorum.
 pub fn surplus(last: u64, members: &[PodMember]) -> Vec<NodeId> {
-    // A younger pod may have got the address of the pod that was really declared.
+    // Trust `last` only if its pod is older than the DNS cache. Example: a stale record has pod 5's
+    // old IP address, which pod 2 got at its restart, so pod 2 seems to be the last.
     let stays = |state: PodState| state.is_ready && state.uptime >= DNS_CACHE_MAX;
-    let is_confirmed = |one: &PodMember| one.ordinal == last && one.state.is_some_and(stays);
-    let is_leaving = |one: &PodMember| {
-        mutate!(RunningPodRemoved => return one.known_for >= DNS_CACHE_MAX);
-        let is_gone = one.state.is_none_or(|state| state.is_deleted);
+    let is_confirmed =
+        |member: &PodMember| member.ordinal == last && member.state.is_some_and(stays);
+    let is_leaving = |member: &PodMember| {
+        mutate!(RunningPodRemoved => return member.known_for >= DNS_CACHE_MAX);
+        let is_gone = member.state.is_none_or(|state| state.is_deleted);
         mutate!(StaleSizeCounts => return is_gone);
-        is_gone && one.known_for >= DNS_CACHE_MAX
+        is_gone && member.known_for >= DNS_CACHE_MAX
     };
-    let later = members.iter().filter(|one| one.ordinal > last);
+    let later = members.iter().filter(|member| member.ordinal > last);
     if members.iter().any(is_confirmed) && later.clone().all(is_leaving) {
-        later.map(|one| one.id).collect()
+        later.map(|member| member.id).collect()
     } else {
         Vec::new()
     }
@@ -76,23 +78,24 @@ mod tests {
     }
 
     #[test]
-    fn members_after_the_last_pod_go_together_once_their_pods_do() {
+    fn scale_down_removes_surplus_members_once_all_their_pods_are_gone() {
         for (last, conditions, expected) in [
             (0, ["runs", "deleted", "silent"], &[11, 12][..]),
             (0, ["deleted", "deleted", "deleted"], &[11, 12]),
             (1, ["silent", "runs", "deleted"], &[12]),
             (2, ["runs", "runs", "silent"], &[]),
             (3, ["runs", "runs", "silent"], &[]),
-            // The StatefulSet has not followed the declaration.
+            // Pod 1 still runs, so the StatefulSet has not been scaled down.
             (0, ["runs", "runs", "silent"], &[]),
-            // The declaration may be older than the member.
+            // Member 2 is new, so the size in the DNS may be from before it joined.
             (1, ["runs", "runs", "new, silent"], &[]),
             (1, ["runs", "runs", "new, deleted"], &[]),
             (0, ["silent", "deleted", "deleted"], &[]),
             (0, ["unready", "deleted", "deleted"], &[]),
             (0, ["restarted", "deleted", "deleted"], &[]),
         ] {
-            let members: Vec<_> = (0..).zip(conditions).map(|(at, one)| member(at, one)).collect();
+            let members: Vec<_> =
+                (0..).zip(conditions).map(|(at, state)| member(at, state)).collect();
             let found: Vec<u64> = surplus(last, &members).into_iter().map(NodeId::get).collect();
             assert_eq!(found, expected, "{last} {conditions:?}");
         }

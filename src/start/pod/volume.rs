@@ -21,12 +21,13 @@ use super::decision::VolumeOwner;
 
 /// Where Bitnami's chart has etcd's data directory on a volume.
 const BITNAMI: &str = "data";
-/// The record of the member, on a volume that has no directory of etcd.
+/// The file that records the pod's member, if `RAFT_ETCD_DATA_DIR` is unset.
 const OWN: &str = "member.env";
-/// The record of the member, beside a directory of etcd.
+/// The file that records the pod's member, if `RAFT_ETCD_DATA_DIR` is set.
 pub(crate) const BITNAMI_RECORD: &str = "bitnami.env";
 const SECRET: &str = "peer-secret";
-/// The current secret, and those that other pods use until they restart.
+/// How many peer secrets are kept: the current one, and older ones that other pods use until they
+/// restart.
 const SECRETS_MAX: usize = 4;
 
 /// The member that a pod has chosen. Its file is one line:
@@ -35,7 +36,7 @@ const SECRETS_MAX: usize = 4;
 pub struct ChosenMember {
     /// `None` if an import has given the member its id.
     pub id: Option<NonZeroU64>,
-    /// The initial members, if this is one.
+    /// The initial members. Empty if this member joined later.
     pub initial_members: Vec<Peer>,
 }
 
@@ -88,7 +89,7 @@ impl ChosenMember {
         )
     }
 
-    /// Does nothing outside a pod.
+    /// Writes this record to the pod's volume. Does nothing outside a pod.
     pub(in crate::start) fn write(
         &self,
         fs: &impl FileSystem,
@@ -99,7 +100,8 @@ impl ChosenMember {
     }
 }
 
-/// Refuses settings that would leave the data in the other layout unused.
+/// Refuses a volume whose layout (this chart's or Bitnami's) does not match the settings, because
+/// its data would be ignored. Also checks that etcd's directory is writable.
 pub(crate) fn check_layout(config: &NodeConfig, pod: &Pod) -> Result<(), StartError> {
     if config.etcd_data_dir.is_some() && !config.awaits_import() && pod.volume.join(OWN).exists() {
         return Err(refusal(
@@ -116,7 +118,8 @@ pub(crate) fn check_layout(config: &NodeConfig, pod: &Pod) -> Result<(), StartEr
         if may_write(&directory) {
             return Ok(());
         }
-        let (user, owner) = (rustix::process::getuid().as_raw(), found.uid());
+        let user = rustix::process::getuid().as_raw();
+        let owner = found.uid();
         return Err(refusal(format!(
             "user {user} cannot write to {shown}: set podSecurityContext.runAsUser to {owner}, \
              and any runAsUser of the container too"
@@ -136,8 +139,8 @@ pub(crate) fn check_layout(config: &NodeConfig, pod: &Pod) -> Result<(), StartEr
     )))
 }
 
-/// Whether this user has the permission to write to `directory`. The dry run mounts the volume
-/// read-only, and Linux reports such a mount only after it has checked the permission.
+/// Whether this user has write permission on `directory`. A read-only mount, as in the dry run,
+/// counts as permitted: Linux returns `EROFS` only after the permission check has passed.
 pub(crate) fn may_write(directory: &Path) -> bool {
     matches!(access(directory, Access::WRITE_OK), Ok(()) | Err(Errno::ROFS))
 }
@@ -185,7 +188,7 @@ pub(in crate::start) fn derive_secret(config: &NodeConfig) -> Result<bool, Start
     };
     let earlier = read(&RealFileSystem, &path)?.unwrap_or_default();
     let secrets = with_secret(&earlier, &pod.address.domain, &password);
-    // A member must start on a full disk too.
+    // Write only if the secret has changed, so that a member can start on a full disk.
     if secrets.lines().next() == earlier.lines().next() {
         Ok(false)
     } else {
@@ -196,7 +199,7 @@ pub(in crate::start) fn derive_secret(config: &NodeConfig) -> Result<bool, Start
 fn with_secret(earlier: &str, domain: &str, password: &str) -> String {
     let hash = Sha256::digest(format!("{domain}\n{}\n", password.trim_end_matches('\n')));
     let secret = hash.iter().fold(String::new(), |mut hex, byte| {
-        write!(hex, "{byte:02x}").expect("a string takes all");
+        write!(hex, "{byte:02x}").expect("writing to a string cannot fail");
         hex
     });
     let earlier = earlier.lines().filter(|line| !line.is_empty() && *line != secret);
@@ -249,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn secret_is_that_of_release_0_2_and_three_earlier_ones_stay() {
+    fn derived_secret_matches_release_0_2_and_three_older_secrets_are_kept() {
         // printf '%s\n' m.n.svc first | sha256sum
         let secret = "9b3380acacfe66964ab77de30be6f9025b03a46aa618cb3f60f249094b4f1ca5\n";
         assert_eq!(with_secret("", "m.n.svc", "first\n"), secret);
