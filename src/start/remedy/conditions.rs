@@ -1,4 +1,4 @@
-//! When an operator takes one choice of a remedy.
+//! The conditions under which each option of a remedy applies.
 
 /// A fact that the operator can check, or a goal. Its text begins a sentence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,10 +92,10 @@ impl When {
             Self::RestoreSettingsDiffer => {
                 "If the initial members run, and the restore does not go on"
             }
-            Self::NoPodHasEtcdData => "If no pod has any",
+            Self::NoPodHasEtcdData => "If no pod has etcd's data",
             Self::FileIsUnreadable => "If this user may not read the file",
             Self::MessageStays => "If this message stays",
-            Self::ToDropData => "If this member is to do without its data",
+            Self::ToDropData => "To discard this member's data",
             Self::ToMoveCluster => "To move or copy a cluster",
             Self::ToStartNewMember => "To start a new member",
             Self::ForNewMember => "For a new member",

@@ -15,7 +15,7 @@ use super::import::marker_path;
 pub use conditions::When;
 pub use objects::{Correction, Party, Variable};
 
-/// Alternatives, of which the first is the usual one.
+/// The operator's options for resolving a stop or a wait. The first is the usual one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Remedy {
     pub choices: Vec<Choice>,
@@ -32,20 +32,20 @@ pub struct Choice {
 /// One step of an operator. It concerns this member, unless it says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Keep the member's data elsewhere, so that it starts as on a new disk.
+    /// Move the member's data elsewhere, so that it starts as on a new disk.
     MoveDataAway,
-    /// The same for etcd's files, beside which the member's data stay.
+    /// Move etcd's files elsewhere, and keep the member's data.
     MoveEtcdFilesAway,
-    /// The same for the member's data and the record of their import. etcd's files stay.
+    /// Move the member's data and the import record elsewhere, and keep etcd's files.
     MoveImportAway,
-    /// The same for all in etcd's directory.
+    /// Move everything in etcd's directory elsewhere.
     EmptyEtcdDirectory,
     DeleteFence,
-    /// Never form a cluster, and ask these peer addresses.
+    /// Configure the member to join at these peer addresses, and never to form a cluster.
     JoinOnly(Vec<String>),
-    /// Have the members that began with another list of initial members join this one.
+    /// Make new members that were started with another `RAFT_PEERS` join this member's cluster.
     JoinNewMembers,
-    /// Be no initial member, and have this id, or else one that was never used.
+    /// Unset `RAFT_PEERS` and set this id. `None` means any id that was never used.
     TakeId(Option<NodeId>),
     /// Add a member at this address with `etcdctl`.
     AddMember,
@@ -65,10 +65,10 @@ pub enum Action {
     Unset(Variable),
     /// Set `RAFT_FORCE_NEW_CLUSTER` so that the member prints a code.
     RequestCode,
-    /// Set `RAFT_FORCE_NEW_CLUSTER` to this code, which the cause has named.
+    /// Set `RAFT_FORCE_NEW_CLUSTER` to this confirmation code.
     Confirm(String),
     Correct(Correction),
-    /// Put the addresses of the members with data among those that this member asks.
+    /// Add the addresses of the members that have data to this member's join targets.
     NameMembersWithData,
     StartAgain,
     /// Start the members that are down.
@@ -80,7 +80,7 @@ pub enum Action {
     RunEtcd,
     /// Start raft-node on the members that run etcd.
     Migrate,
-    /// Take the way back at the member with this address, and start it as raft-node again.
+    /// Roll the member at this address back to etcd's format, and start it as raft-node again.
     Revert(String),
     RevertAll,
     /// Follow the procedure that imports etcd's retired files.
@@ -93,7 +93,7 @@ pub enum Action {
     OnAllMembers(Vec<Action>),
 }
 
-/// How a member is deployed, which decides the words and the tools of its operator.
+/// How a member is deployed. This selects the settings and commands that a remedy names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Deployment {
     Variables,
@@ -125,7 +125,7 @@ impl Remedy {
         Self { manual: Some(manual), ..self }
     }
 
-    /// Sentences, without the last full stop.
+    /// Renders the remedy as sentences, without the final full stop.
     pub fn render(&self, config: &NodeConfig) -> String {
         let sentence = |Choice { when, actions }: &Choice| match (*when, series(actions, config)) {
             (When::Always, steps) => steps[..1].to_uppercase() + &steps[1..],
@@ -145,8 +145,10 @@ fn series(actions: &[Action], config: &NodeConfig) -> String {
 }
 
 impl Action {
-    /// The steps after which the cluster at `contacts` rebuilds the member. An empty member that
-    /// was not told to join could form a cluster with others like it. Pods ask each other anyway.
+    /// The steps that make the cluster at `contacts` rebuild this member.
+    ///
+    /// The member must be configured to join: otherwise emptied members 1 and 2 could form a new
+    /// cluster without member 3. Pods need no such setting, because they ask each other first.
     pub(crate) fn rejoin(config: &NodeConfig, contacts: Vec<String>) -> Vec<Self> {
         match Deployment::of(config) {
             Deployment::Pod => vec![Self::MoveDataAway],
@@ -239,7 +241,7 @@ impl Action {
             Self::StartAgain => "start this member again".into(),
             Self::StartOthers => "start the members that are down, with their own data".into(),
             Self::RunEtcd => "run etcd instead of raft-node on the members with data".into(),
-            Self::Migrate => "swap the members that run etcd".into(),
+            Self::Migrate => "migrate the members that run etcd".into(),
             Self::Revert(address) => format!(
                 "stop the member at {address}, run `raft-node etcd --revert` with its flags, start \
                  it as raft-node"
@@ -255,7 +257,7 @@ impl Action {
         }
     }
 
-    /// The text where it differs from that for variables.
+    /// The text that is specific to etcd's flags or to a pod. `None` if the default text applies.
     fn render_for(&self, deployment: Deployment, config: &NodeConfig) -> Option<String> {
         let pod = config.pod.as_ref().map(|pod| pod.address.name_of(pod.address.ordinal));
         let pod = pod.unwrap_or_default();

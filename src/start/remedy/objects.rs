@@ -1,6 +1,6 @@
 //! What an action corrects, stops or unsets.
 
-/// A setting or a volume that is not as it should be. Its text is the step that corrects it.
+/// A wrong setting or volume. `text` returns the instruction that corrects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Correction {
     WholeCopy,
@@ -27,8 +27,8 @@ pub enum Correction {
 impl Correction {
     pub(super) fn text(self) -> &'static str {
         match self {
-            Self::WholeCopy => "bring it back",
-            Self::PresentDirectory => "start it with that",
+            Self::WholeCopy => "put that copy in its place",
+            Self::PresentDirectory => "start it with that directory",
             Self::IdentitySettings => {
                 "put RAFT_NODE_ID, RAFT_CLUSTER_TOKEN and the ids in RAFT_PEERS back to what \
                  they were when the directory was formed"
@@ -61,7 +61,7 @@ impl Correction {
     }
 }
 
-/// The processes that an operator stops. Its text is that step.
+/// The processes that an operator has to stop. `text` returns the instruction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Party {
     Etcd,
@@ -83,7 +83,7 @@ impl Party {
     }
 }
 
-/// A variable that orders a single act.
+/// A variable that requests a one-time operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Variable {
     Force,
