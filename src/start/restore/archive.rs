@@ -15,14 +15,14 @@ use crate::start::error::StartError;
 use crate::start::file_system::{FileSystem, RealFileSystem};
 use crate::storage;
 
-/// The backup that `RAFT_RESTORE` stands for.
+/// The path of the backup: the file in `RAFT_RESTORE`, or the file made from the archive.
 pub(super) fn file(config: &NodeConfig) -> PathBuf {
     let named = config.restore.clone().expect("a backup is named");
     if ArchivedState::parse(&named).is_some() { config.data_dir.join(STAGED_BACKUP) } else { named }
 }
 
 pub(in crate::start) fn remove_staged(fs: &impl FileSystem, config: &NodeConfig) {
-    // Usually there is none, and a leftover only takes space.
+    // Ignore errors: usually the file does not exist, and a leftover only takes space.
     drop(fs.remove_file(&config.data_dir.join(STAGED_BACKUP)));
 }
 
@@ -31,17 +31,18 @@ pub(in crate::start) async fn stage(config: &NodeConfig) -> Result<(), StartErro
     let Some(state) = config.restore.as_deref().and_then(ArchivedState::parse) else {
         return Ok(());
     };
-    let state = state.map_err(|expected| wrong(format!("expected {expected}")))?;
+    let state = state.map_err(|expected| configuration_error(format!("expected {expected}")))?;
     replay(config, state, &file(config))
         .await
         .inspect_err(|_| remove_staged(&RealFileSystem, config))
 }
 
-fn wrong(why: String) -> StartError {
+fn configuration_error(why: String) -> StartError {
     StartError::File { variable: "RAFT_RESTORE", why }
 }
 
-/// An outage is no fault of the configuration, so its exit code lets a supervisor start again.
+/// Converts a failed restore to a start error. An outage of the archive becomes an I/O error
+/// instead of a configuration error, so that a supervisor restarts the member.
 fn failed(url: &ArchiveUrl, failure: &RestoreFailure) -> StartError {
     match &failure.error {
         Error::Unavailable(why) => {
@@ -51,8 +52,8 @@ fn failed(url: &ArchiveUrl, failure: &RestoreFailure) -> StartError {
             let (path, source) = (url.to_string().into(), io::Error::other(why));
             storage::Error::Io { path, op: "read the archive of RAFT_RESTORE at", source }.into()
         }
-        Error::Ambiguous(..) => wrong(failure.to_string()),
-        _ => wrong(format!(
+        Error::Ambiguous(..) => configuration_error(failure.to_string()),
+        _ => configuration_error(format!(
             "{failure}. If the cluster has been restored already, unset the variable: the other \
              members rebuild this one"
         )),
@@ -61,8 +62,10 @@ fn failed(url: &ArchiveUrl, failure: &RestoreFailure) -> StartError {
 
 async fn replay(config: &NodeConfig, state: ArchivedState, path: &Path) -> Result<(), StartError> {
     let ArchivedState { url, revision, history, index } = state;
-    let unwritten = |error: io::Error| wrong(format!("cannot write {}: {error}", path.display()));
-    let archive = Archive::open(&url, &config.archive_access, Usage::Restore).map_err(wrong)?;
+    let unwritten =
+        |error: io::Error| configuration_error(format!("cannot write {}: {error}", path.display()));
+    let archive =
+        Archive::open(&url, &config.archive_access, Usage::Restore).map_err(configuration_error)?;
     File::create(path).map_err(unwritten)?;
     info!(%url, revision, "replaying the archive");
     let target =
@@ -80,7 +83,7 @@ async fn replay(config: &NodeConfig, state: ArchivedState, path: &Path) -> Resul
     };
     if restored.end.revision != revision {
         let found = restored.end.revision;
-        return Err(wrong(format!(
+        return Err(configuration_error(format!(
             "the revision at that index is {found}, not {revision}: correct either"
         )));
     }
@@ -95,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn outage_ends_with_a_code_that_is_restarted() {
+    fn archive_outage_exits_as_an_io_error_and_empty_archive_as_a_config_error() {
         let url = ArchiveUrl::Directory("/a".into());
         let errors = [Error::Unavailable("503".to_owned()), Error::Empty];
         assert_eq!(errors.map(|error| failed(&url, &error.into()).exit_code()), [74, 78]);

@@ -1,10 +1,10 @@
 //! Starts a new cluster with the data of another one, from a backup that etcd or this program
 //! saved.
 //!
-//! Every first member gets the same file, and its log begins with a snapshot of that data. The id
-//! of the cluster depends on the hash of the file and on the bump of its revision, so a member that
-//! begins with anything else is refused. The data directory stores a fingerprint of the two,
-//! because the variables and the file may be absent at later starts.
+//! Every initial member gets the same file, and its log begins with a snapshot of that data. The
+//! cluster id depends on the file's hash and on the revision bump, so a member that begins with
+//! anything else is refused. The data directory stores a fingerprint of both, because the variables
+//! and the file may be absent at later starts.
 
 mod archive;
 
@@ -26,12 +26,13 @@ use super::error::{RestoreError, StartError};
 
 pub(super) use archive::{remove_staged, stage};
 
-/// Odd, so that different numbers have different products.
+/// The multiplier for hash mixing. It is odd, so different inputs give different products.
 const MIXER: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// The id of a cluster that begins with the backup `fingerprint`. Without it the id is `plain`.
+/// The id of a cluster restored from the backup with this `fingerprint`. `plain` is the id that the
+/// cluster would have without a backup.
 pub(super) fn cluster_id(plain: u64, fingerprint: u64) -> u64 {
-    // Any mixing function works that depends on all bits of both.
+    // Mix the inputs so that the result depends on all bits of both.
     let mixed = plain ^ fingerprint.rotate_left(32);
     let mixed = (mixed ^ (mixed >> 32)).wrapping_mul(MIXER);
     (mixed ^ (mixed >> 29)).max(1)
@@ -46,7 +47,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// `now` is the time since 1970.
+    /// Plans the restore of `backup`. The bump `auto` is derived from `now`, the time since 1970.
     pub(super) fn new(
         config: &NodeConfig,
         backup: Backup,
@@ -92,17 +93,17 @@ impl Plan {
     }
 }
 
-/// With the bump `auto`, the result has the `chosen` revision.
+/// Raises the backup's revision by the configured number or, with the bump `auto`, to `chosen`.
 fn bump(config: &NodeConfig, backup: Backup, chosen: Option<i64>) -> Result<Backup, RestoreError> {
     let chosen = chosen.filter(|_| config.restore_bump_is_auto);
-    let revisions =
-        chosen.map_or(config.restore_bump_revision, |one| one.abs_diff(backup.revision()));
+    let revisions = chosen
+        .map_or(config.restore_bump_revision, |revision| revision.abs_diff(backup.revision()));
     backup
         .bump(revisions)
         .map_err(|source| RestoreError::File { path: archive::file(config), source })
 }
 
-/// Writes the `backup` into the blank directory that has `recorded` its fingerprint and `ancestry`.
+/// Writes `backup` into the blank directory. Fails if its fingerprint is not the `recorded` one.
 pub(super) fn write<D: Disk>(
     config: &NodeConfig,
     backup: Backup,
@@ -110,7 +111,8 @@ pub(super) fn write<D: Disk>(
     ancestry: &Ancestry,
     replayed: &mut Replayed<D>,
 ) -> Result<(), StartError> {
-    let (path, saved_revision) = (&archive::file(config), backup.revision());
+    let path = &archive::file(config);
+    let saved_revision = backup.revision();
     let backup = bump(config, backup, ancestry.restore.map(|point| point.revision))?;
     if Plan::of_bumped(saved_revision, &backup).fingerprint() != recorded {
         return Err(RestoreError::Unfinished { hash: recorded }.into());
@@ -123,10 +125,10 @@ pub(super) fn write<D: Disk>(
     );
     warn_of_risks(path, config, &backup);
     replayed
-        .begin_with(|write| backup.write(|chunk| write(&chunk).map_err(Written::Storage)))
+        .begin_with(|write| backup.write(|chunk| write(&chunk).map_err(WriteError::Storage)))
         .map_err(|error| match error {
-            Written::Storage(error) => StartError::Storage(error),
-            Written::Content(source) => {
+            WriteError::Storage(error) => StartError::Storage(error),
+            WriteError::Content(source) => {
                 RestoreError::Content { path: path.to_owned(), source }.into()
             }
         })
@@ -143,7 +145,8 @@ pub(super) fn read(config: &NodeConfig) -> Result<Backup, StartError> {
             return Err(std::io::Error::other(why).into());
         }
         let source = OnDisk::open(path)?;
-        // etcd locks its database. A hash would show that a file changes while it is read.
+        // Refuse a database that a running etcd has locked. A file with a hash needs no such check,
+        // because the hash would reveal a concurrent change.
         if !backup::has_hash(&source)
             && matches!(source.file.try_lock_shared(), Err(TryLockError::WouldBlock))
         {
@@ -155,8 +158,8 @@ pub(super) fn read(config: &NodeConfig) -> Result<Backup, StartError> {
     Ok(open().map_err(|source| RestoreError::File { path: path.to_owned(), source })?)
 }
 
-/// Fails if the backup does not fit into memory. Other faults are found when it is read. The quota
-/// does not count: the backup of a full store exceeds it, and must restore with the same settings.
+/// Fails if the backup does not fit into memory. Other errors are left to the actual read. The
+/// quota is not checked: the backup of a full store exceeds it, and must still be restorable.
 fn check_capacity(path: &Path, config: &NodeConfig) -> Result<(), StartError> {
     if config.memory_limit.bytes().is_none() {
         return Ok(());
@@ -187,18 +190,18 @@ fn warn_of_risks(path: &Path, config: &NodeConfig, backup: &Backup) {
 }
 
 /// An error while the restored data are written.
-enum Written {
+enum WriteError {
     Storage(storage::Error),
     Content(SnapshotError),
 }
 
-impl From<SnapshotError> for Written {
+impl From<SnapshotError> for WriteError {
     fn from(error: SnapshotError) -> Self {
         Self::Content(error)
     }
 }
 
-impl From<storage::Error> for Written {
+impl From<storage::Error> for WriteError {
     fn from(error: storage::Error) -> Self {
         Self::Storage(error)
     }
@@ -208,7 +211,7 @@ impl From<storage::Error> for Written {
 mod tests {
     use super::*;
 
-    /// Restored directories have recorded the result.
+    /// Restored directories store the cluster id, so the expected values must never change.
     #[test]
     fn cluster_id_is_stable() {
         assert_eq!(cluster_id(7, 5), 0xb8e3_5fde_398e_06f5);
