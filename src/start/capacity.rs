@@ -1,5 +1,6 @@
-//! Whether imported or restored data fit into a member. That is decided before they are loaded: a
-//! member that has written them would refuse every write, or be killed at each start.
+//! Checks that imported or restored data fit into a member's quota and memory. The check runs
+//! before loading: a member that had stored too much would refuse all writes, or run out of memory
+//! at each start.
 
 use bytesize::ByteSize;
 
@@ -12,13 +13,13 @@ use crate::node::space::Quota;
 
 /// The memory of a member without data.
 pub(crate) const IDLE_BYTES: u64 = 16 << 20;
-/// What loading needs for each version to sort it, besides its size.
+/// The extra memory per key version for sorting the versions during the load.
 const LOADING_BYTES_PER_VERSION: u64 = 128;
-/// The allocator rounds a block up by at most this fraction.
+/// The allocator rounds a block up by at most 1/`ROUNDING_PART` of its size.
 const ROUNDING_PART: u64 = 4;
-/// Four times what measuring needs for each key.
+/// The memory reserved per key while measuring the data: four times the actual need.
 const MEASURING_BYTES_PER_KEY: u64 = 256;
-/// The [surcharge](Sizes::extra_memory) of a short key with a small value.
+/// The [extra memory](Sizes::extra_memory) of a short key with a small value.
 const EXTRA_MEMORY_BYTES_PER_KEY: u64 = 160;
 
 /// Data that do not fit.
@@ -51,7 +52,8 @@ impl Capacity {
         (memory_bytes / MEASURING_BYTES_PER_KEY) as usize
     }
 
-    /// How much history fits. etcd keeps it on disk; here it must leave room for writes.
+    /// Decides whether old versions are kept or compacted, and fails if even the live data do not
+    /// fit. etcd keeps old versions on disk. Here they take memory, and must leave room for writes.
     pub(crate) fn decide(self, footprint: &Footprint) -> Result<History, TooLarge> {
         let Footprint { history, live, .. } = *footprint;
         let quota_bytes =
@@ -123,7 +125,8 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// All sizes are in MiB, with one version for each.
+    /// Decides for `sizes` = [live, peak, history]. All arguments are in MiB, with one key version
+    /// per MiB.
     fn decide(quota: u64, memory: Option<u64>, sizes: [u64; 3]) -> Result<History, TooLarge> {
         let [live, peak, history] =
             sizes.map(|mib| Size { versions: mib, bytes: mib * MIB, key_bytes: 0 });
@@ -134,19 +137,31 @@ mod tests {
 
     #[test]
     fn history_is_dropped_before_the_data_are_refused() {
+        let over_quota = TooLarge::Quota {
+            data: ByteSize(33 * MIB),
+            quota: ByteSize(32 * MIB),
+            planned: ByteSize(4 * 33 * (MIB + EXTRA_MEMORY_BYTES_PER_KEY)),
+        };
+        let loading = ByteSize(IDLE_BYTES + 90 * (MIB + MIB / 4 + LOADING_BYTES_PER_VERSION));
+        let over_memory = TooLarge::Memory {
+            data: ByteSize(10 * MIB),
+            loading,
+            limit: ByteSize(128 * MIB),
+            planned: loading,
+        };
         for (quota, memory, sizes, expected) in [
-            (32, Some(128), [10, 10, 16], Some(History::Kept)),
-            (32, Some(128), [10, 10, 17], Some(History::Compacted)),
-            (32, Some(128), [32, 32, 32], Some(History::Kept)),
-            (32, Some(128), [32, 32, 900], Some(History::Compacted)),
-            (32, Some(128), [33, 33, 33], None),
-            (32, None, [33, 33, 33], None),
-            (4096, Some(128), [10, 10, 89], Some(History::Kept)),
-            (4096, Some(128), [10, 10, 90], Some(History::Compacted)),
-            (4096, Some(128), [10, 90, 90], None),
-            (4096, None, [10, 90, 90], Some(History::Kept)),
+            (32, Some(128), [10, 10, 16], Ok(History::Kept)),
+            (32, Some(128), [10, 10, 17], Ok(History::Compacted)),
+            (32, Some(128), [32, 32, 32], Ok(History::Kept)),
+            (32, Some(128), [32, 32, 900], Ok(History::Compacted)),
+            (32, Some(128), [33, 33, 33], Err(over_quota)),
+            (32, None, [33, 33, 33], Err(over_quota)),
+            (4096, Some(128), [10, 10, 89], Ok(History::Kept)),
+            (4096, Some(128), [10, 10, 90], Ok(History::Compacted)),
+            (4096, Some(128), [10, 90, 90], Err(over_memory)),
+            (4096, None, [10, 90, 90], Ok(History::Kept)),
         ] {
-            assert_eq!(decide(quota, memory, sizes).ok(), expected, "{quota} {memory:?} {sizes:?}");
+            assert_eq!(decide(quota, memory, sizes), expected, "{quota} {memory:?} {sizes:?}");
         }
     }
 
@@ -165,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn tiny_keys_are_refused_at_a_size_that_large_values_may_have() {
+    fn many_small_keys_are_refused_at_a_lower_total_size_than_large_values() {
         let config = NodeConfig::from_pairs([("RAFT_MEMORY_LIMIT_BYTES", "512Mi")]).unwrap();
         let fits = |mib: u64, version_bytes: u64| {
             let live = Size { versions: mib * MIB / version_bytes, bytes: mib * MIB, key_bytes: 0 };
@@ -186,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_give_the_sizes() {
+    fn too_large_errors_state_the_sizes() {
         let quota = decide(32, Some(128), [40; 3]).unwrap_err().to_string();
         assert!(["40.0 MiB", "32.0 MiB", "160.0 MiB"].iter().all(|size| quota.contains(size)));
         let memory = decide(4096, Some(128), [96; 3]).unwrap_err().to_string();

@@ -12,21 +12,21 @@ use super::pod::ChosenMember;
 
 pub use super::misplaced::Misplaced;
 
-/// The default describes a new machine.
+/// Everything that a start finds on disk. The default describes a new machine.
 #[derive(Clone, Debug, Default)]
 pub struct Description {
     pub own: Directory,
     pub import: ImportFiles,
     /// etcd's files where the settings do not expect them.
     pub misplaced: Option<Misplaced>,
-    /// The member that a pod has chosen.
+    /// In a pod: the member id and the initial members that are recorded on the volume.
     pub owner: Option<ChosenMember>,
-    /// The members at the previous start in etcd's place.
+    /// Under the launcher: the member list that the previous start saved.
     pub known: Option<KnownMembers>,
 }
 
 impl Description {
-    /// Writes nothing.
+    /// Reads all directories without changing them.
     pub fn read(fs: &impl FileSystem, config: &NodeConfig) -> Result<Self, StartError> {
         let own = Directory::at(fs, &config.data_dir)?;
         let owner =
@@ -35,7 +35,8 @@ impl Description {
             Some(_) => ImportFiles::default(),
             None => ImportFiles::read(fs, config, &own)?,
         };
-        let (misplaced, known) = (misplaced::find(fs, config), KnownMembers::read(fs, config));
+        let misplaced = misplaced::find(fs, config);
+        let known = KnownMembers::read(fs, config);
         Ok(Self { own, import, misplaced, owner: owner.flatten(), known })
     }
 }

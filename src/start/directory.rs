@@ -12,41 +12,45 @@ use crate::storage::{self, Ancestry, Disk, Fence, NewCluster};
 use super::file_system::FileSystem;
 use super::identity::{Bootstrap, Identity};
 
-/// The backup that a restore from the archive makes. It stays until the directory has the data, so
-/// that an interrupted start can continue, and is empty during the replay.
+/// The temporary backup file that a restore from the archive creates. It is empty while the archive
+/// is replayed. It is kept until the restore is complete, so that an interrupted start can
+/// continue.
 pub(super) const STAGED_BACKUP: &str = "restore-from-archive.db";
 
-/// A code expires, because a snapshot of the volume from between the printing and the force may
-/// return at any time.
+/// How long a confirmation code for `RAFT_FORCE_NEW_CLUSTER` is valid.
+///
+/// Example: member 1 prints a code, its volume is snapshotted, and the code is used. Weeks later
+/// the snapshot is restored with the variable still set. Without expiry, member 1 would force
+/// again.
 const CODE_LIFETIME: Duration = Duration::from_hours(6);
 
 /// The small files of a data directory. The default is a directory that does not exist.
 #[derive(Clone, Debug, Default)]
 #[allow(clippy::struct_excessive_bools, reason = "independent observations")]
 pub struct Directory {
-    /// The member and the cluster that formed it.
+    /// The member id and the cluster id with which the directory was created.
     pub owner: Option<storage::Identity>,
-    /// The cluster that has accepted it in place of a lost directory.
+    /// The id of the cluster that accepted this directory as the replacement of a lost one.
     pub rejoined: Option<u64>,
-    /// The present cluster of its data, if any file still names it.
+    /// The id of the cluster that the data belong to now, if a readable file records it.
     pub cluster: Option<u64>,
     pub fence: Option<Fence>,
     pub damage: Option<Damage>,
-    /// Whether a member has ever opened it.
+    /// Whether a member has ever opened the directory.
     pub is_used: bool,
     /// Whether its log goes beyond the initial entry of a new cluster.
     pub has_history: bool,
-    /// Whether a client wrote between the verdict that fenced it and the stop.
+    /// Whether a client wrote after the decision to fence the directory, before the node stopped.
     pub has_late_writes: bool,
-    /// The fingerprint of the backup that it begins with.
+    /// The fingerprint of the backup from which the directory was restored.
     pub restored_from: Option<u64>,
     /// Whether a replay of the archive has begun.
     pub has_staged_backup: bool,
-    /// Whether a code for `RAFT_FORCE_NEW_CLUSTER` was ever printed for it.
+    /// Whether a confirmation code for `RAFT_FORCE_NEW_CLUSTER` was ever printed here.
     pub has_force_nonce: bool,
-    /// In a pod: the member, once its own history has removed it.
+    /// In a pod: the member's id, once the member has learned of its removal from the cluster.
     pub removed: Option<NodeId>,
-    /// In a pod: the pod in which the member last had a leader.
+    /// In a pod: the UID hash of the last pod in which the member had a leader.
     pub served_in: u64,
 }
 
@@ -74,7 +78,7 @@ impl From<Damage> for storage::Error {
 }
 
 impl Directory {
-    /// Like [`read`](Self::read), and does not create the directory.
+    /// Reads the directory at `path`. A missing directory gives the default, and is not created.
     pub(crate) fn at(fs: &impl FileSystem, path: &Path) -> Result<Self, storage::Error> {
         if fs.is_dir(path) { Self::read(&fs.open_disk(path)?) } else { Ok(Self::default()) }
     }
@@ -87,10 +91,12 @@ impl Directory {
         ) -> T {
             read.map_err(|error| errors.push(error)).unwrap_or_default()
         }
-        let (fence, names, mut errors) = (Fence::read(disk)?, disk.list(), Vec::new());
+        let fence = Fence::read(disk)?;
+        let names = disk.list();
+        let mut errors = Vec::new();
         let has = |file: &str| names.iter().flatten().any(|name| name == file);
         let mut directory = Self {
-            rejoined: or_note(storage::rejoined(disk), &mut errors).map(|one| one.cluster_id),
+            rejoined: or_note(storage::rejoined(disk), &mut errors).map(|record| record.cluster_id),
             owner: or_note(storage::identity(disk), &mut errors),
             cluster: or_note(storage::cluster(disk), &mut errors),
             restored_from: or_note(storage::restored_from(disk), &mut errors),
@@ -118,19 +124,20 @@ impl Directory {
 /// The replayed log of a data directory.
 #[derive(Clone, Debug, Default)]
 pub struct Log {
-    /// Whether it has neither a vote, nor an entry, nor a snapshot.
+    /// Whether the directory has no vote, no entry and no snapshot.
     pub is_blank: bool,
     pub last: EntryId,
     /// The revision of the store, without the entries that are not known to be committed.
     pub revision: i64,
     pub members: Configuration,
-    /// The cluster that the member has forced.
+    /// The cluster that this member created with `RAFT_FORCE_NEW_CLUSTER`, if any.
     pub forced: Option<NewCluster>,
-    /// How many confirmations to force one were refused since then.
+    /// How many confirmed attempts to force a new cluster were refused since the last success.
     pub refusals: u64,
-    /// See [`storage::FORCE_NONCE`]. Zero unless a code was printed, and has not expired.
+    /// When the confirmation code was printed ([`storage::FORCE_NONCE`]). Zero if no code was
+    /// printed, or if it has expired.
     pub nonce: u64,
-    /// The present cluster, which differs from the directory's first one after a force.
+    /// The current cluster id. After `RAFT_FORCE_NEW_CLUSTER` it differs from the original id.
     pub cluster_id: u64,
     pub lineage: Lineage,
 }
@@ -162,7 +169,7 @@ impl Log {
             refusals: 0,
             nonce: 0,
         };
-        // A damaged count must not stop a start that does not depend on it.
+        // Read these files only when they are needed, so that damage in them stops no other start.
         if config.force_new_cluster.is_some() && !log.is_half_forced() {
             log.refusals = storage::FORCE_REFUSALS.read(disk)?;
             log.nonce = unless_expired(storage::FORCE_NONCE.read(disk)?, now);
@@ -170,7 +177,8 @@ impl Log {
         Ok(log)
     }
 
-    /// Whether a forced cluster is recorded, and its first entry is not in the log.
+    /// Whether forcing a new cluster was interrupted: it is recorded, but its first entry is
+    /// missing.
     pub(super) fn is_half_forced(&self) -> bool {
         self.forced.as_ref().is_some_and(|new| self.last.index < new.first.index)
     }
@@ -185,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn code_expires_after_six_hours() {
+    fn force_confirmation_code_expires_after_six_hours() {
         let after =
             |hours| unless_expired(1000, Duration::from_secs(1) + Duration::from_hours(hours));
         assert_eq!([0, 5, 6].map(after), [1000, 1000, 0]);

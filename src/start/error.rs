@@ -44,14 +44,14 @@ pub enum StartError {
         /// Its reason.
         why: String,
     },
-    /// Certificates, keys, secrets or the audit log cannot be used, or a guard would be lacking.
-    /// There is a line for each fault.
+    /// Certificates, keys, secrets or the audit log cannot be used, or a configured protection
+    /// would not take effect. The text has one line per fault.
     #[error("{0}")]
     Security(String),
-    /// The member cannot begin with the data of another cluster.
+    /// The restore from a backup failed.
     #[error(transparent)]
     Restore(#[from] RestoreError),
-    /// The member does not continue alone, although the operator has asked for it.
+    /// `RAFT_FORCE_NEW_CLUSTER` was refused.
     #[error(transparent)]
     NewCluster(#[from] NewClusterError),
     /// A variable's value, or the file that it names, cannot be used.
@@ -158,8 +158,7 @@ pub enum RestoreError {
         /// The cause.
         source: SnapshotError,
     },
-    /// The first start with a file was interrupted, and the variable now names another file or
-    /// none.
+    /// A restore was interrupted, and `RAFT_RESTORE` is now unset or names another file.
     #[error("the data directory was set up to be restored from a backup ({hash:016x})")]
     Unfinished {
         /// The hash of the file.
@@ -171,7 +170,7 @@ pub enum RestoreError {
 /// (`RAFT_FORCE_NEW_CLUSTER`).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NewClusterError {
-    /// It has no data.
+    /// The member has no data to continue with.
     #[error(
         "RAFT_FORCE_NEW_CLUSTER: there is no member's data in {}, and without data there is \
          nothing to continue with",
@@ -181,7 +180,8 @@ pub enum NewClusterError {
         /// The data directory.
         directory: PathBuf,
     },
-    /// It is a first member without data, and a member was to continue with its data.
+    /// This initial member has no data. It forms no empty cluster, because the variable names a
+    /// survivor that has data.
     #[error(
         "RAFT_FORCE_NEW_CLUSTER: there is no member's data in {}, and this node forms no empty \
          cluster as long as the variable names a member that continues",
@@ -191,7 +191,7 @@ pub enum NewClusterError {
         /// The data directory.
         directory: PathBuf,
     },
-    /// The operator has not confirmed yet which data it would continue with.
+    /// The operator has not set the confirmation code yet.
     #[error(
         "RAFT_FORCE_NEW_CLUSTER: this member has the log up to entry {} of term {}, and the store \
          at revision {revision} or later. It continues alone with \
@@ -204,15 +204,15 @@ pub enum NewClusterError {
         last: EntryId,
         /// The revision of its store.
         revision: i64,
-        /// The value of the variable that confirms it.
+        /// The first part of the confirmation code: the member and its cluster.
         confirmed: LastMember,
-        /// The suffix of that value, which identifies the confirmed state.
+        /// The last part of the confirmation code: a checksum of the member's state.
         state: u32,
     },
     /// The cluster still has a quorum.
     #[error(
         "RAFT_FORCE_NEW_CLUSTER: the majority is not lost. {} of {voters} voters are there: {}. \
-         This confirmation is void, and the next start is an ordinary one",
+         This confirmation code is no longer valid, and the next start is an ordinary one",
         .there.len(), list(.there)
     )]
     Quorum {

@@ -1,5 +1,5 @@
-//! The volume of a member, as a start reads and writes it: the data directory, the small files
-//! around it, and etcd's directory. The simulator has a volume that loses power at any operation.
+//! The file operations of a start, on the data directory, the small files around it, and etcd's
+//! directory. They are a trait so that the simulator can inject a power loss at any operation.
 
 use std::fs;
 use std::io::{self, Write};
@@ -18,13 +18,13 @@ pub struct Metadata {
     pub modified: SystemTime,
 }
 
-/// Methods without a comment are those of `std::fs`. Clones refer to the same files.
+/// A file system. Undocumented methods behave as in `std::fs`. Clones refer to the same files.
 pub trait FileSystem: Clone + Send + Sync + 'static {
     type Disk: Disk;
 
     /// The data directory at `path`, which is created if it does not exist.
     fn open_disk(&self, path: &Path) -> Result<Self::Disk, storage::Error>;
-    /// The sizes of a log that suit `disk`.
+    /// The log's size settings, scaled to the capacity of `disk`.
     fn log_sizes(&self, disk: &Self::Disk) -> Result<Options, storage::Error>;
 
     fn metadata(&self, path: &Path) -> io::Result<Metadata>;
@@ -56,11 +56,11 @@ pub trait FileSystem: Clone + Send + Sync + 'static {
     }
 
     fn is_dir(&self, path: &Path) -> bool {
-        self.metadata(path).is_ok_and(|found| found.is_dir)
+        self.metadata(path).is_ok_and(|metadata| metadata.is_dir)
     }
 
     fn is_file(&self, path: &Path) -> bool {
-        self.metadata(path).is_ok_and(|found| !found.is_dir)
+        self.metadata(path).is_ok_and(|metadata| !metadata.is_dir)
     }
 }
 
@@ -79,8 +79,12 @@ impl FileSystem for RealFileSystem {
     }
 
     fn metadata(&self, path: &Path) -> io::Result<Metadata> {
-        let found = fs::metadata(path)?;
-        Ok(Metadata { is_dir: found.is_dir(), inode: found.ino(), modified: found.modified()? })
+        let metadata = fs::metadata(path)?;
+        Ok(Metadata {
+            is_dir: metadata.is_dir(),
+            inode: metadata.ino(),
+            modified: metadata.modified()?,
+        })
     }
 
     fn canonicalize(&self, path: &Path) -> io::Result<PathBuf> {

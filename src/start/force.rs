@@ -16,8 +16,8 @@ use crate::storage::{self, Ancestry, Disk, NewCluster, PeerDirectories};
 use super::directory::Log;
 use super::error::list;
 
-/// Makes the member `own` a new cluster, or completes an attempt that was interrupted. `now` is the
-/// time since 1970. The directory is to be replayed again afterwards.
+/// Turns member `own` into a new single-member cluster, or completes an interrupted attempt. `now`
+/// is the time since 1970. The caller must replay the directory again afterwards.
 pub(super) fn continue_alone<D: Disk>(
     disk: &D,
     replayed: &mut Replayed<D>,
@@ -59,7 +59,10 @@ pub(super) fn continue_alone<D: Disk>(
     Ok(())
 }
 
-/// Otherwise a refused confirmation would take effect later, while the others are briefly down.
-pub(super) fn void_confirmation<D: Disk>(disk: &D) -> Result<(), storage::Error> {
+/// Invalidates the current confirmation code by counting a refusal.
+///
+/// Example: member 1 refuses the code because members 2 and 3 answer, and the variable stays set.
+/// If the code stayed valid, member 1 would leave the cluster when it next boots before the others.
+pub(super) fn invalidate_confirmation<D: Disk>(disk: &D) -> Result<(), storage::Error> {
     storage::FORCE_REFUSALS.write(disk, storage::FORCE_REFUSALS.read(disk)? + 1)
 }

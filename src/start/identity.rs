@@ -1,5 +1,5 @@
-//! Who a member is, and in which cluster. The settings say so at its first start; later the data
-//! directory, the cluster or an import may know better.
+//! A member's id and cluster. At the first start they come from the settings. Later the data
+//! directory, the cluster or an import may override the settings.
 
 use std::num::NonZeroU64;
 
@@ -9,14 +9,14 @@ use crate::net::address::HostPort;
 use crate::node::survey::{Formation, Report};
 use crate::raft::{Configuration, NodeId};
 
-/// Takes the place of `node_id`, `peer_advertise`, `peers` and `join` in [`NodeConfig`],
-/// and of what is derived from them.
+/// The effective id, address and peers of a member. Use these instead of `node_id`,
+/// `peer_advertise`, `peers` and `join` in [`NodeConfig`], which the start may override.
 #[derive(Clone, Debug)]
 pub struct Identity {
     pub id: NonZeroU64,
     /// Where the other members reach it.
     pub address: HostPort,
-    /// See [`is_launched`].
+    /// Whether the member replaces an etcd process. See [`is_launched`].
     pub is_launched: bool,
     /// The initial members. Empty for a member that was added later.
     pub peers: Vec<Peer>,
@@ -24,24 +24,26 @@ pub struct Identity {
     pub join: Vec<HostPort>,
     /// The peer addresses of all other members that are known without the log, each once.
     pub others: Vec<HostPort>,
-    /// The id of the cluster that `peers` form without any data.
+    /// The cluster id that the token and `peers` give, without any restore, import or force.
     pub plain_cluster_id: u64,
     /// The etcd cluster that this member continues.
     pub imported: Option<Outcome>,
 }
 
 impl Identity {
-    /// As the settings have it. With `RAFT_NODE_ID=auto`, the id is the one of the member's name.
+    /// The identity from the settings alone. With `RAFT_NODE_ID=auto`, the id is a hash of the
+    /// name.
     pub fn configured(config: &NodeConfig) -> Self {
         Self::initial(config, config.node_id.into())
     }
 
-    /// The member `id` among the configured ones.
+    /// The identity of initial member `id`, with the configured peers.
     pub(super) fn initial(config: &NodeConfig, id: NodeId) -> Self {
         Self::new(config, id, config.peers.clone(), config.join.clone())
     }
 
-    /// The member `id`, which was added to a running cluster. Configured members are only contacts.
+    /// The identity of member `id`, which was added to a running cluster. The configured peers
+    /// serve only as join targets.
     pub(super) fn added(config: &NodeConfig, id: NodeId) -> Self {
         Self::new(
             config,
@@ -51,7 +53,7 @@ impl Identity {
         )
     }
 
-    /// The member `id` of the cluster that continues etcd's.
+    /// The identity of member `id` in a cluster that was imported from etcd.
     pub(super) fn imported(config: &NodeConfig, id: NonZeroU64, outcome: Outcome) -> Self {
         let others = outcome.members.iter().filter(|member| member.id != id);
         let others = others.filter_map(|member| member.address.parse().ok());
@@ -80,7 +82,7 @@ impl Identity {
         }
     }
 
-    /// With the `address` that the data have for it, if the settings give none.
+    /// Uses the recorded `address` as the peer address, if the settings have only a default.
     pub(super) fn known_at(self, config: &NodeConfig, address: &str) -> Self {
         match address.parse() {
             Ok(address) if lacks_address(config) && !is_placeholder(&address) => {
@@ -105,8 +107,8 @@ impl Identity {
     }
 }
 
-/// The cluster of a node, and what is known of its members before the log says more.
-#[derive(Clone, Debug)]
+/// The cluster in which a node starts: its id, and its members until the log overrides them.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bootstrap {
     pub cluster_id: u64,
     /// The configuration that the log begins with.
@@ -115,7 +117,7 @@ pub struct Bootstrap {
     pub peers: Vec<(NodeId, String)>,
     /// The fingerprint of the backup that the cluster begins with.
     pub restore: Option<u64>,
-    /// When the member forms this cluster with other empty members.
+    /// How many initial members must be empty for this cluster to form.
     pub formation: Formation,
 }
 
@@ -143,7 +145,8 @@ pub(super) fn non_zero(id: NodeId) -> NonZeroU64 {
     NonZeroU64::new(id.get()).expect("ids begin at 1")
 }
 
-/// Whether the member runs in etcd's place, where first-start settings count only without data.
+/// Whether the member replaces an etcd process, as under the launcher. Like etcd, it then applies
+/// the `--initial-*` settings only while it has no data.
 pub(super) fn is_launched(config: &NodeConfig) -> bool {
     config.node_id_is_auto && config.etcd_data_dir.is_some()
 }

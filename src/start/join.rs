@@ -4,9 +4,10 @@
 //! configuration, so it can neither vote nor campaign. The leader connects to it and sends it the
 //! log. Once it has data, later starts need no request.
 //!
-//! A member whose directory is damaged, or fenced to be rebuilt, sends the same request with the id
-//! of a new directory (`raft::rejoin`). The old data are removed only after the cluster has agreed.
-//! A cluster does not agree if they do not belong to it, or if it has begun again without them.
+//! A member whose directory is damaged, or fenced for a rebuild, sends the same request with a new
+//! directory id (`raft::rejoin`). Its old data are removed only after the cluster has accepted the
+//! request. The cluster refuses if those data belong to another cluster, or if it was formed again
+//! without them.
 
 use tracing::info;
 
@@ -17,12 +18,12 @@ use crate::storage::{self, Disk, PeerDirectories, Rejoined};
 
 use super::identity::{Bootstrap, Identity};
 
-/// What a node asks to be accepted as. A member that returns keeps its role.
+/// The kind of join request. A member that rejoins keeps its previous role.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Applicant {
     Voter,
     Replica,
-    /// A member that has lost its directory, which `is_empty` if it has no data of any cluster.
+    /// A member that asks to be rebuilt. `is_empty` means that its directory has no cluster's data.
     /// `contacts` are the addresses of the cluster that fenced the directory.
     Lost {
         is_empty: bool,
@@ -46,21 +47,21 @@ pub enum Why {
     TooOld,
     /// The directory has data that the cluster may lack.
     OnlyCopy,
-    /// The cluster has never had the member that asks to be rebuilt.
+    /// The node asks to be rebuilt, but was never a member of this cluster.
     NoMember,
-    /// The id was removed. This one is free.
+    /// The requested id was removed and cannot be reused. The value is a free id.
     IdSpent(NodeId),
     /// A member at another address has the id.
     IdInUse,
-    /// The cluster has this member, which asks to be rebuilt, at another address.
+    /// The node asks to be rebuilt, but the cluster lists its id at another address.
     OtherAddress(NodeId),
-    /// This member has the address.
+    /// The member with this id already has the requested address.
     AddressInUse(NodeId),
-    /// A lasting reason, whose remedy is in the text.
+    /// Any other permanent refusal. The text says what to do.
     Other,
 }
 
-/// A member that has lost its directory asks for the `offered` one.
+/// Builds the join request. `offered` is the new directory id for a member that asks to be rebuilt.
 pub(super) fn request<D: Disk>(
     disk: &D,
     identity: &Identity,
@@ -105,20 +106,22 @@ pub(super) fn on_acceptance<D: Disk>(
             let term = reply.term;
             info!(by = %join_target, term, "this member begins again with an empty directory");
         }
-        // The directory may have been made before the cluster got another id. The members then
-        // tell this one that it has to begin again.
+        // Keep the cluster id that the directory has recorded. If the cluster has changed its id
+        // since, the other members later make this member rebuild its directory.
         Ok(None) => cluster_id = storage::identity(disk)?.map_or(cluster_id, |own| own.cluster_id),
     }
-    let peers =
-        reply.members.into_iter().filter_map(|one| Some((NodeId::new(one.id)?, one.address)));
+    let peers = reply
+        .members
+        .into_iter()
+        .filter_map(|member| Some((NodeId::new(member.id)?, member.address)));
     let peers: Vec<_> = peers.filter(|(id, at)| id.get() != request.id && !at.is_empty()).collect();
     let cluster = format!("{:016x}", reply.cluster);
     info!(by = %join_target, cluster, members = peers.len(), "joined");
     Ok(Ok(Bootstrap::joined(cluster_id, peers)))
 }
 
-/// The id with which the directory begins again, or `None` if it stays. Zero stands for a field
-/// that the `reply` lacks.
+/// The new directory id if the directory must be emptied, or `None` if it is kept. A zero in the
+/// `reply` means that the field is missing.
 fn new_directory(
     offered: Option<DirectoryId>,
     reply: &wire::JoinReply,
@@ -130,7 +133,7 @@ fn new_directory(
         Some(_) if reply.cluster == 0 || reply.term == 0 || accepted.0 == 0 => {
             Err("its release does not support rejoining after a disk loss")
         }
-        // If the cluster has accepted this directory before, its votes count already.
+        // Keep a directory that the cluster has accepted before: it may hold votes that count.
         Some(offered) => Ok((offered != accepted).then_some(accepted)),
     }
 }
@@ -140,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn directory_is_emptied_only_for_a_complete_response_that_names_another() {
+    fn directory_is_emptied_only_if_a_complete_reply_assigns_a_new_directory_id() {
         for (offered, [cluster, term, directory_id], expected) in [
             (None, [7, 0, 0], Some(None)),
             (None, [7, 3, 6], Some(None)),

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 
 use super::file_system::FileSystem;
 
-/// None if there is no such file.
+/// Reads and parses a JSON file. Returns `None` if the file does not exist.
 pub(crate) fn read<T: DeserializeOwned>(
     fs: &impl FileSystem,
     path: &Path,

@@ -1,4 +1,4 @@
-//! The members at the previous start, for a member that runs in etcd's place.
+//! The member list that a member under the launcher saves for its next start.
 //!
 //! etcd reads its `--initial-*` flags only once, so deployments drop them or let them go stale. The
 //! log cannot replace them: it lacks the addresses of the initial members until the membership
@@ -54,21 +54,29 @@ impl KnownMembers {
     pub(crate) fn read(fs: &impl FileSystem, config: &NodeConfig) -> Option<Self> {
         let read = is_launched(config).then(|| json_file::read::<Self>(fs, &path(config)))?;
         let known = read.inspect_err(|error| {
-            warn!(file = %path(config).display(), %error, "not read; the flags name the members");
+            warn!(
+                file = %path(config).display(),
+                %error,
+                "could not read the saved member list; using the members in the flags instead"
+            );
         });
         known.ok()?.filter(|known| known.version == VERSION)
     }
 
     pub(super) fn write(&self, fs: &impl FileSystem, config: &NodeConfig) {
         if let Err(error) = json_file::write(fs, &path(config), self) {
-            warn!(file = %path(config).display(), %error, "not written; keep --initial-cluster");
+            warn!(
+                file = %path(config).display(),
+                %error,
+                "could not save the member list; keep --initial-cluster set for the next start"
+            );
         }
     }
 
-    /// Corrects the identity that the `flags` give.
+    /// Merges the saved member list into the identity from the `flags`. Saved addresses win.
     pub(super) fn correct(&self, config: &NodeConfig, flags: Identity, has_data: bool) -> Identity {
         let lists_others = flags.peers.len() > 1;
-        // Until the cluster has formed, the operator may correct the list.
+        // Without data, a member list in the flags wins, so that the operator can still correct it.
         let Some(own) = self.members.get(&flags.id).filter(|_| has_data || !lists_others) else {
             return flags;
         };
@@ -86,7 +94,9 @@ impl KnownMembers {
             peers.sort();
         }
         Identity {
-            // An emptied member derives this from the present list, and the others must know it.
+            // If the flags list other members, derive this id from the flags. Example: member 3
+            // loses its disk and derives the id from the current flags. Members 1 and 2 must have
+            // the same value to recognise it.
             plain_cluster_id: founded.filter(|_| !lists_others).unwrap_or(flags.plain_cluster_id),
             imported: flags.imported,
             ..Identity::new(config, flags.id.into(), peers, contacts).known_at(config, own)
@@ -111,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn known_members_outweigh_the_list_once_there_is_data() {
+    fn saved_members_override_the_flags_once_there_is_data() {
         let first = config("a=a:1,b=b:1,c=c:1");
         let members = first.peers.iter().map(|peer| (peer.id, peer.addr.to_string())).collect();
         let known = KnownMembers { version: VERSION, founded: Some(7), members };
@@ -131,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn added_member_gets_contacts_from_version_1() {
+    fn added_member_reads_its_contacts_from_a_version_1_file() {
         let text = r#"{"version": 1, "founded": null, "members": {"4": "b:1", "9": "a:1"}}"#;
         let known: KnownMembers = serde_json::from_str(text).unwrap();
         let (now, id) = (config("a=localhost:1"), NodeId::new(9).unwrap());

@@ -22,7 +22,7 @@ const CLIENT_LISTEN: &str = "RAFT_CLIENT_LISTEN";
 
 /// The listeners that the runtime for clients serves.
 pub(crate) struct ClientListeners {
-    /// Never empty.
+    /// The sockets of the client port. Never empty.
     pub(crate) sockets: Vec<(Socket, Encryption)>,
     pub(crate) metrics: Vec<Endpoint<TcpListener>>,
 }
@@ -34,8 +34,8 @@ impl ClientListeners {
         Self { sockets, metrics }.with_sockets(&config.client_sockets)
     }
 
-    /// Other descriptors of the same sockets. A port stays open while one server takes it over from
-    /// another, and the kernel holds new connections meanwhile.
+    /// Duplicates the sockets' file descriptors. This keeps the ports open while one server
+    /// replaces another, and the kernel queues new connections meanwhile.
     pub(crate) fn try_clone(&self) -> Result<Self, SystemError> {
         let failed = |source| SystemError { what: "duplicate a listener", source };
         let sockets = self.sockets.iter().map(|(socket, how)| Ok((socket.try_clone()?, *how)));
@@ -63,7 +63,7 @@ impl ClientListeners {
         Ok(self)
     }
 
-    /// The port of the first address, if that is one of TCP.
+    /// The port of the first listener, or `None` if that is a Unix socket.
     pub(crate) fn first_port(&self) -> Option<u16> {
         let (Socket::Tcp(first), _) = self.sockets.first()? else { return None };
         Some(first.local_addr().ok()?.port())
@@ -100,11 +100,12 @@ fn peer_connection(
     slot: &ConnectionSlot,
     certificate: Option<PresentedCertificate>,
 ) -> PeerConnection {
-    let (address, member_streams) = (remote_addr(stream), slot.member_streams().clone());
+    let address = remote_addr(stream);
+    let member_streams = slot.member_streams().clone();
     PeerConnection { address, certificate, has_secret: false, member_streams }
 }
 
-/// An address that is listed both with and without TLS gets one socket.
+/// Binds the TCP client addresses. An address listed both with and without TLS gets one socket.
 fn listen_for_clients(config: &NodeConfig) -> Result<Vec<(Socket, Encryption)>, StartError> {
     let mut addresses = vec![(config.client_listen, Encryption::of(config.client_tls.is_some()))];
     for &Endpoint { address, tls } in &config.more_client_listen {

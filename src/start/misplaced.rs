@@ -10,13 +10,13 @@ use super::import::{began_empty, note_in};
 
 const DATABASE: &str = "member/snap/db";
 
-/// A file of etcd's, or the note in place of retired ones. *Own* is `RAFT_DATA_DIR`, and *named* is
-/// `RAFT_ETCD_DATA_DIR`.
+/// An etcd database in an unexpected place, or the note file that replaces it after an import. In
+/// the variants, *own* means `RAFT_DATA_DIR`, and *named* means `RAFT_ETCD_DATA_DIR`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Misplaced {
     DatabaseInOwn(PathBuf),
     NoteInOwn(PathBuf),
-    /// Of a cluster that did not begin empty.
+    /// The note is in etcd's directory, and the cluster that wrote it did not begin empty.
     NoteInNamed(PathBuf),
     DatabaseNearNamed(PathBuf),
 }
@@ -40,7 +40,7 @@ pub(super) fn find(fs: &impl FileSystem, config: &NodeConfig) -> Option<Misplace
     let in_own = database_in(fs, own).map(Misplaced::DatabaseInOwn);
     in_own.or_else(|| note_in(fs, own).map(Misplaced::NoteInOwn)).or_else(|| {
         let named = config.etcd_data_dir.as_deref()?;
-        // Some of etcd's images work in `/`, so a relative path meant another place there.
+        // Also resolve a relative path against `/`, the working directory of some etcd images.
         let in_root = Path::new("/").join(named).join(DATABASE);
         let in_root = Some(in_root).filter(|path| named.is_relative() && fs.is_file(path));
         let note =
@@ -49,8 +49,8 @@ pub(super) fn find(fs: &impl FileSystem, config: &NodeConfig) -> Option<Misplace
     })
 }
 
-/// etcd's database, if `directory` is etcd's data directory, a part of it, or its parent, as with
-/// etcd's default `NAME.etcd`.
+/// Looks for etcd's database. `directory` may be etcd's data directory, a subdirectory of it, or
+/// its parent (etcd's default is `./NAME.etcd`).
 fn database_in(fs: &impl FileSystem, directory: &Path) -> Option<PathBuf> {
     let children = fs.read_dir(directory).ok()?.into_iter();
     let is_snap = fs.canonicalize(directory).is_ok_and(|path| path.ends_with("member/snap"));
@@ -59,11 +59,12 @@ fn database_in(fs: &impl FileSystem, directory: &Path) -> Option<PathBuf> {
         .chain(is_snap.then_some("db"))
         .map(|path| directory.join(path))
         .chain(children.map(|child| child.join(DATABASE)))
-        .find(|path| fs.is_file(path) || is_closed_database(fs, path))
+        .find(|path| fs.is_file(path) || is_inaccessible_database(fs, path))
 }
 
-/// etcd's directories have mode 0700, and the member may run as another user.
-fn is_closed_database(fs: &impl FileSystem, path: &Path) -> bool {
+/// Whether `path` is inside a directory that looks like etcd's, and access is denied. etcd creates
+/// its directories with mode 0700, and this member may run as another user.
+fn is_inaccessible_database(fs: &impl FileSystem, path: &Path) -> bool {
     let is_of_etcd = |directory: &Path| {
         let is_named = directory.ends_with("member")
             || directory.extension().is_some_and(|extension| extension == "etcd");
@@ -83,7 +84,7 @@ mod tests {
     #[test]
     fn files_of_etcd_are_found_in_and_near_both_directories() {
         let root = tempfile::tempdir().unwrap();
-        let (volume, migrated) = (root.path().join("volume"), root.path().join("swapped"));
+        let (volume, migrated) = (root.path().join("volume"), root.path().join("migrated"));
         let data = volume.join("data");
         fs::create_dir_all(data.join("member/snap")).unwrap();
         fs::write(data.join(DATABASE), "").unwrap();

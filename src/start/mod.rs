@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`description`] | what the directories hold |
 //! | [`round`] | what the other members answer |
-//! | [`decision`] | the next step, from the settings and those two. Read this first |
+//! | [`decision`] | the next step, from the settings, directories and answers. Read this first |
 //! | [`cause`], [`remedy`] | why a start stops or waits, and what the operator does about it |
 //! | `driver` | carries the steps out, with [`import`], [`pod`], [`join`], `restore` and `force` |
 //! | [`platform`], [`file_system`] | the files, the clock and the peers that the driver uses |

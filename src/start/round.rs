@@ -13,21 +13,23 @@ use crate::raft::NodeId;
 use crate::testpoints::mutate;
 
 use super::identity::Identity;
-use super::import::Reporter;
+use super::import::Responder;
 use super::join::Declined;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Question {
-    /// What does this pod hold? A pod that `is_vacant` tells the others so meanwhile.
-    Pods { is_vacant: bool },
-    /// Which copy of etcd's data does this member have? One that `offers` shows its own meanwhile.
-    Copies { own: Box<Reporter>, offers: bool },
-    /// Which members does this cluster have? Every release answers that.
+    /// Asks a pod whether it has data. If `is_empty`, the asking pod meanwhile answers other pods
+    /// that it is empty.
+    Pods { is_empty: bool },
+    /// Asks a member for its copy of etcd's data. If `offers`, the asking member meanwhile offers
+    /// its `own` copy.
+    Copies { own: Box<Responder>, offers: bool },
+    /// Asks a cluster for its member list. All releases support this request.
     Members(Candidate),
-    /// Does an etcd run here that has seen the member at this address start?
+    /// Asks whether the peer is an etcd that lists the member at this address as started.
     Etcd(HostPort),
-    /// What does the member here report to this `inquiry`? An asker that `listens` answers surveys
-    /// with the inquiry meanwhile, and the report of each caller counts as an answer.
+    /// Asks a member for its survey report. If `listens`, the asking member meanwhile answers
+    /// incoming surveys with `inquiry`, and counts each caller's report as an answer.
     Reports { inquiry: Box<Report>, listens: bool },
 }
 
@@ -35,7 +37,7 @@ pub enum Question {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Shown {
     EmptyPod,
-    Offer(Box<Reporter>),
+    Offer(Box<Responder>),
     Inquiry(Box<Report>),
 }
 
@@ -44,7 +46,7 @@ impl Shown {
     pub fn answer(&self, caller: &Report) -> Option<Report> {
         match self {
             Self::EmptyPod => None,
-            Self::Offer(reporter) => reporter.answer(caller),
+            Self::Offer(responder) => responder.answer(caller),
             Self::Inquiry(own) => Some(Report::clone(own)),
         }
     }
@@ -53,7 +55,7 @@ impl Shown {
 impl Question {
     pub(super) fn shown(&self) -> Option<Shown> {
         match self {
-            Self::Pods { is_vacant: true } => Some(Shown::EmptyPod),
+            Self::Pods { is_empty: true } => Some(Shown::EmptyPod),
             Self::Copies { own, offers: true } => Some(Shown::Offer(own.clone())),
             Self::Reports { inquiry, listens: true } => Some(Shown::Inquiry(inquiry.clone())),
             _ => None,
@@ -72,7 +74,7 @@ pub enum Answer {
     /// A member of a cluster that has imported etcd's data.
     Imported(Outcome, Option<Box<Report>>),
     Members(Listing),
-    /// To [`Question::Etcd`]; or to [`Question::Reports`], from a member that gives no report.
+    /// For [`Question::Etcd`]: yes. For [`Question::Reports`]: the member runs, but sent no report.
     Yes,
 }
 
@@ -107,8 +109,9 @@ impl Round {
 pub struct Token(pub u64);
 
 impl Token {
-    /// The token for which this member can vouch. An initial member's token is part of the cluster
-    /// id. A member that joined with the default has said nothing about its cluster.
+    /// This member's token, if it identifies the cluster. An initial member's token always does,
+    /// because it is part of the cluster id. Returns `None` for a joining member with the default
+    /// token, whose operator may simply have omitted it.
     pub fn of(config: &NodeConfig, identity: &Identity) -> Option<Self> {
         let hash = Sha256::digest(&config.cluster_token);
         let hash = u64::from_be_bytes(*hash.first_chunk().expect("a hash is longer"));
@@ -125,13 +128,13 @@ pub struct Candidate {
     pub token: Option<Token>,
 }
 
-/// What the members of a cluster mean for a [`Candidate`].
+/// A cluster's answer to a [`Candidate`]: whether it lists the candidate, and its tokens.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Listing {
     /// The member at the candidate's address.
     pub listed: Option<NodeId>,
-    /// The tokens for which the members vouch. Release 0.2.0 names none, and let members join with
-    /// any token, so there may be several.
+    /// The tokens that the members report. Release 0.2.0 reports none. It also let members join
+    /// with any token, so one cluster may have several.
     pub tokens: BTreeSet<Token>,
 }
 
@@ -142,7 +145,7 @@ impl Candidate {
     }
 
     /// Whether the `cluster` has this candidate as a member, by id and address.
-    pub(super) fn is_at_home(&self, cluster: &Listing) -> bool {
+    pub(super) fn is_listed_in(&self, cluster: &Listing) -> bool {
         let is_listed = cluster.listed.is_some_and(|listed| self.id.is_none_or(|id| id == listed));
         is_listed && !self.is_foreign(cluster)
     }
@@ -153,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn default_token_is_evidence_only_at_an_initial_member() {
+    fn default_token_identifies_the_cluster_only_for_an_initial_member() {
         let token = |pairs: &[(&str, &str)]| {
             let config = NodeConfig::from_pairs(pairs.iter().copied()).unwrap();
             Token::of(&config, &Identity::configured(&config))

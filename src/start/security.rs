@@ -1,5 +1,5 @@
-//! Loads the files for TLS and the secret of the cluster at startup, and follows changes of the
-//! certificates, and of the password from which a pod derives the secret.
+//! Loads the TLS files and the peer secret at startup, and reloads certificates when they change.
+//! In a pod, also watches the root password, from which the peer secret is derived.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -19,8 +19,8 @@ use super::error::StartError;
 use super::identity::lacks_address;
 use super::pod;
 
-/// How often the files are checked. New ones are used after the second check.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How often the files are polled. A changed file takes effect at the second poll that sees it.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How both ports and all outgoing connections are secured. Clones share the certificates.
 #[derive(Clone, Debug)]
@@ -29,8 +29,8 @@ pub(crate) struct Security {
     pub(crate) clients: Option<tls::Port>,
     /// TLS on the peer port.
     pub(crate) peers: Option<tls::Port>,
-    /// For all calls to other members, which share its cache of addresses. Its secret also guards
-    /// the peer port, in addition to TLS or without it.
+    /// The client for all calls to other members, with a shared address cache. Its secret also
+    /// authenticates callers of the peer port, with or without TLS.
     pub(crate) client: PeerClient,
 }
 
@@ -46,7 +46,8 @@ impl Security {
         ) {
             Ok((port, watcher)) => {
                 if let Some(why) = port.not_valid_yet() {
-                    warn!(%why, "served; others refuse it until it is valid by their clocks");
+                    warn!(%why, "serving the certificate; others refuse it until it is valid by \
+                        their clocks");
                 }
                 warn_of_files(&watcher);
                 watchers.push(watcher);
@@ -109,8 +110,7 @@ impl Security {
     }
 }
 
-/// Whether the other members would refuse the calls of this one for the names in its client
-/// certificate.
+/// Returns an error text if this member's client certificate lacks the name that its peers require.
 fn client_certificate_fault(config: &NodeConfig, port: &tls::Port) -> Option<String> {
     let (file, _) = config.peer_tls_options.client_files.as_ref()?;
     let (certificate, id) = (port.as_caller(), config.node_id.get());
@@ -152,7 +152,7 @@ fn warn_of_files(watcher: &Watcher) {
 /// Reloads the certificates of all ports. Ends when there is no port any more.
 fn follow(mut watchers: Vec<Watcher>) {
     while !watchers.is_empty() {
-        thread::sleep(LOOK_EVERY);
+        thread::sleep(POLL_INTERVAL);
         watchers.retain_mut(|watcher| {
             match watcher.look() {
                 Some(Ok(())) => {
@@ -171,12 +171,14 @@ fn follow(mut watchers: Vec<Watcher>) {
     }
 }
 
-/// A pod that loses its volume knows only the secret of the present password, so the running pods
-/// have to learn that one without a restart.
+/// Polls the root password, and accepts the peer secret derived from a new one without a restart.
+///
+/// Example: the password changes, and then pod 3 loses its volume. Pod 3 can derive only the new
+/// secret, so the running pods 1 and 2 must accept it.
 fn follow_password(config: &NodeConfig, secret: &PeerSecret) {
     while !secret.is_unused() {
-        thread::sleep(LOOK_EVERY);
-        // A file that the kubelet is replacing is read at the next attempt.
+        thread::sleep(POLL_INTERVAL);
+        // Ignore read errors: the kubelet may be replacing the file, and the next poll retries.
         if let (Ok(true), Some(file)) = (pod::derive_secret(config), &config.peer_secret_file)
             && let Ok(newer) = read_secret(file)
         {
