@@ -1,8 +1,8 @@
 //! Variables for the addresses to listen at, and for those that are advertised to clients.
 //!
-//! An address without a scheme has TLS if its port has a certificate. A scheme must not promise
-//! TLS to a port without one, and a certificate must not go unused. Only clients may be served in
-//! plain text beside TLS.
+//! An address without a scheme uses TLS if its port has a certificate. `https://` without a
+//! certificate is an error, and so is a certificate that no address uses. Only the client port may
+//! mix plain and TLS addresses.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -24,7 +24,7 @@ const PUBLISHED_BYTES_MAX: usize = 512;
 pub struct Endpoint<A> {
     /// The address.
     pub address: A,
-    /// Whether it has the TLS of the client port.
+    /// Whether the address is served with TLS, using the client port's certificate.
     pub tls: bool,
 }
 
@@ -39,7 +39,8 @@ impl Endpoint<PathBuf> {
 pub(crate) struct Sockets {
     pub(crate) listen: Vec<Endpoint<PathBuf>>,
     pub(super) advertised: Vec<Endpoint<PathBuf>>,
-    /// False if there are only sockets. `client_listen` then has port 0, and is not served.
+    /// False if clients are served only on Unix sockets. `client_listen` is then an unused
+    /// placeholder with port 0.
     pub(crate) is_tcp_served: bool,
     pub(super) is_tcp_advertised: bool,
 }
@@ -57,7 +58,7 @@ pub(super) struct Listen {
     pub(super) peers: SocketAddr,
     pub(super) more_peers: Vec<SocketAddr>,
     pub(super) clients: SocketAddr,
-    /// Whether `clients` has TLS. If not, no TCP address for clients has.
+    /// Whether `clients` uses TLS. If false, none of the TCP client addresses uses TLS.
     pub(super) has_tls: bool,
     pub(super) sockets: Sockets,
     pub(super) more_clients: Vec<Endpoint<SocketAddr>>,
@@ -72,8 +73,11 @@ pub(super) fn listen(reader: &mut Reader) -> Option<Listen> {
     let metrics = endpoints(reader, METRICS_LISTEN, false, value::listen).unwrap_or_default();
     let mut more_clients = endpoints(reader, CLIENT_LISTEN, has_certificate, value::listen)?;
     let sockets = sockets(reader, !more_clients.is_empty())?;
-    let has_tls = more_clients.iter().any(|one| one.tls);
-    let others = metrics.iter().map(|one| one.tls).chain(sockets.listen.iter().map(|one| one.tls));
+    let has_tls = more_clients.iter().any(|endpoint| endpoint.tls);
+    let others = metrics
+        .iter()
+        .map(|endpoint| endpoint.tls)
+        .chain(sockets.listen.iter().map(|endpoint| endpoint.tls));
     if has_certificate && !others.chain([has_tls]).any(|tls| tls) {
         let cert = security::CLIENTS.cert;
         reader.fault(CLIENT_LISTEN, format!("https:// or no scheme: {cert} turns TLS on"));
@@ -91,12 +95,17 @@ fn check_overlaps(reader: &mut Reader, listen: &Listen) {
     let mut all = vec![(PEER_LISTEN, listen.peers, None)];
     all.extend(listen.more_peers.iter().map(|address| (PEER_LISTEN, *address, None)));
     all.push((CLIENT_LISTEN, listen.clients, Some(listen.has_tls)));
-    all.extend(listen.more_clients.iter().map(|one| (CLIENT_LISTEN, one.address, Some(one.tls))));
-    all.extend(listen.metrics.iter().map(|one| (METRICS_LISTEN, one.address, None)));
+    all.extend(
+        listen
+            .more_clients
+            .iter()
+            .map(|endpoint| (CLIENT_LISTEN, endpoint.address, Some(endpoint.tls))),
+    );
+    all.extend(listen.metrics.iter().map(|endpoint| (METRICS_LISTEN, endpoint.address, None)));
     for (position, (name, addr, tls)) in all.iter().enumerate() {
         let overlaps = |(_, other, other_tls): &&(&str, SocketAddr, Option<bool>)| {
             let is_any = addr.ip().is_unspecified() || other.ip().is_unspecified();
-            // One socket serves clients both with and without TLS.
+            // A client address may be listed both with and without TLS: one socket serves both.
             let is_shared = addr == other && tls.zip(*other_tls).is_some_and(|(a, b)| a != b);
             let is_same_port = addr.port() == other.port() && addr.port() != 0;
             is_same_port && (is_any || addr.ip() == other.ip()) && !is_shared
@@ -143,13 +152,14 @@ fn socket(item: &str) -> Option<(&str, bool)> {
     }
 }
 
-/// The TCP addresses for clients, as far as they are set.
+/// The TCP addresses in `RAFT_CLIENT_ADVERTISE`. Empty if the variable is unset or invalid.
 pub(super) fn advertised(reader: &mut Reader, listen: Option<&Listen>) -> Vec<Endpoint<HostPort>> {
     let has_tls = listen.is_some_and(|listen| listen.has_tls);
     endpoints(reader, CLIENT_ADVERTISE, has_tls, value::advertise).unwrap_or_default()
 }
 
-/// The address that belongs to `listen.clients`, and the other `advertised` ones.
+/// Validates the `advertised` addresses, and splits them into the main address and the rest. The
+/// main address is derived from `listen.clients` if none is set for it.
 pub(super) fn with_default(
     reader: &mut Reader,
     mut advertised: Vec<Endpoint<HostPort>>,
@@ -157,25 +167,27 @@ pub(super) fn with_default(
     peer_advertise: &HostPort,
 ) -> (HostPort, Vec<Endpoint<HostPort>>) {
     let has_tls = listen.has_tls;
-    let serves_plain = !has_tls || listen.more_clients.iter().any(|one| !one.tls);
-    if !serves_plain && advertised.iter().any(|one| !one.tls) {
+    let serves_plain = !has_tls || listen.more_clients.iter().any(|endpoint| !endpoint.tls);
+    if !serves_plain && advertised.iter().any(|endpoint| !endpoint.tls) {
         let expected = format!("https:// or no scheme: {CLIENT_LISTEN} has only TLS");
         reader.fault(CLIENT_ADVERTISE, expected);
     }
-    if !has_tls && advertised.iter().any(|one| one.tls) {
+    if !has_tls && advertised.iter().any(|endpoint| endpoint.tls) {
         let expected = format!("http:// or no scheme: {CLIENT_LISTEN} has no https:// address");
         reader.fault(CLIENT_ADVERTISE, expected);
     }
     let first = take_first(&mut advertised, has_tls)
         .unwrap_or_else(|| client_address(listen.clients, peer_advertise));
-    let sockets: usize = listen.sockets.advertised.iter().map(|one| one.url().len() + 1).sum();
+    let sockets: usize =
+        listen.sockets.advertised.iter().map(|endpoint| endpoint.url().len() + 1).sum();
     if published(&first, &advertised, has_tls).len() + sockets > PUBLISHED_BYTES_MAX {
         reader.fault(CLIENT_ADVERTISE, format!("at most {PUBLISHED_BYTES_MAX} bytes"));
     }
     (first, advertised)
 }
 
-/// The list in the log. An address has a scheme only if it is plain beside TLS.
+/// Formats the client addresses as the Raft log stores them. Only the plain addresses of a member
+/// that also serves TLS get a scheme (`http://`).
 pub(super) fn published(first: &HostPort, more: &[Endpoint<HostPort>], has_tls: bool) -> String {
     let more = more.iter().map(|Endpoint { address, tls }| {
         let scheme = if *tls == has_tls { "" } else { "http://" };
@@ -184,7 +196,8 @@ pub(super) fn published(first: &HostPort, more: &[Endpoint<HostPort>], has_tls: 
     [first.to_string()].into_iter().chain(more).collect::<Vec<_>>().join(",")
 }
 
-/// Clients cannot dial `0.0.0.0`, so they get the host that the peers dial.
+/// The default address to advertise to clients. Clients cannot dial `0.0.0.0`, so the host of the
+/// peer address replaces it.
 fn client_address(client_listen: SocketAddr, peer_advertise: &HostPort) -> HostPort {
     if !client_listen.ip().is_unspecified() {
         return reachable(client_listen);

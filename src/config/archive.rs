@@ -25,21 +25,21 @@ pub(crate) struct Archiving {
     pub(crate) verify_interval: Duration,
 }
 
-/// What uploads and restores both need.
+/// The settings for access to the archive, shared by uploads and restores.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ArchiveAccess {
     pub(crate) key_file: Option<PathBuf>,
     /// Whether credentials may come from the cloud's metadata address.
     pub(crate) uses_metadata: bool,
-    /// Where the provider's variables are. None for this process.
+    /// The environment with the cloud provider's variables. `None` means that of this process.
     pub(crate) environment: Option<ForeignVariables>,
 }
 
-/// The variables of another process. Of two with one name, the later counts.
+/// The environment variables of another process. If a name occurs twice, the later value wins.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct ForeignVariables(pub(crate) Vec<(std::ffi::OsString, std::ffi::OsString)>);
 
-/// The values may be secrets.
+/// Omits the variables, because their values may be secrets.
 impl std::fmt::Debug for ForeignVariables {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("ForeignVariables").finish_non_exhaustive()
@@ -84,7 +84,8 @@ impl ArchiveUrl {
             }
             Some((scheme, rest)) => rest.strip_prefix("//").and_then(|rest| {
                 let mut providers = [Cloud::S3, Cloud::Google, Cloud::Azure].into_iter();
-                let provider = providers.find(|one| one.scheme().eq_ignore_ascii_case(scheme))?;
+                let provider =
+                    providers.find(|cloud| cloud.scheme().eq_ignore_ascii_case(scheme))?;
                 let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
                 let (bucket, prefix) = (bucket.to_owned(), prefix.trim_matches('/').to_owned());
                 let is_valid = !bucket.is_empty() && bucket.bytes().all(is_name);
@@ -94,7 +95,7 @@ impl ArchiveUrl {
         url.ok_or_else(|| FORMS.to_owned())
     }
 
-    /// The same place, for a process with another working directory.
+    /// Makes a relative directory absolute, for use by a process with another working directory.
     pub(crate) fn absolute(&self) -> Self {
         match self {
             Self::Directory(path) => {
@@ -122,12 +123,12 @@ pub(crate) struct ArchivedState {
     pub(crate) url: ArchiveUrl,
     pub(crate) revision: i64,
     pub(crate) history: Option<String>,
-    /// Selects one of the states with that revision.
+    /// The log index, to choose between several states that have the same revision.
     pub(crate) index: Option<u64>,
 }
 
 impl ArchivedState {
-    /// None if `restore` is the path of a file.
+    /// Parses the value of `RAFT_RESTORE`. Returns `None` if it names a file instead of an archive.
     pub(crate) fn parse(restore: &Path) -> Option<Result<Self, String>> {
         let raw = restore.to_str().filter(|_| !restore.is_file())?;
         let (url, query) = raw.split_once('?').unwrap_or((raw, ""));
@@ -176,13 +177,14 @@ pub(super) fn access(reader: &mut Reader) -> ArchiveAccess {
     }
 }
 
-/// None without a URL.
+/// Reads the upload settings. Returns `None` if `RAFT_ARCHIVE_URL` is unset or a value is invalid.
 pub(super) fn read(reader: &mut Reader) -> Option<Archiving> {
     let interval = reader.get(INTERVAL, |raw| value::milliseconds(100..=HOUR_MS, raw));
     let verify_interval =
         reader.get(VERIFY_INTERVAL, |raw| value::milliseconds(1000..=720 * HOUR_MS, raw));
     let retention = reader.get(RETENTION, |raw| {
-        // A plain number could mean days, hours or milliseconds, and the wrong guess deletes.
+        // Require a unit. A plain number could mean days, hours or milliseconds, and a wrong guess
+        // would delete archived data too early.
         let period = value::period(raw).filter(|_| raw.contains(char::is_alphabetic));
         let period = period.filter(|time| (Duration::from_secs(1)..=RETENTION_MAX).contains(time));
         period.ok_or_else(|| "a time with a unit, from 1s to 100y, such as 7d or 36h".to_owned())
@@ -201,7 +203,8 @@ pub(super) fn read(reader: &mut Reader) -> Option<Archiving> {
         url: url.ok()?,
         interval: Duration::from_millis(interval?),
         retention: retention?,
-        // Expired objects are deleted after a verification.
+        // Verify at least twice per retention period, because expired objects are deleted only
+        // after a verification.
         verify_interval: Duration::from_millis(verify_interval?).min(retention? / 2),
     })
 }
@@ -229,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn mistyped_settings_are_faults_without_secrets() {
+    fn invalid_archive_settings_are_rejected_without_printing_secrets() {
         for raw in ["s3:/b", "s3://", "s3://host:9000/b", "https://host/b", "file://a", "/a?b=c"] {
             fault(&[(URL, raw)], URL);
         }

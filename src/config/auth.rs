@@ -17,13 +17,13 @@ const JWT_TTL: Duration = Duration::from_mins(5);
 
 const NO_TOKENS: &str = "none";
 
-/// Writes the lines of the audit log to the standard output.
+/// The value of `RAFT_AUDIT_LOG` that selects the standard output.
 const STANDARD_OUTPUT: &str = "-";
 
 /// The settings for logins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Authentication {
-    /// Each step doubles the time to hash a password (`RAFT_BCRYPT_COST`).
+    /// The bcrypt cost. Each step doubles the time to hash a password (`RAFT_BCRYPT_COST`).
     pub bcrypt_cost: u32,
     /// How long a token is valid after its last use, in milliseconds (`RAFT_AUTH_TOKEN_TTL_MS`).
     pub token_ttl_ms: u64,
@@ -108,7 +108,8 @@ pub(super) fn read(reader: &mut Reader) -> Option<Authentication> {
     })
 }
 
-/// False with `none`. [`TokenKind`] cannot grow, and is `Simple` then.
+/// Whether logins issue tokens, which `RAFT_AUTH_TOKEN=none` turns off. This is a separate flag
+/// because a new variant of the public [`TokenKind`] would be a breaking change.
 pub(super) fn has_tokens(reader: &Reader) -> bool {
     !reader.raw("RAFT_AUTH_TOKEN").is_some_and(|raw| raw.eq_ignore_ascii_case(NO_TOKENS))
 }
@@ -174,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_take_the_usual_spellings() {
+    fn token_settings_accept_any_case_a_trailing_comma_and_units() {
         let pairs = [("RAFT_AUTH_TOKEN", "Simple,"), ("RAFT_AUTH_TOKEN_TTL_MS", "1h")];
         let read = crate::config::Config::from_pairs(pairs).expect("valid").authentication;
         assert_eq!((read.token, read.token_ttl_ms), (TokenKind::Simple, 3_600_000));

@@ -15,7 +15,7 @@ const KEEP_MAX: u64 = 10_000;
 /// The settings for scheduled backups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backups {
-    /// Their directory (`RAFT_BACKUP_DIR`).
+    /// The directory for the backups (`RAFT_BACKUP_DIR`).
     pub dir: PathBuf,
     /// Milliseconds between two backups of one member (`RAFT_BACKUP_INTERVAL_MS`).
     pub interval_ms: u64,
@@ -23,7 +23,7 @@ pub struct Backups {
     pub keep: usize,
 }
 
-/// None without a directory.
+/// Reads the backup settings. Returns `None` if `RAFT_BACKUP_DIR` is unset or a value is invalid.
 pub(super) fn read(reader: &mut Reader) -> Option<Backups> {
     let interval_ms =
         reader.get(INTERVAL, |raw| value::milliseconds(INTERVAL_MS_MIN..=INTERVAL_MS_MAX, raw));
@@ -31,7 +31,7 @@ pub(super) fn read(reader: &mut Reader) -> Option<Backups> {
     let Some(dir) = reader.raw(DIR) else {
         for name in [INTERVAL, KEEP] {
             if reader.is_set(name) {
-                reader.fault(name, format!("{DIR} beside it: no backups are made"));
+                reader.fault(name, format!("{DIR} as well: without it, no backups are made"));
             }
         }
         return None;

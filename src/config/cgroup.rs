@@ -22,14 +22,14 @@ pub(super) fn memory_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64
             let file = |name: &str| read(&directory.join(name)).unwrap_or_default();
             let number = |text: &str| text.trim().parse::<u64>().ok();
             match version {
-                // Above `memory.high` the process is not killed, but throttled until it hardly
-                // runs.
+                // `memory.high` counts as a limit too: above it, the kernel throttles the process
+                // until it hardly runs.
                 Version::V2 => {
                     limits.extend(["memory.max", "memory.high"].map(|n| number(&file(n))));
                 }
                 Version::V1 => {
                     limits.push(number(&file("memory.limit_in_bytes")));
-                    // Includes the ancestors that are not mounted.
+                    // The hierarchical limit also covers ancestor cgroups that are not mounted.
                     let stat = file("memory.stat");
                     let lines = stat.lines();
                     let inherited =
@@ -42,13 +42,13 @@ pub(super) fn memory_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64
     limits.into_iter().flatten().filter(|bytes| (1..UNLIMITED_FROM).contains(bytes)).min()
 }
 
-/// The buffers of the group's sockets, which are no part of a process's resident memory.
+/// Reads the size of the cgroup's socket buffers, which the resident memory of a process excludes.
 #[derive(Debug)]
 pub(crate) struct SocketMemory(Vec<(Version, PathBuf)>);
 
 impl SocketMemory {
-    /// Finds the files that have the figure. A group without a limit counts as having no sockets,
-    /// since it may contain the whole machine.
+    /// Finds the files that report socket memory. A cgroup without a memory limit is ignored,
+    /// because it may contain the sockets of the whole machine.
     pub(crate) fn find(read: impl Fn(&Path) -> Option<String>) -> Self {
         let groups = if memory_limit(&read).is_some() { own_groups(&read) } else { Vec::new() };
         let files = groups.into_iter().map(|(version, mount_point, below)| {
@@ -70,20 +70,20 @@ impl SocketMemory {
     }
 }
 
-/// The groups of this process: the version, the mount point, and the path below that.
+/// The cgroups of this process, each as (version, mount point, path below the mount point).
 fn own_groups(read: impl Fn(&Path) -> Option<String>) -> Vec<(Version, PathBuf, PathBuf)> {
     let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
     let mounts = read(Path::new("/proc/self/mountinfo")).unwrap_or_default();
     let own = mounts.lines().filter_map(mount).filter_map(|(version, root, mount_point)| {
         let group = groups.lines().find_map(|line| group(line, version))?;
-        // A container has only its own part of the hierarchy mounted.
+        // Make the path relative to the mounted root: a container mounts only its own subtree.
         Some((version, mount_point, Path::new(group).strip_prefix(root).ok()?.to_owned()))
     });
     own.collect()
 }
 
-/// The version, the mounted group and the mount point, if a line of `mountinfo` is that of a
-/// hierarchy that can limit memory.
+/// Parses a line of `mountinfo` into (version, mounted cgroup, mount point). Returns `None` unless
+/// the line describes a cgroup hierarchy that can limit memory.
 fn mount(line: &str) -> Option<(Version, PathBuf, PathBuf)> {
     let (place, file_system) = line.split_once(" - ")?;
     let version = match file_system.split(' ').collect::<Vec<_>>()[..] {
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn v2_container() {
+    fn v2_limit_is_read_from_memory_max() {
         assert_eq!(limit("0::/\n", V2, &[("/sys/fs/cgroup/memory.max", "1000\n")]), Some(1000));
         assert_eq!(limit("0::/\n", V2, &[("/sys/fs/cgroup/memory.max", "max\n")]), None);
     }
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn v1_container_below_a_limited_pod() {
+    fn v1_container_inherits_the_limit_of_its_pod() {
         let groups = "5:cpu:/x\n4:memory:/pod/container\n0::/\n";
         let mounts = "1 0 0:1 /x /sys/fs/cgroup/cpu ro - cgroup cgroup rw,cpu\n\
                       2 0 0:2 /pod/container /sys/fs/cgroup/memory ro - cgroup cgroup rw,memory\n";
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn v2_sockets_count_in_a_group_with_a_limit() {
+    fn v2_socket_memory_is_reported_only_under_a_memory_limit() {
         for (max, expected) in [("1000\n", 300), ("max\n", 0)] {
             let read = |path: &Path| {
                 let text = match path.to_str()? {
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn no_control_groups_no_limit() {
+    fn there_is_no_limit_without_cgroups() {
         assert_eq!(memory_limit(|_| None), None);
         assert_eq!(limit("", "nonsense", &[]), None);
     }

@@ -20,14 +20,14 @@ const WATCH_PROGRESS_MS_MIN: u64 = 100;
 const WATCH_PROGRESS_MS_MAX: u64 = 24 * 60 * MINUTE_MS;
 const SLOW_REQUEST_MS_MAX: u64 = 60 * MINUTE_MS;
 const CORRUPT_CHECK_MS_MAX: u64 = 30 * 24 * 60 * MINUTE_MS;
-/// Leaves most of the range of revisions for later writes.
+/// The largest revision bump. It leaves most of the revision range for later writes.
 const BUMP_REVISION_MAX: u64 = 1 << 60;
 const BUMP: &str = "RAFT_RESTORE_BUMP_REVISION";
 const LOG_CACHE_BYTES: RangeInclusive<u64> = 1 << 20..=16 << 30;
 const REQUEST_BYTES_MIN: u64 = 1 << 10;
-/// An entry with such a request must fit a frame of the transport.
+/// The upper bound of `RAFT_MAX_REQUEST_BYTES`: a log entry must fit into one transport frame.
 const REQUEST_BYTES_MAX: u64 = 16 << 20;
-/// The maximum is the one that the state machine enforces.
+/// The range of `RAFT_MAX_TXN_OPS`. The upper bound is the state machine's own limit.
 const TXN_OPS: RangeInclusive<u64> = 1..=32 << 10;
 const RESPONSE_MEMORY_BYTES: RangeInclusive<u64> = 4 << 20..=64 << 30;
 const ELECTION_TIMEOUT_MAX_MS: u64 = 300;
@@ -58,7 +58,8 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Nod
     let is_bootstrap_shared = reader.get("RAFT_BOOTSTRAP_SHARED", value::switch);
     let force_new_cluster = recovery::read(reader);
     let backups = backups::read(reader);
-    let (archiving, archive_access) = (archive::read(reader), archive::access(reader));
+    let archiving = archive::read(reader);
+    let archive_access = archive::access(reader);
     let traces = traces::read(reader);
     let members = members(reader, identity.as_ref(), listen.as_ref());
     let has_https = listen.as_ref().is_some_and(|listen| listen.has_tls);
@@ -70,8 +71,9 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Nod
     let pod = pod::read(reader, identity.as_ref().is_none_or(|identity| identity.is_auto));
     let root_password = auth::root_password(reader);
     let is_preferred = timing.as_ref().is_some_and(|timing| timing.preferred_leader);
-    // etcd's flags list a member that joins among the initial ones.
-    let is_added = identity.as_ref().is_some_and(|own| own.is_auto) && reader.is_set("RAFT_JOIN");
+    // With etcd's flags, a joining member is in the peer list too, so check `RAFT_JOIN` as well.
+    let is_added =
+        identity.as_ref().is_some_and(|identity| identity.is_auto) && reader.is_set("RAFT_JOIN");
     let joins = members.as_ref().map(|members| members.peers.is_empty() || is_added);
     let role = super::role::read(reader, is_preferred, joins);
 
@@ -159,7 +161,10 @@ fn etcd_directories(reader: &mut Reader) -> (Option<PathBuf>, Option<PathBuf>) {
     let [data, wal] =
         ["RAFT_ETCD_DATA_DIR", "RAFT_ETCD_WAL_DIR"].map(|name| reader.raw(name).map(PathBuf::from));
     if wal.is_some() && data.is_none() {
-        reader.fault("RAFT_ETCD_WAL_DIR", "RAFT_ETCD_DATA_DIR beside it: nothing is imported");
+        reader.fault(
+            "RAFT_ETCD_WAL_DIR",
+            "RAFT_ETCD_DATA_DIR as well: without it, nothing is imported",
+        );
     }
     (data, wal)
 }
@@ -247,7 +252,7 @@ fn members(
         reader.fault("RAFT_REPLACES", "another member than RAFT_NODE_ID: ids are never reused");
     }
     if peers.is_some() && own_entry.is_none() && !joins {
-        let expected = format!("an entry for this node, RAFT_NODE_ID={id}, or RAFT_JOIN beside it");
+        let expected = format!("an entry for this node, RAFT_NODE_ID={id}, or RAFT_JOIN as well");
         reader.fault("RAFT_PEERS", expected);
     }
     let listen = listen?;
@@ -255,7 +260,7 @@ fn members(
         .or_else(|| own_entry.map(|peer| peer.addr))
         .unwrap_or_else(|| reachable(listen.peers));
     if peer_advertise.port() == 0 {
-        let expected = "a port from 1, or RAFT_PEER_ADVERTISE beside it: the log needs an address";
+        let expected = "a port from 1, or RAFT_PEER_ADVERTISE as well: the log needs an address";
         reader.fault("RAFT_PEER_LISTEN", expected);
     }
     let (client_advertise, more_client_advertise) =
@@ -306,7 +311,7 @@ fn timing(reader: &mut Reader) -> Option<Timing> {
     } else {
         election_min_ms + election_min_ms.max(heartbeat_ms)
     };
-    // One late heartbeat must not depose a healthy leader.
+    // Require two heartbeat intervals, so that one late heartbeat does not start an election.
     let least = 2 * heartbeat_ms;
     if election_min_ms < least {
         reader.fault(
@@ -314,7 +319,7 @@ fn timing(reader: &mut Reader) -> Option<Timing> {
             format!("at least {least}, twice RAFT_HEARTBEAT_INTERVAL_MS={heartbeat_ms}"),
         );
     }
-    // Without jitter, members that lost their leader would campaign at the same time.
+    // Require one heartbeat interval of jitter, so that followers do not all campaign at once.
     let least = election_min_ms + heartbeat_ms;
     if election_max_ms < least {
         reader.fault(
@@ -377,8 +382,8 @@ fn limits(reader: &mut Reader, memory: MemoryLimit) -> Option<Limits> {
         reader.get("RAFT_SLOW_REQUEST_MS", |raw| value::milliseconds(0..=SLOW_REQUEST_MS_MAX, raw));
     let (quota_bytes, max_request_bytes) = (quota_bytes?, max_request_bytes?);
     let response_memory_bytes = response_memory_bytes?;
-    // A response may use at most half of the memory, and the largest value must fit in one with
-    // some headroom.
+    // Require response memory for four requests of the maximum size. One response may use only half
+    // of that memory, and must hold the largest value with some headroom.
     if max_request_bytes > response_memory_bytes / 4 {
         let least = 4 * max_request_bytes;
         let why = format!("at least {least}, four times RAFT_MAX_REQUEST_BYTES");

@@ -35,7 +35,7 @@ pub struct ClientLimits {
     pub unread_timeout_ms: u64,
 }
 
-/// `largest_bytes` is the largest request.
+/// Reads the limits of the client port. `largest_bytes` is the maximum size of a request.
 pub(super) fn read(
     reader: &mut Reader,
     limit: MemoryLimit,

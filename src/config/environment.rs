@@ -46,7 +46,7 @@ impl Environment {
                     None => found.faults.push(Fault::new(name, &text, "UTF-8 text")),
                 }
             } else if bare(&text).is_empty() || names::injected_for_a_service(name, &text) {
-                // Unset, or not addressed to this program.
+                // Ignore empty values, and variables that Kubernetes or docker injected.
             } else if name.starts_with(PREFIX) {
                 found.faults.push(Fault::new(name, &text, names::hint(name)));
             } else if name.starts_with(ETCD_PREFIX) {
@@ -56,10 +56,10 @@ impl Environment {
             }
         }
         if !of_etcd.is_empty() {
-            // Logs no values, since one may be ETCD_ROOT_PASSWORD.
+            // Log only the names, because the values may include ETCD_ROOT_PASSWORD.
             found.warnings.push(format!(
-                "etcd's settings are ignored: {}. Members, data directory, TLS and users are not \
-                 what they say. Set RAFT_* variables instead, or run `raft-node etcd`",
+                "etcd's settings are ignored: {}. They configure no members, data directory, TLS \
+                 or users here. Set RAFT_* variables instead, or run `raft-node etcd`",
                 of_etcd.join(", ")
             ));
         }
@@ -93,8 +93,8 @@ impl Environment {
         }
     }
 
-    /// The variable stays set, so that no variable that depends on it gets a fault of its own. Its
-    /// value is the fault's, which has no secret.
+    /// Records a `fault`, but keeps the variable set, so that dependent variables cause no
+    /// follow-up faults. The stored value is the redacted one from the `fault`.
     fn add_faulty(&mut self, name: &'static str, fault: Fault) {
         self.set.insert(name, fault.value.clone());
         self.faults.push(fault);
@@ -133,7 +133,8 @@ impl Environment {
         path
     }
 
-    /// `RUST_LOG` may be meant for another program, so an invalid value never prevents startup.
+    /// Uses `RUST_LOG` as the log filter if `RAFT_LOG` is unset. An invalid value is only a
+    /// warning, because it may be meant for another program.
     fn add_rust_log(&mut self, raw: &str) {
         if self.set.contains_key(LOG) || bare(raw).is_empty() {
             return;
@@ -151,12 +152,12 @@ fn known(name: &str) -> Option<&'static Variable> {
     VARIABLES.iter().find(|variable| variable.name == name)
 }
 
-/// In upper case, without blanks and without the byte order mark of its file.
+/// Converts `name` to upper case, and strips whitespace and a leading byte order mark.
 fn normal_name(name: &str) -> String {
     name.trim_start_matches('\u{feff}').trim().to_ascii_uppercase()
 }
 
-/// Without blanks, line ends and matching quotes around it.
+/// Strips surrounding whitespace and matching quotes from `raw`.
 fn bare(raw: &str) -> &str {
     const QUOTES: [(char, char); 4] = [('"', '"'), ('\'', '\''), ('“', '”'), ('‘', '’')];
     let mut text = raw.trim();

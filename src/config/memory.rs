@@ -11,13 +11,14 @@ use super::{Reader, value};
 const LIMIT: &str = "RAFT_MEMORY_LIMIT_BYTES";
 const LIMIT_BYTES: RangeInclusive<u64> = 32 << 20..=1 << 50;
 
-/// From this limit on, every default is as documented.
+/// With at least this much memory, no default is scaled down.
 const FULL_BYTES: u64 = 8 << 30;
 
-/// The memory to plan besides 1.5 times the data.
+/// The fixed memory that a member needs in addition to 1.5 times its data.
 const BASE_BYTES: u64 = 128 << 20;
 
-/// Keys of any shape fit into this multiple of their size. That allows more under a small limit.
+/// The worst-case ratio of memory to data size, for any key and value sizes. Under a small memory
+/// limit, this ratio allows more data than the formula with [`BASE_BYTES`].
 const MEMORY_PER_DATA_MAX: u64 = 4;
 
 const QUOTA: &str = "RAFT_QUOTA_BYTES";
@@ -36,7 +37,7 @@ impl MemoryLimit {
         self.bytes
     }
 
-    /// Whether it makes defaults smaller.
+    /// Whether the limit is low enough that the default budgets are scaled down.
     pub(crate) fn is_tight(self) -> bool {
         self.bytes.is_some_and(|bytes| bytes < FULL_BYTES)
     }
@@ -48,7 +49,7 @@ impl MemoryLimit {
         (scaled as u64).max(least)
     }
 
-    /// The size of the data that this limit is enough for.
+    /// The largest data size that fits under this limit.
     pub(crate) fn data_bytes_max(self) -> u64 {
         let Some(limit) = self.bytes else { return u64::MAX };
         (limit.saturating_sub(BASE_BYTES) / 3 * 2).max(limit / MEMORY_PER_DATA_MAX)
@@ -76,12 +77,13 @@ impl MemoryLimit {
         Some(quota)
     }
 
-    /// Whether the quota follows this limit.
+    /// Whether the quota is derived from this limit, because `RAFT_QUOTA_BYTES` is unset.
     pub(crate) fn sets_quota(self) -> bool {
         self.bytes.is_some() && !self.is_quota_set
     }
 
-    /// The part of `quota_bytes` that keys of any shape may use. `least` is as in [`Self::quota`].
+    /// The quota for data with the worst-case memory overhead: at least `least`, and at most
+    /// `quota_bytes`. A quota that was set explicitly is not reduced.
     pub(crate) fn quota_bytes_min(self, quota_bytes: u64, least: u64) -> u64 {
         let limit = self.bytes.filter(|_| !self.is_quota_set).unwrap_or(u64::MAX);
         (limit / MEMORY_PER_DATA_MAX).max(least).min(quota_bytes)

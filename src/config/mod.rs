@@ -102,15 +102,17 @@ impl NodeConfig {
         let mut reader = Reader::new(Environment::collect(pairs));
         let read = check::read(&mut reader, cgroup_limit);
         if reader.faults.is_empty() {
-            Ok(read.expect("a missing value leaves a fault"))
+            Ok(read.expect("a value is missing only if a fault was recorded"))
         } else {
             Err(Faults::new(reader.faults))
         }
     }
 }
 
-/// The id of a member that is known only by its name, as etcd's are. Data directories contain it,
-/// so it never changes. It has 48 bits, which a number in JSON holds exactly.
+/// Derives a member's id from its name, for members that are configured only by name, as in etcd.
+///
+/// Data directories store the result, so this function must never change. The id has 48 bits, so
+/// that a JSON number holds it exactly.
 pub(crate) fn member_id(name: &str) -> NonZeroU64 {
     let mut hash = Fnv1a::new();
     hash.write(b"raft-node member 1");
@@ -118,21 +120,20 @@ pub(crate) fn member_id(name: &str) -> NonZeroU64 {
     NonZeroU64::new(hash.finish() >> 16).unwrap_or(NonZeroU64::MIN)
 }
 
-/// Where this machine reaches a listener: at its address, or at loopback if that stands for every
-/// interface.
+/// The address at which this machine reaches its own listener. A wildcard address such as `0.0.0.0`
+/// becomes loopback.
 pub(crate) fn reachable(listen: SocketAddr) -> HostPort {
     let ip = match listen.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
         IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
         ip => ip,
     };
-    // An IPv6 address to listen at may have a zone, and one to dial has none.
+    // Drop any IPv6 zone (`%2`): a listen address may have one, but a `HostPort` may not.
     let address = SocketAddr::new(ip, 1).to_string().parse::<HostPort>();
     address.expect("an IP address and a port").with_port(listen.port())
 }
 
-/// The Fowler–Noll–Vo hash, variant 1a, of 64 bits: unlike the standard library's, it never
-/// changes.
+/// The 64-bit FNV-1a hash. Unlike the standard library's hasher, it is stable across releases.
 struct Fnv1a(u64);
 
 impl Fnv1a {
@@ -156,7 +157,7 @@ impl Fnv1a {
 
 /// Reads one variable at a time and collects the faults.
 struct Reader {
-    /// The variables that are set, over the defaults.
+    /// The effective value of each variable: as set, or else its fixed default.
     values: BTreeMap<String, String>,
     set: BTreeMap<&'static str, String>,
     faults: Vec<Fault>,
@@ -168,7 +169,8 @@ impl Reader {
     fn new(environment: Environment) -> Self {
         let Environment { set, faults, warnings, has_notify_socket } = environment;
         // The defaults are written as a user would write them, and are read by the same code.
-        let defaults = VARIABLES.iter().filter_map(|one| Some((one.name, one.fixed?)));
+        let defaults =
+            VARIABLES.iter().filter_map(|variable| Some((variable.name, variable.fixed?)));
         let layers = defaults.fold(Figment::new(), Figment::merge).merge(Serialized::globals(&set));
         let values = layers.extract().expect("strings");
         Self { values, set, faults, warnings, has_notify_socket }

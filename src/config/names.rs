@@ -24,7 +24,7 @@ pub(crate) fn injected_for_a_service(name: &str, value: &str) -> bool {
     if name.ends_with("_PORT") && is_service_url(value) {
         return true;
     }
-    // RAFT_PORT_5001_TCP, and behind it _ADDR, _PORT, _PROTO, _PORT_START, _PORT_END
+    // RAFT_PORT_5001_TCP, optionally followed by _ADDR, _PORT, _PROTO, _PORT_START or _PORT_END
     let Some((_, after)) = name.split_once("_PORT_") else {
         return false;
     };
@@ -45,7 +45,7 @@ fn is_service_url(value: &str) -> bool {
 
 /// The suggestion for the unknown variable `name`.
 pub(super) fn hint(name: &str) -> String {
-    // The common prefix would make all names look alike.
+    // Compare the names without `RAFT_`, which would make all of them look similar.
     let bare = |name: &'static str| &name[PREFIX.len()..];
     let known = VARIABLES.iter().map(|variable| bare(variable.name));
     match nearest(name.strip_prefix(PREFIX).unwrap_or(name), known) {

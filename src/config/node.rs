@@ -25,7 +25,8 @@ use super::{
 #[allow(clippy::struct_excessive_bools, reason = "independent switches")]
 pub struct NodeConfig {
     // The member and its cluster
-    /// With `RAFT_NODE_ID=auto`, it follows from the name until the data or the cluster decide.
+    /// The member's id. With `RAFT_NODE_ID=auto` this is a hash of the name, and the start may use
+    /// an id from the data directory or the cluster instead.
     pub(crate) node_id: NonZeroU64,
     pub(crate) node_id_is_auto: bool,
     pub(crate) node_name: String,
@@ -99,7 +100,7 @@ pub struct NodeConfig {
     // Restore, import and recovery
     pub(crate) restore: Option<PathBuf>,
     pub(crate) restore_bump_revision: u64,
-    /// The initial members choose the bump by their clocks.
+    /// `RAFT_RESTORE_BUMP_REVISION=auto`: the initial members derive the bump from their clocks.
     pub(crate) restore_bump_is_auto: bool,
     pub(crate) etcd_data_dir: Option<PathBuf>,
     pub(crate) etcd_wal_dir: Option<PathBuf>,
@@ -123,8 +124,8 @@ impl NodeConfig {
         Self::for_this_process(std::env::vars_os())
     }
 
-    /// The configuration for a command that uses only the variables that begin with one of `used`.
-    /// A fault in another variable does not stop the command, but an unknown name does.
+    /// Reads the configuration for a subcommand that needs only the variables with a prefix in
+    /// `used`. Invalid values of other variables are ignored. An unknown name is still an error.
     pub(crate) fn for_command(
         pairs: &[(OsString, OsString)],
         used: &[&str],
@@ -144,8 +145,7 @@ impl NodeConfig {
         Self::read(pairs.into_iter().map(|(name, value)| (name.into(), value.into())), None)
     }
 
-    /// All advertised client addresses, in the form in which the log has them. `bound_port` takes
-    /// the place of a port 0.
+    /// All advertised client addresses, formatted for the Raft log. `bound_port` replaces port 0.
     pub(crate) fn published_client_addrs(&self, bound_port: u16) -> String {
         let Sockets { advertised, is_tcp_advertised, .. } = &self.client_sockets;
         let first = match self.client_advertise.port() {
@@ -172,8 +172,9 @@ impl NodeConfig {
 
     /// Whether `RAFT_CLUSTER_TOKEN` differs from its default.
     pub(crate) fn has_cluster_token(&self) -> bool {
-        let is_default =
-            |one: &Variable| one.name == "RAFT_CLUSTER_TOKEN" && one.default == self.cluster_token;
+        let is_default = |variable: &Variable| {
+            variable.name == "RAFT_CLUSTER_TOKEN" && variable.default == self.cluster_token
+        };
         !VARIABLES.iter().any(is_default)
     }
 
@@ -198,7 +199,7 @@ impl NodeConfig {
         let others = peers.filter(|peer| peer.id != id).map(|peer| &peer.addr);
         let mut found = Vec::new();
         for addr in others.chain(join) {
-            // RAFT_JOIN may be the same on all machines.
+            // Skip this member's own address: all machines may share one RAFT_JOIN.
             if *addr != self.peer_advertise && !found.contains(addr) {
                 found.push(addr.clone());
             }
@@ -282,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_addresses_and_lists_are_faults() {
+    fn invalid_addresses_and_lists_are_rejected() {
         for (name, value) in [
             (LISTEN, "unix://"),
             (LISTEN, "unixs:///a"),

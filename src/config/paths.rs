@@ -22,8 +22,8 @@ pub(crate) fn refuse_url(path: &Path) -> Result<(), String> {
     Err(format!("{LOCAL_PATH}{}", local_files.unwrap_or_default()))
 }
 
-/// One slash after the scheme is enough, because tools that join paths drop the second. A single
-/// letter is a drive of Windows, and no scheme.
+/// Whether `text` begins with a URL scheme. One slash after the scheme is enough, because tools
+/// that join paths drop the second. A single letter (`C:/`) is a Windows drive, not a scheme.
 fn is_url(text: &str) -> bool {
     let is_in_scheme = |letter: char| letter.is_ascii_alphanumeric() || "+-.".contains(letter);
     text.split_once(":/").is_some_and(|(scheme, _)| {
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_url_is_the_only_fault() {
+    fn refused_url_causes_no_follow_up_faults() {
         let pairs = [("RAFT_BACKUP_DIR", "s3://bucket"), ("RAFT_BACKUP_KEEP", "3")];
         assert_eq!(NodeConfig::from_pairs(pairs).expect_err("a URL").iter().count(), 1);
     }
@@ -69,10 +69,11 @@ mod tests {
         const URL: &str = "s3://id:hunter2@bucket/folder";
         let is_named_as_path =
             |name: &str| ["_DIR", "_FILE", "_VOLUME"].iter().any(|end| name.ends_with(end));
-        let paths = VARIABLES
-            .iter()
-            .filter(|one| matches!(one.kind, Kind::Path) || is_named_as_path(one.name));
-        let mut settings: Vec<_> = paths.map(|one| (one.name, format!("\"{URL}\"\r"))).collect();
+        let paths = VARIABLES.iter().filter(|variable| {
+            matches!(variable.kind, Kind::Path) || is_named_as_path(variable.name)
+        });
+        let mut settings: Vec<_> =
+            paths.map(|variable| (variable.name, format!("\"{URL}\"\r"))).collect();
         assert!(settings.len() > 15, "{settings:?}");
         settings.extend([
             ("RAFT_LOG_OUTPUTS", "stderr,s3:/bucket/log".to_owned()),

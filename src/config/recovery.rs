@@ -1,9 +1,9 @@
 //! `RAFT_FORCE_NEW_CLUSTER`: recovery from the loss of a majority.
 //!
-//! The effective value contains the member that continues and the cluster that it leaves. So it has
-//! no effect at later starts, even if the variable stays set, and all members can have the same
-//! value. While it is set, no initial member without data starts an empty cluster. The value may
-//! end with a checksum of the member's state, and then holds for that state only.
+//! The confirmation code names the surviving member and its old cluster. So all members can have
+//! the same value, and the code has no effect once the survivor has a new cluster id. While the
+//! variable is set, no initial member without data starts an empty cluster. A code that ends with a
+//! checksum of the member's state is valid only for that state.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -12,7 +12,7 @@ use std::str::FromStr;
 use super::{Reader, value};
 
 const VARIABLE: &str = "RAFT_FORCE_NEW_CLUSTER";
-/// etcd's value. It only makes the member print the value that confirms it.
+/// The value that etcd's flag has. Here it only makes the member print a confirmation code.
 const UNCONFIRMED: &str = "true";
 /// Hexadecimal digits of a cluster id.
 const CLUSTER_DIGITS: usize = 16;
@@ -24,7 +24,7 @@ const STATE_DIGITS: usize = 8;
 pub enum BootstrapPolicy {
     /// Once a majority of them is running, and none has reached a member with data.
     Majority,
-    /// Once every one has answered that it is empty.
+    /// Once all initial members have answered that they are empty.
     All,
     /// Never: an empty member only joins or rejoins.
     Never,
@@ -42,7 +42,7 @@ pub(super) fn bootstrap(reader: &mut Reader) -> Option<BootstrapPolicy> {
 /// The request to continue a cluster that has lost its majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ForceNewCluster {
-    /// No member is named yet.
+    /// The value `true`: the member prints a confirmation code and exits.
     Unconfirmed,
     /// This member continues alone.
     Confirmed(LastMember),

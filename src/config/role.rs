@@ -7,13 +7,14 @@ use super::{Reader, value};
 const PRIORITY_MAX: u64 = 1000;
 /// The priority that `RAFT_PREFERRED_LEADER` stands for.
 const PREFERRED: u16 = 100;
-/// A shorter limit would refuse reads at every change of the leader.
+/// The minimum of `RAFT_REPLICA_MAX_LAG`. With less, replicas would refuse reads at every election.
 const LAG_MS_MIN: u64 = 1000;
 const LAG_MS_MAX: u64 = 30 * 24 * 3_600_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Role {
-    /// `RAFT_ROLE=replica`. It counts in the join, and at a learner. Otherwise the log decides.
+    /// `RAFT_ROLE=replica`. It applies only while the member joins or is a learner. Afterwards the
+    /// membership in the log determines the role.
     pub(crate) joins_as_replica: bool,
     /// `RAFT_REPLICA_MAX_LAG`.
     pub(crate) lag_max: Option<Duration>,
@@ -28,7 +29,8 @@ impl Role {
     }
 }
 
-/// `joins`: whether the member is no initial one, unless that is unknown because of another fault.
+/// Reads the role and the leader priority. `joins` says whether the member joins a running cluster,
+/// and is `None` if another configuration error leaves that unknown.
 pub(super) fn read(reader: &mut Reader, is_preferred: bool, joins: Option<bool>) -> Option<Role> {
     let is_replica = reader.get("RAFT_ROLE", |raw| match raw.to_ascii_lowercase().as_str() {
         "voter" => Ok(false),
@@ -36,7 +38,7 @@ pub(super) fn read(reader: &mut Reader, is_preferred: bool, joins: Option<bool>)
         _ => Err("voter or replica".to_owned()),
     });
     let lag_max = reader.get("RAFT_REPLICA_MAX_LAG", |raw| {
-        // A plain number could be meant as seconds, milliseconds or revisions.
+        // Require a unit: a plain number could mean seconds, milliseconds or revisions.
         let has_unit = raw.contains(char::is_alphabetic) || raw == "0";
         let ms = value::milliseconds(0..=LAG_MS_MAX, raw).ok();
         ms.filter(|ms| has_unit && (*ms == 0 || *ms >= LAG_MS_MIN)).ok_or_else(|| {
@@ -48,11 +50,11 @@ pub(super) fn read(reader: &mut Reader, is_preferred: bool, joins: Option<bool>)
         number.map_err(|_| format!("a whole number from 0 to {PRIORITY_MAX}"))
     });
     if is_replica == Some(true) && joins == Some(false) {
-        let expected = "RAFT_JOIN beside it, and no entry for this node in RAFT_PEERS: a replica \
-                        joins a cluster that runs";
+        let expected = "RAFT_JOIN to be set too, and no entry for this node in RAFT_PEERS: a \
+                        replica can only join a running cluster";
         reader.fault("RAFT_ROLE", expected);
     } else if is_replica == Some(true) && reader.is_set("RAFT_REPLACES") {
-        let expected = "it only at a voter: remove an old replica with `etcdctl member remove`";
+        let expected = "no value at a replica: remove an old replica with `etcdctl member remove`";
         reader.fault("RAFT_REPLACES", expected);
     }
     Some(Role {
@@ -86,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn lag_has_a_unit_and_outlasts_an_election() {
+    fn replica_lag_limit_needs_a_unit_and_at_least_one_second() {
         let lag = |raw| role(&[("RAFT_REPLICA_MAX_LAG", raw)]).lag_max;
         assert_eq!([lag("0"), lag("off"), lag("1s")], [None, None, Some(Duration::from_secs(1))]);
         for raw in ["5000", "999ms", "31d", "-1s"] {
@@ -95,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn number_has_precedence_over_the_preference() {
+    fn leader_priority_overrides_preferred_leader() {
         let (preferred, number) = (("RAFT_PREFERRED_LEADER", "true"), "RAFT_LEADER_PRIORITY");
         let priorities = [&[][..], &[preferred], &[(number, "1000")], &[preferred, (number, "0")]];
         assert_eq!(priorities.map(|pairs| role(pairs).priority), [1, 100, 1000, 0]);

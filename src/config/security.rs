@@ -74,13 +74,14 @@ const CLIENT_CERT: &str = "RAFT_PEER_TLS_CLIENT_CERT_FILE";
 const CLIENT_KEY: &str = "RAFT_PEER_TLS_CLIENT_KEY_FILE";
 const IDENTITY: &str = "RAFT_PEER_TLS_IDENTITY";
 
-/// Stands for the files of a self-signed certificate in messages.
+/// The placeholder that messages show as the file name of a self-signed certificate.
 const NO_FILE: &str = "(self-signed)";
 
-/// `id` is this member's, which its peer certificate must name. `has_https` says whether a TCP
-/// address for clients has TLS.
+/// Reads the security settings of both ports. `id` is the member id that the peer certificate must
+/// name. `has_https` says whether any TCP client address uses TLS.
 pub(super) fn read(reader: &mut Reader, id: Option<NonZeroU64>, has_https: bool) -> Security {
-    let (clients, peers) = (clients(reader), peers(reader, id));
+    let clients = clients(reader);
+    let peers = peers(reader, id);
     let names_users = reader.get("RAFT_TLS_CERT_USERS", value::switch).unwrap_or(true);
     let client_options = options(reader, &CLIENTS, clients.as_ref());
     let (clients, elsewhere) = if has_https { (clients, None) } else { (None, clients) };
@@ -109,14 +110,14 @@ fn clients(reader: &mut Reader) -> Option<Settings> {
             reader.fault(CLIENT_AUTH, expected);
         }
         Some(ClientAuth::Optional | ClientAuth::Required) if !has_ca => {
-            reader.fault(CLIENT_AUTH, "RAFT_TLS_CA_FILE beside it, to verify clients by");
+            reader.fault(CLIENT_AUTH, "RAFT_TLS_CA_FILE as well, to verify clients");
         }
         Some(_) | None => {}
     }
     if !has_ca {
         for name in [CLIENTS.crl, CLIENTS.allowed_cn, CLIENTS.allowed_hostnames] {
             if reader.is_set(name) && CLIENTS.is_on(reader) {
-                reader.fault(name, "RAFT_TLS_CA_FILE beside it, to verify clients by");
+                reader.fault(name, "RAFT_TLS_CA_FILE as well, to verify clients");
             }
         }
     }
@@ -127,7 +128,8 @@ fn clients(reader: &mut Reader) -> Option<Settings> {
     settings
 }
 
-/// Members verify each other's certificates, unless these are self-signed.
+/// Reads the TLS settings of the peer port. Members verify each other's certificates, unless these
+/// are self-signed.
 fn peers(reader: &mut Reader, id: Option<NonZeroU64>) -> Option<Settings> {
     let settings = port(reader, &PEERS);
     let identity = reader.get(IDENTITY, peer_identity);
@@ -144,7 +146,7 @@ fn peers(reader: &mut Reader, id: Option<NonZeroU64>) -> Option<Settings> {
         reader.fault(PEERS.ca, "the authority of all members' certificates");
     }
     let is_auto = reader.raw("RAFT_NODE_ID").is_some_and(|raw| raw.eq_ignore_ascii_case("auto"));
-    // The certificate of a pod names every id, by a wildcard.
+    // In a pod, skip the check for this member's id: a wildcard certificate covers all ids.
     let is_pod = reader.is_set(pod::VOLUME);
     let id = id.filter(|_| !is_pod);
     if is_auto && !is_pod && identity == Some(PeerIdentity::Id) {
@@ -157,7 +159,7 @@ fn peers(reader: &mut Reader, id: Option<NonZeroU64>) -> Option<Settings> {
 fn client_files(reader: &mut Reader) -> Option<(PathBuf, PathBuf)> {
     for (name, other) in [(CLIENT_CERT, CLIENT_KEY), (CLIENT_KEY, CLIENT_CERT)] {
         if reader.is_set(name) && !(reader.is_set(other) && reader.is_set(PEERS.cert)) {
-            reader.fault(name, format!("{other} and {} beside it", PEERS.cert));
+            reader.fault(name, format!("{other} and {} as well", PEERS.cert));
         }
     }
     Some((reader.raw(CLIENT_CERT)?.into(), reader.raw(CLIENT_KEY)?.into()))
@@ -180,7 +182,7 @@ fn peer_identity(raw: &str) -> Result<PeerIdentity, String> {
     }
 }
 
-/// The settings that both ports have; none without a certificate.
+/// Reads the TLS settings that both ports have in common. Returns `None` without a certificate.
 fn port(reader: &mut Reader, names: &Names) -> Option<Settings> {
     let min_version = reader.get(names.min_version, value::tls_version);
     let allowed_cn = reader.get(names.allowed_cn, value::common_names);
@@ -191,8 +193,8 @@ fn port(reader: &mut Reader, names: &Names) -> Option<Settings> {
     if is_self_signed && (cert_file.is_some() || key_file.is_some()) {
         reader.fault(names.self_signed, format!("either this or {} and its key", names.cert));
     }
-    let own = is_self_signed.then(|| (NO_FILE.into(), NO_FILE.into()));
-    let Some((cert_file, key_file)) = own.or(cert_file.zip(key_file)) else {
+    let self_signed = is_self_signed.then(|| (NO_FILE.into(), NO_FILE.into()));
+    let Some((cert_file, key_file)) = self_signed.or(cert_file.zip(key_file)) else {
         let (cert, key) = (names.cert, names.key);
         match (reader.is_set(cert), reader.is_set(key)) {
             (true, _) => reader.fault(key, format!("the file with the key of {cert}")),
@@ -208,7 +210,7 @@ fn port(reader: &mut Reader, names: &Names) -> Option<Settings> {
                 ];
                 for name in rest.into_iter().filter(|name| name.starts_with(names.prefix)) {
                     if reader.is_set(name) {
-                        reader.fault(name, format!("{cert} and {key} beside it: there is no TLS"));
+                        reader.fault(name, format!("{cert} and {key} as well, to turn TLS on"));
                     }
                 }
             }
@@ -245,8 +247,10 @@ fn options(reader: &mut Reader, names: &Names, settings: Option<&Settings>) -> O
     Options { cipher_suites, offers_tls13, is_self_signed, ..Options::default() }
 }
 
-/// The supported suites of TLS 1.2 in a list, and the unsupported ones. Lists for Go often contain
-/// some with CBC or without forward secrecy, and leaving those out weakens nothing.
+/// Splits a list of cipher suites into the supported TLS 1.2 suites and the unsupported suites.
+///
+/// Unsupported suites are not an error. Lists written for etcd often include suites with CBC or
+/// without forward secrecy, and dropping those is safe.
 fn cipher_suites(
     raw: &str,
     offers_tls13: bool,

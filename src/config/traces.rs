@@ -22,7 +22,7 @@ pub struct Traces {
     pub service_name: String,
 }
 
-/// None without a collector.
+/// Reads the tracing settings. Returns `None` if no collector is set or a value is invalid.
 pub(super) fn read(reader: &mut Reader) -> Option<Traces> {
     let expected = "host:port of a collector, such as localhost:4317";
     let address = reader.get(ADDRESS, |raw| value::advertise(raw).map_err(|_| expected.to_owned()));
@@ -34,7 +34,7 @@ pub(super) fn read(reader: &mut Reader) -> Option<Traces> {
     if !reader.is_set(ADDRESS) {
         for name in [SAMPLES, SERVICE_NAME] {
             if reader.is_set(name) {
-                reader.fault(name, format!("{ADDRESS} beside it: no traces are made"));
+                reader.fault(name, format!("{ADDRESS} as well: without it, no traces are made"));
             }
         }
     }

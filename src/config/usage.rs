@@ -25,7 +25,7 @@ Usual variables; without any, the member runs alone on localhost:2379:
   RAFT_CLUSTER_TOKEN=production          keeps clusters apart
   RAFT_RESTORE=backup.db                 starts from a backup; with RAFT_RESTORE_BUMP_REVISION";
 
-/// Headings, with the beginnings of their variables' names. The longest match decides.
+/// The help's headings, each with the name prefixes of its variables. The longest prefix wins.
 const GROUPS: [(&str, &[&str]); 10] = [
     (
         "Members and addresses",
@@ -76,8 +76,8 @@ pub fn help() -> String {
 pub(crate) fn reference() -> String {
     let mut text = String::new();
     for (heading, _) in GROUPS {
-        writeln!(text, "{heading}:").expect("a string takes all");
-        for variable in VARIABLES.iter().filter(|one| heading_of(one) == Some(heading)) {
+        writeln!(text, "{heading}:").expect("writing to a string cannot fail");
+        for variable in VARIABLES.iter().filter(|variable| heading_of(variable) == Some(heading)) {
             wrap(&mut text, 2, &format!("{} ({})", variable.name, variable.default));
             wrap(&mut text, 6, variable.meaning);
         }
@@ -97,12 +97,12 @@ fn wrap(text: &mut String, indent: usize, paragraph: &str) {
     let mut line = " ".repeat(indent - 1);
     for word in paragraph.split(' ') {
         if line.len() + 1 + word.len() > COLUMNS_MAX {
-            writeln!(text, "{line}").expect("a string takes all");
+            writeln!(text, "{line}").expect("writing to a string cannot fail");
             line = " ".repeat(indent - 1);
         }
-        write!(line, " {word}").expect("a string takes all");
+        write!(line, " {word}").expect("writing to a string cannot fail");
     }
-    writeln!(text, "{line}").expect("a string takes all");
+    writeln!(text, "{line}").expect("writing to a string cannot fail");
 }
 
 const EXIT_CODES: &str = "\
@@ -135,21 +135,25 @@ mod tests {
     }
 
     #[test]
-    fn usual_variables_exist() {
+    fn short_help_names_only_existing_variables() {
         for name in USUAL.split([' ', '=']).filter(|word| word.starts_with(PREFIX)) {
             assert!(VARIABLES.iter().any(|variable| variable.name == name), "{name}");
         }
     }
 
     #[test]
-    fn docs_end_with_the_variables() {
+    fn manual_matches_the_table_of_variables() {
         let mut tables = String::new();
         for (heading, _) in GROUPS {
             write!(tables, "\n### {heading}\n\n| variable | default | meaning |\n|---|---|---|\n")
                 .unwrap();
-            for one in VARIABLES.iter().filter(|one| heading_of(one) == Some(heading)) {
-                let default = one.fixed.map_or(one.default.to_owned(), |raw| format!("`{raw}`"));
-                writeln!(tables, "| `{}` | {default} | {} |", one.name, one.meaning).unwrap();
+            for variable in
+                VARIABLES.iter().filter(|variable| heading_of(variable) == Some(heading))
+            {
+                let default =
+                    variable.fixed.map_or(variable.default.to_owned(), |raw| format!("`{raw}`"));
+                writeln!(tables, "| `{}` | {default} | {} |", variable.name, variable.meaning)
+                    .unwrap();
             }
         }
         harness::generated::assert_section("docs/configuration.md", "## All variables", &tables);

@@ -14,8 +14,8 @@ use crate::net::tls::{ClientAuth, MinVersion};
 
 use super::Peer;
 
-/// More voters than this make every write slower and no cluster safer.
-const FIRST_MEMBERS_MAX: usize = 15;
+/// The maximum number of initial members. More voters only make writes slower.
+const INITIAL_MEMBERS_MAX: usize = 15;
 const NAME_CHARS_MAX: usize = 64;
 const TOKEN_CHARS_MAX: usize = 128;
 
@@ -39,11 +39,11 @@ pub enum LogFormat {
 /// Which history the leader keeps; what is older is compacted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
-    /// All of it, until a client compacts it.
+    /// Keep all history until a client compacts it.
     Off,
-    /// The history of this time.
+    /// Keep the history for this long.
     Period(Duration),
-    /// This number of revisions.
+    /// Keep this many revisions.
     Revisions(u64),
 }
 
@@ -94,7 +94,7 @@ pub(super) fn period(raw: &str) -> Option<Duration> {
     }
 }
 
-/// A time with units in any letter case. The error is the end of a message.
+/// Parses a duration with units, ignoring case. The error is a suffix for the caller's message.
 fn duration(raw: &str) -> Result<Duration, &'static str> {
     if raw.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
         return Err("; M may be minutes or months: write m, or days");
@@ -135,22 +135,24 @@ pub(super) fn log_format(raw: &str) -> Result<LogFormat, String> {
     }
 }
 
-/// A tracing filter. A bare word must be a level: tracing would take a misspelt one for the name
-/// of a module, and log nothing. A filter for other crates alone leaves this one at `info`.
+/// Parses a `tracing` filter. A bare word must be a level, because `tracing` would treat a misspelt
+/// level as a module name and log nothing. If the filter names only other crates, this crate logs
+/// at `info`.
 pub(super) fn log_filter(raw: &str) -> Result<String, String> {
     let expected = "a level (error, warn, info, debug, trace, off) or directives such as \
                     warn,raft_node::raft=debug";
-    let directives: Vec<_> = raw.split(',').map(str::trim).filter(|one| !one.is_empty()).collect();
+    let directives: Vec<_> =
+        raw.split(',').map(str::trim).filter(|item| !item.is_empty()).collect();
     if directives.is_empty() || raw.contains('[') {
         return Err(expected.to_owned());
     }
-    for word in directives.iter().filter(|one| !one.contains('=')) {
+    for word in directives.iter().filter(|item| !item.contains('=')) {
         word.parse::<LevelFilter>()
             .map_err(|_| format!("{expected}; {word:?} is not a log level"))?;
     }
     let mut directives: Vec<String> = directives.into_iter().map(directive).collect();
-    let is_foreign = |one: &String| {
-        let module = one.split_once('=').map(|(module, _)| module);
+    let is_foreign = |item: &String| {
+        let module = item.split_once('=').map(|(module, _)| module);
         module.is_some_and(|module| !module.starts_with(CRATE) && !CRATE.starts_with(module))
     };
     if directives.iter().all(is_foreign) {
@@ -256,7 +258,8 @@ pub(super) fn listen(raw: &str) -> Result<SocketAddr, String> {
     address.parse().map_err(|_| expected.to_owned())
 }
 
-/// The `host:port` of a URL as `member list` prints it. `addresses` compares the scheme with TLS.
+/// Strips `http://` or `https://` and a trailing slash, which leaves `host:port`. The `addresses`
+/// module checks that the scheme matches the TLS settings.
 fn without_url(raw: &str) -> &str {
     let is_web = |scheme: &str| ["http", "https"].contains(&scheme.to_ascii_lowercase().as_str());
     let url = raw.strip_suffix(',').unwrap_or(raw);
@@ -292,8 +295,8 @@ pub(super) fn peers(raw: &str) -> Result<Vec<Peer>, String> {
             return Err(format!("{expected}, each address once; {} is there twice", peer.addr));
         }
     }
-    if peers.len() > FIRST_MEMBERS_MAX {
-        return Err(format!("at most {FIRST_MEMBERS_MAX} members; got {}", peers.len()));
+    if peers.len() > INITIAL_MEMBERS_MAX {
+        return Err(format!("at most {INITIAL_MEMBERS_MAX} members; got {}", peers.len()));
     }
     peers.sort();
     Ok(peers)
@@ -302,8 +305,8 @@ pub(super) fn peers(raw: &str) -> Result<Vec<Peer>, String> {
 /// Peer addresses of a cluster to join, to be asked in this order.
 pub(super) fn join(raw: &str) -> Result<Vec<HostPort>, String> {
     let addrs: Vec<&str> = items(raw).collect();
-    if addrs.len() > FIRST_MEMBERS_MAX {
-        return Err(format!("at most {FIRST_MEMBERS_MAX} addresses; got {}", addrs.len()));
+    if addrs.len() > INITIAL_MEMBERS_MAX {
+        return Err(format!("at most {INITIAL_MEMBERS_MAX} addresses; got {}", addrs.len()));
     }
     let expected = "host:port of one or more members, such as node1:5001,node2:5001";
     let wrong = |addr: &str| format!("{expected}; {addr:?} is not of that form");

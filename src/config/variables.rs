@@ -7,7 +7,7 @@ pub struct Variable {
     pub name: &'static str,
     /// The default as documented.
     pub default: &'static str,
-    /// The default as it would be set, where it does not depend on other variables.
+    /// The default as a parsable value. `None` if there is none, or it depends on other variables.
     pub(super) fixed: Option<&'static str>,
     pub(super) kind: Kind,
     /// The description, with the unit.
@@ -242,7 +242,8 @@ pub static VARIABLES: [Variable; 104] = [
     derived(
         "RAFT_LEADER_PRIORITY",
         "`1`, or `100` for a preferred leader",
-        "leadership goes to the ready voter with the highest; `0`: this member hands over at once",
+        "leadership goes to the ready voter with the highest; `0`: this member transfers it \
+         at once",
     ),
     derived(
         "RAFT_MEMORY_LIMIT_BYTES",

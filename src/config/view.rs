@@ -1,5 +1,5 @@
-//! [`Config`], the public view of the settings. Users construct that struct, so it cannot grow, and
-//! the crate itself does not use it.
+//! [`Config`], the public subset of the settings. Users construct that struct, so a new field would
+//! be a breaking change. The crate itself uses `NodeConfig`.
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -46,11 +46,11 @@ pub struct Config {
     pub peer_advertise: HostPort,
     /// Where the client port is bound, with TLS if there is any (`RAFT_CLIENT_LISTEN`).
     pub client_listen: SocketAddr,
-    /// The other addresses in that variable.
+    /// The other addresses in `RAFT_CLIENT_LISTEN`.
     pub more_client_listen: Vec<Endpoint<SocketAddr>>,
     /// Where clients reach `client_listen` (`RAFT_CLIENT_ADVERTISE`).
     pub client_advertise: HostPort,
-    /// The other addresses in that variable.
+    /// The other addresses in `RAFT_CLIENT_ADVERTISE`.
     pub more_client_advertise: Vec<Endpoint<HostPort>>,
     /// Where only probes and metrics are served (`RAFT_METRICS_LISTEN`).
     pub metrics_listen: Vec<Endpoint<SocketAddr>>,
@@ -73,7 +73,7 @@ pub struct Config {
     pub bootstrap: BootstrapPolicy,
     /// The backup from which a new cluster is restored (`RAFT_RESTORE`).
     pub restore: Option<PathBuf>,
-    /// Added to the revision of that file (`RAFT_RESTORE_BUMP_REVISION`).
+    /// The number added to the backup's revision (`RAFT_RESTORE_BUMP_REVISION`).
     pub restore_bump_revision: u64,
     /// etcd's data directory, which is imported once (`RAFT_ETCD_DATA_DIR`).
     pub etcd_data_dir: Option<PathBuf>,
@@ -120,7 +120,7 @@ pub struct Config {
     pub auto_compaction: AutoCompaction,
     /// Passwords, tokens and the audit log.
     pub authentication: Authentication,
-    /// Turns authentication on in a new cluster.
+    /// The root password, with which a new cluster turns authentication on.
     pub root_password: Option<RootPassword>,
     /// Memory in bytes for large responses in progress (`RAFT_RESPONSE_MEMORY_BYTES`).
     pub response_memory_bytes: u64,
@@ -212,15 +212,15 @@ macro_rules! with_common_fields {
 }
 
 impl NodeConfig {
-    /// The settings of a node that a program starts with the view. A node never runs without a
-    /// guard or an archive that its variables ask for.
+    /// Converts a public [`Config`] to the full settings. Fails if a variable was set that `Config`
+    /// cannot hold, so that no node silently runs without an access restriction or an archive.
     pub(crate) fn of_view(config: &Config) -> Result<Self, String> {
         let lacking = config.warnings.iter().filter(|warning| warning.ends_with(NOT_CARRIED));
         let lacking: Vec<&str> = lacking.map(String::as_str).collect();
         if lacking.is_empty() { Ok(Self::with_defaults(config)) } else { Err(lacking.join("\n")) }
     }
 
-    /// The settings in the view, and the defaults for the rest.
+    /// Takes the settings in `config`, and uses defaults for those that [`Config`] cannot hold.
     pub(crate) fn with_defaults(config: &Config) -> Self {
         with_common_fields!(Self, config, {
             role: Role::voter(config.preferred_leader),
@@ -239,11 +239,12 @@ impl NodeConfig {
         })
     }
 
-    /// The view. Its warnings name each variable that it lacks.
+    /// Converts to the public [`Config`], with a warning for each set variable that it cannot hold.
     pub(super) fn view(&self) -> Config {
         let preferred_leader = self.role.priority == Role::voter(true).priority;
         let mut config = with_common_fields!(Config, self, { preferred_leader });
-        // The caller sets up the log.
+        // Losing `log_outputs` needs no warning: a program that uses `Config` sets up logging
+        // itself.
         let kept = Self { log_outputs: self.log_outputs.clone(), ..Self::with_defaults(&config) };
         let differences = [
             ("RAFT_ROLE", self.role.joins_as_replica),
@@ -262,8 +263,9 @@ impl NodeConfig {
             ("RAFT_ARCHIVE_KEY_FILE", self.archive_access.key_file.is_some()),
             ("RAFT_ARCHIVE_METADATA_CREDENTIALS", self.archive_access.uses_metadata),
         ];
-        let mut lacking: Vec<_> = differences.iter().filter(|one| one.1).map(|one| one.0).collect();
-        // A setting that the table forgets counts too.
+        let lacking = differences.into_iter().filter_map(|(name, is_lost)| is_lost.then_some(name));
+        let mut lacking: Vec<_> = lacking.collect();
+        // Also warn if a setting is lost that is missing from the table above.
         if lacking.is_empty() && *self != kept {
             lacking.push("a variable");
         }
@@ -279,7 +281,7 @@ mod tests {
     const LISTEN: &str = "RAFT_CLIENT_LISTEN";
 
     #[test]
-    fn config_alone_gets_the_documented_defaults() {
+    fn default_settings_round_trip_through_the_public_config() {
         let all = NodeConfig::from_pairs([("RAFT_PREFERRED_LEADER", "true")]).unwrap();
         assert_eq!(NodeConfig::of_view(&all.view()), Ok(all));
     }

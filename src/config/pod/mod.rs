@@ -15,7 +15,7 @@ const INITIAL_REPLICAS: &str = "RAFT_POD_INITIAL_REPLICAS";
 pub(crate) struct Pod {
     /// The directory that contains the data directory, and outlives it.
     pub(crate) volume: PathBuf,
-    /// A hash of the pod's UID, which tells a restarted container from a new pod. Never 0.
+    /// A hash of the pod's UID, to distinguish a restarted container from a new pod. Never 0.
     pub(crate) uid: u64,
     /// The number of pods that form a new cluster. They have the lowest ordinals.
     pub(crate) initial_replicas: u64,
@@ -23,12 +23,12 @@ pub(crate) struct Pod {
 }
 
 impl Pod {
-    /// The largest cluster.
+    /// The maximum number of pods in a cluster.
     pub(crate) const REPLICAS_MAX: u64 = 9;
 }
 
 impl NodeConfig {
-    /// Whether a pod expects etcd's data on some volume, and so forms no cluster.
+    /// Whether the pod waits for some pod to import etcd's data, instead of forming a new cluster.
     pub(crate) fn awaits_import(&self) -> bool {
         self.etcd_data_dir.is_some() && self.bootstrap != BootstrapPolicy::All
     }
@@ -79,14 +79,14 @@ impl PodAddress {
     }
 }
 
-/// `None` outside a pod, and after a fault.
+/// Reads the pod settings. Returns `None` outside a pod, or if a required value is missing.
 pub(super) fn read(reader: &mut Reader, is_auto: bool) -> Option<Pod> {
     let initial_replicas =
         reader.get(INITIAL_REPLICAS, |raw| value::integer(1..=Pod::REPLICAS_MAX, "pods", raw));
     let Some(volume) = reader.raw(VOLUME).map(PathBuf::from) else {
         for name in [UID, INITIAL_REPLICAS] {
             if reader.is_set(name) {
-                reader.fault(name, format!("{VOLUME} beside it"));
+                reader.fault(name, format!("{VOLUME} as well"));
             }
         }
         return None;
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn peer_certificate_of_a_pod_may_name_ids() {
+    fn peer_certificate_of_a_pod_is_not_checked_for_a_member_id() {
         let tls = ["RAFT_PEER_TLS_CERT_FILE", "RAFT_PEER_TLS_KEY_FILE", "RAFT_PEER_TLS_CA_FILE"];
         let config = read(&tls.map(|name| (name, "/tls/file"))).unwrap();
         assert_eq!(config.peer_tls.as_ref().unwrap().member, None);

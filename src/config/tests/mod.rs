@@ -112,7 +112,7 @@ fn container_member_derives_its_addresses() {
     let ids: Vec<u64> = config.peers.iter().map(|peer| peer.id.get()).collect();
     assert_eq!(ids, [1, 2, 3]);
     assert_eq!(config.peer_advertise.as_str(), "node2:5001");
-    assert_eq!(config.client_advertise.as_str(), "node2:2379", "nobody can dial every interface");
+    assert_eq!(config.client_advertise.as_str(), "node2:2379", "a wildcard is not advertised");
     assert_eq!(config.client_loopback().to_string(), "[::1]:2379");
     assert_eq!(config.data_dir, PathBuf::from("data/node2"));
     assert_eq!(config.quota_bytes, 512 << 20);
@@ -165,7 +165,7 @@ fn auto_compaction_is_periodic_or_by_revision() {
     assert_eq!(read("revision", "1000"), AutoCompaction::Revisions(1000));
     let retention = "RAFT_AUTO_COMPACTION_RETENTION";
     fault(&[("RAFT_AUTO_COMPACTION_MODE", "revision"), (retention, "1h")], retention);
-    // GHSA-pm3m-32r3-7mfh.
+    // A negative retention is rejected (etcd's advisory GHSA-pm3m-32r3-7mfh).
     fault(&[("RAFT_AUTO_COMPACTION_MODE", "revision"), (retention, "-1")], retention);
     fault(&[(retention, "-1h")], retention);
 }
@@ -177,7 +177,7 @@ fn numeric_text_is_not_converted() {
 }
 
 #[test]
-fn empty_is_unset() {
+fn empty_value_counts_as_unset() {
     let with_empty: Vec<(&str, &str)> =
         VARIABLES.iter().map(|variable| (variable.name, "")).chain([("RAFT_TYPO", "")]).collect();
     assert_eq!(config(&with_empty), config(&[]));
@@ -409,7 +409,7 @@ fn initial_and_joining_members_share_variables() {
 }
 
 #[test]
-fn fault_marks_a_conflicting_default() {
+fn fault_says_when_the_conflicting_value_is_a_default() {
     let line = fault(&[("RAFT_HEARTBEAT_INTERVAL_MS", "500")], "RAFT_ELECTION_TIMEOUT_MIN_MS");
     assert!(line.contains(r#"="150" (the default): expected at least 1000"#), "{line}");
 }
@@ -449,7 +449,7 @@ fn defaults_follow_the_memory_limit() {
 }
 
 #[test]
-fn services_of_the_orchestrator_are_ignored() {
+fn service_variables_injected_by_kubernetes_are_ignored() {
     config(&[
         ("RAFT_SERVICE_HOST", "10.0.0.7"),
         ("RAFT_SERVICE_PORT", "2379"),
@@ -472,14 +472,14 @@ fn fault_truncates_a_long_value() {
     assert!(line.len() < 400, "{line}");
 }
 
-/// The id is in data directories: should this test fail, old directories would be refused.
+/// Data directories store the cluster id. If it changed, existing directories would be refused.
 #[test]
 fn cluster_id_is_stable() {
     assert_eq!(config(&[THREE]).cluster_id(), 0x9cfd_5727_218b_6704);
     assert_eq!(config(&[]).cluster_id(), 0x7d38_a937_df40_ddea);
 }
 
-/// Data directories contain such ids, so the expected one must never change.
+/// Data directories store the derived id, so the expected value must never change.
 #[test]
 fn automatic_id_follows_from_the_name() {
     let auto = ("RAFT_NODE_ID", "auto");

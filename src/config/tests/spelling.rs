@@ -12,7 +12,7 @@ use super::*;
 
 const TLS: [(&str, &str); 2] = [("RAFT_TLS_CERT_FILE", "/c"), ("RAFT_TLS_KEY_FILE", "/k")];
 
-/// A value for every variable that can be set beside the others.
+/// A valid combination of as many variables as can be set together.
 const ALL: &str = "RAFT_NODE_ID=2 RAFT_NODE_NAME=two RAFT_PEERS=1=a:1,2=b:2 RAFT_JOIN=a:1 \
     RAFT_PEER_LISTEN=0.0.0.0:2 RAFT_PEER_ADVERTISE=b:2 RAFT_PEER_OVERRIDES=1=c:1 \
     RAFT_CLIENT_ADVERTISE=b:3 RAFT_ALLOWED_HOSTS=h RAFT_DATA_DIR=/no/data RAFT_RESTORE=/no/db \
@@ -94,7 +94,7 @@ fn blanks_line_ends_and_quotes_are_dropped_from_every_variable() {
 }
 
 #[test]
-fn ambiguous_values_name_the_cause() {
+fn error_for_an_ambiguous_value_explains_the_cause() {
     for (name, value, cause) in [
         ("RAFT_QUOTA_BYTES", "1,5GiB", "a comma may be"),
         ("RAFT_QUOTA_BYTES", "2", "this is 2 bytes"),
@@ -134,7 +134,7 @@ fn quotes_stay_in_a_token_with_a_warning() {
 }
 
 #[test]
-fn home_is_refused_in_every_path() {
+fn tilde_is_refused_in_every_path() {
     let paths = ALL.split(' ').filter_map(|pair| Some(pair.split_once("=/no/")?.0));
     for name in paths {
         for value in ["~/no/such", "~", "\"~/no/such\""] {
@@ -152,7 +152,7 @@ fn existing_path_keeps_its_exact_name() {
     let exact = root.path().join("data\r");
     let pairs = [("RAFT_DATA_DIR", exact.to_str().expect("text"))];
     std::fs::create_dir(&exact).expect("a directory");
-    assert_eq!(config(&pairs).data_dir, root.path().join("data"), "there is nothing to lose");
+    assert_eq!(config(&pairs).data_dir, root.path().join("data"), "an empty directory is ignored");
     std::fs::write(exact.join("identity"), "").expect("a file");
     assert_eq!(config(&pairs).data_dir, exact);
     assert!(only_warning(&pairs).contains("exactly this name"));
@@ -199,7 +199,7 @@ fn raft_log_overrides_rust_log() {
 }
 
 #[test]
-fn unreachable_peer_port_names_its_variable() {
+fn warning_for_an_unreachable_peer_port_suggests_a_listen_address() {
     let line = only_warning(&[("RAFT_PEERS", "1=node1:5001,2=node2:5001")]);
     assert!(line.ends_with("RAFT_PEER_LISTEN=0.0.0.0:5001"), "{line}");
     let line = only_warning(&[("RAFT_PEERS", "1=127.0.0.1:7001,2=127.0.0.1:7002")]);
