@@ -1,7 +1,11 @@
-# Runs `.ci/run --all` every night, on request, and before a release.
+# Runs the landing tier for pushed branches and pull requests. Runs all stages every night, on
+# request, and for the tag of a release.
 name: tests
 
 on:
+  push:
+    branches: ["**"]
+  pull_request:
   schedule:
     - cron: "17 2 * * *"
   workflow_dispatch:
@@ -11,9 +15,19 @@ permissions:
   contents: read
 
 jobs:
-  all:
+  advisories:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v5
+      - uses: EmbarkStudios/cargo-deny-action@v2
+        with:
+          command: check advisories
+          rust-version: "1.95.0"
+
+  stages:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
     steps:
       # The upgrade tests build earlier releases from the history.
       - uses: actions/checkout@v5
@@ -24,9 +38,12 @@ jobs:
           init-shell: none
       # The stages install Debian's packages, and the runner is Ubuntu. So they run in a container,
       # which has a docker engine of its own and may create namespaces and mounts.
-      - name: All stages
-        timeout-minutes: 170
+      - name: Stages
+        timeout-minutes: 290
         env:
+          IS_LANDING: >-
+            ${{ github.event_name == 'pull_request'
+            || (github.event_name == 'push' && github.ref_type == 'branch') }}
           SCRIPT: |
             apt-get update
             apt-get install --yes docker.io docker-compose procps python3
@@ -37,10 +54,10 @@ jobs:
             xargs --max-args 1 <cgroup.procs >stages/cgroup.procs || true
             dockerd >/var/log/dockerd.log 2>&1 &
             timeout 60 sh -c 'until docker version >/dev/null 2>&1; do sleep 1; done'
-            /src/.ci/run --all
+            if "$IS_LANDING"; then /src/.ci/run; else /src/.ci/run --all; fi
         run: |
           docker run --rm --privileged --init --env CI=true --env DEBIAN_FRONTEND=noninteractive \
-            --volume /var/lib/docker --volume "$PWD:/src" \
+            --env IS_LANDING --volume /var/lib/docker --volume "$PWD:/src" \
             --volume "$(command -v micromamba):/usr/local/bin/micromamba:ro" \
             rust:1.95-bookworm bash -euc "$SCRIPT"
       - uses: actions/upload-artifact@v4

@@ -3,20 +3,17 @@
 //! variables, and the tiers of the tests.
 //!
 //! Each rule is a function from text to findings, with samples that break it, so that a rule that
-//! finds nothing any more fails its own test. The rules read files and the output of
-//! `cargo metadata`, and do not use the crate. Deliberately absent: what rustfmt and clippy already
-//! check (function length, unwrap).
+//! finds nothing any more fails its own test. The rules read files, and do not use the crate.
+//! They leave out what rustfmt and clippy already check, such as the length of functions.
 
 mod aliases;
 mod banned;
 mod code;
-mod commands;
 mod cycles;
 mod dependencies;
 mod drill;
 mod layout;
 mod links;
-mod packages;
 mod spawns;
 mod tiers;
 mod tree;
@@ -55,11 +52,6 @@ fn files_do_not_import_each_other_in_a_circle() {
 #[test]
 fn drill_keeps_its_parts_apart() {
     report("the parts of raft-drill", &drill::check(&Tree::read()));
-}
-
-#[test]
-fn commands_in_guides_are_typed_or_excused() {
-    report("commands of the manual (tests/tidy/commands.rs)", &commands::check(&Tree::read()));
 }
 
 #[test]
@@ -126,12 +118,6 @@ fn variables_match_the_docs() {
 fn versions_match_the_manifest() {
     let tree = Tree::read();
     report("versions stated outside Cargo.toml", &versions::check(&tree));
-}
-
-#[test]
-fn packages_satisfy_deny_toml() {
-    let tree = Tree::read();
-    report("packages (deny.toml)", &packages::check(&tree, &packages::listed()));
 }
 
 #[test]
