@@ -10,21 +10,21 @@ use super::invariants::{
 };
 use super::member::Member;
 
-/// The observations so far.
+/// Accumulates what the members of a script have done, and checks it against Raft's invariants.
 #[derive(Default)]
 pub struct Checker {
     leaders: Leaders,
     committed: Committed,
     written: Written,
     requests: Requests,
-    /// Of each member, since it started.
+    /// Each member's watermarks since its last start.
     watermarks: BTreeMap<NodeId, Watermarks>,
     /// The configuration committed last.
     configuration: Option<Configuration>,
 }
 
 impl Checker {
-    /// After any event at `members[at]`.
+    /// Checks the invariants after an event at `members[at]`.
     pub fn observe(&mut self, members: &[Member], at: usize) {
         let Some(node) = &members[at].node else { return };
         let (id, term) = (node.id(), node.term());
@@ -41,7 +41,7 @@ impl Checker {
         self.check_log(&members[at]);
     }
 
-    /// A member crashed, and keeps only its disk.
+    /// Resets the watermarks of a crashed member to what its disk holds.
     pub fn crashed(&mut self, id: NodeId, durable: &Durable) {
         let applied = durable.base.last.index;
         let hard_state = HardState { commit: applied, ..durable.hard_state };
@@ -83,23 +83,23 @@ impl Checker {
         }
     }
 
-    /// A message leaves the member with this disk.
+    /// Checks that everything `message` reveals is on its sender's disk, `durable`.
     pub fn check_message(durable: &Durable, message: &Message) {
         let (hard_state, last) = (&durable.hard_state, durable.last());
         assert_holds(invariants::revealed_is_durable(hard_state, last, message));
     }
 
-    /// A read index is requested.
+    /// Records the start of a read.
     pub fn read_requested(&mut self, id: RequestId) {
         self.requests.read(id, &self.committed);
     }
 
-    /// A read index is known.
+    /// Checks that the read index in `state` is not stale.
     pub fn read_answered(&mut self, state: ReadState) {
         assert_holds(self.requests.read_answered(state));
     }
 
-    /// A proposal or read was refused.
+    /// Records a refused request, and checks that it has not been committed.
     pub fn refused(&mut self, id: RequestId) {
         assert_holds(self.requests.refused(id, &self.committed));
     }

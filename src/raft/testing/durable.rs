@@ -48,7 +48,7 @@ impl Durable {
         self.entries.iter().rev().find_map(configuration_in).unwrap_or(&self.base.config)
     }
 
-    /// A batch is durable.
+    /// Writes `batch` to this disk.
     pub fn write(&mut self, batch: &Persist) {
         self.hard_state = batch.hard_state;
         if let Some(meta) = &batch.snapshot {
@@ -62,7 +62,8 @@ impl Durable {
         self.entries.extend_from_slice(&batch.entries);
     }
 
-    /// A snapshot of everything up to `meta.last`, which is in this log.
+    /// Saves a snapshot up to `meta.last`, which must be in this log, and drops the entries it
+    /// covers.
     pub fn save_snapshot(&mut self, meta: SnapshotMeta) {
         self.entries.retain(|entry| entry.id.index > meta.last.index);
         self.base = meta;
@@ -79,7 +80,7 @@ impl Durable {
         }
     }
 
-    /// For fingerprints of the model checker.
+    /// Encodes this state for the model checker, which uses it to recognise visited states.
     #[cfg(feature = "sim")]
     pub fn encode(&self, out: &mut StateEncoder<'_>) {
         out.hard_state(&self.hard_state);

@@ -14,7 +14,8 @@ use super::{config, id};
 
 struct Forger {
     rng: Rng,
-    /// Plausible messages have numbers near these.
+    /// The node's current term and last index. Most forged values are close to them, to be
+    /// plausible.
     term: u64,
     index: u64,
 }
@@ -30,7 +31,8 @@ impl Forger {
         }
     }
 
-    /// Mostly the current term or the next, since a far higher one ends the interesting cases.
+    /// Draws a term, mostly the current one or the next. A far higher term would bypass the
+    /// interesting cases.
     fn term(&mut self) -> Term {
         match self.rng.between(0, 400) {
             0 => Term(u64::MAX),
@@ -75,7 +77,8 @@ impl Forger {
         Proposal { id: self.request(), data: Bytes::from_static(b"forged") }
     }
 
-    /// Mostly consecutive entries, since those pass more checks.
+    /// Forges an append. Its entries are usually consecutive, so that it passes validation more
+    /// often.
     fn append(&mut self) -> Body {
         let prev = self.entry_id();
         let count = u64::from(self.rng.between(0, 3));
@@ -145,13 +148,13 @@ fn serve(member: &mut Member) {
         member.writes.extend(ready.persist);
         let last = ready.committed.last().map(|entry| entry.id.index);
         while let Some(batch) = member.finish_write() {
-            let node = member.node.as_mut().expect("up");
+            let node = member.node.as_mut().expect("the member is running");
             node.persisted(batch.seq);
             if let Some(meta) = batch.snapshot {
                 node.applied(meta.last.index);
             }
         }
-        let node = member.node.as_mut().expect("up");
+        let node = member.node.as_mut().expect("the member is running");
         if let Some(index) = last {
             node.applied(index);
         }
@@ -173,7 +176,7 @@ fn no_message_panics_a_node() {
         let mut forger = Forger { rng: Rng::new(seed, 9), term: 1, index: 1 };
         for _ in 0..1500 {
             let message = forger.message();
-            let node = member.node.as_mut().expect("up");
+            let node = member.node.as_mut().expect("the member is running");
             let before = committed_ids(node);
             node.step(message);
             match forger.rng.between(0, 40) {
@@ -190,7 +193,7 @@ fn no_message_panics_a_node() {
             }
             let after = committed_ids(node);
             if node.log.base().index <= before.first().map_or(Index(0), |id| id.index) {
-                assert!(after.starts_with(&before), "what is committed stays");
+                assert!(after.starts_with(&before), "committed entries must not change");
             }
             forger.term = node.term().0.min(1 << 40);
             forger.index = node.log.last().index.0.min(1 << 40);

@@ -33,16 +33,16 @@ impl fmt::Display for Violation {
 /// The result of a check.
 pub type Checked<T = ()> = Result<T, Violation>;
 
-/// `property` holds, or else `detail` says what was observed.
+/// Returns a violation of `property`, described by `detail`, unless `holds` is true.
 pub fn check(holds: bool, property: &'static str, detail: impl FnOnce() -> String) -> Checked {
     if holds { Ok(()) } else { Err(Violation { property, detail: detail() }) }
 }
 
-/// The result of a check that has to pass.
+/// Unwraps the result of a check.
 ///
 /// # Panics
 ///
-/// If it did not.
+/// Panics if the check found a violation.
 #[track_caller]
 pub fn assert_holds<T>(checked: Checked<T>) -> T {
     checked.unwrap_or_else(|violation| panic!("{violation}"))
@@ -66,7 +66,7 @@ pub fn hard_state_advances(before: &HardState, after: &HardState) -> Checked {
     check(after.commit >= before.commit, "the commit index never decreases", detail)
 }
 
-/// The state of a running member that is monotonic.
+/// The values that must never decrease while a member runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Watermarks {
     /// Term, vote and commit index.
@@ -103,7 +103,8 @@ impl Watermarks {
 pub struct Leaders(BTreeMap<Term, NodeId>);
 
 impl Leaders {
-    /// `id` leads in `term`. True if that was not known.
+    /// Records that `id` leads `term`, and checks that no other member does. Returns true the first
+    /// time.
     pub fn elected(&mut self, id: NodeId, term: Term) -> Checked<bool> {
         let known = self.0.insert(term, id);
         check(known.is_none_or(|known| known == id), "a term has one leader at most", || {
@@ -133,7 +134,7 @@ impl Committed {
         &self.0
     }
 
-    /// The last one.
+    /// The id of the last committed entry.
     pub fn last(&self) -> EntryId {
         self.0.last().map_or(EntryId::default(), |entry| entry.id)
     }
@@ -143,8 +144,8 @@ impl Committed {
         self.0.get(usize::try_from(index.0).ok()?.checked_sub(1)?)
     }
 
-    /// `member` has committed `entry`. The first time, the disks of a quorum must hold it. True if
-    /// it was the first.
+    /// Records that `member` has committed `entry`. Returns true if it is the first member to do
+    /// so, in which case the entry must be durable on a quorum.
     pub fn commit(
         &mut self,
         member: NodeId,
@@ -166,7 +167,7 @@ impl Committed {
         Ok(true)
     }
 
-    /// `member` has committed `entry`, or applies it: it is what the others have at this index.
+    /// Checks that `entry`, which `member` commits or applies, is the entry committed at its index.
     pub fn agrees(&self, member: NodeId, entry: &Entry) -> Checked {
         let known = self.at(entry.id.index);
         check(known == Some(entry), "members commit the same entries", || {
@@ -174,7 +175,7 @@ impl Committed {
         })
     }
 
-    /// `member` has a snapshot up to `last`.
+    /// Checks that `last`, where a snapshot of `member` ends, is a committed entry.
     pub fn contains(&self, member: NodeId, last: EntryId) -> Checked {
         let known = self.at(last.index).map(|entry| entry.id);
         check(
@@ -211,7 +212,7 @@ impl Committed {
     }
 }
 
-/// The membership that `entry` begins.
+/// The configuration that `entry` carries, if any.
 pub fn configuration_in(entry: &Entry) -> Option<&Configuration> {
     match &entry.payload {
         Payload::Config(config) => Some(config),
@@ -233,7 +234,8 @@ pub fn request_in(entry: &Entry) -> Option<RequestId> {
 pub struct Written(BTreeMap<EntryId, (Term, Entry)>);
 
 impl Written {
-    /// A log holds `entry` after one of term `before`.
+    /// Records that a log holds `entry` after an entry of term `before`, and checks that all logs
+    /// agree on both.
     pub fn add(&mut self, before: Term, entry: &Entry) -> Checked {
         let known = self.0.entry(entry.id).or_insert_with(|| (before, entry.clone()));
         check(
@@ -249,19 +251,18 @@ impl Written {
     }
 }
 
-/// Log Matching for two logs, without their history: up to the last id that both hold at an index,
-/// they are equal.
-pub fn logs_match(one: &[Entry], other: &[Entry]) -> Checked {
+/// Checks Log Matching for two logs: they must be equal up to the last entry id that both hold.
+pub fn logs_match(left: &[Entry], right: &[Entry]) -> Checked {
     let first = |log: &[Entry]| log.first().map_or(Index(0), |entry| entry.id.index);
-    let from = first(one).max(first(other));
+    let from = first(left).max(first(right));
     let mut differs = None;
-    let one = one.iter().skip_while(|entry| entry.id.index < from);
-    for (one, other) in one.zip(other.iter().skip_while(|entry| entry.id.index < from)) {
-        if one != other {
-            differs.get_or_insert(one.id);
+    let left = left.iter().skip_while(|entry| entry.id.index < from);
+    for (left, right) in left.zip(right.iter().skip_while(|entry| entry.id.index < from)) {
+        if left != right {
+            differs.get_or_insert(left.id);
         }
-        check(one.id != other.id || differs.is_none(), "logs match up to a common id", || {
-            format!("both hold {}, but they differ at {differs:?}", one.id)
+        check(left.id != right.id || differs.is_none(), "logs match up to a common id", || {
+            format!("both hold {}, but they differ at {differs:?}", left.id)
         })?;
     }
     Ok(())
@@ -278,12 +279,12 @@ pub struct Requests {
 }
 
 impl Requests {
-    /// A read index is requested.
+    /// Records the start of a read, with the commit index that it must at least observe.
     pub fn read(&mut self, id: RequestId, committed: &Committed) {
         self.reads.insert(id, committed.last().index);
     }
 
-    /// A read index is known.
+    /// Checks that a read is answered only once, and that its index is not stale.
     pub fn read_answered(&mut self, state: ReadState) -> Checked {
         let least = self.reads.remove(&state.id);
         check(least.is_some(), "a read gets one reply", || format!("{state:?}"))?;
@@ -292,7 +293,7 @@ impl Requests {
         })
     }
 
-    /// A proposal or a read is refused.
+    /// Records a refused request, and checks that a refused proposal has not been committed.
     pub fn refused(&mut self, id: RequestId, committed: &Committed) -> Checked {
         if self.reads.remove(&id).is_some() {
             return Ok(());
@@ -302,7 +303,8 @@ impl Requests {
         check(!is_committed, "a refused proposal has no effect", || format!("{id:?} is committed"))
     }
 
-    /// `entry` is about to join `committed`.
+    /// Checks that the proposal in a newly committed `entry` was neither committed before nor
+    /// refused.
     pub fn committed(&self, entry: &Entry, committed: &Committed) -> Checked {
         let Some(id) = request_in(entry) else { return Ok(()) };
         let again = committed.entries().iter().any(|other| request_in(other) == Some(id));
@@ -312,15 +314,15 @@ impl Requests {
         })
     }
 
-    /// `member` crashed, and with it the reads that it had received.
+    /// Forgets the pending reads of `member`, which has crashed.
     pub fn crashed(&mut self, member: NodeId) {
         self.reads.retain(|read, _| read.origin != member);
     }
 }
 
-/// `next` may follow `before` in a log (§6): voters change by way of a joint configuration, so the
-/// quorums of successive configurations always intersect. New voters were learners, and removed
-/// members never return.
+/// Checks that `next` may follow `before` in a log (§6). Voters must change through a joint
+/// configuration, so that successive quorums intersect. New voters must have been learners, and
+/// removed members must not return.
 pub fn configuration_follows(before: &Configuration, next: &Configuration) -> Checked {
     let detail = || format!("{before:?} became {next:?}");
     check(!next.voters.is_empty(), "a configuration has voters", detail)?;
@@ -340,14 +342,14 @@ pub fn configuration_follows(before: &Configuration, next: &Configuration) -> Ch
     check(removed_stay, "removed members never return", detail)
 }
 
-/// The state that `message` reveals is durable at its sender, whose disk holds `hard_state` and a
-/// log up to `last` (§5.1; thesis §3.8). A sender that has come to a later term may have replaced
-/// the end of its log since.
+/// Checks that the state which `message` reveals is durable at its sender, whose disk holds
+/// `hard_state` and a log up to `last` (§5.1; thesis §3.8). A sender that has since reached a later
+/// term passes, because it may have replaced its vote and the end of its log.
 pub fn revealed_is_durable(hard_state: &HardState, last: EntryId, message: &Message) -> Checked {
     let later = hard_state.term > message.term;
     let entered = hard_state.term >= message.term;
     let holds = match &message.body {
-        // It carries the term that the candidate would enter.
+        // A granted pre-vote reveals nothing: it only echoes the term of the request.
         Body::Vote { granted: true, pre_vote: true } => true,
         Body::RequestVote { pre_vote: true, .. } => hard_state.term.next() >= message.term,
         Body::Vote { granted: true, pre_vote: false } => {
@@ -412,7 +414,7 @@ mod tests {
         assert_eq!(configuration_follows(&before, &joint), Ok(()));
         assert_eq!(configuration_follows(&joint, &simple(&[1, 2, 4])), Ok(()));
         assert!(configuration_follows(&before, &simple(&[1, 2, 4])).is_err());
-        assert!(configuration_follows(&simple(&[1, 2, 3]), &joint).is_err(), "4 never learned");
+        assert!(configuration_follows(&simple(&[1, 2, 3]), &joint).is_err(), "4 was no learner");
         assert!(configuration_follows(&joint, &simple(&[1, 2, 3])).is_err());
     }
 }

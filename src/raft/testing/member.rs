@@ -15,7 +15,7 @@ use super::durable::Durable;
 #[derive(Clone, Debug)]
 pub struct Member {
     pub config: Config,
-    /// None while it is down.
+    /// The running node, or `None` while the member is down.
     pub node: Option<RaftNode>,
     pub durable: Durable,
     /// The term in which it rejoined, if it lost a disk.
@@ -49,14 +49,14 @@ impl Member {
         self.node = Some(RaftNode::new(self.config.clone(), restored));
     }
 
-    /// Stops at once, and its disk is lost. It will begin again with the disk `directory`.
+    /// Crashes the member and replaces its disk with an empty one, whose id is `directory`.
     pub fn lose_disk(&mut self, directory: DirectoryId) {
         self.crash(0);
         self.durable = Durable::new(Configuration::default());
         self.config.directory_id = directory;
     }
 
-    /// Stops at once. Only the given number of pending writes reach the disk, each atomically.
+    /// Crashes the member. Only the first `done` pending writes reach the disk, each atomically.
     pub fn crash(&mut self, done: usize) {
         self.node = None;
         self.applying.clear();

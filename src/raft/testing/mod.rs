@@ -27,13 +27,13 @@ use super::types::DirectoryId;
 #[cfg(test)]
 use super::{Config, NodeId};
 
-/// Member `raw`.
+/// The member id with the number `raw`.
 #[cfg(test)]
 pub(super) fn id(raw: u64) -> NodeId {
     NodeId::new(raw).expect("tests number members from 1")
 }
 
-/// Small limits, so that tests reach them.
+/// The settings of member `raw`, with limits small enough for tests to reach.
 #[cfg(test)]
 pub(super) fn config(raw: u64, seed: u64) -> Config {
     Config {

@@ -59,7 +59,7 @@ impl StateEncoder<'_> {
         self.flag(*rest_ticks > 0);
         self.tick_count(*rest_ticks);
         self.flag(*removal_notified);
-        // Affects only the pre-vote backoff.
+        // These two counters affect only the length of timeouts, so they are encoded like ticks.
         self.tick_count(*pre_votes_refused);
         self.tick_count(*elections_unanswered);
         forwards.encode(self);

@@ -11,17 +11,17 @@ use super::super::{
     SoftState,
 };
 
-/// `a` or, for none, `-`.
+/// Formats a member as `n1`, and `None` as `-`.
 pub fn who(id: Option<NodeId>) -> String {
     id.map_or_else(|| "-".to_owned(), |id| format!("n{id}"))
 }
 
-/// `n1/7`: request 7 of member 1.
+/// Formats a request id: `n1/7` is request 7 of member 1.
 pub fn request(id: RequestId) -> String {
     format!("n{}/{}", id.origin, id.sequence)
 }
 
-/// `2@1 "a"`: index 2, term 1, command a.
+/// Formats an entry: `2@1 "a"` is the command `a` at index 2, in term 1.
 pub fn entry(entry: &Entry) -> String {
     let content = match &entry.payload {
         Payload::Noop => "noop".to_owned(),
@@ -31,7 +31,8 @@ pub fn entry(entry: &Entry) -> String {
     format!("{} {content}", entry.id)
 }
 
-/// `voters 1+2+4 and 1+2+3, learners 5 (to vote for n2), removed 6`
+/// Formats a configuration, such as `voters 1+2+4 and 1+2+3, learner 5 (to vote for n2)`. The
+/// outgoing voters follow `and`, and learner 5 will replace member 2.
 pub fn configuration(config: &Configuration) -> String {
     let list = |ids: &BTreeSet<NodeId>| {
         let ids: Vec<String> = ids.iter().map(ToString::to_string).collect();
@@ -39,7 +40,7 @@ pub fn configuration(config: &Configuration) -> String {
     };
     let mut text = format!("voters {}", list(&config.voters));
     if config.is_joint() {
-        write!(text, " and {}", list(&config.outgoing)).expect("a string");
+        write!(text, " and {}", list(&config.outgoing)).expect("infallible");
     }
     for learner in &config.learners {
         let aim = match config.promoting.get(learner) {
@@ -47,18 +48,18 @@ pub fn configuration(config: &Configuration) -> String {
             Some(None) => " (to vote)",
             Some(Some(replaced)) => &format!(" (to vote for n{replaced})"),
         };
-        write!(text, ", learner {learner}{aim}").expect("a string");
+        write!(text, ", learner {learner}{aim}").expect("infallible");
     }
     for (id, directory) in &config.directories {
-        write!(text, ", disk {} of {id}", directory.random()).expect("a string");
+        write!(text, ", disk {} of {id}", directory.random()).expect("infallible");
     }
     if !config.removed.is_empty() {
-        write!(text, ", removed {}", list(&config.removed)).expect("a string");
+        write!(text, ", removed {}", list(&config.removed)).expect("infallible");
     }
     text
 }
 
-/// `[2@1 "a", 3@1 "b"]`, shortened in the middle.
+/// Formats entries as `[2@1 "a", 3@1 "b"]`. A long list is shortened in the middle.
 pub fn entries(list: &[Entry]) -> String {
     let shown: Vec<String> = match list {
         [first, _, .., _, end] if list.len() > 4 => {
@@ -69,7 +70,7 @@ pub fn entries(list: &[Entry]) -> String {
     format!("[{}]", shown.join(", "))
 }
 
-/// `n1→n2 t3 Heartbeat commit 2 round 0`.
+/// Formats a message, such as `n1→n2 t3 Heartbeat commit 2 round 0`.
 pub fn message(message: &Message) -> String {
     let Message { from, to, term, body } = message;
     format!("n{from}→n{to} t{term} {}", self::body(body))
@@ -92,14 +93,14 @@ fn body(body: &Body) -> String {
         Body::Appended { last } => format!("Appended {last}"),
         Body::Rejected { prev, hint } => format!("Rejected prev {prev} hint {hint}"),
         Body::Heartbeat { commit, round, successor } => {
-            let goes = successor.map_or(String::new(), |to| format!(" for n{to}"));
-            format!("Heartbeat commit {commit} round {round}{goes}")
+            let target = successor.map_or(String::new(), |to| format!(" for n{to}"));
+            format!("Heartbeat commit {commit} round {round}{target}")
         }
         Body::HeartbeatReply { round } => format!("HeartbeatReply round {round}"),
         Body::InstallSnapshot { meta } => format!("InstallSnapshot {}", meta.last),
         Body::TimeoutNow => "TimeoutNow".to_owned(),
         Body::Propose { proposals } => {
-            let ids: Vec<String> = proposals.iter().map(|one| request(one.id)).collect();
+            let ids: Vec<String> = proposals.iter().map(|proposal| request(proposal.id)).collect();
             format!("Propose {}", ids.join(" "))
         }
         Body::ReadIndex { id } => format!("ReadIndex {}", request(*id)),
@@ -120,21 +121,22 @@ fn body(body: &Body) -> String {
     }
 }
 
-/// `write #2: term 1 vote n1 [1@1 noop]`.
+/// Formats a disk write, such as `write #2: term 1 vote n1 commit 0 [1@1 noop]`.
 pub fn batch(batch: &Persist) -> String {
     let Persist { seq, hard_state, snapshot, entries, messages_after: _ } = batch;
     let mut text = format!("write #{}: term {}", seq.0, hard_state.term);
-    write!(text, " vote {} commit {}", who(hard_state.vote), hard_state.commit).expect("a string");
+    write!(text, " vote {} commit {}", who(hard_state.vote), hard_state.commit)
+        .expect("infallible");
     if let Some(meta) = snapshot {
-        write!(text, " snapshot {}", meta.last).expect("a string");
+        write!(text, " snapshot {}", meta.last).expect("infallible");
     }
     if !entries.is_empty() {
-        write!(text, " {}", self::entries(entries)).expect("a string");
+        write!(text, " {}", self::entries(entries)).expect("infallible");
     }
     text
 }
 
-/// `follower → leader term 2 led by n1`.
+/// Formats a change of role, term or leader, such as `candidate → leader, term 2, leader n1`.
 pub fn transition(before: Role, now: SoftState) -> String {
     let change = if before == now.role {
         now.role.as_str().to_owned()
@@ -144,7 +146,7 @@ pub fn transition(before: Role, now: SoftState) -> String {
     format!("{change}, term {}, leader {}", now.term, who(now.leader))
 }
 
-/// One line on a node.
+/// Formats a node's status as one line.
 pub fn status(node: &RaftNode) -> String {
     let status = node.status();
     format!(

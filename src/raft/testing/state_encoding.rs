@@ -44,14 +44,14 @@ impl Permutation {
 /// Whether tick counters are part of the compared state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ticks {
-    /// They are: the caller lets time pass tick by tick.
+    /// Tick counters are encoded. Use this when time passes tick by tick.
     Count,
-    /// They are not: no tick ever reaches a follower or a candidate, and none that reaches a
-    /// leader makes anything fire but a heartbeat.
+    /// Tick counters are left out. Use this only when ticks go to leaders alone, and trigger
+    /// nothing but heartbeats.
     Ignore,
 }
 
-/// The list of numbers under construction.
+/// Encodes state as a list of numbers, from which the model checker computes a fingerprint.
 #[derive(Debug)]
 pub struct StateEncoder<'a> {
     members: &'a Permutation,
@@ -60,27 +60,27 @@ pub struct StateEncoder<'a> {
 }
 
 impl<'a> StateEncoder<'a> {
-    /// An empty list.
+    /// An empty encoder that renumbers members by `members`.
     pub fn new(members: &'a Permutation, ticks: Ticks) -> Self {
         Self { members, ticks, numbers: Vec::with_capacity(128) }
     }
 
-    /// The list.
+    /// The numbers encoded so far.
     pub fn list(&self) -> &[u64] {
         &self.numbers
     }
 
-    /// A number.
+    /// Encodes a number.
     pub fn number(&mut self, number: u64) {
         self.numbers.push(number);
     }
 
-    fn pair(&mut self, one: u64, other: u64) {
-        self.number(one);
-        self.number(other);
+    fn pair(&mut self, first: u64, second: u64) {
+        self.number(first);
+        self.number(second);
     }
 
-    /// A member.
+    /// Encodes a member by its new number.
     pub fn member(&mut self, id: NodeId) {
         self.number(self.members.of(id));
     }
@@ -89,7 +89,7 @@ impl<'a> StateEncoder<'a> {
         self.number(id.map_or(0, |id| self.members.of(id)));
     }
 
-    /// A flag.
+    /// Encodes a boolean.
     pub fn flag(&mut self, flag: bool) {
         self.number(u64::from(flag));
     }
@@ -112,25 +112,25 @@ impl<'a> StateEncoder<'a> {
         self.number(ids.iter().map(|id| 1 << self.members.of(*id)).sum());
     }
 
-    /// The value of each member in a map, in the order of the new numbers.
+    /// Calls `put` for each member, in the order of the new numbers.
     pub(crate) fn by_member(&mut self, mut put: impl FnMut(&mut Self, NodeId)) {
         let members = self.members;
         members.old.iter().for_each(|id| put(self, *id));
     }
 
-    /// The id of an entry.
+    /// Encodes the id of an entry.
     pub fn entry_id(&mut self, id: EntryId) {
         self.number(id.term.0);
         self.number(id.index.0);
     }
 
-    /// The id of a request.
+    /// Encodes the id of a request.
     pub fn request(&mut self, id: RequestId) {
         self.member(id.origin);
         self.number(id.sequence);
     }
 
-    /// A list: its length, then its parts.
+    /// Encodes a list: its length, then its parts.
     pub fn list_of<T>(
         &mut self,
         parts: impl ExactSizeIterator<Item = T>,
@@ -140,7 +140,7 @@ impl<'a> StateEncoder<'a> {
         parts.for_each(|part| put(self, part));
     }
 
-    /// An unordered collection.
+    /// Encodes a collection so that the order of its parts does not matter.
     pub fn bag_of<T>(&mut self, parts: impl Iterator<Item = T>, put: impl Fn(&mut Self, T)) {
         let mut lists: Vec<Vec<u64>> = parts
             .map(|part| {
@@ -158,7 +158,7 @@ impl<'a> StateEncoder<'a> {
         }
     }
 
-    /// A configuration.
+    /// Encodes a configuration.
     pub fn configuration(&mut self, config: &Configuration) {
         let Configuration {
             voters,
@@ -167,7 +167,7 @@ impl<'a> StateEncoder<'a> {
             promoting,
             removed,
             removed_upto,
-            // Addresses affect no decision while no reached addresses are reported.
+            // Addresses affect no decision, since the model checker never calls `peer_reached`.
             addresses: _,
             attributes: _,
             directories,
@@ -182,14 +182,16 @@ impl<'a> StateEncoder<'a> {
             Some(replaced) => out.maybe_member(*replaced),
             None => out.number(u64::MAX),
         });
-        self.by_member(|out, id| out.number(directories.get(&id).map_or(0, |one| one.0)));
+        self.by_member(|out, id| {
+            out.number(directories.get(&id).map_or(0, |directory| directory.0));
+        });
         match request {
             Some(id) => self.request(*id),
             None => self.number(0),
         }
     }
 
-    /// An entry.
+    /// Encodes an entry.
     pub fn entry(&mut self, entry: &Entry) {
         let Entry { id, payload } = entry;
         self.entry_id(*id);
@@ -212,13 +214,13 @@ impl<'a> StateEncoder<'a> {
         self.list_of(data.iter(), |out, byte| out.number(u64::from(*byte)));
     }
 
-    /// The metadata of a snapshot.
+    /// Encodes the metadata of a snapshot.
     pub fn snapshot(&mut self, meta: &SnapshotMeta) {
         self.entry_id(meta.last);
         self.configuration(&meta.config);
     }
 
-    /// Term, vote and commit.
+    /// Encodes term, vote and commit index.
     pub fn hard_state(&mut self, state: &HardState) {
         let HardState { term, vote, commit } = state;
         self.number(term.0);
@@ -235,7 +237,7 @@ impl<'a> StateEncoder<'a> {
         });
     }
 
-    /// A message.
+    /// Encodes a message.
     pub fn message(&mut self, message: &Message) {
         let Message { from, to, term, body } = message;
         self.member(*from);

@@ -10,13 +10,15 @@ use super::super::super::{
 use super::super::id;
 use super::{entry_id, list, numbers};
 
-/// `Vote granted|refused`, `PreVote …`, `VoteRequest last=1@1 [transfer]`,
-/// `PreVoteRequest last=1@1`,
-/// `Append prev=1@1 terms=1,2 commit=0`, `Appended last=3`, `Rejected prev=3 hint=1@1`,
-/// `Heartbeat commit=0 round=0 [for=1]`, `HeartbeatReply round=0`, `TimeoutNow`, `Removed`,
-/// `InstallSnapshot last=1@1`, `AskMembers`, `Members ids=1,2`
+/// Parses the message of a `step` command, in one of these forms:
+///
+/// - `VoteRequest last=1@1 [transfer]`, `PreVoteRequest last=1@1`
+/// - `Vote granted|refused`, `PreVote granted|refused`
+/// - `Append prev=1@1 terms=1,2 commit=0`, `Appended last=3`, `Rejected prev=3 hint=1@1`
+/// - `Heartbeat commit=0 round=0 [for=1]`, `HeartbeatReply round=0`
+/// - `InstallSnapshot last=1@1`, `TimeoutNow`, `Removed`, `AskMembers`, `Members ids=1,2`
 pub(super) fn parse_body(args: &mut ArgumentConsumer<'_>) -> Result<Body, Box<dyn Error>> {
-    let kind = args.next_pos().ok_or("what?")?;
+    let kind = args.next_pos().ok_or("missing message kind")?;
     let number = |args: &mut ArgumentConsumer<'_>, key: &str| -> Result<u64, Box<dyn Error>> {
         Ok(args.take_key(key).unwrap_or("0").parse()?)
     };
@@ -55,7 +57,7 @@ pub(super) fn parse_body(args: &mut ArgumentConsumer<'_>) -> Result<Body, Box<dy
         "Removed" => Body::Removed { pre_vote: true },
         "Members" => Body::Members { ids: list(args.take_key("ids").unwrap_or(""))? },
         "InstallSnapshot" => {
-            let last = entry_id(args.take_key("last").ok_or("up to what?")?)?;
+            let last = entry_id(args.take_key("last").ok_or("missing last=")?)?;
             let voters = list(args.take_key("voters").unwrap_or("1,2,3"))?;
             let config = Configuration::of_voters(voters);
             Body::InstallSnapshot { meta: Box::new(SnapshotMeta { last, config }) }

@@ -10,11 +10,15 @@ use super::super::{config, id, show};
 use super::{Outcome, Script, list};
 
 impl Script {
-    /// `join 4 …`: starts members that know nothing. `members [1]`: the membership as each member
-    /// sees it. `change 1 [add=4] [learner=5] [replace=6:2] [promote=5] [remove=1] [move=3]
-    /// [rejoin=3:1]`: in one step. `lose 3 1`: its disk is lost, and the next one has the number 1.
-    /// `return 3 2`: it begins with that one, in term 2. `reached 1 3=moved3:5001`: the addresses
-    /// at which it has reached its peers.
+    /// Runs a membership command:
+    ///
+    /// - `join 4 …` starts new members with empty disks.
+    /// - `members [1]` prints the membership as each member sees it.
+    /// - `change 1 [add=4] [learner=5] [replace=6:2] [promote=5] [remove=1] [move=3] [rejoin=3:1]`
+    ///   submits the changes to member 1, as one request.
+    /// - `lose 3 1` crashes member 3, and gives it an empty disk with the number 1.
+    /// - `return 3 2` starts member 3 with its new disk, in term 2.
+    /// - `reached 1 3=moved3:5001` reports that member 1 has connected to 3 at that address.
     pub(super) fn membership(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
         match name {
             "join" => {
@@ -33,13 +37,13 @@ impl Script {
             }
             "lose" => {
                 let at = self.member(args)?;
-                let disk = args.next_pos().ok_or("which disk?")?.parse()?;
+                let disk = args.next_pos().ok_or("missing disk")?.parse()?;
                 self.members[at].lose_disk(DirectoryId::new(1, disk));
                 self.checker.crashed(self.members[at].config.id, &self.members[at].durable);
             }
             "return" => {
                 let at = self.member(args)?;
-                let term = Term(args.next_pos().ok_or("which term?")?.parse()?);
+                let term = Term(args.next_pos().ok_or("missing term")?.parse()?);
                 self.members[at].rejoined_in = Some(term);
                 self.members[at].start();
             }
@@ -53,10 +57,10 @@ impl Script {
                 self.act(at, |node| node.change_membership(request, changes));
             }
             _ => {
-                let one = args.next_pos().map(str::parse).transpose()?.map(id);
+                let selected = args.next_pos().map(str::parse).transpose()?.map(id);
                 for at in 0..self.members.len() {
                     let member = &self.members[at];
-                    if one.is_none_or(|one| one == member.config.id)
+                    if selected.is_none_or(|selected| selected == member.config.id)
                         && let Some(node) = &member.node
                     {
                         let gone = if node.is_removed() { "; it was removed" } else { "" };

@@ -35,7 +35,7 @@ type Outcome = Result<(), Box<dyn Error>>;
 #[derive(Default)]
 struct Script {
     members: Vec<Member>,
-    /// The previous role of each member, for "x → y".
+    /// The previous role of each member, to print transitions such as "candidate → leader".
     roles: BTreeMap<NodeId, Role>,
     network: Vec<Message>,
     cut: BTreeSet<(NodeId, NodeId)>,
@@ -55,22 +55,22 @@ impl goldenscript::Runner for Script {
         match command.name.as_str() {
             "cluster" => self.cluster(&mut args)?,
             "disk" => self.disk(&mut args)?,
-            "lead" | "pass" => self.broad(&command.name, &mut args)?,
+            "lead" | "pass" => self.drive_cluster(&command.name, &mut args)?,
             "campaign" | "tick" | "late" | "lost" | "propose" | "read" | "transfer" => {
                 self.input(&command.name, &mut args)?;
             }
             "write" | "apply" | "halt" | "crash" | "restart" | "compact" | "shrink" => {
-                self.machine(&command.name, &mut args)?;
+                self.control_member(&command.name, &mut args)?;
             }
             "deliver" | "drop" | "repeat" | "settle" | "cut" | "heal" | "network" => {
-                self.wires(&command.name, &mut args)?;
+                self.control_network(&command.name, &mut args)?;
             }
             "snapshot" | "snapshot_sent" => self.snapshot(&command.name, &mut args)?,
             "step" => self.inject(&mut args)?,
             "join" | "change" | "members" | "reached" | "lose" | "return" => {
                 self.membership(&command.name, &mut args)?;
             }
-            "status" | "peers" | "log" => self.look(&command.name, &mut args)?,
+            "status" | "peers" | "log" => self.print_state(&command.name, &mut args)?,
             other => return Err(format!("unknown command {other}").into()),
         }
         args.reject_next()?;
@@ -79,10 +79,10 @@ impl goldenscript::Runner for Script {
 }
 
 impl Script {
-    /// `cluster voters=1,2,3 [learners=4] [outgoing=1,2] [LIMIT=n …]`
+    /// Creates the members: `cluster voters=1,2,3 [learners=4] [outgoing=1,2] [LIMIT=n …]`.
     fn cluster(&mut self, args: &mut ArgumentConsumer<'_>) -> Outcome {
         let configuration = Configuration {
-            voters: list(args.take_key("voters").ok_or("who?")?)?.into_iter().collect(),
+            voters: list(args.take_key("voters").ok_or("missing voters=")?)?.into_iter().collect(),
             outgoing: list(args.take_key("outgoing").unwrap_or(""))?.into_iter().collect(),
             learners: list(args.take_key("learners").unwrap_or(""))?.into_iter().collect(),
             ..Configuration::default()
@@ -109,8 +109,8 @@ impl Script {
         Ok(())
     }
 
-    /// `disk 1 [log=1,1,2] [term=3] [vote=2] [commit=1]`: start again from this. The log is given
-    /// by the terms of its entries.
+    /// Restarts a member with the given disk content: `disk 1 [log=1,1,2] [term=3] [vote=2]
+    /// [commit=1]`. `log` lists the term of each entry.
     fn disk(&mut self, args: &mut ArgumentConsumer<'_>) -> Outcome {
         let at = self.member(args)?;
         let terms = numbers(args.take_key("log").unwrap_or(""))?;
@@ -132,21 +132,23 @@ impl Script {
         Ok(())
     }
 
-    /// `lead 1`: campaign, and settle without output. `pass n`: n times, time passes for all, and
-    /// all is settled.
-    fn broad(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
+    /// Runs a command that drives the whole cluster:
+    ///
+    /// - `lead 1` makes member 1 campaign, settles, and prints only its status.
+    /// - `pass n` ticks every member and settles, n times.
+    fn drive_cluster(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
         self.verbose = false;
         if name == "lead" {
             let at = self.member(args)?;
             self.act(at, RaftNode::campaign);
             self.settle(None)?;
             self.output.clear();
-            let node = self.members[at].node.as_ref().ok_or("it is down")?;
+            let node = self.members[at].node.as_ref().ok_or("the member is down")?;
             let status = show::status(node);
             self.say(at, &status);
             return Ok(());
         }
-        let count: u32 = args.next_pos().ok_or("how often?")?.parse()?;
+        let count: u32 = args.next_pos().ok_or("missing tick count")?.parse()?;
         for _ in 0..count {
             for at in 0..self.members.len() {
                 if self.members[at].node.is_some() {
@@ -158,8 +160,8 @@ impl Script {
         Ok(())
     }
 
-    /// `campaign 1`, `tick 1 [n]`, `late 1 [n]`, `lost 1 2`, `propose 1 a b`, `read 1 [n]`,
-    /// `transfer 1 [2]`
+    /// Gives one member an input: `campaign 1`, `tick 1 [n]`, `late 1 [n]` (missed ticks), `lost 1
+    /// 2` (its connection to 2 breaks), `propose 1 a b`, `read 1 [n]` or `transfer 1 [2]`.
     fn input(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
         let at = self.member(args)?;
         match name {
@@ -202,10 +204,14 @@ impl Script {
         Ok(())
     }
 
-    /// `write 1 [n]`: the next n writes are durable. `apply 1`, `halt 1`, `crash 1`, `restart 1`,
-    /// `compact 1 [keep=n]`: save a snapshot, forget the log but for n entries.
-    /// `shrink 1 [keep=n]`: forget all that is applied, but keep n bytes for a reachable follower.
-    fn machine(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
+    /// Runs a command on a member's disk, state machine or process:
+    ///
+    /// - `write 1 [n]` completes the next n writes.
+    /// - `apply 1` applies the committed entries, and `halt 1` halts the state machine.
+    /// - `crash 1` and `restart 1` stop and start the member.
+    /// - `compact 1 [keep=n]` saves a snapshot, and discards all but n applied entries.
+    /// - `shrink 1 [keep=n]` discards applied entries, but keeps n bytes for a reachable follower.
+    fn control_member(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
         let at = self.member(args)?;
         match name {
             "write" => {
@@ -242,11 +248,14 @@ impl Script {
         Ok(())
     }
 
-    /// `deliver|drop|repeat [from=1] [to=2] [kind=Append]
-    /// [first=n]`, `network` (the messages in flight), `settle [verbose]
-    /// [hung=1]` (1's disk hangs), `cut 1 2 …` (from everybody), `cut 1
-    /// from=2` (2's messages do not reach 1), `heal`
-    fn wires(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
+    /// Runs a command on the network:
+    ///
+    /// - `deliver|drop|repeat [from=1] [to=2] [kind=Append] [first=n]` acts on matching messages.
+    /// - `network` prints the messages in flight.
+    /// - `settle [verbose] [hung=1]` runs until nothing is left to do. `hung` stalls a disk.
+    /// - `cut 1 2 …` isolates each member, and `cut 1 from=2` drops only messages from 2 to 1.
+    /// - `heal` restores all links.
+    fn control_network(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
         match name {
             "settle" => {
                 let hung = args.take_key("hung").map(str::parse).transpose()?.map(id);
@@ -257,13 +266,13 @@ impl Script {
             "cut" => {
                 let from = args.take_key("from").map(str::parse).transpose()?.map(id);
                 while let Some(raw) = args.next_pos() {
-                    let one = id(raw.parse()?);
+                    let isolated = id(raw.parse()?);
                     for other in self.members.iter().map(|member| member.config.id) {
                         if from.is_none_or(|from| from == other) {
-                            self.cut.insert((other, one));
+                            self.cut.insert((other, isolated));
                         }
                         if from.is_none() {
-                            self.cut.insert((one, other));
+                            self.cut.insert((isolated, other));
                         }
                     }
                 }
@@ -274,7 +283,7 @@ impl Script {
                     "deliver" => matching.into_iter().for_each(|message| self.arrive(message)),
                     "drop" => matching.iter().for_each(|message| {
                         writeln!(self.output, "lost: {}", show::message(message))
-                            .expect("a string");
+                            .expect("infallible");
                     }),
                     "repeat" => {
                         self.network.extend(matching.iter().cloned());
@@ -282,7 +291,8 @@ impl Script {
                     }
                     _ => {
                         for message in &matching {
-                            writeln!(self.output, "{}", show::message(message)).expect("a string");
+                            writeln!(self.output, "{}", show::message(message))
+                                .expect("infallible");
                         }
                         self.network = matching;
                     }
@@ -292,14 +302,15 @@ impl Script {
         Ok(())
     }
 
-    /// `snapshot 1 3`: member 1 sends its snapshot, whole. `snapshot_sent 1 3 ok|failed`
+    /// Runs `snapshot 1 3`, which sends member 1's snapshot to member 3, or `snapshot_sent 1 3
+    /// ok|failed`, which reports the outcome to member 1.
     fn snapshot(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
         let (at, to) = (self.member(args)?, self.member(args)?);
         let to = self.members[to].config.id;
         let meta = self.members[at].durable.base.clone();
         if name == "snapshot" {
             let (from, node) = (self.members[at].config.id, self.members[at].node.as_ref());
-            let term = node.ok_or("it is down")?.term();
+            let term = node.ok_or("the member is down")?.term();
             self.post(Message {
                 from,
                 to,
@@ -313,23 +324,23 @@ impl Script {
         Ok(())
     }
 
-    /// `step 2 1 term=3 KIND …`: a message that no member sent. See `injected`.
+    /// Delivers a forged message, here from 2 to 1: `step 2 1 term=3 KIND …`. See `injected`.
     fn inject(&mut self, args: &mut ArgumentConsumer<'_>) -> Outcome {
-        let from = id(args.next_pos().ok_or("from?")?.parse()?);
+        let from = id(args.next_pos().ok_or("missing sender")?.parse()?);
         let at = self.member(args)?;
         let to = self.members[at].config.id;
-        let term = Term(args.take_key("term").ok_or("which term?")?.parse()?);
+        let term = Term(args.take_key("term").ok_or("missing term")?.parse()?);
         let body = injected::parse_body(args)?;
         self.act(at, |node| node.step(Message { from, to, term, body }));
         Ok(())
     }
 
-    /// `status [1]`, `peers 1`, `log [1]`
-    fn look(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
-        let one = args.next_pos().map(str::parse).transpose()?.map(id);
+    /// Prints the state of one member, or of all: `status [1]`, `peers 1` or `log [1]`.
+    fn print_state(&mut self, name: &str, args: &mut ArgumentConsumer<'_>) -> Outcome {
+        let selected = args.next_pos().map(str::parse).transpose()?.map(id);
         for at in 0..self.members.len() {
             let member = &self.members[at];
-            if one.is_some_and(|one| one != member.config.id) {
+            if selected.is_some_and(|selected| selected != member.config.id) {
                 continue;
             }
             let Some(node) = &member.node else {
@@ -355,7 +366,7 @@ impl Script {
     }
 
     fn member(&self, args: &mut ArgumentConsumer<'_>) -> Result<usize, Box<dyn Error>> {
-        let raw: u64 = args.next_pos().ok_or("which member?")?.parse()?;
+        let raw: u64 = args.next_pos().ok_or("missing member")?.parse()?;
         let at = self.members.iter().position(|member| member.config.id == id(raw));
         at.ok_or_else(|| format!("no member {raw}").into())
     }
@@ -369,7 +380,7 @@ impl Script {
 
     fn say(&mut self, at: usize, line: &str) {
         let id = self.members[at].config.id;
-        writeln!(self.output, "n{id}: {line}").expect("a string");
+        writeln!(self.output, "n{id}: {line}").expect("infallible");
     }
 
     /// Gives a member an input, and prints its output.
@@ -429,7 +440,7 @@ impl Script {
             Checker::check_message(&self.members[at].durable, &message);
         }
         if self.verbose {
-            writeln!(self.output, "{}", show::message(&message)).expect("a string");
+            writeln!(self.output, "{}", show::message(&message)).expect("infallible");
         }
         self.network.push(message);
     }
@@ -442,7 +453,7 @@ impl Script {
                 self.act(at, |node| node.step(message));
             }
             Some(_) | None if self.verbose => {
-                writeln!(self.output, "lost: {}", show::message(&message)).expect("a string");
+                writeln!(self.output, "lost: {}", show::message(&message)).expect("infallible");
             }
             Some(_) | None => {}
         }
@@ -512,12 +523,12 @@ impl Script {
                 return Ok(());
             }
         }
-        Err("it never settles".into())
+        Err("the cluster did not settle within 1000 rounds".into())
     }
 }
 
 fn entry_id(text: &str) -> Result<EntryId, Box<dyn Error>> {
-    let (index, term) = text.split_once('@').ok_or("index@term")?;
+    let (index, term) = text.split_once('@').ok_or("expected index@term")?;
     Ok(EntryId { term: Term(term.parse()?), index: Index(index.parse()?) })
 }
 
@@ -539,7 +550,7 @@ fn golden_scripts() {
         .filter(|path| path.extension().is_some_and(|extension| extension == "txt"))
         .collect();
     paths.sort();
-    assert!(paths.len() >= 25, "the scripts are all there: {}", paths.len());
+    assert!(paths.len() >= 25, "found only {} scripts", paths.len());
     let only = std::env::var("RAFT_STORY").unwrap_or_default();
     let name = |path: &std::path::Path| path.file_stem().expect("a file").display().to_string();
     paths.retain(|path| name(path).contains(&only));
