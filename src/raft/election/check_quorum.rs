@@ -38,16 +38,18 @@ impl RaftNode {
         self.out.note(Notice::QuorumLost { silent, ticks });
     }
 
-    /// A reply of a follower has arrived. `None` if `from` is not one.
+    /// Records that `from` has replied, and returns its progress. Returns `None` unless this member
+    /// leads and replicates to `from`.
     pub(crate) fn heard_from(&mut self, from: NodeId) -> Option<&mut Progress> {
         let ticks_since_contact = self.role.progress(from)?.ticks_since_contact;
-        // Only in this case can the reply end a significant silence of the quorum.
+        // If this reply restores contact with a quorum, report the length of the gap to the failure
+        // detector. Only an overdue reply can end a gap that matters.
         let overdue = ticks_since_contact > self.config.heartbeat_ticks;
         let before =
-            if overdue { self.quorum_silence(|one| one.ticks_since_contact) } else { None };
+            if overdue { self.quorum_silence(|peer| peer.ticks_since_contact) } else { None };
         self.role.progress_mut(from)?.ticks_since_contact = 0;
         if let (Some(before), Some(after)) =
-            (before, self.quorum_silence(|one| one.ticks_since_contact))
+            (before, self.quorum_silence(|peer| peer.ticks_since_contact))
             && after < before
         {
             self.detector.observe(before, &self.config);
@@ -65,8 +67,8 @@ impl RaftNode {
         })
     }
 
-    /// Ticks since the leader was heard; on the leader itself, since a quorum was. `None` where no
-    /// leader is within reach.
+    /// On a follower, the ticks since the leader's last message. On a leader, the ticks since its
+    /// last contact with a quorum. `None` if no leader is reachable.
     pub fn leader_contact_ticks(&self) -> Option<u32> {
         match self.role.follower() {
             Some(follower) => follower.reachable_leader().map(|_| follower.elapsed_ticks),

@@ -44,7 +44,7 @@ const DECAY_SHIFT: u32 = 12;
 pub struct Detector {
     /// The longest recent delay beyond the heartbeat interval, in `1 / PER_TICK` ticks.
     longest: u64,
-    /// The second longest.
+    /// The second longest recent delay, which determines how far timeouts are stretched.
     second: u64,
     suspect: Option<Suspect>,
 }
@@ -57,7 +57,7 @@ pub struct Suspect {
 }
 
 impl Detector {
-    /// A tick has passed in which this member ran.
+    /// Advances time by one tick: decays the recorded delays, and expires an old suspicion.
     pub fn tick(&mut self, config: &Config) {
         self.longest -= self.longest >> DECAY_SHIFT;
         self.second -= self.second >> DECAY_SHIFT;
@@ -69,7 +69,8 @@ impl Detector {
         }
     }
 
-    /// A silence of `ticks_since_contact` ended with a message. One missed heartbeat is ordinary.
+    /// Records a gap of `ticks_since_contact` between two messages. A gap of up to two heartbeat
+    /// intervals is normal, and ignored.
     pub fn observe(&mut self, ticks_since_contact: u32, config: &Config) {
         let late_ticks = ticks_since_contact.saturating_sub(config.heartbeat_ticks);
         if late_ticks <= config.heartbeat_ticks {
@@ -84,19 +85,21 @@ impl Detector {
         }
     }
 
-    /// The silence of `leader` started an election, although its connection is up.
+    /// Records that an election began because `leader` was silent, although still connected.
     pub fn suspect(&mut self, leader: NodeId, ticks_since_contact: u32) {
         self.suspect = Some(Suspect { leader, ticks_since_contact });
     }
 
-    /// A message of `from` has arrived.
+    /// Records a message from `from`. If that is the suspected leader, it was only slow, so its
+    /// silence counts as a delay.
     pub fn heard(&mut self, from: NodeId, config: &Config) {
         if let Some(suspect) = self.suspect.take_if(|suspect| suspect.leader == from) {
             self.observe(suspect.ticks_since_contact, config);
         }
     }
 
-    /// The connection to `peer` broke: it crashed, or cannot be reached.
+    /// Stops tracking `peer` as a suspect because its connection broke. Its silence was a real
+    /// failure, and must not stretch the timeouts.
     pub fn lost(&mut self, peer: NodeId) {
         self.suspect.take_if(|suspect| suspect.leader == peer);
     }
@@ -111,20 +114,20 @@ impl Detector {
         u32::try_from(percent).unwrap_or(u32::MAX).clamp(100, STRETCH_PERCENT_MAX)
     }
 
-    /// The timeout in force for a configured one.
+    /// Scales the configured timeout `ticks` by the current stretch factor.
     pub fn stretched(&self, ticks: u32, config: &Config) -> u32 {
         let ticks = u64::from(ticks) * u64::from(self.stretch_percent(config)) / 100;
-        u32::try_from(ticks).expect("the configuration leaves room")
+        u32::try_from(ticks).expect("a validated timeout cannot overflow when stretched")
     }
 }
 
 #[cfg(feature = "sim")]
 impl Detector {
-    /// For fingerprints of the model checker.
+    /// Encodes this state for the model checker, which uses it to recognise visited states.
     pub fn encode(&self, out: &mut StateEncoder<'_>) {
         let Self { longest, second, suspect } = self;
         let suspect = suspect.as_ref();
-        // It affects only the length of timeouts.
+        // Skip the detector if ticks are ignored, since it affects only the length of timeouts.
         if out.counts_ticks() {
             out.number(*longest);
             out.number(*second);
@@ -174,7 +177,7 @@ mod tests {
         detector.observe(55, &config());
         assert_eq!(detector.stretch_percent(&config()), 100);
         detector.observe(45, &config());
-        // Late by 35 ticks: 10 + 2 * 35.
+        // The second longest delay is 35 ticks, so the shortest timeout becomes about 10 + 2 * 35.
         assert_eq!(detector.stretched(30, &config()), 79);
         assert_eq!(detector.stretched(60, &config()), 159);
     }
@@ -198,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn prompt_message_marks_a_suspicion_as_false() {
+    fn suspected_leader_that_proves_alive_stretches_the_timeouts() {
         let mut detector = Detector::default();
         for _ in 0..2 {
             detector.suspect(id(1), 40);
@@ -210,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_connection_or_silence_confirms_a_suspicion() {
+    fn suspected_leader_that_really_failed_leaves_the_timeouts_unchanged() {
         let mut detector = Detector::default();
         for _ in 0..2 {
             detector.suspect(id(1), 40);

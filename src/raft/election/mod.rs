@@ -36,16 +36,16 @@ use super::types::{EntryId, NodeId, Term};
 
 /// After this many refused pre-votes in a row, the delay before the next one doubles each time. An
 /// ordinary election takes far fewer.
-const PRE_VOTES_AT_FULL_PACE: u32 = 8;
+const PRE_VOTES_BEFORE_BACKOFF: u32 = 8;
 
-/// Maximum number of doublings of that backoff. The others may lose their leader too and need this
-/// member for a quorum: they must not wait for long.
+/// Maximum number of doublings of the pre-vote backoff. It is low because the other members may
+/// lose their leader too, and must not wait long for this member then.
 const PRE_VOTE_DOUBLINGS_MAX: u32 = 4;
 
 /// Maximum number of doublings of a candidate's timeout, while elections get no reply.
 const ELECTION_DOUBLINGS_MAX: u32 = 4;
 
-/// A voter may need two syncs, for the term and for the vote.
+/// How many disk syncs a candidate allows a voter: one for the term and one for the vote.
 const VOTER_SYNCS: u32 = 2;
 
 /// The cap on the measured sync time, in multiples of the longest election timeout. A hung local
@@ -91,12 +91,15 @@ impl RaftNode {
     }
 
     /// Whether election timers are paused, because this member's messages wait for its disk.
+    ///
+    /// Example: member 1 needs a second to sync its own vote, and its timeout is 300 ms. With the
+    /// timer running, it would abandon every campaign before the vote requests were even sent.
     pub(super) fn awaits_hard_state(&self) -> bool {
         mutate!(TimerRunsInSync => return false);
         !self.disk.hard_state_durable()
     }
 
-    /// A tick of a candidate or a pre-candidate.
+    /// Advances the timer of a candidate or pre-candidate, and starts over when it expires.
     pub(super) fn tick_candidate(&mut self) {
         let is_election = matches!(self.role, RoleState::Candidate(_));
         let is_syncing = self.awaits_hard_state();
@@ -111,6 +114,8 @@ impl RaftNode {
         if candidacy.elapsed_ticks < candidacy.timeout_ticks.saturating_add(voter_ticks) {
             return;
         }
+        // Double the timeout if the election expired without a refusal. Example: members 2 and 3
+        // have slow disks. With a fixed timeout, their votes would always reach member 1 too late.
         let is_unanswered = is_election && candidacy.votes.values().all(|granted| *granted);
         mutate!(ElectionsNotBackedOff => let is_unanswered = false);
         if is_unanswered {
@@ -119,7 +124,7 @@ impl RaftNode {
         self.election_timeout(Cause::NotElected);
     }
 
-    /// The election timeout has expired, or `cause` ended it early.
+    /// Gives up on the current leader or campaign, and starts a pre-vote if this member may lead.
     pub(super) fn election_timeout(&mut self, cause: Cause) {
         if self.role.is_leader() {
             return;
@@ -128,13 +133,13 @@ impl RaftNode {
         if self.promotable() && !self.skips_campaign() {
             self.start_pre_vote(cause);
         } else {
-            // It may not lead, or not yet. Its leader still counts as lost.
+            // This member does not campaign now, but it still forgets its leader.
             self.become_follower(None);
         }
     }
 
-    /// An election begins. If its only reason is the silence of the leader, the leader may still be
-    /// alive.
+    /// Marks the leader as a suspect in the failure detector, if it is silent but still connected.
+    /// Called when an election begins, since such a leader may turn out to be alive.
     pub(super) fn note_suspicion(&mut self) {
         if let Some(follower) = self.role.follower()
             && let Some(leader) = follower.reachable_leader()
@@ -146,26 +151,29 @@ impl RaftNode {
 
     /// Whether this member may lead.
     ///
-    /// A voter that a change removes may lead until the change is committed. Its log contains that
-    /// change, so it refuses its vote to members that lack it, and without this vote they may be
-    /// unable to elect a leader. Its own vote does not count then (thesis §4.2.2).
+    /// A voter that is being removed may lead until its removal is committed, although its own vote
+    /// no longer counts (thesis §4.2.2).
+    ///
+    /// Example: the voters change from {1, 2} to {1}, and after a crash only member 2 has the final
+    /// entry. Member 1 is still in the joint configuration and needs the vote of 2, which refuses
+    /// the shorter log. So only member 2 can win.
     pub(super) fn promotable(&self) -> bool {
-        let own = self.config.id;
-        let is_committed_voter = self.membership.at(self.log.committed()).is_voter(own);
+        let own_id = self.config.id;
+        let is_committed_voter = self.membership.at(self.log.committed()).is_voter(own_id);
         mutate!(LeftOutSilent => let is_committed_voter = false);
-        let is_voter = self.membership.current().is_voter(own) || is_committed_voter;
+        let is_voter = self.membership.current().is_voter(own_id) || is_committed_voter;
         is_voter && self.is_fit_to_lead()
     }
 
     fn is_fit_to_lead(&self) -> bool {
-        // A received snapshot replaces the log before the state machine has loaded it.
+        // Do not lead while the state machine is still loading a received snapshot.
         let has_restored_state = self.log.applied() >= self.log.base().index;
         has_restored_state && self.may_vote()
     }
 
     fn start_pre_vote(&mut self, cause: Cause) {
         let mut candidacy = self.new_candidacy(BTreeMap::from([(self.config.id, true)]));
-        // A pre-vote changes nothing: if messages are lost, it is repeated soon.
+        // Use the short retry timeout: a pre-vote changes no state, so repeating it is harmless.
         candidacy.timeout_ticks = self.draw_retry();
         self.enter(RoleState::PreCandidate(candidacy));
         self.out.note(Notice::PreVoteStarted { term: self.term.next(), cause });
@@ -202,7 +210,8 @@ impl RaftNode {
         }
     }
 
-    /// A new random timeout, for each campaign and each leader (§5.2). Not stretched yet.
+    /// Draws a random election timeout (§5.2) from the configured range, without the failure
+    /// detector's stretch.
     pub(super) fn draw_election_timeout(&mut self) -> u32 {
         self.rng.between(self.config.election_ticks_min, self.config.election_ticks_max)
     }
@@ -213,24 +222,26 @@ impl RaftNode {
         self.detector.stretched(self.config.election_ticks_min, &self.config)
     }
 
-    /// The longest election timeout in force: when a leader without a quorum steps down.
+    /// The longest election timeout in force. A leader without a quorum steps down after this long.
     pub fn election_ticks_max(&self) -> u32 {
         self.detector.stretched(self.config.election_ticks_max, &self.config)
     }
 
     /// The delay before the next pre-vote, when the last one failed.
     fn draw_retry(&mut self) -> u32 {
-        let doublings = self.pre_votes_refused.saturating_sub(PRE_VOTES_AT_FULL_PACE);
+        let doublings = self.pre_votes_refused.saturating_sub(PRE_VOTES_BEFORE_BACKOFF);
         let ticks = self.rng.between(self.config.heartbeat_ticks, self.config.election_ticks_min);
         ticks.saturating_mul(1 << doublings.min(PRE_VOTE_DOUBLINGS_MAX))
     }
 
     /// Whether a request for a vote is considered at all. If not, its term is ignored too.
     ///
-    /// While a leader is alive, candidates are refused (thesis §4.2.3, §6.2), except the target of
-    /// its transfer. A candidate that is no voter here needs a log that is newer than this one,
-    /// since that may contain a configuration which has not arrived here, and must have standing. A
-    /// removed member does not have such a log, and an unknown host has no standing.
+    /// While a leader is alive, all candidates are refused (thesis §4.2.3, §6.2), except the target
+    /// of a leadership transfer.
+    ///
+    /// A candidate that is not a voter in this member's configuration must be an accepted sender
+    /// and have a newer log, which may contain its promotion. That excludes unknown hosts and
+    /// removed members.
     pub(super) fn should_consider(&self, request: VoteRequest) -> bool {
         let may_lead = self.membership.current().is_voter(request.candidate)
             || (request.last > self.log.last() && self.has_standing(request.candidate));
@@ -243,6 +254,9 @@ impl RaftNode {
 
     /// Whether the candidate is refused because this member hears from a live leader, or is one. A
     /// campaign that this leader ordered is exempt.
+    ///
+    /// Example: only the link between leader 1 and member 3 is down. If member 2 voted for 3, it
+    /// would depose a leader that still has a quorum.
     fn leader_lease_refuses(&self, request: VoteRequest) -> bool {
         mutate!(LeaderLeaseIgnored => return false);
         let hears_leader = match &self.role {
@@ -275,6 +289,9 @@ impl RaftNode {
         let granted = self.is_up_to_date(request)
             && self.may_vote()
             && if pre_vote { self.grants_pre_vote(request) } else { self.grants_vote(request) };
+        // A learner votes too, because it may have been promoted without knowing it. Example:
+        // leader 1 promotes learner 4 and crashes after the entry has reached only 2 and 3. They
+        // now need three votes out of {1, 2, 3, 4}, so neither can win unless 4 votes.
         mutate!(LearnerMute if !self.membership.current().is_voter(self.config.id)
             => let granted = false);
         self.out.note(Notice::VoteAnswered { candidate, term, pre_vote, granted });
@@ -294,8 +311,13 @@ impl RaftNode {
     }
 
     /// Whether the candidate's log is at least as up to date as this one (§5.4.1).
+    ///
+    /// Example: members 1 and 2 have committed entry 7, which member 3 lacks. If 2 voted for 3, the
+    /// new leader would overwrite that entry.
     fn is_up_to_date(&self, request: VoteRequest) -> bool {
         mutate!(VoteBlind => return true);
+        // The check applies to a leadership transfer too. Example: `TimeoutNow` reaches member 3
+        // late, after leader 1 has aborted the transfer and committed more entries with member 2.
         mutate!(TransferVoteBlind if request.transfer => return true);
         let up_to_date = request.last >= self.log.last();
         if !up_to_date {
@@ -314,13 +336,17 @@ impl RaftNode {
     /// Whether a candidate with an up-to-date log gets the vote of this term (§5.2). A repeated
     /// request from the same candidate is granted again, since the reply may have been lost.
     fn grants_vote(&self, request: VoteRequest) -> bool {
+        // Vote once per term. If member 3 voted for both 1 and 2, each would have a majority.
         let free = self.vote.is_none() && self.term_leader.is_none();
         mutate!(VoteTwice => let free = true);
         request.term == self.term
             && (self.vote == Some(request.candidate) || (free && self.should_consider(request)))
     }
 
-    /// `candidate` gets the vote of this term.
+    /// Gives this term's vote to `candidate`, and schedules it to be written to disk.
+    ///
+    /// Example: member 3 votes for member 1 and restarts. Without the write, it could vote for
+    /// member 2 in the same term.
     fn record_vote(&mut self, candidate: NodeId) {
         if self.vote.is_none() {
             self.vote = Some(candidate);
@@ -345,7 +371,7 @@ impl RaftNode {
         has_priority_over
     }
 
-    /// A pre-vote was granted: the candidate gets time for its campaign.
+    /// Postpones this member's own campaign after it granted a pre-vote, to let the candidate win.
     fn defer_campaign(&mut self) {
         self.pre_votes_refused = 0;
         match &mut self.role {
@@ -363,13 +389,13 @@ impl RaftNode {
         self.become_follower(None);
         if let Some(follower) = self.role.follower_mut() {
             follower.campaign_in_ticks = Some(delay_ticks);
-            // No leader is known, so no silence is measured until then.
+            // Keep the election timeout from cutting the backoff short.
             follower.timeout_ticks = follower.timeout_ticks.max(delay_ticks);
         }
     }
 
-    /// A vote was granted: a new leader gets time to send its first heartbeat, and this member
-    /// requests no pre-votes meanwhile.
+    /// Restarts the election timer and ends any pre-vote, after this member granted a vote. That
+    /// gives the winner time to send its first heartbeat.
     fn reset_election_timer(&mut self) {
         let timeout_ticks = self.draw_election_timeout();
         match &mut self.role {
@@ -383,19 +409,21 @@ impl RaftNode {
         }
     }
 
-    /// An answer to a request for a vote. `term` is that of the voter; in a granted pre-vote, that
-    /// of the request.
+    /// Counts a reply to a vote request, if it belongs to the current campaign. `term` is the
+    /// voter's term, except that a granted pre-vote echoes the term of the request.
     pub(super) fn handle_vote(&mut self, from: NodeId, term: Term, granted: bool, pre_vote: bool) {
+        // A late pre-vote never counts as a vote, because it promises nothing. Example: member 3
+        // may grant pre-votes for term 5 to both 1 and 2. If they counted, both would lead.
         let is_vote = !pre_vote;
         mutate!(PreVoteCounted => let is_vote = true);
-        let about_now = match &self.role {
+        let is_for_this_campaign = match &self.role {
             RoleState::PreCandidate(_) => {
                 pre_vote && term == if granted { self.term.next() } else { self.term }
             }
             RoleState::Candidate(_) => is_vote && term == self.term,
             RoleState::Follower(_) | RoleState::Leader(_) => false,
         };
-        if about_now && self.membership.current().is_voter(from) {
+        if is_for_this_campaign && self.membership.current().is_voter(from) {
             if let Some(candidacy) = self.role.candidacy_mut() {
                 candidacy.votes.entry(from).or_insert(granted);
             }
@@ -407,7 +435,7 @@ impl RaftNode {
         }
     }
 
-    /// The hard state is durable: the candidate's vote for itself counts from here on.
+    /// Counts the candidate's vote for itself. Called once that vote is durable.
     pub(super) fn count_own_vote(&mut self) {
         let id = self.config.id;
         if let RoleState::Candidate(candidacy) = &mut self.role {
@@ -416,7 +444,7 @@ impl RaftNode {
         }
     }
 
-    /// The members that granted their vote in the present campaign, or else those that refused it.
+    /// The members whose answer in the current campaign equals `granted`.
     fn answered(&self, granted: bool) -> Vec<NodeId> {
         let votes = self.role.candidacy().into_iter().flat_map(|candidacy| &candidacy.votes);
         votes.filter(|(_, vote)| **vote == granted).map(|(id, _)| *id).collect()
@@ -429,11 +457,14 @@ impl RaftNode {
             RoleState::Follower(_) | RoleState::Leader(_) => return,
         };
         let votes = |id: NodeId| candidacy.votes.get(&id).copied();
+        // Count by the latest configuration in the log, applied or not. Example: the voters have
+        // grown to {1, 2, 3, 4, 5}, but member 1 has not applied that. By the old configuration it
+        // could win with member 2, while 3, 4 and 5 elect another leader.
         let config = self.membership.current();
         mutate!(ConfigByApply => let config = self.membership.at(self.log.applied()));
         match quorum::tally(config, votes) {
             Tally::Won if pre_vote => self.start_election(Campaign::Election),
-            // Nothing of this term may be done before the term is durable.
+            // Become leader only once the new term is durable.
             Tally::Won if self.disk.hard_state_durable() => {
                 let (granted, refused) = (self.answered(true), self.answered(false));
                 self.out.note(Notice::Elected { term: self.term, granted, refused });
@@ -454,19 +485,20 @@ impl RaftNode {
         }
     }
 
-    /// A quorum refused.
+    /// Ends a campaign that can no longer win, and schedules the next attempt.
     fn campaign_lost(&mut self, pre_vote: bool) {
         let refused = self.answered(false);
         self.out.note(Notice::Refused { pre_vote, refused });
         if pre_vote {
-            let matters_max = PRE_VOTES_AT_FULL_PACE + PRE_VOTE_DOUBLINGS_MAX;
-            self.pre_votes_refused = (self.pre_votes_refused + 1).min(matters_max);
+            let refusals_max = PRE_VOTES_BEFORE_BACKOFF + PRE_VOTE_DOUBLINGS_MAX;
+            self.pre_votes_refused = (self.pre_votes_refused + 1).min(refusals_max);
         }
         self.abort_campaign();
         if let Some(follower) = self.role.follower_mut()
             && !pre_vote
         {
-            // The vote was split. A quorum has just granted pre-votes, so it is reachable.
+            // The vote was split. Retry quickly: a quorum has just granted pre-votes, so it is
+            // reachable.
             mark(Mark::VoteSplit);
             let delay_ticks = self.rng.between(1, self.config.leader_lost_delay_ticks_max);
             follower.campaign_in_ticks = Some(delay_ticks);

@@ -1,12 +1,15 @@
 //! Leadership transfer (thesis §3.10).
 //!
-//! The leader accepts no more requests, brings the target's log up to its own, and orders it to
-//! campaign at once (`TimeoutNow`). The target needs no pre-vote, and its request for votes carries
-//! a flag that the leader ordered it. The flag alone would let any host depose a live leader, so
-//! the leader's heartbeats name the target, and members consider that candidate only. If no
-//! election has followed after an election timeout, the leader continues; if the choice of target
-//! is its own, it picks another one next time. Reads are still answered if a quorum confirms their
+//! The leader stops accepting requests, brings the target's log up to date, and orders the target
+//! to campaign at once (`TimeoutNow`). Pending reads are still answered if a quorum confirms their
 //! round.
+//!
+//! The target skips the pre-vote, and sets the `transfer` flag in its vote requests. The flag alone
+//! would let any host depose a live leader, so the leader's heartbeats name the target, and members
+//! honour the flag only from that candidate.
+//!
+//! If no election follows within an election timeout, the leader resumes its work. The next time
+//! that it chooses a target, it prefers a different one.
 
 use thiserror::Error;
 
@@ -74,7 +77,7 @@ impl RaftNode {
             config.voters.contains(id)
                 && progress.ticks_since_contact < self.config.election_ticks_min
         });
-        // The lowest id among equals, so that the choice is deterministic.
+        // Break ties by the lowest id, so that the choice is deterministic.
         let best = in_touch.max_by_key(|(id, progress)| {
             (
                 !leader.targets_failed.contains(id),
@@ -90,8 +93,11 @@ impl RaftNode {
         Ok(best)
     }
 
-    /// `peer` was heard from: orders it to campaign if it is the target and has the whole log.
-    /// `again` repeats an order that may have been lost.
+    /// Sends `TimeoutNow` to `peer` if it is the transfer's target and has the whole log. With
+    /// `again`, resends an order that may have been lost.
+    ///
+    /// Example: if target 3 campaigned while it lacked an entry that members 1 and 2 hold, it would
+    /// depose leader 1 and then lose the election.
     pub(crate) fn advance_transfer(&mut self, peer: NodeId, again: bool) {
         let last = self.log.last().index;
         let Some(leader) = self.role.leader_mut() else { return };
@@ -113,6 +119,9 @@ impl RaftNode {
     }
 
     /// Whether the leader of this term has named `candidate` as the target of its transfer.
+    ///
+    /// Example: leader 1 transfers to member 2. Member 3 must not be able to depose the leader just
+    /// by setting the `transfer` flag in a vote request of its own.
     pub(super) fn is_successor(&self, candidate: NodeId) -> bool {
         mutate!(SuccessorUnnamed => return true);
         let successor = match &self.role {
@@ -123,7 +132,7 @@ impl RaftNode {
         successor == Some(candidate)
     }
 
-    /// Ends a transfer that takes longer than an election.
+    /// Advances the transfer's timer, and aborts the transfer after an election timeout.
     pub(crate) fn tick_transfer(&mut self) {
         let ticks_max = self.config.election_ticks_max;
         let Some(leader) = self.role.leader_mut() else { return };
@@ -137,7 +146,8 @@ impl RaftNode {
         }
     }
 
-    /// The leader orders this member to campaign.
+    /// Starts an election at once, if the order comes from this member's leader and this member can
+    /// lead. For example, member 2 ignores an order from member 3 while it follows member 1.
     pub(crate) fn handle_timeout_now(&mut self, from: NodeId) {
         let follower = self.role.follower();
         let follows = follower.is_some_and(|follower| follower.leader == Some(from));
