@@ -25,7 +25,7 @@ use super::types::{Entry, EntryId, Index, PersistSeq, Term};
 #[cfg(feature = "sim")]
 use super::testing::state_encoding::StateEncoder;
 
-/// Maximum number of entries discarded in one step: about a millisecond.
+/// Maximum number of entries discarded in one step, which then takes about a millisecond.
 const DISCARDED_AT_ONCE_MAX: usize = 16_384;
 
 /// Entries after `base`, and the cursors.
@@ -39,7 +39,7 @@ pub struct Log {
     persisted: Index,
     /// The last index that was handed to the disk in a batch.
     issued: Index,
-    /// A snapshot replaced the log and is in no batch yet.
+    /// Whether a snapshot has replaced the log and still has to be issued to the disk.
     snapshot_unissued: bool,
     batches: VecDeque<Batch>,
     committed: Index,
@@ -56,7 +56,7 @@ pub struct Log {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Batch {
     seq: PersistSeq,
-    /// Once durable, the disk holds the present log up to here.
+    /// The index up to which the disk matches the log in memory once this batch is durable.
     upto: Index,
 }
 
@@ -124,7 +124,7 @@ impl Log {
         self.unapplied_bytes
     }
 
-    /// How many batches the disk has yet to report.
+    /// The number of issued batches that are not durable yet.
     pub fn batches_in_flight(&self) -> usize {
         self.batches.len()
     }
@@ -144,7 +144,7 @@ impl Log {
 
     /// The id of the entry at `index`, which is `base` or in memory.
     pub fn id_at(&self, index: Index) -> EntryId {
-        let term = self.term_at(index).expect("the caller asks for what is in memory");
+        let term = self.term_at(index).expect("the index is within the log in memory");
         EntryId { term, index }
     }
 
@@ -200,7 +200,7 @@ impl Log {
     /// Drops everything from `from` on: it conflicts with a leader's log (§5.3).
     pub fn truncate(&mut self, from: Index) {
         assert!(from > self.committed, "a committed entry never changes");
-        let at = self.position(from).expect("only what is there can conflict");
+        let at = self.position(from).expect("the conflicting entry is in memory");
         let bytes: usize = self.entries.range(at..).map(Entry::size_bytes).sum();
         self.unapplied_bytes -= bytes;
         self.bytes -= bytes;
@@ -208,6 +208,9 @@ impl Log {
         let kept = from.prev();
         self.persisted = self.persisted.min(kept);
         self.issued = self.issued.min(kept);
+        // A write in flight must not count for the truncated indexes. Example: member 3 is writing
+        // entry 7 from leader 1 when leader 2 replaces it. When that write ends, the new entry 7 is
+        // not on disk yet, and must not be acknowledged.
         for batch in self.batches.iter_mut().filter(|batch| batch.upto > kept) {
             mark(Mark::WriteOvertaken);
             mutate!(OvertakenWriteCounted => continue);
@@ -218,8 +221,9 @@ impl Log {
     /// A snapshot that ends with `last` replaces the whole log (§7).
     pub fn restore(&mut self, last: EntryId) {
         assert!(last.index > self.committed, "a snapshot is newer than the commit index");
-        // The committed entries are part of the snapshot. Nothing else on disk counts until the
-        // snapshot is durable too.
+        // Until the snapshot is on disk, only the entries committed earlier count as durable.
+        // Example: if member 3 acknowledged a snapshot up to index 90 at once and then crashed,
+        // leader 1 would count it as holding entries that it has lost.
         self.persisted = self.persisted.min(self.committed);
         mutate!(SnapshotUnsaved => self.persisted = last.index);
         for batch in &mut self.batches {
@@ -236,7 +240,7 @@ impl Log {
         self.applying_bytes = 0;
     }
 
-    /// Whether entries or a snapshot are in no batch yet.
+    /// Whether any entries, or a snapshot, still have to be issued to the disk.
     pub fn needs_batch(&self) -> bool {
         self.snapshot_unissued || self.issued < self.last().index
     }
@@ -252,10 +256,10 @@ impl Log {
         (restart, entries)
     }
 
-    /// Every batch up to `seq` is durable.
+    /// Records that every batch up to `seq` is durable, and advances `persisted`.
     pub fn batches_done(&mut self, seq: PersistSeq) {
         while self.batches.front().is_some_and(|batch| batch.seq <= seq) {
-            let batch = self.batches.pop_front().expect("just seen");
+            let batch = self.batches.pop_front().expect("the queue is not empty");
             self.persisted = self.persisted.max(batch.upto);
         }
     }
@@ -266,12 +270,16 @@ impl Log {
         self.committed = self.committed.max(index);
     }
 
-    /// Committed and durable entries for the state machine, as far as it keeps up.
+    /// Takes the next committed and durable entries for the state machine. Returns none while it
+    /// still has `bytes_max` bytes to apply.
     pub fn take_committed(&mut self, bytes_max: usize) -> Vec<Entry> {
         // A snapshot goes into the state machine before anything that follows it.
         if self.applied < self.base.index || self.applying_bytes >= bytes_max {
             return Vec::new();
         }
+        // Apply only entries that are durable locally. Example: members 2 and 3 commit entry 7
+        // while leader 1 is still writing it. If 1 applied it and crashed, its state machine could
+        // be ahead of its log.
         let upto = self.committed.min(self.persisted);
         mutate!(ApplyUndurable => let upto = self.committed);
         let entries = self.slice(self.applying.next(), upto, bytes_max);
@@ -282,9 +290,9 @@ impl Log {
         entries
     }
 
-    /// The state machine has everything up to `index`.
+    /// Records that the state machine has applied everything up to `index`.
     pub fn applied_to(&mut self, index: Index) {
-        assert!(index <= self.applying, "applied what was never handed out");
+        assert!(index <= self.applying, "an entry was applied before it was handed out");
         if index <= self.applied {
             return;
         }
@@ -294,7 +302,7 @@ impl Log {
         self.applying_bytes -= bytes;
     }
 
-    /// Discards entries up to `upto`, which the state machine has.
+    /// Discards the entries up to `upto`, which must be applied.
     pub fn compact(&mut self, upto: Index) {
         assert!(upto <= self.applied, "only applied entries are discarded");
         let Some(at) = self.position(upto) else {
@@ -304,19 +312,19 @@ impl Log {
         self.bytes -= self.entries.drain(..=at).map(|entry| entry.size_bytes()).sum::<usize>();
     }
 
-    /// The index up to which to compact so that the rest takes at most `bytes_max`. Covers only
-    /// applied entries, and no more than one step may discard. `None` if there is nothing to do.
+    /// The index up to which to compact so that at most `bytes_max` bytes remain. Covers only
+    /// applied entries, and at most [`DISCARDED_AT_ONCE_MAX`]. `None` if there is nothing to do.
     pub fn compactable_to(&self, bytes_max: usize) -> Option<Index> {
         let mut left = self.bytes;
-        let goes = |entry: &&Entry| {
-            let goes = left > bytes_max && entry.id.index <= self.applied;
+        let is_discarded = |entry: &&Entry| {
+            let is_discarded = left > bytes_max && entry.id.index <= self.applied;
             left -= entry.size_bytes();
-            goes
+            is_discarded
         };
         self.entries
             .iter()
             .take(DISCARDED_AT_ONCE_MAX)
-            .take_while(goes)
+            .take_while(is_discarded)
             .last()
             .map(|entry| entry.id.index)
     }
@@ -325,12 +333,15 @@ impl Log {
     pub fn assert_invariants(&self) {
         let last = self.last().index;
         assert!(self.base.index <= self.committed, "only committed entries are compacted");
-        assert!(self.applied <= self.applying, "applied what was never handed out");
-        assert!(self.applying <= self.committed, "handed out what is not committed");
-        assert!(self.committed <= last, "committed what is not in the log");
-        assert!(self.persisted <= self.issued, "durable before it was issued");
-        assert!(self.issued <= last, "issued what is not in the log");
-        assert!(self.applying_bytes <= self.unapplied_bytes, "handed out more than there is");
+        assert!(self.applied <= self.applying, "an entry was applied before it was handed out");
+        assert!(self.applying <= self.committed, "an uncommitted entry was handed out to apply");
+        assert!(self.committed <= last, "the commit index is beyond the end of the log");
+        assert!(self.persisted <= self.issued, "an entry is durable before its write was issued");
+        assert!(self.issued <= last, "a write was issued beyond the end of the log");
+        assert!(
+            self.applying_bytes <= self.unapplied_bytes,
+            "more bytes are being applied than are unapplied"
+        );
     }
 
     fn position(&self, index: Index) -> Option<usize> {
@@ -350,7 +361,7 @@ impl Log {
 
 #[cfg(feature = "sim")]
 impl Log {
-    /// For fingerprints of the model checker.
+    /// Encodes this state for the model checker, which uses it to recognise visited states.
     pub fn encode(&self, out: &mut StateEncoder<'_>, done: PersistSeq) {
         let Self {
             base,

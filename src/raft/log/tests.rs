@@ -24,7 +24,7 @@ fn begin(log: &mut Log, seq: u64) -> Vec<EntryId> {
 #[test]
 fn conflict_hint_skips_whole_terms() {
     let log = log(&[1, 1, 4, 4, 5, 5, 6]);
-    // The highest entry here that a log with the entry `limit` could share.
+    // Each row: an entry of another log, and the last entry that the two logs could share.
     let table = [
         (id(7, 6), id(7, 6)),
         (id(9, 9), id(7, 6)),
@@ -97,7 +97,7 @@ fn entries_beyond_the_batch_limit_go_into_the_next() {
     assert_eq!(first, [entry(2, 1), entry(3, 1)]);
     assert!(log.needs_batch());
     let (_, second) = log.begin_batch(PersistSeq(2), 1);
-    assert_eq!(second, [entry(4, 1)], "a single larger entry still goes");
+    assert_eq!(second, [entry(4, 1)], "an entry above the limit gets a batch of its own");
     log.batches_done(PersistSeq(1));
     assert_eq!(log.persisted(), Index(3));
     assert_eq!(begin(&mut log, 3), [id(5, 1), id(6, 1)]);
@@ -107,13 +107,13 @@ fn entries_beyond_the_batch_limit_go_into_the_next() {
 }
 
 #[test]
-fn snapshot_is_durable_with_its_own_batch() {
+fn snapshot_counts_as_durable_only_once_its_batch_is_written() {
     let mut log = log(&[1, 1]);
     (3..=9).for_each(|index| log.append(entry(index, 1)));
     begin(&mut log, 1);
     log.restore(id(7, 2));
     log.append(entry(8, 2));
-    assert_eq!(log.persisted(), Index(0), "nothing was committed that the disk could hold");
+    assert_eq!(log.persisted(), Index(0), "uncommitted entries no longer count as durable");
     let (restart, entries) = log.begin_batch(PersistSeq(2), usize::MAX);
     assert!(restart);
     assert_eq!(entries, [entry(8, 2)]);
@@ -134,7 +134,7 @@ fn only_committed_durable_entries_are_applied_within_the_limit() {
     log.append(entry(5, 1));
     log.commit_to(Index(5));
     assert_eq!(log.take_committed(2 * size), [entry(1, 1), entry(2, 1)]);
-    assert!(log.take_committed(2 * size).is_empty(), "enough is on its way");
+    assert!(log.take_committed(2 * size).is_empty(), "the limit of bytes being applied is reached");
     log.applied_to(Index(1));
     assert_eq!(log.take_committed(2 * size), [entry(3, 1), entry(4, 1)]);
     log.applied_to(Index(4));
@@ -156,7 +156,7 @@ fn compaction_drops_applied_entries() {
     assert_eq!(log.base(), id(2, 1));
     assert_eq!(log.last(), id(4, 2));
     log.compact(Index(1));
-    assert_eq!(log.base(), id(2, 1), "what is gone is gone");
+    assert_eq!(log.base(), id(2, 1), "compacting to an earlier index changes nothing");
     log.compact(Index(3));
     assert_eq!(log.base(), id(3, 2));
     log.assert_invariants();
@@ -171,7 +171,7 @@ fn committed_entries_cannot_be_truncated() {
 }
 
 #[test]
-fn commit_hint_is_clamped_to_a_torn_log() {
+fn restored_commit_index_is_clamped_to_the_end_of_the_log() {
     let log = Log::new(EntryId::default(), vec![entry(1, 1)], Index(7), Index(0));
     assert_eq!(log.committed(), Index(1));
 }
