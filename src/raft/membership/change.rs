@@ -1,4 +1,4 @@
-//! The changes of a configuration: what each does (§6, thesis §4.3).
+//! The kinds of membership change, and their effect on a configuration (§6, thesis §4.3).
 //!
 //! A request may contain several changes, which are applied in order and lead to one target. How
 //! the cluster gets there is in `joint_consensus`, and when a leader may begin in `reconfigure`.
@@ -47,7 +47,7 @@ pub enum Change {
     Promote(NodeId),
     /// A member is removed. Its id is never used again.
     Remove(NodeId),
-    /// A member has another address.
+    /// Changes a member's peer address.
     UpdateAddress {
         /// The member.
         id: NodeId,
@@ -58,7 +58,8 @@ pub enum Change {
     Rejoin {
         /// The member.
         id: NodeId,
-        /// The new data directory. The configuration determines its count of lost predecessors.
+        /// The new data directory. Only its random part is used: the count of lost directories is
+        /// derived from the configuration.
         directory: DirectoryId,
     },
     /// A member publishes its name and its address for clients.
@@ -99,7 +100,7 @@ pub enum TargetRole {
 /// Why a membership change was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Error)]
 pub enum ChangeError {
-    /// One change at a time.
+    /// An earlier change is not complete yet. Only one may be in progress at a time.
     #[error("another change is under way")]
     InProgress,
     /// The leader is new, and does not know the commit index of its predecessors yet.
@@ -114,7 +115,7 @@ pub enum ChangeError {
     /// No member has this id.
     #[error("no member has this id")]
     Unknown,
-    /// It is a voter already.
+    /// The member to be promoted is a voter already.
     #[error("the member is not a learner")]
     NotLearner,
     /// The learner lacks too much of the log.
@@ -135,7 +136,7 @@ pub enum ChangeError {
 }
 
 impl Configuration {
-    /// This configuration, which is not joint, after `changes`.
+    /// Returns the result of applying `changes` to this configuration, which must not be joint.
     pub(crate) fn changed(&self, changes: &[Change]) -> Result<Self, ChangeError> {
         let mut target = self.clone();
         for change in changes {
@@ -156,7 +157,7 @@ impl Configuration {
                 if !self.is_member(*id) {
                     return Err(ChangeError::Unknown);
                 }
-                let taken = self.addresses.iter().any(|(one, at)| one != id && at == address);
+                let taken = self.addresses.iter().any(|(other, at)| other != id && at == address);
                 if taken {
                     return Err(ChangeError::Exists);
                 }
@@ -187,6 +188,9 @@ impl Configuration {
         if self.is_member(id) || self.addresses.values().any(|taken| taken == address) {
             return Err(ChangeError::Exists);
         }
+        // Never reuse an id. Example: if a new member took the id of the removed member 3, a
+        // delayed acknowledgement from the old member would count for entries that the new one
+        // lacks.
         let was_removed = self.was_removed(id);
         mutate!(RemovedReturns => let was_removed = false);
         if was_removed {
@@ -217,7 +221,7 @@ impl Configuration {
         self.voters.insert(id);
         self.unmark(id);
         match self.promoting.remove(&id).flatten() {
-            // Another change may have removed it meanwhile.
+            // Remove the replaced member, unless another change has done so already.
             Some(replaced) if self.is_member(replaced) => self.remove(replaced),
             Some(_) | None => Ok(()),
         }
@@ -235,8 +239,8 @@ impl Configuration {
         self.directories.remove(&id);
         self.removed.insert(id);
         while self.removed.len() > REMOVED_MAX {
-            let lowest = self.removed.pop_first().expect("more than the most");
-            // An initial member may be removed after hundreds of later ones.
+            let lowest = self.removed.pop_first().expect("the set is over its limit, so not empty");
+            // Never lower the bound: a low id may be removed after hundreds of higher ones.
             self.removed_upto = self.removed_upto.max(lowest.get());
         }
         Ok(())
@@ -266,7 +270,7 @@ impl Configuration {
         alone.unmark(id);
         for other in &alone.learners {
             let lost = alone.directories.get(other).copied().unwrap_or_default().lost();
-            // No directory has this number.
+            // Record a placeholder id, which matches no real directory.
             alone.directories.insert(*other, DirectoryId::new(lost.saturating_add(1), 0));
         }
         alone.leave_joint()
@@ -309,13 +313,13 @@ mod tests {
             Configuration { directories: [(id(3), DirectoryId::new(1, 7))].into(), ..three() };
         let target = config.changed(&[Change::Remove(id(3))]).expect("a member");
         let joint = config.towards(target.clone());
-        assert_eq!(joint.directories, config.directories, "its majority is needed");
+        assert_eq!(joint.directories, config.directories, "the outgoing voter must still vote");
         assert_eq!(joint.leave_joint(), target);
     }
 
     #[test]
     fn new_member_starts_as_learner_and_is_promoted_by_joint_consensus() {
-        let learning = three().changed(&[add(4, VOTER)]).expect("room for it");
+        let learning = three().changed(&[add(4, VOTER)]).expect("below the limit");
         assert_eq!(learning.learners, [id(4)].into());
         assert_eq!(learning.promoting, [(id(4), None)].into());
         assert_eq!(three().towards(learning.clone()), learning, "no quorum changes");
@@ -331,8 +335,8 @@ mod tests {
     #[test]
     fn replacement_adds_and_removes_in_one_step() {
         let role = TargetRole::Voter { replaces: Some(id(1)) };
-        let learning = three().changed(&[add(4, role)]).expect("room for it");
-        assert!(learning.voters.contains(&id(1)), "it stays until the other can vote");
+        let learning = three().changed(&[add(4, role)]).expect("below the limit");
+        assert!(learning.voters.contains(&id(1)), "1 stays a voter until 4 is promoted");
         let target = learning.changed(&[Change::Promote(id(4))]).expect("it is a learner");
         assert_eq!(target.voters, [2, 3, 4].map(id).into());
         assert_eq!(target.removed, [id(1)].into());
@@ -345,14 +349,14 @@ mod tests {
     #[test]
     fn published_attributes_change_nothing_else_and_leave_with_the_member() {
         let attributes = Attributes { name: "two".to_owned(), client_addr: "two:2379".to_owned() };
-        let says = |raw| Change::Publish { id: id(raw), attributes: attributes.clone() };
-        let told = three().changed(&[says(2)]).expect("a member");
-        assert_eq!(told.attributes, [(id(2), attributes.clone())].into());
-        assert_eq!(Configuration { attributes: [].into(), ..told.clone() }, three());
-        assert_eq!(three().towards(told.clone()), told, "no quorum changes");
-        assert_eq!(told.changed(&[says(2)]), Err(ChangeError::NoChange));
-        assert_eq!(told.changed(&[says(4)]), Err(ChangeError::Unknown));
-        let gone = told.changed(&[Change::Remove(id(2))]).expect("a member");
+        let publish = |raw| Change::Publish { id: id(raw), attributes: attributes.clone() };
+        let published = three().changed(&[publish(2)]).expect("a member");
+        assert_eq!(published.attributes, [(id(2), attributes.clone())].into());
+        assert_eq!(Configuration { attributes: [].into(), ..published.clone() }, three());
+        assert_eq!(three().towards(published.clone()), published, "no quorum changes");
+        assert_eq!(published.changed(&[publish(2)]), Err(ChangeError::NoChange));
+        assert_eq!(published.changed(&[publish(4)]), Err(ChangeError::Unknown));
+        let gone = published.changed(&[Change::Remove(id(2))]).expect("a member");
         assert!(gone.attributes.is_empty());
     }
 
@@ -360,7 +364,7 @@ mod tests {
     fn removed_id_stays_removed_after_many_changes() {
         let last = 4 + 2 * REMOVED_MAX as u64;
         let replaced = (4..last).fold(three(), |config, raw| {
-            let added = config.changed(&[add(raw, TargetRole::Learner)]).expect("room for it");
+            let added = config.changed(&[add(raw, TargetRole::Learner)]).expect("below the limit");
             added.changed(&[Change::Remove(id(raw))]).expect("a member")
         });
         let gone = replaced.changed(&[Change::Remove(id(1))]).expect("a member");
@@ -376,7 +380,7 @@ mod tests {
         let addresses = [1, 2, 3].map(|raw| (id(raw), format!("node{raw}:5001"))).into();
         let three = Configuration { addresses, ..three() };
         let role = TargetRole::Voter { replaces: Some(id(1)) };
-        let learning = three.changed(&[add(4, role)]).expect("room for it");
+        let learning = three.changed(&[add(4, role)]).expect("below the limit");
         let target = learning.changed(&[Change::Promote(id(4))]).expect("it is a learner");
         let joint = learning.towards(target);
         let table: [(_, _, &[u64]); 5] = [
@@ -394,12 +398,12 @@ mod tests {
             assert_eq!(alone.promoting, others.iter().map(|raw| (id(*raw), None)).collect());
             assert!(alone.addresses.keys().eq(&alone.members()), "{alone:?}");
         }
-        let with_learner = three.changed(&[add(4, TargetRole::Learner)]).expect("room for it");
-        assert!(!with_learner.alone(id(1)).promoting.contains_key(&id(4)), "it never was to vote");
+        let with_learner = three.changed(&[add(4, TargetRole::Learner)]).expect("below the limit");
+        assert!(!with_learner.alone(id(1)).promoting.contains_key(&id(4)), "4 stays a learner");
     }
 
     #[test]
-    fn abandoned_members_rejoin_only_with_new_directories() {
+    fn members_rejoin_a_forced_cluster_only_with_new_directories() {
         let again = DirectoryId::new(4, 8);
         let config = Configuration { directories: [(id(3), again)].into(), ..three() };
         let alone = config.alone(id(1));
@@ -416,7 +420,8 @@ mod tests {
 
     #[test]
     fn invalid_changes_are_refused() {
-        let with_learner = three().changed(&[add(4, TargetRole::Learner)]).expect("room for it");
+        let with_learner =
+            three().changed(&[add(4, TargetRole::Learner)]).expect("below the limit");
         let moved = Change::UpdateAddress { id: id(2), address: "node4:5001".to_owned() };
         let same = Change::UpdateAddress { id: id(4), address: "node4:5001".to_owned() };
         let replaces = TargetRole::Voter { replaces: Some(id(9)) };
@@ -439,6 +444,6 @@ mod tests {
         }
         let gone = with_learner.changed(&[Change::Remove(id(4))]).expect("a member");
         assert_eq!(gone.changed(&[add(4, VOTER)]), Err(ChangeError::WasRemoved));
-        assert!(gone.addresses.is_empty(), "nobody is reached there any more");
+        assert!(gone.addresses.is_empty(), "the removed member's address is dropped");
     }
 }

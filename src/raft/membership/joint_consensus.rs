@@ -13,8 +13,11 @@ use crate::raft::types::Configuration;
 use crate::testpoints::{Mark, mark, mutate};
 
 impl Configuration {
-    /// The first step to `target`: a joint configuration if the voters differ. Removed voters keep
-    /// their addresses and directories in it, since their majority is needed.
+    /// The next configuration on the way to `target`: a joint configuration if the voters differ,
+    /// otherwise `target` itself.
+    ///
+    /// Example: in a direct switch from {1, 2, 3} to {3, 4, 5}, members 1 and 2 would be a majority
+    /// of the old voters, and 4 and 5 of the new. Each pair could elect a leader.
     pub(super) fn towards(&self, target: Self) -> Self {
         let direct = target.voters == self.voters;
         mutate!(JointSkipped => let direct = true);
@@ -22,6 +25,8 @@ impl Configuration {
             return target;
         }
         let mut joint = Self { outgoing: self.voters.clone(), ..target };
+        // Outgoing voters keep their addresses and directories. Example: a change from {1, 2} to
+        // {1} commits only if member 2 acknowledges it, so leader 1 must still be able to reach 2.
         mutate!(OutgoingUnreached => return joint);
         for (id, address) in &self.addresses {
             if joint.outgoing.contains(id) {
@@ -48,7 +53,10 @@ impl Configuration {
 }
 
 impl RaftNode {
-    /// Leaves the committed joint configuration, also if an earlier leader entered it.
+    /// Leaves the committed joint configuration, even if an earlier leader entered it.
+    ///
+    /// Example: leader 1 replicates a joint configuration and crashes. Unless the new leader 2
+    /// completes the change, the cluster stays joint and refuses all further changes.
     pub(super) fn leave_joint_configuration(&mut self) {
         let inherited = self.log.term_at(self.membership.since()) != Some(self.term);
         if inherited {

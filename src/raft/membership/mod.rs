@@ -20,16 +20,16 @@ use super::types::{Configuration, Entry, Index, NodeId, Payload};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Membership {
     base: Configuration,
-    /// Ascending by index, all beyond the base.
+    /// The configuration entries in the log, in ascending order of index.
     changes: VecDeque<(Index, Configuration)>,
     /// The configuration in force has changed since the last [`take_changed`](Self::take_changed).
-    news: bool,
+    unreported: bool,
 }
 
 impl Membership {
     /// Starts with `base`, the configuration at the beginning of the log.
     pub fn new(base: Configuration) -> Self {
-        Self { base, changes: VecDeque::new(), news: false }
+        Self { base, changes: VecDeque::new(), unreported: false }
     }
 
     /// The configuration in force: the latest in the log.
@@ -44,7 +44,7 @@ impl Membership {
 
     /// The configuration in force, if it changed since the last call.
     pub fn take_changed(&mut self) -> Option<Configuration> {
-        std::mem::take(&mut self.news).then(|| self.current().clone())
+        std::mem::take(&mut self.unreported).then(|| self.current().clone())
     }
 
     /// The configuration as of `index`.
@@ -63,7 +63,7 @@ impl Membership {
         self.base.is_member(id) || self.changes.iter().any(|(_, config)| config.is_member(id))
     }
 
-    /// An entry was appended. True if it changed the membership.
+    /// Puts the configuration in a newly appended `entry` in force. Returns false if it has none.
     pub fn append(&mut self, entry: &Entry) -> bool {
         match &entry.payload {
             Payload::Noop | Payload::Command(_) => false,
@@ -73,40 +73,40 @@ impl Membership {
                     "configurations come in log order"
                 );
                 self.changes.push_back((entry.id.index, Configuration::clone(config)));
-                self.news = true;
+                self.unreported = true;
                 true
             }
         }
     }
 
-    /// The log was truncated at `from`.
+    /// Drops the configurations at index `from` and later, when the log is truncated there.
     pub fn truncate(&mut self, from: Index) {
         while self.changes.back().is_some_and(|(index, _)| *index >= from) {
             self.changes.pop_back();
-            self.news = true;
+            self.unreported = true;
         }
     }
 
-    /// The log now begins after `upto`.
+    /// Makes the configuration as of `upto` the base, when the log is compacted up to there.
     pub fn compact(&mut self, upto: Index) {
         while self.changes.front().is_some_and(|(index, _)| *index <= upto) {
-            let (_, config) = self.changes.pop_front().expect("just seen");
+            let (_, config) = self.changes.pop_front().expect("the queue is not empty");
             self.base = config;
         }
     }
 
-    /// A snapshot replaced the log.
+    /// Replaces all configurations with `config`, when a snapshot replaces the log.
     pub fn restore(&mut self, config: Configuration) {
-        let news = self.news || config != *self.current();
-        *self = Self { news, ..Self::new(config) };
+        let unreported = self.unreported || config != *self.current();
+        *self = Self { unreported, ..Self::new(config) };
     }
 }
 
 #[cfg(feature = "sim")]
 impl Membership {
-    /// For fingerprints of the model checker.
+    /// Encodes this state for the model checker, which uses it to recognise visited states.
     pub fn encode(&self, out: &mut StateEncoder<'_>) {
-        let Self { base, changes, news: _ } = self;
+        let Self { base, changes, unreported: _ } = self;
         out.configuration(base);
         out.list_of(changes.iter(), |out, (index, config)| {
             out.number(index.0);

@@ -23,9 +23,9 @@ use crate::testpoints::{Mark, mark, mutate};
 use super::change::{Change, ChangeError};
 
 impl RaftNode {
-    /// Changes the membership, in one step, if this member leads; else forwards that to the leader.
-    /// A refusal comes in `Ready.refused`. The change is done once a configuration with this
-    /// `request` that is not joint is applied.
+    /// Begins `changes` as one atomic membership change, or forwards them to the leader. A refusal
+    /// comes in `Ready.refused`. The change is complete once a non-joint configuration whose
+    /// `request` is `id` has been applied.
     pub fn change_membership(&mut self, id: RequestId, changes: Vec<Change>) {
         if let Some(leader) = self.role.reachable_leader() {
             self.send(leader, Body::Change { id, changes });
@@ -35,8 +35,8 @@ impl RaftNode {
         self.assert_invariants();
     }
 
-    /// A follower forwards a change. A repeated message gets no reply: its outcome may still be
-    /// undecided.
+    /// Handles a change that a follower forwarded. A duplicate gets no reply, because the original
+    /// may still take effect.
     pub(crate) fn handle_change(&mut self, from: NodeId, id: RequestId, changes: &[Change]) {
         if !self.forwards.is_fresh_change(id) {
             return;
@@ -59,6 +59,9 @@ impl RaftNode {
         request: Option<RequestId>,
         changes: &[Change],
     ) -> Result<(), ChangeError> {
+        // Allow one change at a time. Example: leader 1 is changing {1, 2, 3} to {1, 4, 5}. A
+        // second change would start from {1, 4, 5} and could commit without members 2 and 3, which
+        // may know of neither change and elect a leader of their own.
         let underway =
             self.membership.current().is_joint() || self.membership.since() > self.log.committed();
         mutate!(ChangesAtOnce => let underway = false);
@@ -69,8 +72,9 @@ impl RaftNode {
         if self.log.term_at(self.log.committed()) != Some(self.term) {
             return Err(ChangeError::LeaderNotReady);
         }
-        // When a member only publishes its attributes, the addresses of the others are not added to
-        // the log: until the membership changes, their operators may still configure them.
+        // A change copies the configured addresses into the log, unless it only publishes
+        // attributes. So operators can still reconfigure addresses until the membership really
+        // changes.
         let only_publishes = changes.iter().all(Change::only_publishes);
         let present =
             if only_publishes { self.membership.current().clone() } else { self.with_addresses() };
@@ -112,8 +116,11 @@ impl RaftNode {
         if target.voters == present.voters && !replaced && !voters().any(|voter| moves(&voter)) {
             return Ok(());
         }
-        let there = |voter: NodeId| self.is_reached(voter, target, moves(&voter));
-        let in_touch = voters().filter(|voter| self.in_touch(*voter) && there(*voter)).count();
+        // A majority of the new voters must be reachable. Example: with member 3 down, removing
+        // member 2 would leave {1, 3}, which can commit nothing, not even a change to undo it.
+        let at_its_address = |voter: NodeId| self.is_reached(voter, target, moves(&voter));
+        let in_touch =
+            voters().filter(|voter| self.in_touch(*voter) && at_its_address(*voter)).count();
         let enough = in_touch >= majority(target.voters.len());
         mutate!(QuorumGivenUp => let enough = true);
         if !enough {
@@ -125,6 +132,9 @@ impl RaftNode {
     /// Whether `voter` was last reached at its address in `config`, or at the one that this
     /// member's operator configured instead. If this change `moves` it, it must have been reached
     /// at the new address already.
+    ///
+    /// Example: member 3 was given a wrong address, but its replies still arrive. If it counted as
+    /// reachable, member 2 could be removed, leaving leader 1 with no voter that it can dial.
     fn is_reached(&self, voter: NodeId, config: &Configuration, moves: bool) -> bool {
         mutate!(MovedCounted => return true);
         if voter == self.config.id {
@@ -167,16 +177,17 @@ impl RaftNode {
         self.membership.append(&entry);
         self.log.append(entry);
         let next = self.log.last().index.next();
-        let (own, config) = (self.config.id, self.membership.current());
+        let (own_id, config) = (self.config.id, self.membership.current());
         let Some(leader) = self.role.leader_mut() else {
             unreachable!("only the leader changes the membership");
         };
-        // The entries of the lost data directories are gone.
+        // Reset the state of members that rejoin with an empty directory: they no longer hold what
+        // they acknowledged, and their request numbers restart.
         for peer in replaced {
             leader.peers.remove(&peer);
             self.forwards.forget(peer);
         }
-        for member in config.members().into_iter().filter(|member| *member != own) {
+        for member in config.members().into_iter().filter(|member| *member != own_id) {
             leader.peers.entry(member).or_insert_with(|| Progress::new(next));
         }
         let transfer_ends =
@@ -191,26 +202,33 @@ impl RaftNode {
     /// Takes the next step of a committed change, also of one that an earlier leader began.
     pub(crate) fn advance_change(&mut self) {
         let Some(leader) = self.role.leader() else { return };
+        // Wait until the configuration is committed. Example: if leader 1 left the joint phase from
+        // {1, 2, 3} to {1, 4, 5} before 2 or 3 had seen it, those two could elect a leader while 1
+        // commits with 4 and 5.
         let settled = self.membership.since() <= self.log.committed();
         mutate!(JointLeftEarly => let settled = true);
         if !settled || self.log.term_at(self.log.committed()) != Some(self.term) {
             return;
         }
         let config = self.membership.current();
+        // Finish a joint change first. After that, a leader that is not a voter transfers
+        // leadership. Example: learner 4 was elected only because it had the newest log
+        // (`campaign_as_learner`), so it makes way for voter 1, 2 or 3.
         mutate!(LearnerKeepsLeading if config.learners.contains(&self.config.id) => return);
         if config.is_joint() {
             self.leave_joint_configuration();
         } else if !config.is_voter(self.config.id) && leader.transfer.is_none() {
             mark(Mark::RemovedLeaderHandsOver);
-            // Fails when no member can take over: it is repeated with every tick.
+            // The transfer fails if no voter is reachable. The next tick retries it.
             let _ = self.transfer_leadership(None);
         }
     }
 
-    /// Makes `peer` a voter, if it is to be one and has caught up. If that fails, it is repeated
-    /// with the next reply of `peer`.
+    /// Promotes the learner `peer` if it is due to become a voter and has caught up. A refused
+    /// promotion is retried on the learner's next reply.
     pub(crate) fn promote_when_due(&mut self, peer: NodeId) {
-        let (last, ticks_max) = (self.log.last().index, self.config.election_ticks_max);
+        let last = self.log.last().index;
+        let ticks_max = self.config.election_ticks_max;
         let Some(leader) = self.role.leader_mut() else { return };
         if self.membership.current().learners.contains(&peer)
             && let Some(progress) = leader.peers.get_mut(&peer)
@@ -237,14 +255,14 @@ impl RaftNode {
         });
     }
 
-    /// Whether `peer` was removed, for good.
+    /// Whether the configuration in force is committed and lists `peer` as removed.
     pub(crate) fn has_removed(&self, peer: NodeId) -> bool {
         self.membership.since() <= self.log.committed()
             && self.membership.current().was_removed(peer)
     }
 
-    /// A member replies that this one was removed. Only valid as a reply to a campaign: a member
-    /// that follows a leader did not request it.
+    /// Handles a peer's reply that this member was removed. It is ignored outside a campaign,
+    /// because `Removed` is only ever sent in reply to a vote request.
     pub(crate) fn handle_removed(&mut self, from: NodeId) {
         if self.role.candidacy().is_some() && self.membership.contains(from) {
             mark(Mark::RemovalToldLate);

@@ -4,11 +4,12 @@
 //! entry is the *rejoin entry*. From then on, messages from the old directory are ignored, and once
 //! the entry is committed, the new directory starts.
 //!
-//! Until then neither directory has acknowledged the rejoin entry, so a quorum has it without this
-//! member. While all members use the same configuration, that is enough: no candidate without the
-//! entry wins an election, and no leader of an earlier term has a quorum. But a member that missed
-//! a membership change uses an older configuration. Perhaps only an acknowledgement or a vote of
-//! the lost directory kept it from getting a quorum there. Therefore:
+//! Neither directory acknowledges the rejoin entry before it is committed, so a quorum holds it
+//! without this member. If all members use the same configuration, that is enough: no candidate
+//! without the entry can win, and no leader of an earlier term has a quorum. But a member that
+//! missed a membership change counts quorums by an older configuration. It could reach such a
+//! quorum with the help of the rejoined member, which has forgotten its votes and entries. Two
+//! rules prevent that:
 //!
 //! 1. The member grants no vote and does not campaign before its log contains the rejoin entry. A
 //!    candidate that missed an earlier change lacks that entry, too.
@@ -26,6 +27,10 @@ use crate::testpoints::{Mark, mark, mutate};
 impl RaftNode {
     /// Whether this member may vote and campaign. After a lost disk, its log must name the new
     /// directory first.
+    ///
+    /// Example: member 1 was partitioned while the cluster grew to five voters, and still counts by
+    /// {1, 2, 3}. If member 3 voted with its empty log, it could elect member 1, which lacks
+    /// committed entries.
     pub fn may_vote(&self) -> bool {
         mutate!(RejoinedVotesEarly => return true);
         match self.membership.current().directories.get(&self.config.id) {
@@ -39,7 +44,7 @@ impl RaftNode {
     pub(super) fn hears_replaced(&self, present: &Configuration, target: &Configuration) -> bool {
         let heard = target.replaced_since(present).any(|id| {
             let progress = self.role.progress(id);
-            progress.is_none_or(|one| one.ticks_since_contact < self.config.election_ticks_max)
+            progress.is_none_or(|peer| peer.ticks_since_contact < self.config.election_ticks_max)
         });
         if heard {
             mark(Mark::RejoinRefused);

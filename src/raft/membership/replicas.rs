@@ -1,8 +1,8 @@
 //! Replicas: learners that serve clients, and stay learners (ADR 50).
 //!
-//! The configuration marks a replica by a suffix of its published name, which no name of a member
-//! can have. So the log keeps its format, and a member of an earlier release stores the mark, and
-//! passes it on, without knowing it.
+//! The configuration marks a replica by a suffix on its published name. No valid member name has
+//! that suffix. This keeps the log format unchanged, so members of earlier releases store and
+//! replicate the mark without understanding it.
 
 use crate::raft::types::{Attributes, Configuration, NodeId};
 
@@ -11,7 +11,7 @@ use super::change::{Change, ChangeError, REPLICAS_MAX, TargetRole};
 const MARK: &str = " (replica)";
 
 impl Attributes {
-    /// The attributes as a replica publishes them.
+    /// Returns these attributes with the replica suffix on the name.
     #[must_use]
     pub fn of_replica(self) -> Self {
         Self { name: self.unmarked().name + MARK, ..self }
@@ -24,7 +24,8 @@ impl Attributes {
 }
 
 impl Change {
-    /// The changes that add a replica. In one request, so that it is never an ordinary learner.
+    /// The changes that add a replica. Send them in one request, so that the new member is never an
+    /// ordinary learner.
     pub fn add_replica(id: NodeId, address: String) -> Vec<Self> {
         let attributes = Attributes::default().of_replica();
         vec![Self::Add { id, address, role: TargetRole::Learner }, Self::Publish { id, attributes }]
@@ -32,10 +33,11 @@ impl Change {
 }
 
 impl Configuration {
-    /// Whether `id` is a replica. A mark on a voter, or on a learner that is to vote, is void.
+    /// Whether `id` is a replica. The replica suffix is ignored on a voter, and on a learner that
+    /// awaits promotion.
     pub fn is_replica(&self, id: NodeId) -> bool {
         self.stays_learner(id)
-            && self.attributes.get(&id).is_some_and(|one| one.name.ends_with(MARK))
+            && self.attributes.get(&id).is_some_and(|published| published.name.ends_with(MARK))
     }
 
     /// The replicas.
@@ -43,17 +45,21 @@ impl Configuration {
         self.learners.iter().copied().filter(|id| self.is_replica(*id))
     }
 
-    /// What `id` has published, without the mark. None if it has never run.
+    /// The attributes that `id` has published, without the replica suffix. `None` if it has never
+    /// run.
     pub fn published(&self, id: NodeId) -> Option<Attributes> {
-        self.attributes.get(&id).filter(|one| one.name != MARK).map(Attributes::unmarked)
+        self.attributes
+            .get(&id)
+            .filter(|published| published.name != MARK)
+            .map(Attributes::unmarked)
     }
 
-    /// Whether `id` is a learner that no leader promotes by itself.
+    /// Whether `id` is a learner that will not be promoted automatically.
     pub(crate) fn stays_learner(&self, id: NodeId) -> bool {
         self.learners.contains(&id) && !self.promoting.contains_key(&id)
     }
 
-    /// Sets the attributes of the member `id`. A replica stays one, whatever it publishes.
+    /// Sets the attributes of the member `id`. A replica keeps its suffix, whatever it publishes.
     pub(super) fn publish(
         &mut self,
         id: NodeId,
@@ -69,7 +75,7 @@ impl Configuration {
         Ok(())
     }
 
-    /// Removes the mark of `id`, which has become a voter.
+    /// Removes the replica suffix from the name of `id`, which has become a voter.
     pub(super) fn unmark(&mut self, id: NodeId) {
         match self.published(id) {
             Some(attributes) => self.attributes.insert(id, attributes),
@@ -97,9 +103,9 @@ mod tests {
     }
 
     #[test]
-    fn replica_stays_one_until_it_is_promoted() {
+    fn replica_keeps_its_role_until_it_is_promoted() {
         let publish = |attributes| [Change::Publish { id: id(2), attributes }];
-        let added = with_replicas(1).expect("room for it");
+        let added = with_replicas(1).expect("below the limit");
         assert!(added.is_replica(id(2)) && added.published(id(2)).is_none());
         let started = added.changed(&publish(named())).expect("a member");
         assert!(started.is_replica(id(2)));
@@ -115,15 +121,15 @@ mod tests {
         assert_eq!(with_replicas(17), Err(ChangeError::TooMany));
         let learner = Change::Add { id: id(99), address: "a:1".into(), role: TargetRole::Learner };
         let publish = |raw| Change::Publish { id: id(raw), attributes: named() };
-        let full = with_replicas(16).expect("room for them");
+        let full = with_replicas(16).expect("below the limit");
         let full = full.changed(&[learner, publish(99), publish(2)]).expect("no further replica");
         assert_eq!(full.replicas().count(), 16);
     }
 
     #[test]
-    fn forced_replica_votes_and_the_others_stay_replicas() {
-        let mut config = with_replicas(2).expect("room for them");
-        // As a leader of an earlier release leaves it after a promotion.
+    fn forcing_a_cluster_from_a_replica_promotes_no_other_replica() {
+        let mut config = with_replicas(2).expect("below the limit");
+        // Give voter 1 a stale replica suffix, as a promotion by an earlier release would.
         config.attributes.insert(id(1), named().of_replica());
         let alone = config.alone(id(2));
         assert_eq!(alone.voters, [id(2)].into());
