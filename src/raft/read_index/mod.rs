@@ -25,9 +25,9 @@ use super::quorum;
 use super::ready::ReadState;
 use super::types::{Index, NodeId, RequestId, Term};
 
-/// A forwarded read is dropped after this many election timeouts. A caller that still waits has
-/// repeated it long before. A request that was lost and one that a slow link delays look the same
-/// from here, and a late reply is still valid.
+/// A forwarded read is dropped after this many election timeouts. The limit is generous because a
+/// late reply over a slow link is still valid. If the request was lost, the caller retries long
+/// before.
 const FORWARDED_READ_TIMEOUTS: u32 = 32;
 
 impl RaftNode {
@@ -59,7 +59,8 @@ impl RaftNode {
         leader.admit_read(id, self.config.reads_pending_max)
     }
 
-    /// A follower forwards a read. A repeat of an answered request is answered again.
+    /// Handles a read that a follower forwarded. A duplicate of an answered request is answered
+    /// again.
     pub(super) fn handle_read_index(&mut self, from: NodeId, id: RequestId) {
         if self.is_confirmed_by(from) {
             mark(Mark::ReadConfirmedByRequest);
@@ -69,30 +70,40 @@ impl RaftNode {
         }
     }
 
-    /// The read index for a request that `follower` sent in `term`, if that needs no round.
+    /// The read index for a request that `follower` sent in `term`, or `None` if it cannot be given
+    /// without a round of heartbeats.
     pub(crate) fn read_index_confirmed_by(&self, follower: NodeId, term: Term) -> Option<Index> {
         (term == self.term && self.is_confirmed_by(follower)).then(|| self.log.committed())
     }
 
-    /// Whether the commit index is a read index for a request that `follower` sent in this term.
+    /// Whether a read that `follower` forwarded in this term can be answered with the commit index
+    /// at once. The request itself confirms the leadership if leader and follower form a quorum.
     fn is_confirmed_by(&self, follower: NodeId) -> bool {
         let serves = self.role.leader().is_some_and(|leader| leader.transfer.is_none());
         let agrees = |voter| voter == self.config.id || voter == follower;
+        // Example: of five voters, leader 1 and follower 2 are no quorum. Members 3, 4 and 5 may
+        // have elected another leader and committed newer writes.
         let is_quorum = quorum::is_quorum(self.membership.current(), agrees);
         mutate!(ReadConfirmedByMinority => let is_quorum = true);
+        // A replica has no vote, so its request confirms nothing. Example: replica 4 may still
+        // follow member 1 after 2 and 3 have elected a new leader.
         mutate!(ReplicaConfirmsRead if self.membership.current().is_replica(follower)
             => let is_quorum = true);
         serves && is_quorum && self.has_own_commit()
     }
 
-    /// §8, thesis §6.4: without a commit of this term, the commit index may be out of date.
+    /// Whether an entry of the current term is committed. Until then, a new leader's commit index
+    /// may be too old for reads (§8, thesis §6.4).
+    ///
+    /// Example: leader 1 commits entry 7, answers the client and crashes. The new leader 2 holds
+    /// the entry, but its commit index is still 6, so a read at that index would miss the write.
     fn has_own_commit(&self) -> bool {
         mutate!(ReadBeforeCommit => return true);
         self.log.term_at(self.log.committed()) == Some(self.term)
     }
 
-    /// The leader's reply. It is valid however late it comes: the leader confirmed that it leads
-    /// after the read had begun.
+    /// Completes a forwarded read with the leader's `index`. The reply is valid however late it
+    /// comes, since the leadership was confirmed after the read began.
     pub(super) fn handle_read_index_reply(&mut self, from: NodeId, id: RequestId, index: Index) {
         if let Some(follower) = self.role.follower_mut()
             && follower.leader == Some(from)
@@ -104,7 +115,8 @@ impl RaftNode {
 
     /// Starts a round for the reads that wait, once the commit index is known.
     pub(super) fn start_read_round(&mut self) {
-        let (committed, own_commit) = (self.log.committed(), self.has_own_commit());
+        let committed = self.log.committed();
+        let own_commit = self.has_own_commit();
         let Some(leader) = self.role.leader_mut() else { return };
         if !own_commit {
             if leader.reads.pending() > 0 {
@@ -132,6 +144,9 @@ impl RaftNode {
     }
 
     /// Releases the reads of the rounds that a quorum has confirmed.
+    ///
+    /// Example: leader 1 is partitioned, and members 2 and 3 commit writes in a new term. If member
+    /// 1 did not wait for a quorum, it would serve stale data.
     pub(super) fn release_reads(&mut self) {
         let Some(leader) = self.role.leader_mut() else { return };
         let own_round = leader.reads.round();
@@ -142,7 +157,7 @@ impl RaftNode {
         mutate!(ReadUnconfirmed => let confirmed = Some(own_round));
         let Some(confirmed) = confirmed else { return };
         if confirmed == own_round {
-            let replied = leader.peers.iter().filter(|(_, one)| one.round_confirmed == own_round);
+            let replied = leader.peers.iter().filter(|(_, peer)| peer.round_confirmed == own_round);
             leader.reads.note_fastest(replied.map(|(id, _)| *id));
         }
         for (id, index) in leader.reads.confirmed(confirmed) {
@@ -150,7 +165,7 @@ impl RaftNode {
         }
     }
 
-    /// Gives a read its index, at the member from which it came.
+    /// Delivers the read index to the member that requested it, which may be this one.
     fn release_read(&mut self, id: RequestId, index: Index) {
         if id.origin == self.config.id {
             self.out.reads.push(ReadState { id, index });
@@ -159,7 +174,7 @@ impl RaftNode {
         self.send(id.origin, Body::ReadIndexReply { id, index });
     }
 
-    /// Refuses reads, to the members from which they came.
+    /// Refuses `reads`, and notifies the member that requested each.
     pub(super) fn refuse_reads(&mut self, reads: Vec<RequestId>, why: Refusal) {
         for id in reads {
             if id.origin == self.config.id {

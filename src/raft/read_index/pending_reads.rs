@@ -12,11 +12,11 @@ use crate::raft::testing::state_encoding::StateEncoder;
 /// Maximum number of rounds in progress.
 const ROUNDS_MAX: usize = 16;
 
-/// The next round starts once the latest has lasted this many ticks. On a local network it is over
-/// by then, so only one round runs at a time, which maximises batching.
+/// A read round counts as slow after this many ticks, and the next may start alongside it. On a
+/// local network rounds end sooner, so only one runs at a time, which maximises batching.
 const SPACING_TICKS: u32 = 2;
 
-/// One in this many rounds goes to all voters, since others may have become the fastest.
+/// One in this many read rounds goes to all voters, to find out which are now the fastest.
 const ROUNDS_PER_BROADCAST: u64 = 16;
 
 /// On a leader: the reads of the rounds in progress, and those of the next.
@@ -24,10 +24,11 @@ const ROUNDS_PER_BROADCAST: u64 = 16;
 pub struct ReadRounds {
     /// Number of the latest round.
     round: u64,
-    /// Oldest first.
+    /// The rounds in progress, oldest first.
     current: VecDeque<Round>,
     queue: Vec<RequestId>,
-    /// The peers whose replies have confirmed the last round. Empty if that round was slow.
+    /// The peers that confirmed the last round first, and so are asked in the next. If empty, all
+    /// voters are asked.
     fastest: Vec<NodeId>,
 }
 
@@ -35,9 +36,9 @@ pub struct ReadRounds {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Round {
     number: u64,
-    /// How long it has lasted, up to [`SPACING_TICKS`]; counted for the latest.
+    /// The round's age in ticks, capped at [`SPACING_TICKS`]. Only the latest round ages.
     ticks: u32,
-    /// The commit index when it started, after its reads had arrived.
+    /// The read index: the commit index at the start of the round.
     index: Index,
     reads: Vec<RequestId>,
 }
@@ -79,12 +80,13 @@ impl ReadRounds {
         !self.fastest.is_empty() && !self.current.is_empty()
     }
 
-    /// Extends a slow round to all voters. Returns those that it has asked already.
+    /// Extends a slow round to all voters. Returns the voters that were asked already.
     pub(crate) fn widen_if_slow(&mut self) -> Option<Vec<NodeId>> {
         (self.is_narrow() && self.is_slow()).then(|| std::mem::take(&mut self.fastest))
     }
 
-    /// `voters` have confirmed the latest round. If they were quick, the next asks only them.
+    /// Records the `voters` that confirmed the latest round. Unless that round was slow, the next
+    /// round goes only to them.
     pub(crate) fn note_fastest(&mut self, voters: impl Iterator<Item = NodeId>) {
         if self.current.len() == 1 && !self.is_slow() {
             self.fastest.clear();
@@ -92,13 +94,16 @@ impl ReadRounds {
         }
     }
 
-    /// Whether `id` waits already: the request was repeated.
+    /// Whether the read `id` is already pending.
     pub fn holds(&self, id: RequestId) -> bool {
         let in_round = self.current.iter().flat_map(|round| &round.reads);
         self.queue.iter().chain(in_round).any(|known| *known == id)
     }
 
-    /// Adds `id` to the next round.
+    /// Queues the read `id` for the next round. It must not join a round in progress.
+    ///
+    /// Example: leader 1 starts a round at commit index 6, then commits entry 7 and answers the
+    /// writer. A read that arrives now would miss that write if it joined the round.
     pub fn add(&mut self, id: RequestId) {
         self.queue.push(id);
         mutate!(ReadJoinsRound => if let Some(round) = self.current.back_mut() {
@@ -106,12 +111,15 @@ impl ReadRounds {
         });
     }
 
-    /// Starts a round if reads wait and the latest is over or slow.
+    /// Starts a round for the queued reads and returns its number, provided that the previous round
+    /// has ended or is slow.
     pub fn start(&mut self, committed: Index) -> Option<u64> {
-        let follows = self.current.is_empty() || self.is_slow();
-        if !follows || self.current.len() >= ROUNDS_MAX || self.queue.is_empty() {
+        let may_start = self.current.is_empty() || self.is_slow();
+        if !may_start || self.current.len() >= ROUNDS_MAX || self.queue.is_empty() {
             return None;
         }
+        // Every round gets a new number. Example: member 2 replies to leader 1 and then votes for
+        // member 3. Its delayed reply must not confirm a round that began after that vote.
         self.round += 1;
         mutate!(ReadRoundReused => self.round = 1);
         if self.round.is_multiple_of(ROUNDS_PER_BROADCAST) {
@@ -122,10 +130,10 @@ impl ReadRounds {
         Some(self.round)
     }
 
-    /// A quorum confirmed `round`, and with it all earlier rounds. Returns their reads, each with
-    /// its index.
+    /// Completes `round`, which a quorum has confirmed, and all earlier rounds. Returns their
+    /// reads, each with its read index.
     pub fn confirmed(&mut self, round: u64) -> Vec<(RequestId, Index)> {
-        let count = self.current.iter().take_while(|one| one.number <= round).count();
+        let count = self.current.iter().take_while(|pending| pending.number <= round).count();
         let reads_of =
             |Round { index, reads, .. }: Round| reads.into_iter().map(move |id| (id, index));
         self.current.drain(..count).flat_map(reads_of).collect()
@@ -167,7 +175,7 @@ impl ForwardedReads {
         self.waiting_ticks.remove(&id).is_some()
     }
 
-    /// Counts a tick. Returns and drops those for which no caller can be waiting any more.
+    /// Counts a tick. Removes and returns the reads that have waited for `ticks_max`.
     pub fn tick(&mut self, ticks_max: u32) -> Vec<RequestId> {
         for ticks in self.waiting_ticks.values_mut() {
             *ticks += 1;
@@ -191,7 +199,7 @@ impl ForwardedReads {
 
 #[cfg(feature = "sim")]
 impl ReadRounds {
-    /// For fingerprints of the model checker.
+    /// Encodes this state for the model checker, which uses it to recognise visited states.
     pub fn encode(&self, out: &mut StateEncoder<'_>) {
         let Self { round, current, queue, fastest } = self;
         out.bag_of(fastest.iter(), |out, id| out.maybe_member(Some(*id)));
@@ -208,7 +216,7 @@ impl ReadRounds {
 
 #[cfg(feature = "sim")]
 impl ForwardedReads {
-    /// For fingerprints of the model checker.
+    /// Encodes this state for the model checker, which uses it to recognise visited states.
     pub fn encode(&self, out: &mut StateEncoder<'_>) {
         let Self { waiting_ticks } = self;
         out.list_of(waiting_ticks.iter(), |out, (id, ticks)| {
@@ -229,10 +237,10 @@ mod tests {
         rounds.add(id(1));
         assert_eq!(rounds.start(Index(5)), Some(1));
         rounds.add(id(2));
-        assert_eq!(rounds.start(Index(6)), None, "it may be over soon");
+        assert_eq!(rounds.start(Index(6)), None, "round 1 is not slow yet");
         (0..SPACING_TICKS).for_each(|_| rounds.tick());
         assert_eq!(rounds.start(Index(7)), Some(2));
-        assert_eq!(rounds.confirmed(1), [(id(1), Index(5))], "a later read waits for its own");
+        assert_eq!(rounds.confirmed(1), [(id(1), Index(5))], "read 2 waits for round 2");
         assert_eq!(rounds.confirmed(2), [(id(2), Index(7))]);
     }
 }
