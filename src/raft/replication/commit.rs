@@ -4,7 +4,7 @@
 //! Entries of earlier terms are committed with it, and never by counting their copies: another
 //! leader could still replace them (figure 8).
 //!
-//! The commit index alone is never a reason to write to disk: it is part of other writes.
+//! A new commit index triggers no disk write. It is saved with the next batch.
 
 use crate::raft::node::RaftNode;
 use crate::raft::quorum;
@@ -18,6 +18,9 @@ impl RaftNode {
     pub(crate) fn advance_commit(&mut self) {
         let Some(leader) = self.role.leader() else { return };
         let (id, config) = (self.config.id, self.membership.current());
+        // The leader's own copy counts only once it is durable. Example: leader 1 commits entry 7
+        // with member 2, and crashes before its own write ends. Members 1 and 3 could then elect a
+        // leader that lacks the entry.
         let persisted = self.log.persisted();
         mutate!(CountUndurable => let persisted = self.log.last().index);
         let matched = |voter: NodeId| {
@@ -26,6 +29,8 @@ impl RaftNode {
             }
             leader.peers.get(&voter).map_or(Index(0), Progress::matched)
         };
+        // A leader that is being removed does not count itself. Example: if the new voters are {2,
+        // 3}, leader 1 needs acknowledgements from both.
         let held = quorum::reached(config, matched);
         mutate!(RemovedCounted if !config.is_voter(id) => let held = {
             let with_leader = Configuration::of_voters(config.voters.iter().copied().chain([id]));
@@ -34,6 +39,9 @@ impl RaftNode {
         let Some(index) = held.filter(|index| *index > self.log.committed()) else {
             return;
         };
+        // Count copies only for an entry of this term. Example: in term 4, leader 1 copies its
+        // entry 7 of term 2 to member 2, so a majority holds it. But member 3 has an entry 7 of
+        // term 3, so it can still win the vote of 2 and overwrite that entry.
         let own_term = self.log.term_at(index) == Some(self.term);
         mutate!(CommitOldTerm => let own_term = true);
         if !own_term {

@@ -20,8 +20,8 @@ impl RaftNode {
         self.enter(RoleState::Follower(follower));
     }
 
-    /// `from` claims to lead this term. False if another member does (§5.2): the message is
-    /// dropped.
+    /// Follows `from` as the leader of this term. Returns false if the term already has a different
+    /// leader (§5.2), in which case the message must be dropped.
     pub(crate) fn accept_leader(&mut self, from: NodeId) -> bool {
         if self.term_leader.is_some_and(|leader| leader != from) {
             return false;
@@ -45,7 +45,7 @@ impl RaftNode {
         true
     }
 
-    /// Entries from the leader (§5.3).
+    /// Appends the leader's entries if this log holds `prev`, and rejects them otherwise (§5.3).
     pub(crate) fn handle_append(
         &mut self,
         from: NodeId,
@@ -65,23 +65,27 @@ impl RaftNode {
             return;
         }
         let room = self.room_for(&entries);
-        let confirms =
+        let should_ack =
             if entries.is_empty() { !self.is_commit_notice(prev.index, commit) } else { room > 0 };
         entries.truncate(room);
         let upto = Index(prev.index.0 + entries.len() as u64);
         self.splice(entries);
-        // An acknowledgement without progress would make the leader send the same again at once.
-        if confirms {
+        // Do not acknowledge a mere commit update, or an append of which no entry fitted. In the
+        // second case, the leader would resend the same entries at once.
+        if should_ack {
             self.set_pending_ack(upto);
         }
-        // Entries after `upto` have not been compared with the leader's log.
+        // Commit no further than `upto`: later entries have not been compared with the leader's
+        // log.
         self.log.commit_to(commit.min(upto));
     }
 
     /// Whether an empty append after `prev` only raises the commit index, and so needs no reply. If
-    /// it was meant as a probe, the leader repeats it after a heartbeat, without that effect.
+    /// the leader meant it as a probe, it sends it again after a heartbeat. That copy raises
+    /// nothing, and gets a reply.
     fn is_commit_notice(&self, prev: Index, commit: Index) -> bool {
-        let is_acknowledged = self.role.follower().is_some_and(|own| own.confirmed >= prev);
+        let is_acknowledged =
+            self.role.follower().is_some_and(|follower| follower.confirmed >= prev);
         is_acknowledged && commit.min(prev) > self.log.committed()
     }
 
@@ -116,8 +120,10 @@ impl RaftNode {
         (self.log.id_at(committed), entries.split_off(excess))
     }
 
-    /// Makes the log continue with `entries`, of which it may hold some already. Only a conflict
-    /// truncates it: a late message may contain less than the log holds.
+    /// Appends those of `entries` that the log lacks. The log is truncated only at a conflict.
+    ///
+    /// Example: member 2 has acknowledged entries 5 to 7 when a delayed append with only entry 5
+    /// arrives. Truncating would drop entries 6 and 7, which leader 1 may have committed.
     fn splice(&mut self, mut entries: Vec<Entry>) {
         let held = self.log.count_held(&entries);
         mutate!(CutMatching => let held = 0);
@@ -132,6 +138,8 @@ impl RaftNode {
                 follower.pending_ack =
                     follower.pending_ack.map(|pending_ack| pending_ack.min(from.prev()));
             }
+            // A truncated configuration is no longer in force. Example: leader 2 overwrites the
+            // entry in which leader 1 promoted member 4, so 4 must stop counting as a voter.
             mutate!(ConfigOutlivesCut => let from = Index(u64::MAX));
             self.membership.truncate(from);
         }
@@ -141,14 +149,17 @@ impl RaftNode {
         }
     }
 
-    /// The log matches the leader's up to `upto`: to be acknowledged once that is durable.
+    /// Schedules an acknowledgement up to `upto`, to be sent once those entries are durable.
     pub(super) fn set_pending_ack(&mut self, upto: Index) {
         if let Some(follower) = self.role.follower_mut() {
             follower.pending_ack = follower.pending_ack.max(Some(upto));
         }
     }
 
-    /// Acknowledges to the leader as much as is durable.
+    /// Acknowledges the entries that match the leader's log and are durable.
+    ///
+    /// Example: if member 2 acknowledged entry 7 before its write ended, leader 1 would commit it.
+    /// After a crash of 2, members 2 and 3 could elect a leader that lacks the entry.
     pub(crate) fn send_pending_ack(&mut self) {
         let persisted = self.log.persisted();
         let Some(follower) = self.role.follower_mut() else { return };
@@ -161,8 +172,8 @@ impl RaftNode {
         if in_full {
             follower.pending_ack = None;
         }
-        // Partial acknowledgements are needed: in a steady stream of appends, some entry is never
-        // durable yet.
+        // Acknowledge a durable prefix without waiting for the rest. Under a steady stream of
+        // appends, the newest entries are always still being written.
         if in_full || last > follower.confirmed {
             if !in_full {
                 mark(Mark::ConfirmedInPart);
@@ -172,7 +183,7 @@ impl RaftNode {
         }
     }
 
-    /// A heartbeat, with the commit index.
+    /// Adopts the commit index and the transfer target from a heartbeat, and replies.
     pub(crate) fn handle_heartbeat(
         &mut self,
         from: NodeId,
@@ -183,14 +194,16 @@ impl RaftNode {
         if let Some(follower) = self.role.follower_mut() {
             follower.successor = successor;
         }
-        // The leader sends no more than this member acknowledged; an index beyond the log is stale.
+        // Ignore a commit index beyond the log. It is stale, since the leader caps the index at
+        // what this member has acknowledged.
         if commit <= self.log.last().index {
             self.log.commit_to(commit);
         }
         self.send(from, Body::HeartbeatReply { round });
     }
 
-    /// The connection to the leader broke.
+    /// Schedules an early pre-vote and refuses the forwarded reads, after the connection to the
+    /// leader broke.
     pub(crate) fn leader_link_lost(&mut self) {
         let delay_ticks = self.rng.between(1, self.config.leader_lost_delay_ticks_max);
         let Some(follower) = self.role.follower_mut() else { return };
@@ -201,14 +214,14 @@ impl RaftNode {
         self.refuse_reads(reads, Refusal::NotLeader);
     }
 
-    /// A tick of a follower.
+    /// Advances a follower's timers by one tick, and starts a pre-vote if one is due.
     pub(crate) fn tick_follower(&mut self) {
         let read_ticks_max = self.forwarded_read_ticks_max();
         let is_syncing = self.awaits_hard_state();
         let Some(follower) = self.role.follower_mut() else { return };
         let lost_reads = follower.reads.tick(read_ticks_max);
-        // No candidate or leader can have this member's answer before its term and vote are
-        // durable, so their silence means nothing yet.
+        // Without a leader, pause the election timer while term and vote are being written. The
+        // candidate cannot have received this member's reply yet, so its silence is expected.
         if is_syncing && follower.leader.is_none() {
             return self.refuse_reads(lost_reads, Refusal::NotLeader);
         }

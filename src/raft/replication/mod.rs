@@ -5,8 +5,8 @@
 //! follower. Appends leave while the leader's own disk writes (thesis §10.2.1); the leader counts
 //! its own copy of an entry once it is durable.
 //!
-//! A new commit index leaves at once, in an empty append if there are no entries to send. Callers
-//! and watches at a follower wait for it.
+//! A new commit index is sent at once, in an empty append if necessary, because clients and watches
+//! on the followers are waiting for it.
 
 pub(crate) mod commit;
 pub(crate) mod follower;
@@ -26,7 +26,7 @@ use super::types::{Entry, EntryId, Index, NodeId, Payload};
 use progress::{Progress, ProgressState};
 
 impl RaftNode {
-    /// A quorum voted for this member (§5.2).
+    /// Makes this member the leader, after a quorum voted for it (§5.2).
     pub(super) fn become_leader(&mut self) {
         let next = self.log.last().index.next();
         let others = self.membership.current().members();
@@ -36,13 +36,15 @@ impl RaftNode {
         self.term_leader = Some(id);
         self.elections_unanswered = 0;
         self.enter(RoleState::Leader(leader));
-        // §5.4.2, §8: entries of earlier terms are committed with this one.
+        // Append an empty entry, which commits the entries of earlier terms with it (§5.4.2, §8).
+        // Example: leader 2 inherits the uncommitted entry 7 from leader 1. Without the empty
+        // entry, entry 7 and all reads would wait until some client writes.
         let noop = self.next_entry(Payload::Noop);
         mutate!(NoopForgotten => return);
         self.log.append(noop);
     }
 
-    /// A tick of a leader.
+    /// Advances a leader's timers by one tick, and does the work that is due.
     pub(super) fn tick_leader(&mut self) {
         let silent_max = self.election_ticks_max();
         let Some(leader) = self.role.leader_mut() else { return };
@@ -66,7 +68,8 @@ impl RaftNode {
         }
     }
 
-    /// A tick of a leader that did not run when it passed (see [`RaftNode::tick_late`]).
+    /// Counts a tick that the leader missed, and sends heartbeats if they are due (see
+    /// [`RaftNode::tick_late`]).
     pub(super) fn tick_leader_late(&mut self) {
         let Some(leader) = self.role.leader_mut() else { return };
         for progress in leader.peers.values_mut() {
@@ -89,6 +92,10 @@ impl RaftNode {
     }
 
     /// Sends a heartbeat. Its commit index is at most what `peer` is known to hold.
+    ///
+    /// Example: leader 1 has committed entry 7, while member 3 still holds a different entry 7 from
+    /// an old term. A heartbeat compares no logs, so commit index 7 would make member 3 apply the
+    /// wrong entry.
     pub(super) fn send_heartbeat(&mut self, peer: NodeId) {
         let Some(leader) = self.role.leader_mut() else { return };
         let Some(progress) = leader.peers.get_mut(&peer) else {
@@ -102,9 +109,9 @@ impl RaftNode {
         self.send(peer, Body::Heartbeat { commit, round, successor });
     }
 
-    /// `from` holds the log up to `last`.
+    /// Handles the acknowledgement that follower `from` holds the log up to `last`.
     pub(super) fn handle_appended(&mut self, from: NodeId, last: Index) {
-        // A follower cannot hold entries that this leader lacks.
+        // Ignore an acknowledgement beyond the leader's log, which no correct follower sends.
         if last > self.log.last().index {
             return;
         }
@@ -117,18 +124,19 @@ impl RaftNode {
         }
     }
 
-    /// `from` lacks the entry at `prev`.
+    /// Handles a rejected append: follower `from` lacks the entry at `prev`, so the leader probes
+    /// further back.
     pub(super) fn handle_rejected(&mut self, from: NodeId, prev: Index, hint: EntryId) {
-        // The highest entry here that can match, given the highest there (§5.3).
+        // Find the leader's last entry that could match, given the follower's hint (§5.3).
         let limit = EntryId { term: hint.term, index: hint.index.min(prev) };
         let possible = self.log.highest_possible(limit);
         if let Some(progress) = self.heard_from(from) {
-            let news = progress.reject(prev, possible.index);
-            mark(if news { Mark::ProbeMovesBack } else { Mark::StaleRejection });
+            let is_current = progress.reject(prev, possible.index);
+            mark(if is_current { Mark::ProbeMovesBack } else { Mark::StaleRejection });
         }
     }
 
-    /// `from` confirms that this member leads, as of `round`.
+    /// Handles a heartbeat reply, by which `from` confirms this leader for read round `round`.
     pub(super) fn handle_heartbeat_reply(&mut self, from: NodeId, round: u64) {
         let Some(leader) = self.role.leader() else { return };
         if round > leader.reads.round() {
@@ -146,9 +154,11 @@ impl RaftNode {
         self.advance_transfer(from, true);
     }
 
-    /// `peer` replied to a heartbeat. An empty append after the last entry that it was sent shows
-    /// whether any was lost (see `progress`). At most once per heartbeat: usually the reply is
-    /// still under way, and read rounds bring many replies.
+    /// Checks whether appends to `peer` were lost, by sending an empty append that follows the last
+    /// entry sent. The peer rejects it if it lacks that entry (see `progress`).
+    ///
+    /// The check runs at most once per heartbeat interval: read rounds cause many heartbeat
+    /// replies, and a missing acknowledgement is usually just in flight.
     fn detect_loss(&mut self, peer: NodeId) {
         let last = self.log.last().index;
         let Some(progress) = self.role.progress_mut(peer) else { return };
@@ -166,7 +176,8 @@ impl RaftNode {
             progress.probe_from(progress.matched().next());
             return;
         }
-        let (prev, commit) = (self.log.id_at(sent), self.log.committed());
+        let prev = self.log.id_at(sent);
+        let commit = self.log.committed();
         self.send(peer, Body::Append { prev, entries: Vec::new(), commit });
     }
 
@@ -187,7 +198,7 @@ impl RaftNode {
         }
     }
 
-    /// The connection to a follower broke: messages in flight may be lost.
+    /// Goes back to probing `peer` after its connection broke, since appends in flight may be lost.
     pub(super) fn follower_link_lost(&mut self, peer: NodeId) {
         if let Some(progress) = self.role.progress_mut(peer) {
             progress.link_lost();
@@ -224,7 +235,7 @@ fn replicate_to(
         let prev = progress.next().prev();
         if prev < log.base().index {
             if progress.ticks_since_contact > config.election_ticks_max {
-                // A peer that does not answer gets nothing until it does.
+                // Postpone the snapshot until the unresponsive peer replies again.
                 mark(Mark::SnapshotPostponed);
                 progress.pause();
                 return false;

@@ -28,19 +28,19 @@ pub struct Progress {
     matched: Index,
     next: Index,
     state: ProgressState,
-    /// Ticks since it was last heard from, without those in which this member did not run.
+    /// Ticks since the follower's last reply, not counting `missed_ticks`.
     pub(crate) ticks_since_contact: u32,
-    /// The ticks in which this member did not run.
+    /// Ticks since the follower's last reply during which the leader itself was not running.
     pub(crate) missed_ticks: u32,
-    /// The latest read round that it confirmed.
+    /// The latest read round that the follower confirmed.
     pub(crate) round_confirmed: u64,
-    /// The commit index that was last sent to it.
+    /// The commit index that was last sent to the follower.
     pub(crate) commit_sent: Index,
     /// Whether a learner keeps up.
     pub(crate) catch_up: CatchUpRound,
-    /// Since the last heartbeat, it was already checked whether messages to it were lost.
+    /// Whether the leader has already checked for lost appends in this heartbeat interval.
     pub(super) loss_checked: bool,
-    /// Snapshots that failed since the last that arrived.
+    /// The number of consecutive failed snapshot transfers.
     snapshot_failures: u32,
     /// Ticks until the next snapshot may be sent.
     pub(super) snapshot_rest_ticks: u32,
@@ -101,7 +101,7 @@ pub enum ProgressState {
 /// Appends in flight, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Inflights {
-    /// Index of the last entry, and bytes, of each.
+    /// The last index and the size in bytes of each append.
     messages: VecDeque<(Index, usize)>,
     bytes: usize,
 }
@@ -118,17 +118,17 @@ impl Inflights {
         self.messages.push_back((last, bytes));
     }
 
-    /// Everything up to `index` has arrived.
+    /// Frees the window of the appends that are acknowledged up to `index`.
     pub fn free_to(&mut self, index: Index) {
         while self.messages.front().is_some_and(|(last, _)| *last <= index) {
-            let (_, bytes) = self.messages.pop_front().expect("just seen");
+            let (_, bytes) = self.messages.pop_front().expect("the queue is not empty");
             self.bytes -= bytes;
         }
     }
 }
 
 impl Progress {
-    /// A follower whose log may agree up to before `next`.
+    /// The progress of a follower whose log is unknown. Probing starts at `next`.
     pub fn new(next: Index) -> Self {
         Self {
             matched: Index(0),
@@ -145,12 +145,12 @@ impl Progress {
         }
     }
 
-    /// It holds the leader's log up to here, durably.
+    /// The index up to which the follower durably holds the leader's log.
     pub fn matched(&self) -> Index {
         self.matched
     }
 
-    /// The first entry it has not been sent.
+    /// The index of the next entry to send.
     pub fn next(&self) -> Index {
         self.next
     }
@@ -165,7 +165,7 @@ impl Progress {
         &mut self.state
     }
 
-    /// It confirmed everything up to `index`, which the leader has.
+    /// Records the follower's acknowledgement up to `index`, which must be within the leader's log.
     pub fn confirm(&mut self, index: Index, log_base: Index) {
         self.matched = self.matched.max(index);
         self.next = self.next.max(self.matched.next());
@@ -177,7 +177,8 @@ impl Progress {
                 self.snapshot_arrived();
             }
             ProgressState::Snapshot { .. } => {
-                // It needs no snapshot once the leader's log reaches back to its last entry.
+                // Stop waiting for a snapshot once the log holds all entries that the follower
+                // lacks.
                 if self.matched >= log_base {
                     self.next = self.matched.next();
                     self.state = ProgressState::Replicate(Inflights::default());
@@ -187,12 +188,13 @@ impl Progress {
         }
     }
 
-    /// It does not hold the entry at `prev`, and can at best agree up to `possible`. False if the
-    /// rejection is stale.
+    /// Records that the follower lacks the entry at `prev`, and matches at best up to `possible`.
+    /// Returns false if the rejection is stale.
     pub fn reject(&mut self, prev: Index, possible: Index) -> bool {
         match &mut self.state {
             ProgressState::Replicate(_) => {
-                // An append before `prev` was lost.
+                // A rejection of an acknowledged entry is stale. Any other means that an append was
+                // lost.
                 if prev <= self.matched {
                     return false;
                 }
@@ -200,7 +202,8 @@ impl Progress {
                 true
             }
             ProgressState::Probe { unanswered } => {
-                // It lacks the entry before the probe, or the last one in it.
+                // The rejection must refer to the current probe: to the entry before it, or to its
+                // last entry.
                 let is_current = prev.next() == self.next || *unanswered == Some(prev);
                 if !is_current || prev <= self.matched {
                     return false;
@@ -213,7 +216,8 @@ impl Progress {
         }
     }
 
-    /// The connection broke: messages may be lost. The transfer of a snapshot has its own report.
+    /// Goes back to probing after the connection broke. A snapshot transfer is not affected, since
+    /// its outcome is reported separately.
     ///
     /// `matched` is valid for one connection only: the peer may come back with an empty disk, and
     /// its rejection must not count as stale then. Resetting it can delay a commit by one round
@@ -221,7 +225,8 @@ impl Progress {
     pub fn link_lost(&mut self) {
         self.catch_up.kept_up = false;
         match &self.state {
-            // A second report of the same broken connection: the probe position is known already.
+            // Keep the probe position if `matched` is already reset, as when the same broken
+            // connection is reported twice.
             ProgressState::Probe { .. } if self.matched == Index(0) => self.probe_from(self.next),
             ProgressState::Probe { .. } | ProgressState::Replicate(_) => {
                 let next = self.matched.next();
@@ -234,27 +239,29 @@ impl Progress {
 
     /// Starts probing at `next`.
     pub fn probe_from(&mut self, next: Index) {
-        assert!(next > self.matched, "what matched stays matched");
+        assert!(next > self.matched, "a probe starts after the match index");
         self.next = next;
         self.state = ProgressState::Probe { unanswered: None };
     }
 
-    /// Stops probing until it replies to a heartbeat, as if a probe without entries had been sent.
+    /// Stops probing until the follower replies to a heartbeat, as if an empty probe were in
+    /// flight.
     pub fn pause(&mut self) {
         if let ProgressState::Probe { unanswered } = &mut self.state {
             *unanswered = Some(self.next.prev());
         }
     }
 
-    /// The next probe may be sent, whether there was a reply to the last one or not.
+    /// Allows the next probe, even if the last one is unanswered.
     pub fn resume(&mut self) {
         if let ProgressState::Probe { unanswered } = &mut self.state {
             *unanswered = None;
         }
     }
 
-    /// A snapshot did not arrive. After the first failure, which may be the network's, the next is
-    /// sent at once. Then the delay doubles with each failure, beginning with `first_rest_ticks`.
+    /// Records a failed snapshot transfer. The first failure may be a network glitch, and is
+    /// retried without backoff. After that, the backoff starts at `first_rest_ticks` and doubles
+    /// each time.
     pub fn snapshot_failed(&mut self, first_rest_ticks: u32) {
         self.snapshot_failures = self.snapshot_failures.saturating_add(1);
         if let Some(doublings) = self.snapshot_failures.checked_sub(2) {
@@ -263,18 +270,18 @@ impl Progress {
         }
     }
 
-    /// A snapshot arrived, or none is needed.
+    /// Resets the snapshot backoff, because a snapshot arrived or none is needed any more.
     pub fn snapshot_arrived(&mut self) {
         self.snapshot_failures = 0;
         self.snapshot_rest_ticks = 0;
     }
 
-    /// It needs a snapshot.
+    /// Stops sending entries until the follower has received a snapshot.
     pub fn await_snapshot(&mut self) {
         self.state = ProgressState::Snapshot { waited_ticks: 0 };
     }
 
-    /// Entries of `bytes` bytes up to `last` were sent.
+    /// Records that an append of `bytes` bytes was sent, ending at index `last`.
     pub fn sent(&mut self, last: Index, bytes: usize) {
         match &mut self.state {
             ProgressState::Probe { unanswered } => *unanswered = Some(last),
@@ -288,9 +295,9 @@ impl Progress {
         }
     }
 
-    /// Holds after every input.
+    /// Asserts the invariants that hold after every input.
     pub fn assert_invariants(&self, log_last: Index) {
-        assert!(self.matched < self.next, "next is beyond what matches");
+        assert!(self.matched < self.next, "the next index is above the match index");
         assert!(self.matched <= log_last, "no follower confirms more than the leader has");
         assert!(self.next <= log_last.next(), "nothing was sent that the leader lacks");
     }
@@ -298,7 +305,7 @@ impl Progress {
 
 #[cfg(feature = "sim")]
 impl Progress {
-    /// For fingerprints of the model checker.
+    /// Encodes this state for the model checker, which uses it to recognise visited states.
     pub fn encode(&self, out: &mut StateEncoder<'_>) {
         let Self {
             matched,
@@ -323,7 +330,7 @@ impl Progress {
         out.tick_count(*ticks);
         out.flag(*kept_up);
         out.flag(*loss_checked);
-        // Encoded even if ticks are ignored: a leader's tick ends the backoff.
+        // Encode the snapshot backoff even if ticks are ignored, since a leader's tick can end it.
         out.number(u64::from(*snapshot_failures));
         out.number(u64::from(*snapshot_rest_ticks));
         match state {
@@ -409,12 +416,12 @@ mod tests {
     fn a_lost_probe_is_repeated_when_its_last_entry_is_rejected() {
         let mut progress = Progress::new(Index(5));
         progress.sent(Index(9), 10);
-        assert!(!progress.reject(Index(7), Index(2)), "nothing was asked about this entry");
+        assert!(!progress.reject(Index(7), Index(2)), "entry 7 is not a boundary of the probe");
         assert!(progress.reject(Index(9), Index(7)));
         assert_eq!(progress.next(), Index(5), "a probe never moves forward");
         progress.sent(Index(9), 10);
         assert!(progress.reject(Index(9), Index(2)));
-        assert_eq!(progress.next(), Index(3), "the hint is as good as that of any rejection");
+        assert_eq!(progress.next(), Index(3), "the probe moves back to the hint");
     }
 
     #[test]
@@ -425,7 +432,7 @@ mod tests {
         progress.resume();
         assert_eq!(progress.state(), &ProgressState::Probe { unanswered: None });
         progress.sent(Index(3), 9);
-        assert_eq!(progress.next(), Index(1), "a probe promises nothing");
+        assert_eq!(progress.next(), Index(1), "sending a probe does not advance the next index");
         progress.confirm(Index(3), Index(0));
         assert_eq!(progress.state(), &ProgressState::Replicate(Inflights::default()));
         assert_eq!(progress.next(), Index(4));
@@ -445,8 +452,8 @@ mod tests {
 
     #[test]
     fn a_rejection_counts_after_a_member_lost_its_disk() {
-        // Regression: its rejections counted as stale, since it had once acknowledged more, so it
-        // stayed empty under the same leader.
+        // A follower that returns with an empty disk rejects entries that it once acknowledged. If
+        // the leader ignored that as stale, the follower would never catch up.
         let mut progress = Progress::new(Index(1));
         progress.confirm(Index(9), Index(0));
         progress.link_lost();

@@ -12,8 +12,8 @@ use crate::raft::node::RaftNode;
 use crate::raft::types::{Entry, EntryId, NodeId, Payload, Proposal, RequestId};
 use crate::testpoints::{Mark, mark, mutate};
 
-/// Extra capacity for the leader's own proposals, as a fraction of the clients' limit. So leases
-/// expire in time under any load.
+/// The leader's own proposals may exceed the clients' byte limit by `1 / RESERVED_PART` of it, so
+/// that leases expire on time under any load.
 const RESERVED_PART: usize = 8;
 
 impl RaftNode {
@@ -43,14 +43,15 @@ impl RaftNode {
         self.assert_invariants();
     }
 
-    /// A follower forwards proposals, in this term.
+    /// Appends or refuses the proposals that a follower forwarded in this term.
     pub(crate) fn handle_propose(&mut self, from: NodeId, proposals: Vec<Proposal>) {
         if !self.forwards.is_complete() {
             mark(Mark::ProposalUnanswered);
             return;
         }
         let proposals = self.forwards.fresh_proposals(from, proposals);
-        // The clients of replicas leave half of the capacity to those of the voters.
+        // Proposals from replicas may fill only half of the limit, to leave room for the voters'
+        // clients.
         let part = if self.membership.current().is_replica(from) { 2 } else { 1 };
         let bytes_max = self.config.uncommitted_bytes_max / part;
         if let Some((ids, why)) = self.append_proposals(proposals, bytes_max)
@@ -60,10 +61,10 @@ impl RaftNode {
         }
     }
 
-    /// The leader refused requests that this member forwarded.
+    /// Reports to the caller that the leader refused requests which this member had forwarded.
     pub(crate) fn handle_refused(&mut self, ids: Vec<RequestId>, why: Refusal) {
-        let own = self.config.id;
-        for id in ids.into_iter().filter(|id| id.origin == own) {
+        let own_id = self.config.id;
+        for id in ids.into_iter().filter(|id| id.origin == own_id) {
             if let Some(follower) = self.role.follower_mut() {
                 follower.reads.remove(id);
             }
@@ -72,21 +73,25 @@ impl RaftNode {
     }
 
     /// Appends proposals in order, if this member leads, until the unapplied entries reach
-    /// `bytes_max`. Returns the rest, and the reason.
+    /// `bytes_max`. Returns the ids of any refused proposals, and the reason.
     fn append_proposals(
         &mut self,
         proposals: Vec<Proposal>,
         bytes_max: usize,
     ) -> Option<(Vec<RequestId>, Refusal)> {
-        let all = |proposals: Vec<Proposal>| proposals.iter().map(|one| one.id).collect();
+        let ids_of =
+            |proposals: Vec<Proposal>| proposals.iter().map(|proposal| proposal.id).collect();
         let Some(leader) = self.role.leader() else {
-            return Some((all(proposals), Refusal::NotLeader));
+            return Some((ids_of(proposals), Refusal::NotLeader));
         };
+        // Refuse proposals during a leadership transfer. Example: if leader 1 replicated a new
+        // entry to member 3 after sending `TimeoutNow` to member 2, both would refuse to vote for
+        // 2.
         let transferring = leader.transfer.is_some();
         mutate!(ProposeInTransfer => let transferring = false);
         if transferring {
             mark(Mark::ProposalInTransfer);
-            return Some((all(proposals), Refusal::Transferring));
+            return Some((ids_of(proposals), Refusal::Transferring));
         }
         let mut proposals = proposals.into_iter();
         while let Some(proposal) = proposals.next() {
@@ -96,7 +101,8 @@ impl RaftNode {
             let total = waiting.saturating_add(entry.size_bytes());
             if waiting > 0 && total > bytes_max {
                 // Smaller proposals after it are refused too, to keep the order per origin.
-                let ids = std::iter::once(id).chain(proposals.map(|one| one.id)).collect();
+                let ids =
+                    std::iter::once(id).chain(proposals.map(|proposal| proposal.id)).collect();
                 return Some((ids, Refusal::Busy));
             }
             self.log.append(entry);

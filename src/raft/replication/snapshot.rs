@@ -27,8 +27,8 @@ pub struct LogCacheLimits {
 }
 
 impl RaftNode {
-    /// The transfer of a snapshot up to `upto` to `peer` has ended. `ok`: it was received
-    /// completely. The follower acknowledges it by a message.
+    /// Reports the end of a snapshot transfer to `peer`. The snapshot covers the log up to `upto`,
+    /// and `ok` says whether it arrived completely. The follower acknowledges it separately.
     pub fn snapshot_sent(&mut self, peer: NodeId, ok: bool, upto: Index) {
         let last = self.log.last().index;
         let timeout_ticks = self.config.election_ticks_max;
@@ -52,11 +52,12 @@ impl RaftNode {
         self.assert_invariants();
     }
 
-    /// A tick for followers that wait for a snapshot.
+    /// Advances the snapshot timers by one tick. Probes each waiting follower once per election
+    /// timeout, and gives up on a transfer whose outcome is never reported.
     pub(super) fn tick_snapshots(&mut self) {
         let timeout_ticks = self.config.election_ticks_max;
         let Some(leader) = self.role.leader_mut() else { return };
-        let mut look_at = Vec::new();
+        let mut to_probe = Vec::new();
         for (id, progress) in &mut leader.peers {
             let next = progress.matched().next();
             progress.snapshot_rest_ticks = progress.snapshot_rest_ticks.saturating_sub(1);
@@ -65,18 +66,20 @@ impl RaftNode {
                 if *waited_ticks >= timeout_ticks * SNAPSHOT_RETRY_TIMEOUTS {
                     progress.probe_from(next);
                 } else if *waited_ticks % timeout_ticks == 0 {
-                    look_at.push(*id);
+                    to_probe.push(*id);
                 }
             }
         }
-        // A peer that has the snapshot acknowledges this; any other reply is stale.
+        // Probe with an empty append. A follower that has installed the snapshot acknowledges it,
+        // and a rejection is ignored.
         let (prev, commit) = (self.log.base(), self.log.committed());
-        for id in look_at {
+        for id in to_probe {
             self.send(id, Body::Append { prev, entries: Vec::new(), commit });
         }
     }
 
-    /// A complete snapshot has arrived.
+    /// Handles a completely received snapshot. It replaces the log only if the log does not cover
+    /// it.
     pub(crate) fn handle_install_snapshot(&mut self, meta: SnapshotMeta) {
         let last = meta.last;
         let stale = last.index <= self.log.committed();
@@ -85,15 +88,21 @@ impl RaftNode {
         mutate!(SnapshotCutsLog => let held = false);
         if stale {
             mark(Mark::StaleSnapshotIgnored);
-            // Everything in it is committed here already.
+            // Ignore a snapshot of entries that are already committed here. Example: member 3 has
+            // applied and compacted 90 entries. A delayed snapshot up to 50 would roll it back.
             self.set_pending_ack(self.log.committed());
         } else if held {
             mark(Mark::SnapshotHeldAlready);
-            // The log contains all of it: only the commit index is new (§7).
+            // Keep a log that covers the snapshot, and only commit (§7). Example: member 3 has
+            // acknowledged entry 60. Installing a snapshot up to 50 would drop ten entries that
+            // leader 1 counts on.
             self.log.commit_to(last.index);
             self.set_pending_ack(last.index);
         } else {
             mark(Mark::SnapshotReplacesLog);
+            // Replace both the log and the membership. Example: if member 4 joined within the
+            // compacted entries, the snapshot is how member 3 learns that a quorum now takes three
+            // votes.
             self.log.restore(last);
             mutate!(SnapshotKeepsMembership => return self.set_pending_ack(last.index));
             self.membership.restore(meta.config);
@@ -101,16 +110,19 @@ impl RaftNode {
         }
     }
 
-    /// Discards applied entries, oldest first, until the rest is within `limits`, but keeps what a
-    /// reachable follower lacks. Without these entries the follower would need a snapshot, and by
-    /// the time it had that, the log might begin later: while writes continue, it would never catch
-    /// up. Each call discards a bounded number.
+    /// Discards a bounded number of applied entries, oldest first, to bring the log within
+    /// `limits`.
+    ///
+    /// Entries that a reachable follower lacks are kept, up to the larger limit. Otherwise the
+    /// follower would need a snapshot, and under steady writes another one as soon as the first
+    /// arrived.
     pub fn shrink_log(&mut self, limits: LogCacheLimits) {
         self.shrink_log_for(limits, &[]);
     }
 
-    /// Like [`shrink_log`](Self::shrink_log). Each follower in `needs` has or gets a snapshot up to
-    /// its index there, so it lacks only later entries. These are kept even if it is silent.
+    /// Like [`shrink_log`](Self::shrink_log), but also keeps the entries that follow a snapshot.
+    /// `needs` lists followers, each with the last index of the snapshot that it has or is
+    /// receiving. Later entries are kept even if that follower is unresponsive.
     pub(crate) fn shrink_log_for(&mut self, limits: LogCacheLimits, needs: &[(NodeId, Index)]) {
         let base = self.log.base().index;
         let held = self.least_held(needs);
@@ -137,6 +149,9 @@ impl RaftNode {
     }
 
     /// The followers for which a leader keeps its log: all but the replicas.
+    ///
+    /// Example: replica 4 lags behind on a slow link. No quorum will need it, so leader 1 frees the
+    /// memory and sends it a snapshot later.
     fn awaited_followers(&self) -> impl Iterator<Item = (&NodeId, &Progress)> {
         let followers = self.role.leader().into_iter().flat_map(|leader| &leader.peers);
         followers.filter(|(id, _)| {
