@@ -14,17 +14,18 @@ use super::types::{
 pub struct Config {
     /// This member.
     pub id: NodeId,
-    /// Its data directory.
+    /// The id of this member's data directory.
     pub directory_id: DirectoryId,
     /// The interval between heartbeats.
     pub heartbeat_ticks: u32,
     /// The shortest election timeout. Candidates are refused for this long after a leader's
     /// message.
     pub election_ticks_min: u32,
-    /// The longest election timeout. A leader without a quorum steps down after it, and a transfer
-    /// ends.
+    /// The longest election timeout. After this long, a leader without a quorum steps down, and a
+    /// leadership transfer is aborted.
     pub election_ticks_max: u32,
-    /// After "connection to the leader lost", wait `1..=` this many ticks before the pre-vote.
+    /// The longest random delay between losing the connection to the leader and starting a
+    /// pre-vote. The shortest is one tick.
     pub leader_lost_delay_ticks_max: u32,
     /// Maximum bytes of entries in one `Append`, unless a single entry is larger.
     pub append_bytes_max: usize,
@@ -41,8 +42,7 @@ pub struct Config {
     /// The state machine is given no more entries while it has this many bytes of them to apply. It
     /// also limits one `Ready`, unless a single entry is larger.
     pub ready_bytes_max: usize,
-    /// The addresses of the first members, as far as they are configured. A membership change adds
-    /// them to the log.
+    /// The configured addresses of the initial members. A membership change adds them to the log.
     pub addresses: BTreeMap<NodeId, String>,
     /// Addresses of members that replace those in the log. Messages of members named here or in
     /// `addresses` are accepted, whether they are in the log or not (see `standing`).
@@ -54,31 +54,41 @@ pub struct Config {
 impl Config {
     /// Panics if the settings contradict each other: the caller has validated them.
     pub(super) fn assert_sound(&self) {
-        assert!(self.heartbeat_ticks >= 1, "a leader must be heard");
-        assert!(self.heartbeat_ticks < self.election_ticks_min, "heartbeats must beat elections");
+        assert!(self.heartbeat_ticks >= 1, "heartbeat_ticks must be positive");
+        assert!(
+            self.heartbeat_ticks < self.election_ticks_min,
+            "the heartbeat interval must be shorter than the election timeout"
+        );
         assert!(self.election_ticks_min <= self.election_ticks_max, "timeout range is empty");
-        assert!(self.election_ticks_max <= u32::MAX / 64, "timeouts are multiplied");
-        assert!(self.leader_lost_delay_ticks_max >= 1, "the loss delay draws from 1");
-        assert!(self.inflight_messages_max >= 1, "nothing could be sent");
-        assert!(self.inflight_bytes_max >= 1, "nothing could be sent");
-        assert!(self.ready_bytes_max >= 1, "nothing could be applied");
+        assert!(
+            self.election_ticks_max <= u32::MAX / 64,
+            "multiples of election_ticks_max must not overflow"
+        );
+        assert!(
+            self.leader_lost_delay_ticks_max >= 1,
+            "leader_lost_delay_ticks_max must be positive"
+        );
+        assert!(self.inflight_messages_max >= 1, "inflight_messages_max must be positive");
+        assert!(self.inflight_bytes_max >= 1, "inflight_bytes_max must be positive");
+        assert!(self.ready_bytes_max >= 1, "ready_bytes_max must be positive");
     }
 }
 
 /// The state that was restored from disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restored {
-    /// As of the last complete batch. A commit index beyond the log counts as its end.
+    /// Term, vote and commit index from the last complete batch. The node clamps the commit index
+    /// to the end of the log.
     pub hard_state: HardState,
-    /// The log in memory begins after this entry, with this configuration. On a first start: index
-    /// 0, term 0, the first members.
+    /// The entry after which the log in memory begins, and the configuration at that point. On a
+    /// first start, these are index 0, term 0, and the initial members.
     pub base: SnapshotMeta,
-    /// Consecutive from `base.last.index + 1`, all durable.
+    /// The durable entries, consecutive from `base.last.index + 1`.
     pub entries: Vec<Entry>,
     /// The last entry that the state machine holds; at least `base.last.index`.
     pub applied: Index,
-    /// If the member lost an earlier data directory: the term in which it rejoins, at least that of
-    /// the entry which names the present directory.
+    /// The term in which this member rejoins after losing its data directory, if it lost one. It is
+    /// at least the term of the rejoin entry (see `rejoin`).
     pub rejoined_in: Option<Term>,
 }
 

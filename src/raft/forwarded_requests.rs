@@ -1,5 +1,5 @@
-//! Which forwarded requests were handled, so that a repeated message has no effect (§8).
-//! `proposal` and `reconfigure` say what a leader does with them.
+//! Deduplicates the requests that followers forward to the leader (§8). The requests themselves are
+//! handled in `proposal` and `reconfigure`.
 
 use std::collections::BTreeMap;
 
@@ -13,23 +13,28 @@ use super::testing::state_encoding::StateEncoder;
 /// The forwarded requests that were handled in the present term.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ForwardedRequests {
-    /// The highest sequence appended or refused, by origin.
+    /// For each origin, the highest sequence number of a proposal that was appended or refused.
     proposals: BTreeMap<NodeId, u64>,
-    /// The same for changes of the membership, which are separate messages.
+    /// For each origin, the highest sequence number of a membership change that was handled.
+    /// Changes are tracked separately because they travel in separate messages.
     changes: BTreeMap<NodeId, u64>,
-    /// Whether the record is complete. It is not after a restart within the term.
+    /// Whether the record covers the whole term. False after a restart within the term.
     complete: bool,
 }
 
 impl ForwardedRequests {
-    /// The state after a restart. This member may have led the term before, and the record is lost.
+    /// An empty record that is marked incomplete, since this member may have led the term before it
+    /// restarted.
+    ///
+    /// Example: leader 1 commits a proposal from member 2, restarts as a follower, and receives a
+    /// duplicate. A refusal would wrongly promise member 2 that the proposal had no effect.
     pub fn after_restart() -> Self {
         let complete = false;
         mutate!(RefusesForgotten => let complete = true);
         Self { proposals: BTreeMap::new(), changes: BTreeMap::new(), complete }
     }
 
-    /// The state in a new term.
+    /// An empty, complete record for a new term.
     pub fn in_new_term() -> Self {
         Self { complete: true, ..Self::after_restart() }
     }
@@ -45,7 +50,7 @@ impl ForwardedRequests {
         self.changes.remove(&origin);
     }
 
-    /// Whether a change of the membership certainly arrives for the first time. Records it.
+    /// Records a membership change request, and returns true if it is certainly no duplicate.
     pub fn is_fresh_change(&mut self, id: RequestId) -> bool {
         let highest = self.changes.entry(id.origin).or_insert(0);
         let fresh = self.complete && id.sequence > *highest;
@@ -54,6 +59,9 @@ impl ForwardedRequests {
     }
 
     /// Removes the proposals that were handled already, and records the rest.
+    ///
+    /// Example: the network duplicates member 2's put of `x = a`. If leader 1 appended the copy
+    /// too, it could overwrite a later put of `x = b`.
     pub fn fresh_proposals(
         &mut self,
         origin: NodeId,
@@ -77,7 +85,7 @@ impl ForwardedRequests {
 
 #[cfg(feature = "sim")]
 impl ForwardedRequests {
-    /// For fingerprints of the model checker.
+    /// Encodes this state for the model checker, which uses it to recognise visited states.
     pub fn encode(&self, out: &mut StateEncoder<'_>) {
         let Self { proposals, changes, complete } = self;
         out.by_member(|out, id| {

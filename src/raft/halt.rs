@@ -1,16 +1,15 @@
 //! A member whose state machine has halted before a committed entry that this version does not
 //! understand.
 //!
-//! It votes and acknowledges entries: their durability does not depend on their meaning, and the
-//! members that understand them may need its copy for a quorum. It should not lead, since it cannot
-//! serve clients. Two rules follow.
+//! A halted member still votes and acknowledges entries: it can store entries without understanding
+//! them, and the others may need its copy for a quorum. Two rules restrict it.
 //!
-//! - It skips its campaign for some election timeouts, and ignores orders to campaign. The number
-//!   is bounded: if it holds an entry that every other candidate lacks, the others need its
-//!   campaign to get that entry. Once it leads, the caller transfers leadership.
-//! - It cannot discard what it does not apply, so it accepts entries up to a limit. To the leader,
-//!   dropped entries look lost, and it sends them again with every heartbeat, until it has
-//!   discarded them itself; then it sends a snapshot, which ends the halt.
+//! - It avoids leading, since it cannot serve clients: it ignores `TimeoutNow`, and skips a few
+//!   campaigns. It does campaign in the end, because it may hold an entry that all other candidates
+//!   lack, and so be the only one who can win. The caller then transfers leadership.
+//! - It accepts entries only up to a limit, since it cannot discard unapplied entries. The leader
+//!   treats the excess as lost and resends it after every heartbeat. Once the leader has compacted
+//!   those entries, it sends a snapshot, which ends the halt.
 
 use crate::testpoints::mutate;
 
@@ -21,7 +20,8 @@ use super::types::{Entry, Index};
 const CAMPAIGNS_SKIPPED_MAX: u32 = 4;
 
 impl RaftNode {
-    /// The state machine has halted before the entry at `before`, until a snapshot replaces that.
+    /// Reports that the state machine cannot apply the entry at `before`. The halt lasts until a
+    /// snapshot covers that entry.
     pub fn apply_halted(&mut self, before: Index) {
         if before > self.log.applied() {
             self.halt = Some(Halt { before, campaigns_skipped: 0 });
@@ -34,7 +34,7 @@ impl RaftNode {
         self.halt.map(|halt| halt.before)
     }
 
-    /// The state machine holds everything up to `index`.
+    /// Ends the halt if the state machine, now at `index`, includes the entry that caused it.
     pub(super) fn end_halt(&mut self, index: Index) {
         self.halt = self.halt.filter(|halt| halt.before > index);
     }
@@ -47,14 +47,18 @@ impl RaftNode {
         skips
     }
 
-    /// A leader was heard, so the count restarts for the next election.
+    /// Resets the count of skipped campaigns. Called for each message from a leader.
     pub(super) fn reset_skipped_campaigns(&mut self) {
         if let Some(halt) = &mut self.halt {
             halt.campaigns_skipped = 0;
         }
     }
 
-    /// How many of these entries fit within the limit of unapplied bytes.
+    /// How many of `entries` this member accepts: all of them, unless it has halted and reaches its
+    /// limit of unapplied bytes.
+    ///
+    /// Example: member 3 halts before entry 10, while members 1 and 2 go on committing. Without the
+    /// limit, every later entry would pile up in its memory.
     pub(super) fn room_for(&self, entries: &[Entry]) -> usize {
         if self.halt.is_none() {
             return entries.len();

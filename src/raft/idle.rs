@@ -10,10 +10,11 @@ use super::role::{Follower, Leader, RoleState};
 use super::types::NodeId;
 
 impl RaftNode {
-    /// How many of the next ticks have no effect if nothing else happens meanwhile: at most a
-    /// heartbeat interval, so that a paused process mistakes little of its own pause for silence of
-    /// the peers. A timely heartbeat arrives before the next effective tick, so a follower wakes
-    /// once per heartbeat.
+    /// How many of the next ticks have no effect, provided that no other input arrives.
+    ///
+    /// The result is at most one heartbeat interval. If the process is paused while it sleeps, no
+    /// more than that is wrongly counted as silence of its peers. A follower that receives
+    /// heartbeats on time wakes once per heartbeat.
     pub fn idle_ticks(&self) -> u32 {
         let ticks = match &self.role {
             RoleState::Follower(follower) => idle_ticks_of_follower(follower),
@@ -25,26 +26,26 @@ impl RaftNode {
 
     fn idle_ticks_of_leader(&self, leader: &Leader) -> u32 {
         let config = self.membership.current();
-        let rests = |(peer, progress): (&NodeId, &Progress)| {
-            config.is_member(*peer) && self.rests(progress)
+        let is_peer_idle = |(peer, progress): (&NodeId, &Progress)| {
+            config.is_member(*peer) && self.is_peer_idle(progress)
         };
-        let at_rest = leader.transfer.is_none()
+        let is_idle = leader.transfer.is_none()
             && !leader.reads.has_queued()
             && !leader.reads.is_narrow()
             && !config.is_joint()
             && config.is_member(self.config.id)
-            && leader.peers.iter().all(rests);
-        // The tick after a silence of this length ends the term. A stretched timeout may shrink
-        // meanwhile, down to the configured one.
+            && leader.peers.iter().all(is_peer_idle);
+        // Wake in time for CheckQuorum. Use the configured timeout, because a stretched timeout may
+        // decay to that value during the sleep.
         let silence = self.quorum_contact_ticks().unwrap_or(u32::MAX);
         let to_silence = self.config.election_ticks_max.saturating_sub(silence);
         let to_heartbeat =
             self.config.heartbeat_ticks.saturating_sub(leader.heartbeat_elapsed_ticks);
-        if at_rest { to_heartbeat.min(to_silence).saturating_sub(1) } else { 0 }
+        if is_idle { to_heartbeat.min(to_silence).saturating_sub(1) } else { 0 }
     }
 
     /// Whether a follower is up to date, or unreachable.
-    fn rests(&self, progress: &Progress) -> bool {
+    fn is_peer_idle(&self, progress: &Progress) -> bool {
         match progress.state() {
             ProgressState::Replicate(_) => {
                 progress.next() > self.log.last().index

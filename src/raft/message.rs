@@ -41,7 +41,8 @@ pub enum Body {
         /// Whether the request was for a pre-vote.
         pre_vote: bool,
     },
-    /// Replicates entries (§5.3). Empty `entries` probe.
+    /// Replicates entries (§5.3). An append without entries probes the log or carries a new commit
+    /// index.
     Append {
         /// The entry before the first of `entries`.
         prev: EntryId,
@@ -50,17 +51,17 @@ pub enum Body {
         /// The leader's commit index.
         commit: Index,
     },
-    /// The receiver's log matches the leader's up to and including `last`, durably.
+    /// Acknowledges that the follower durably holds the leader's log up to and including `last`.
     Appended {
         /// The last matching index.
         last: Index,
     },
-    /// The receiver does not hold `prev` of an `Append`.
+    /// Rejects an `Append` because the follower does not hold its `prev` entry.
     Rejected {
         /// The index of that `prev`, by which the leader recognises a stale rejection.
         prev: Index,
-        /// The highest entry of the receiver that could still match: its index is at most `prev`,
-        /// its term at most that of `prev`. So a probe skips a whole term.
+        /// The follower's last entry that could still match: neither its index nor its term exceeds
+        /// that of `prev`. It lets the leader skip a whole term per probe.
         hint: EntryId,
     },
     /// Prevents elections, and confirms leadership for reads (thesis §6.4).
@@ -93,24 +94,24 @@ pub enum Body {
     Change {
         /// The request.
         id: RequestId,
-        /// To be made in one step.
+        /// The changes, to be applied atomically.
         changes: Vec<Change>,
     },
     /// A follower requests a read index from the leader of `term`.
     ReadIndex {
-        /// The read.
+        /// The id of the read request.
         id: RequestId,
     },
     /// Replies to `ReadIndex`: the read may be served from any state that includes `index`.
     ReadIndexReply {
-        /// The read.
+        /// The id of the read request.
         id: RequestId,
         /// The read index.
         index: Index,
     },
-    /// Replies to a `RequestVote` of a removed member.
+    /// Replies to a `RequestVote` that the candidate has been removed from the cluster.
     Removed {
-        /// Which kind of request it answers.
+        /// Whether the request was for a pre-vote.
         pre_vote: bool,
     },
     /// Requests the list of members, when an unknown sender claims to lead or to be a candidate.
@@ -134,7 +135,7 @@ pub enum Body {
 pub enum Refusal {
     /// This member does not lead, and knows no leader to forward it to.
     NotLeader,
-    /// The leader transfers leadership: the next one may accept it.
+    /// A leadership transfer is in progress. The next leader may accept the request.
     Transferring,
     /// Too many entries are uncommitted, or too many requests wait.
     Busy,

@@ -11,6 +11,10 @@
 //! References are to the extended Raft paper (Ongaro and Ousterhout, 2014: "§5.3") and to Ongaro's
 //! dissertation (2014: "thesis §6.4").
 //!
+//! A `mutate!` call marks a rule that is easy to get wrong: tests use it to break the rule, and
+//! check that the damage is detected. The comment nearby gives an example. In examples, members are
+//! numbered, and the voters are 1, 2 and 3 unless others are named.
+//!
 //! # The protocol
 //!
 //! *Terms* (§5.1; `step`). Time is divided into terms, each with at most one leader. Every message
@@ -73,8 +77,8 @@
 //!   candidate yet, and then the candidate's log is newer. In all other cases the candidate was
 //!   removed, or was never a member. Messages of leaders are accepted by the same rule
 //!   (`standing`).
-//! - Every request for a vote gets a reply, a refusal where the paper sends none, since a caller
-//!   may wait for it.
+//! - Every vote request gets a reply, since a caller may wait for it. Where the paper ignores a
+//!   request, this implementation sends a refusal.
 //! - A candidate that was refused by a quorum, or by one voter without having won, campaigns again
 //!   after a short random delay instead of a whole election timeout. With one of three members
 //!   down, a split vote would otherwise cost that timeout.

@@ -41,8 +41,8 @@ use super::types::{HardState, Index, NodeId, PersistSeq, RequestId, SnapshotMeta
 /// write; the excess is dropped, which Raft tolerates.
 const MESSAGES_WAITING_MAX: usize = 4096;
 
-/// Maximum bytes of entries in one batch for the disk, unless a single entry is larger. Term and
-/// vote are part of the next batch, and must not wait for tens of megabytes.
+/// Maximum bytes of entries in one batch for the disk, unless a single entry is larger. The limit
+/// keeps a new term or vote, which goes into the next batch, from waiting for a huge write.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
 /// One member of the cluster, without clock, network, disk or randomness of its own.
@@ -61,7 +61,7 @@ pub struct RaftNode {
     pub(super) standing: Standing,
     /// This member lost an earlier data directory (see `rejoin`).
     pub(super) rejoined: bool,
-    /// A member said that this one was removed.
+    /// Whether a peer has answered this member's campaign with `Removed`.
     pub(super) removal_notified: bool,
     /// The address at which each peer was last reached by a connection of this member, or `None` if
     /// it has not been reached yet. A peer has no entry if the caller does not report its
@@ -69,10 +69,11 @@ pub struct RaftNode {
     pub(super) reached: BTreeMap<NodeId, Option<String>>,
     /// Consecutive pre-votes that a quorum refused, capped where the backoff stops growing.
     pub(super) pre_votes_refused: u32,
-    /// Consecutive elections that timed out before a quorum replied, capped likewise.
+    /// Consecutive elections that timed out before a quorum replied, capped where the backoff stops
+    /// growing.
     pub(super) elections_unanswered: u32,
     pub(super) forwards: ForwardedRequests,
-    /// The state machine cannot apply an entry.
+    /// Set while the state machine has halted at an entry that it cannot apply.
     pub(super) halt: Option<Halt>,
     pub(super) disk: DiskCursor,
     pub(super) out: Outbox,
@@ -81,8 +82,8 @@ pub struct RaftNode {
     pub(super) rng: Rng,
 }
 
-/// The members that others confirmed, and a limit on how often the list of members is requested
-/// (see `standing`).
+/// The state for accepting senders that this member's log does not list yet: the ids that known
+/// members have confirmed, and a rate limit for asking them (see `standing`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Standing {
     pub(super) confirmed: BTreeSet<NodeId>,
@@ -93,13 +94,13 @@ pub struct Standing {
 /// The state machine has halted (see `halt`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Halt {
-    /// The entry that it does not apply.
+    /// The index of the entry that the state machine cannot apply.
     pub(super) before: Index,
     /// Campaigns that were skipped since the last message of a leader.
     pub(super) campaigns_skipped: u32,
 }
 
-/// Whether the present term and vote are durable.
+/// Tracks the batches sent to the disk, to tell whether the present term and vote are durable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct DiskCursor {
     /// The latest batch handed out.
@@ -113,7 +114,7 @@ pub struct DiskCursor {
 }
 
 impl DiskCursor {
-    /// Term or vote changed.
+    /// Records that the term or the vote changed, and must be written.
     pub fn hard_state_changed(&mut self) {
         self.dirty = true;
     }
@@ -131,7 +132,7 @@ pub struct Outbox {
     pub(super) reads: Vec<ReadState>,
     pub(super) refused: Vec<(RequestId, Refusal)>,
     pub(super) snapshots_wanted: Vec<NodeId>,
-    /// For logs; at most [`NOTICES_MAX`].
+    /// Events to be logged, at most [`NOTICES_MAX`].
     pub(super) notices: Vec<Notice>,
 }
 
@@ -150,10 +151,14 @@ impl RaftNode {
         config.assert_sound();
         let Restored { mut hard_state, base, entries, applied, rejoined_in } = restored;
         let mut disk = DiskCursor::default();
+        // A member that lost its disk starts in the term in which it rejoined. Example: leader 1 is
+        // paused while the others elect a new leader and grow to five voters. If member 3 rejoined
+        // in term 0, it could follow 1 and give it a quorum of the old voters {1, 2, 3}.
         let later_term = rejoined_in.filter(|term| *term > hard_state.term);
         mutate!(RejoinTermForgotten => let later_term = None);
         if let Some(term) = later_term {
-            (hard_state.term, hard_state.vote) = (term, None);
+            hard_state.term = term;
+            hard_state.vote = None;
             disk.hard_state_changed();
         }
         let mut membership = Membership::new(base.config);
@@ -191,7 +196,7 @@ impl RaftNode {
         node
     }
 
-    /// A tick has passed, in which this member could receive messages.
+    /// Advances time by one tick, during which this member was able to receive messages.
     pub fn tick(&mut self) {
         self.detector.tick(&self.config);
         self.standing.rest_ticks = self.standing.rest_ticks.saturating_sub(1);
@@ -203,8 +208,8 @@ impl RaftNode {
         self.assert_invariants();
     }
 
-    /// A tick in which this member did not run. It does not count as silence of the others, but
-    /// this member's heartbeats are due all the same.
+    /// Advances time by one tick that this member missed because it was not running. The tick
+    /// counts towards a leader's next heartbeat, but not towards any election timeout.
     pub fn tick_late(&mut self) {
         if self.role.is_leader() {
             self.tick_leader_late();
@@ -212,9 +217,9 @@ impl RaftNode {
         self.assert_invariants();
     }
 
-    /// Every batch up to `seq` is durable.
+    /// Reports that every batch up to `seq` is durable.
     pub fn persisted(&mut self, seq: PersistSeq) {
-        assert!(seq <= self.disk.issued, "durable before it was handed out");
+        assert!(seq <= self.disk.issued, "a batch was reported durable before it was issued");
         self.disk.done = self.disk.done.max(seq);
         self.log.batches_done(seq);
         if self.disk.hard_state_durable() {
@@ -224,14 +229,14 @@ impl RaftNode {
         self.assert_invariants();
     }
 
-    /// The state machine holds everything up to `index`, from entries or from a snapshot.
+    /// Reports that the state machine has reached `index`, by applying entries or a snapshot.
     pub fn applied(&mut self, index: Index) {
         self.log.applied_to(index);
         self.end_halt(index);
         self.assert_invariants();
     }
 
-    /// The connection to `peer` broke.
+    /// Reports that the connection to `peer` broke.
     pub fn peer_lost(&mut self, peer: NodeId) {
         self.detector.lost(peer);
         match &self.role {
@@ -244,9 +249,9 @@ impl RaftNode {
         self.assert_invariants();
     }
 
-    /// This member has a connection to `peer` at this address; `None`: it had none so far. A peer
-    /// that has another address in the log counts as unreachable when a membership change is
-    /// checked.
+    /// Reports the address at which this member has connected to `peer`, or `None` if it has not
+    /// connected yet. When a membership change is checked, a peer counts as unreachable if the log
+    /// lists a different address for it.
     pub fn peer_reached(&mut self, peer: NodeId, address: Option<String>) {
         let members = self.membership.current().members();
         self.reached.retain(|id, _| *id == peer || members.contains(id));
@@ -262,9 +267,12 @@ impl RaftNode {
         if self.disk.dirty || self.log.needs_batch() {
             ready.persist = Some(self.next_batch());
         }
-        let revealed = self.disk.hard_state_durable();
-        mutate!(RevealEarly => let revealed = true);
-        if revealed {
+        // Hold messages back until term and vote are durable. Example: member 3 sends its vote to
+        // member 1 and crashes before the write ends. After the restart it could vote for member 2
+        // in the same term, and both would lead.
+        let may_send = self.disk.hard_state_durable();
+        mutate!(RevealEarly => let may_send = true);
+        if may_send {
             ready.messages = std::mem::take(&mut self.out.messages);
         }
         self.out.messages.truncate(MESSAGES_WAITING_MAX);
@@ -291,6 +299,7 @@ impl RaftNode {
         if disk.dirty {
             disk.dirty = false;
             disk.hard_state_in = seq;
+            // These messages may reveal the new term or vote, so they wait for this batch.
             messages_after = std::mem::take(&mut self.out.messages);
             mutate!(RevealEarly => self.out.messages = std::mem::take(&mut messages_after));
         }
@@ -345,6 +354,8 @@ impl RaftNode {
         self.term_leader = None;
         self.pre_votes_refused = 0;
         self.forwards = ForwardedRequests::in_new_term();
+        // The term must survive a restart. Example: member 3 follows leader 2 in term 5. If it
+        // restarted in term 4, it would accept entries from the deposed leader 1 again.
         mutate!(TermUnsaved => return);
         self.disk.hard_state_changed();
     }
@@ -352,13 +363,16 @@ impl RaftNode {
     /// Asserts the invariants that hold after every input. A violation is a bug.
     pub(super) fn assert_invariants(&self) {
         self.log.assert_invariants();
-        assert!(self.log.last().term <= self.term, "an entry from the future");
+        assert!(self.log.last().term <= self.term, "an entry's term exceeds the current term");
         assert!(self.reported.term <= self.term, "terms only rise");
         match &self.role {
             RoleState::Follower(follower) => {
                 let leader = follower.leader;
-                assert!(leader.is_none_or(|id| self.term_leader == Some(id)), "follows another");
-                assert!(leader != Some(self.config.id), "follows itself");
+                assert!(
+                    leader.is_none_or(|id| self.term_leader == Some(id)),
+                    "a follower follows only the leader of its term"
+                );
+                assert!(leader != Some(self.config.id), "a member never follows itself");
             }
             RoleState::PreCandidate(_) => {}
             RoleState::Candidate(_) => {

@@ -1,4 +1,4 @@
-//! Events of elections and replication, for the log. No decision of the core depends on a notice.
+//! Election and replication events for the caller to log. No decision of the core depends on them.
 //!
 //! The core does no I/O, so it returns these events as data, with [`Ready`](super::ready::Ready).
 //! After a failover they show why there was an election, which votes were granted, and which
@@ -6,8 +6,8 @@
 
 use super::types::{EntryId, NodeId, Term};
 
-/// Maximum number of notices in one `Ready`. More are dropped. Peers cause them, so they are
-/// bounded.
+/// Maximum number of notices in one `Ready`. The excess is dropped, so that a flood of messages
+/// cannot grow the list without bound.
 pub const NOTICES_MAX: usize = 64;
 
 /// One event.
@@ -24,7 +24,7 @@ pub enum Notice {
     CampaignStarted {
         /// Its new term.
         term: Term,
-        /// The leader ordered it by `TimeoutNow`; else a pre-vote was won.
+        /// True if the leader ordered the campaign by `TimeoutNow`, false if it follows a pre-vote.
         transfer: bool,
         /// The members that granted a pre-vote.
         granted: Vec<NodeId>,
@@ -58,7 +58,7 @@ pub enum Notice {
         /// The members that refused.
         refused: Vec<NodeId>,
     },
-    /// A quorum refused.
+    /// This member lost a pre-vote or an election, because too many voters refused.
     Refused {
         /// Whether it was a pre-vote.
         pre_vote: bool,
@@ -94,7 +94,7 @@ pub enum Notice {
     SnapshotRepeated {
         /// The follower.
         follower: NodeId,
-        /// How many it has received in a row.
+        /// How many snapshots the follower has received in a row.
         received: usize,
     },
     /// This leader slows writers down, so that a follower can catch up.
@@ -118,7 +118,7 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// In words, for logs.
+    /// The cause as text, for log lines.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::ElectionTimeout => "election timeout",

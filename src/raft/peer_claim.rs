@@ -9,36 +9,38 @@ use crate::testpoints::mutate;
 /// The identity that a connection's remote end claims, and the evidence for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// The id that it uses.
+    /// The member id that the peer claims.
     pub id: NodeId,
-    /// The data directory that it names, if any.
+    /// The data directory that the peer claims to have, if any.
     pub directory: Option<DirectoryId>,
     /// Whether `id` is a member that this one dials.
     pub is_member: bool,
-    /// Whether evidence other than the directory shows that it is `id`: a certificate, the secret
-    /// of the cluster, or its address.
+    /// Whether the peer's identity is proven by something other than its directory id: a
+    /// certificate, the cluster secret, or its address.
     pub is_proven: bool,
 }
 
 /// The result of checking a [`Claim`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClaimCheck {
-    /// It is `id`, with its present data directory.
+    /// The peer is the claimed member, with that member's current data directory.
     Current,
-    /// `id` is not known here, so the claim cannot be checked. The core decides which messages
-    /// count.
+    /// The claimed id is not known here, so the claim cannot be checked. The Raft core decides
+    /// which of the peer's messages to accept.
     Unknown,
     /// `id` is a member, but this directory is not recorded, and there is no other evidence.
     Unproven,
-    /// Another directory of `id` is known.
+    /// A different data directory is recorded for the claimed member.
     Other,
-    /// It is `id`, and the disk is too full to record its directory. It may try again.
+    /// The claim is valid, but the local disk is too full to record the directory. The peer may
+    /// retry.
     Unrecorded,
 }
 
 impl ClaimCheck {
-    /// Whether the other side may learn the id of this member's own directory. A host that knows it
-    /// can impersonate this member.
+    /// Whether the peer may learn this member's directory id. Only a verified peer may, because the
+    /// id serves as a credential: a host that learned it from member 1 could pose as member 1 to
+    /// member 2.
     pub fn may_learn_ours(self) -> bool {
         mutate!(DirectoryIdRevealed => return true);
         self == Self::Current
@@ -49,13 +51,13 @@ impl ClaimCheck {
 /// order counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PeerRejection {
-    /// It was removed.
+    /// The member was removed from the cluster.
     Removed,
     /// Its cluster had lost the majority, and continues as a new cluster without this member.
     ClusterLeft,
     /// Its id belongs to another data directory.
     OtherDirectory,
-    /// The cluster began with data, or continues with its data under a new id. If the member has no
-    /// data, it has lost them.
+    /// The cluster began with data, or continues with its data under a new cluster id. So a member
+    /// with an empty directory has lost its data.
     ClusterHasData,
 }

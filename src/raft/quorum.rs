@@ -17,8 +17,13 @@ pub const fn majority(voters_count: usize) -> usize {
 /// The highest value that a quorum has reached; in a joint configuration, a quorum of each half.
 /// `None` without voters.
 pub fn reached<T: Ord + Copy>(config: &Configuration, value: impl Fn(NodeId) -> T) -> Option<T> {
+    // Only voters count. Example: if leader 1 could commit an entry with learners 4 and 5, voters 2
+    // and 3 could still elect a leader that lacks it.
     let incoming = reached_by(&config.voters, &value)?;
     mutate!(LearnerCounted => let incoming = reached_by(&config.members(), &value)?);
+    // The outgoing voters count too. Example: during a change from {1, 2, 3} to {1, 4, 5}, an entry
+    // on 1, 4 and 5 is not safe. Members 2 and 3 may have missed the change, and can then elect a
+    // leader that lacks the entry.
     let outgoing = reached_by(&config.outgoing, &value);
     mutate!(JointCommitHalf => let outgoing = None);
     Some(outgoing.map_or(incoming, |outgoing| incoming.min(outgoing)))
@@ -28,7 +33,8 @@ fn reached_by<T: Ord + Copy>(voters: &BTreeSet<NodeId>, value: impl Fn(NodeId) -
     let mut values: Vec<T> = voters.iter().map(|id| value(*id)).collect();
     values.sort_unstable();
     mutate!(QuorumUnsorted => values = voters.iter().map(|id| value(*id)).collect());
-    // In ascending order, the value at index len - majority is reached by a majority.
+    // A majority has reached the value at position `len - majority` in ascending order. Example:
+    // members 1, 2 and 3 hold 70, 30 and 50 entries, so a majority holds 50.
     values.len().checked_sub(majority(values.len())).map(|at| values[at])
 }
 
@@ -44,11 +50,15 @@ pub enum Tally {
     Won,
     /// No quorum can do so any more.
     Lost,
-    /// Neither yet.
+    /// The outcome depends on votes that have not arrived yet.
     Open,
 }
 
 /// Counts votes: `Some(true)` is granted, `Some(false)` refused, `None` has not arrived.
+///
+/// In a joint configuration, a candidate must win both halves. Otherwise, during a change from {1,
+/// 2, 3} to {3, 4, 5}, members 4 and 5 could elect one leader, while 1 and 2, unaware of the
+/// change, elect another in the same term.
 pub fn tally(config: &Configuration, vote: impl Fn(NodeId) -> Option<bool>) -> Tally {
     let incoming = tally_of(&config.voters, &vote);
     let is_joint = config.is_joint();
@@ -98,7 +108,7 @@ mod tests {
 
     #[test]
     fn quorum_value_is_reached_by_a_majority() {
-        // Match indexes of members 1, 2, 3, 4, 5, 6; absent members have reached 0.
+        // Each row: voters, outgoing voters, match indexes of members 1 to 6, expected result.
         type Row<'a> = (&'a [u64], &'a [u64], [u64; 6], Option<u64>);
         let table: &[Row<'_>] = &[
             (&[], &[], [9, 9, 9, 9, 9, 9], None),
@@ -111,7 +121,7 @@ mod tests {
             (&[1, 2, 3, 4, 5], &[], [5, 4, 3, 2, 1, 0], Some(3)),
             // Member 6, a learner or not in the configuration, does not count, however far it is.
             (&[1, 2, 3], &[], [1, 2, 3, 0, 0, 99], Some(2)),
-            // Joint: both halves, so the slower one decides.
+            // A joint configuration needs both halves, so the slower half decides.
             (&[1, 2, 3], &[1, 2, 3], [7, 3, 5, 0, 0, 0], Some(5)),
             (&[1, 2, 3], &[4, 5, 6], [9, 9, 9, 1, 2, 3], Some(2)),
             (&[4, 5, 6], &[1, 2, 3], [9, 9, 9, 1, 2, 3], Some(2)),

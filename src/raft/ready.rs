@@ -20,17 +20,17 @@ use super::types::{
 /// Work for the caller. An empty field means nothing to do.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ready {
-    /// To send now.
+    /// Messages to send now.
     pub messages: Vec<Message>,
-    /// To make durable.
+    /// A batch to write to disk.
     pub persist: Option<Persist>,
-    /// To apply, in order: committed, and durable here.
+    /// Entries to apply, in order. They are committed, and durable on this member.
     pub committed: Vec<Entry>,
     /// Reads of this member that may be served once `index` is applied.
     pub reads: Vec<ReadState>,
     /// Proposals and reads of this member that will have no effect.
     pub refused: Vec<(RequestId, Refusal)>,
-    /// Followers that need a snapshot: the log no longer reaches back to what they lack.
+    /// Followers that need a snapshot, because the entries that they lack were compacted.
     pub snapshots_wanted: Vec<NodeId>,
     /// The role, the term or the leader changed since the last `Ready`.
     pub soft_state: Option<SoftState>,
@@ -59,7 +59,7 @@ impl Ready {
 /// contains its entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Persist {
-    /// Its number: consecutive.
+    /// The number of this batch. Batches are numbered consecutively.
     pub seq: PersistSeq,
     /// Term, vote and commit as of this batch.
     pub hard_state: HardState,
@@ -68,20 +68,20 @@ pub struct Persist {
     /// Consecutive entries. Their first index may be at or below the last one written: then the
     /// tail from there on is replaced (§5.3).
     pub entries: Vec<Entry>,
-    /// To send once durable.
+    /// Messages to send once this batch is durable.
     pub messages_after: Vec<Message>,
 }
 
 /// A read index (thesis §6.4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ReadState {
-    /// The read.
+    /// The id of the read request.
     pub id: RequestId,
     /// The read may be served once this is applied.
     pub index: Index,
 }
 
-/// Term, role and leader: volatile state that others follow.
+/// The term, role and leader of a member, reported to the caller whenever they change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct SoftState {
     /// The term now.
@@ -106,7 +106,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// In lower case, for logs and metrics.
+    /// The role's name in lower case, for logs and metrics.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Follower => "follower",

@@ -37,8 +37,8 @@ impl Rng {
     pub fn between(&mut self, low: u32, high: u32) -> u32 {
         assert!(low <= high, "an empty range holds no number");
         let width = u64::from(high - low) + 1;
-        // The high half of a 32 by 33 bit product: the bias is too small to need rejection
-        // sampling.
+        // Scale 32 random bits to the range by multiplying and shifting. The bias is too small to
+        // need rejection sampling.
         low + (((self.draw() >> 32) * width) >> 32) as u32
     }
 }

@@ -86,15 +86,16 @@ pub struct Follower {
     pub(super) leader: Option<NodeId>,
     /// Ticks since a message of the leader, or since a vote was granted.
     pub(super) elapsed_ticks: u32,
-    /// The election timeout, not stretched.
+    /// The randomized election timeout, before the failure detector stretches it.
     pub(super) timeout_ticks: u32,
-    /// A pre-vote is due before the timeout.
+    /// Ticks until an early pre-vote, if one is scheduled ahead of the election timeout.
     pub(super) campaign_in_ticks: Option<u32>,
-    /// The connection to the leader broke, and it has not been heard since.
+    /// Whether the connection to the leader has broken since the leader's last message.
     pub(super) link_lost: bool,
-    /// The log matches the leader's up to here: to be acknowledged.
+    /// The index to acknowledge once it is durable. The log matches the leader's up to it.
     pub(super) pending_ack: Option<Index>,
-    /// Acknowledged, or durable before this leader was elected.
+    /// The highest index that was acknowledged to this leader, or was already durable when this
+    /// member began to follow it.
     pub(super) confirmed: Index,
     /// The target of the leader's transfer, as of its last heartbeat.
     pub(super) successor: Option<NodeId>,
@@ -123,17 +124,18 @@ impl Follower {
         self.leader.filter(|_| !self.link_lost)
     }
 
-    /// Whether the leader was heard within `ticks`: candidates are refused then.
+    /// Whether the leader is connected and sent a message within the last `ticks`. If so, this
+    /// follower refuses candidates.
     pub fn hears_leader(&self, ticks: u32) -> bool {
         self.reachable_leader().is_some() && self.elapsed_ticks < ticks
     }
 
-    /// Another member has requested a pre-vote: this one waits at least `ticks` before campaigning.
+    /// Delays a scheduled early pre-vote until `ticks` have passed, to give another candidate time.
     pub fn defer_campaign(&mut self, ticks: u32) {
         self.campaign_in_ticks = self.campaign_in_ticks.map(|due| due.max(ticks + 1));
     }
 
-    /// A message of the leader has arrived.
+    /// Records a message from the leader: resets the election timer and cancels an early pre-vote.
     pub fn heard(&mut self) {
         self.elapsed_ticks = 0;
         self.campaign_in_ticks = None;
@@ -146,7 +148,7 @@ impl Follower {
 pub struct Candidacy {
     /// The first answer of each voter.
     pub(super) votes: BTreeMap<NodeId, bool>,
-    /// Ticks since the requests left.
+    /// Ticks since the vote requests were sent.
     pub(super) elapsed_ticks: u32,
     pub(super) timeout_ticks: u32,
     /// Ticks that the requests waited for this member's disk.
@@ -167,7 +169,7 @@ pub struct Leader {
 }
 
 impl Leader {
-    /// A leader of `peers`, whose logs may match its own below index `next`.
+    /// The state of a new leader, which starts probing each of `peers` at index `next`.
     pub fn new(peers: impl Iterator<Item = NodeId>, next: Index) -> Self {
         Self {
             peers: peers.map(|peer| (peer, Progress::new(next))).collect(),

@@ -1,21 +1,29 @@
-//! Standing: which senders may change this member's term, leader, log or snapshot.
+//! Which senders this member accepts as a leader or as a candidate.
 //!
-//! The members of every configuration in the log in memory have standing, and the members that the
-//! operator configured. No other host has standing: any host that reaches the peer port can claim
-//! to lead in a term of its choice, and without this rule every member would follow it.
+//! A sender has *standing* if this member has evidence that it belongs to the cluster. Only a
+//! sender with standing can change this member's term, leader, log or snapshot. Without this rule,
+//! any host that reaches the peer port could claim to lead a high term, and every member would
+//! follow it.
 //!
-//! A member that was partitioned may lack the configuration in which the present leader joined, and
-//! must accept that leader nevertheless (thesis §4.2.2). So the message of an unknown sender is
-//! dropped, and this member requests the list of members from those that it knows. An id in the
-//! list of a known member is *confirmed*, and has standing from then on. That is not stored on
-//! disk: after a restart the list is requested again. If no member that this one knows exists any
-//! more, the operator has to configure the present ones (`Config::address_overrides`).
+//! Three kinds of evidence give standing:
 //!
-//! A new node has no configuration. The members to which it sent its join request have standing,
-//! and those that they confirm. Without any such member, all senders have standing: the node has no
-//! data to lose.
+//! - A configuration in the in-memory log lists the sender.
+//! - The operator's settings, or the response to a join request, list the sender.
+//! - A member with standing has *confirmed* the sender, by including it in its member list.
 //!
-//! A single message cannot raise the term without bound either: see [`TERM_STEP_MAX`].
+//! Confirmation lets a member with an outdated log accept a new leader (thesis §4.2.2). Example:
+//! while member 3 is partitioned, member 4 joins and becomes leader. Member 3 drops the first
+//! heartbeat from 4, and asks 1 and 2 for their member lists. These include 4, so member 3 accepts
+//! the next heartbeat.
+//!
+//! Confirmations are not stored on disk: after a restart, the member asks again. If all the members
+//! that it knows are gone, the operator has to configure the current ones
+//! (`Config::address_overrides`).
+//!
+//! A new node has no configuration yet, so it relies on its join targets and the members that they
+//! confirm. If it knows no member at all, it accepts every sender, since it has no data to lose.
+//!
+//! Even a sender with standing can raise the term only by [`TERM_STEP_MAX`] per message.
 
 use crate::testpoints::{Mark, mark, mutate};
 
@@ -24,19 +32,23 @@ use super::message::Body;
 use super::node::RaftNode;
 use super::types::{Index, NodeId, Term};
 
-/// A message raises the term by at most this. At a thousand elections per second, a member would
-/// have to be partitioned for two years to lag by more; then it needs several messages. The highest
-/// valid term is millions of such steps away.
+/// The most by which one message can raise the term. Exhausting the valid terms thus takes millions
+/// of messages. A member that really lags by more (two years at a thousand elections per second)
+/// catches up over several messages.
 pub(super) const TERM_STEP_MAX: u64 = 1 << 36;
 
-/// A snapshot advances the log by at most this: a million entries per second for eight years.
+/// The most by which one snapshot can advance the log. It equals eight years of writes at a million
+/// entries per second.
 const INDEX_STEP_MAX: u64 = 1 << 48;
 
 /// Maximum number of confirmed ids.
 const CONFIRMED_MAX: usize = 256;
 
 impl RaftNode {
-    /// Whether this member may follow `id`, or vote for it.
+    /// Whether `id` is an accepted sender, which this member may follow or vote for.
+    ///
+    /// Example: host 9, which no member knows, sends member 1 a snapshot in a high term. Without
+    /// this check, that snapshot would replace member 1's data.
     pub fn has_standing(&self, id: NodeId) -> bool {
         mutate!(UnknownSenderFollowed => return true);
         self.membership.has_named(id)
@@ -52,7 +64,7 @@ impl RaftNode {
         named.copied().filter(move |configured| configured != id)
     }
 
-    /// No configuration has arrived yet.
+    /// Whether this node is new, and has not received a configuration yet.
     fn is_blank(&self) -> bool {
         self.membership.current().voters.is_empty()
     }
@@ -74,51 +86,57 @@ impl RaftNode {
             return;
         }
         self.standing.rest_ticks = self.config.heartbeat_ticks;
-        let own = self.config.id;
+        let own_id = self.config.id;
         let mut known = self.membership.current().members();
         if self.is_blank() {
             known.extend(self.configured());
         }
-        for member in known.into_iter().filter(|member| *member != own) {
+        for member in known.into_iter().filter(|member| *member != own_id) {
             self.send(member, Body::AskMembers);
         }
     }
 
-    /// Any host may request the list of members.
+    /// Replies with the list of members. Any host may request it.
     pub(super) fn handle_ask_members(&mut self, from: NodeId) {
         let ids = self.membership.current().members().into_iter().collect();
         self.send(from, Body::Members { ids });
     }
 
-    /// A list of members. It counts if its sender has standing.
+    /// Confirms the members that `from` lists, provided that `from` is an accepted sender itself.
     pub(super) fn handle_members(&mut self, from: NodeId, ids: Vec<NodeId>) {
         if self.has_standing(from) {
             self.confirm_members(ids);
         }
     }
 
-    /// Gives standing to `ids`, which are members in a configuration that this log lacks.
+    /// Makes `ids` accepted senders. They are members in a configuration that this log lacks.
     pub fn confirm_members(&mut self, ids: Vec<NodeId>) {
-        let own = self.config.id;
-        let unknown = |id: &NodeId| *id != own && !self.membership.has_named(*id);
-        let news: Vec<NodeId> = ids.into_iter().filter(unknown).collect();
-        if news.is_empty() {
+        let own_id = self.config.id;
+        let unknown = |id: &NodeId| *id != own_id && !self.membership.has_named(*id);
+        let unknown_ids: Vec<NodeId> = ids.into_iter().filter(unknown).collect();
+        if unknown_ids.is_empty() {
             return;
         }
         mark(Mark::UnknownSenderConfirmed);
-        if self.standing.confirmed.len() + news.len() > CONFIRMED_MAX {
+        if self.standing.confirmed.len() + unknown_ids.len() > CONFIRMED_MAX {
             self.standing.confirmed.clear();
         }
-        self.standing.confirmed.extend(news.into_iter().take(CONFIRMED_MAX));
+        self.standing.confirmed.extend(unknown_ids.into_iter().take(CONFIRMED_MAX));
     }
 
-    /// The term to which a message of `term` may raise this member's.
+    /// Caps a message's `term` at [`TERM_STEP_MAX`] above this member's term.
+    ///
+    /// Example: a faulty member 2 sends the highest valid term. If members 1 and 3 adopted it, no
+    /// term would be left for another election.
     pub(super) fn within_reach(&self, term: Term) -> Term {
         mutate!(TermUnbounded => return term);
         term.min(Term(self.term.0.saturating_add(TERM_STEP_MAX)))
     }
 
-    /// Whether a snapshot up to `last` is plausible for this cluster.
+    /// Whether a snapshot that ends at `last` is at most [`INDEX_STEP_MAX`] ahead of this log.
+    ///
+    /// Example: a faulty leader 1 sends a snapshot at the highest valid index. If member 2
+    /// installed it, it could never accept another entry.
     pub(super) fn is_snapshot_within_reach(&self, last: Index) -> bool {
         mutate!(IndexUnbounded => return true);
         last.0 <= self.log.last().index.0.saturating_add(INDEX_STEP_MAX)
@@ -133,9 +151,9 @@ mod tests {
     use crate::raft::{Message, Restored};
 
     /// A node that has just joined, with these members configured.
-    fn blank(told: &[u64]) -> RaftNode {
+    fn blank(configured: &[u64]) -> RaftNode {
         let mut config = config(7, 1);
-        config.addresses = told.iter().map(|raw| (id(*raw), format!("host{raw}"))).collect();
+        config.addresses = configured.iter().map(|raw| (id(*raw), format!("host{raw}"))).collect();
         let base = SnapshotMeta { last: EntryId::default(), config: Configuration::default() };
         let hard_state = HardState::default();
         let applied = Index(0);
@@ -145,11 +163,11 @@ mod tests {
         )
     }
 
-    fn says(node: &mut RaftNode, from: u64, term: u64, body: Body) {
+    fn receive(node: &mut RaftNode, from: u64, term: u64, body: Body) {
         node.step(Message { from: id(from), to: id(7), term: Term(term), body });
     }
 
-    fn beat() -> Body {
+    fn heartbeat() -> Body {
         Body::Heartbeat { commit: Index(0), round: 1, successor: None }
     }
 
@@ -162,30 +180,30 @@ mod tests {
     #[test]
     fn new_node_follows_its_join_targets() {
         let mut node = blank(&[1, 2]);
-        says(&mut node, 2, 5, beat());
+        receive(&mut node, 2, 5, heartbeat());
         assert_eq!((node.term(), node.leader()), (Term(5), Some(id(2))));
     }
 
     #[test]
-    fn new_node_queries_an_unknown_leader_in_term_0() {
+    fn new_node_follows_an_unknown_leader_only_after_a_member_confirms_it() {
         let mut node = blank(&[1, 2]);
-        says(&mut node, 9, 5, beat());
+        receive(&mut node, 9, 5, heartbeat());
         assert_eq!((node.term(), node.leader()), (Term(0), None));
         assert_eq!(asked(&mut node), [id(1), id(2)]);
-        says(&mut node, 9, 5, Body::Members { ids: vec![id(9)] });
-        says(&mut node, 9, 5, beat());
+        receive(&mut node, 9, 5, Body::Members { ids: vec![id(9)] });
+        receive(&mut node, 9, 5, heartbeat());
         assert_eq!(node.leader(), None, "no host confirms itself");
-        says(&mut node, 1, 5, Body::Members { ids: vec![id(1), id(9)] });
-        says(&mut node, 9, 5, beat());
+        receive(&mut node, 1, 5, Body::Members { ids: vec![id(1), id(9)] });
+        receive(&mut node, 9, 5, heartbeat());
         assert_eq!((node.term(), node.leader()), (Term(5), Some(id(9))));
     }
 
     #[test]
-    fn standing_queries_are_limited_to_one_per_heartbeat() {
+    fn member_list_is_requested_at_most_once_per_heartbeat() {
         let mut node = blank(&[1]);
         let mut questions = 0;
         for _ in 0..30 {
-            (0..100).for_each(|_| says(&mut node, 9, 5, beat()));
+            (0..100).for_each(|_| receive(&mut node, 9, 5, heartbeat()));
             questions += asked(&mut node).len();
             node.tick();
         }
@@ -197,7 +215,7 @@ mod tests {
         let mut node = blank(&[1]);
         for from in 0..50 {
             let ids = (0..100).map(|nth| id(100 + 100 * from + nth)).collect();
-            says(&mut node, 1, 1, Body::Members { ids });
+            receive(&mut node, 1, 1, Body::Members { ids });
             assert!(node.standing.confirmed.len() <= CONFIRMED_MAX);
         }
     }

@@ -23,15 +23,15 @@ pub struct Status {
     pub leader: Option<NodeId>,
     /// Highest index known to be committed.
     pub commit: Index,
-    /// Highest index that the state machine reported.
+    /// The highest index that the state machine has applied.
     pub applied: Index,
-    /// Highest index that the disk reported. If it stays behind `last` for long, the disk hangs.
+    /// The highest durable index. If it stays behind `last` for long, the disk is hung.
     pub persisted: Index,
-    /// Batches given to the disk and not reported.
+    /// The number of batches that were issued to the disk and are not durable yet.
     pub batches_in_flight: usize,
     /// The last entry.
     pub last: EntryId,
-    /// The first index in memory, if any: one after what was compacted.
+    /// The index at which the log in memory begins, right after the last compacted entry.
     pub first: Index,
     /// Bytes of entries that are not applied yet.
     pub unapplied_bytes: usize,
@@ -43,38 +43,38 @@ pub struct Status {
     pub reads_pending: usize,
     /// Leader only: for how many ticks no quorum was heard from.
     pub last_quorum_contact_ticks: Option<u32>,
-    /// Leader only: the others.
+    /// Leader only: the replication status of each other member.
     pub peers: BTreeMap<NodeId, PeerStatus>,
 }
 
 /// Another member, as the leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// It holds the leader's log up to here.
+    /// The index up to which the peer is known to hold the leader's log.
     pub matched: Index,
     /// The next entry to send to it.
     pub next: Index,
     /// The replication state.
     pub state: PeerState,
-    /// It was heard from within the shortest election timeout.
+    /// Whether the peer replied within the shortest election timeout.
     pub recent_active: bool,
-    /// Ticks since it was heard from; saturates somewhat above the longest election timeout.
+    /// Ticks since the peer's last reply. Saturates somewhat above the longest election timeout.
     pub ticks_since_contact: u32,
 }
 
 /// The replication state of a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum PeerState {
-    /// One message at a time.
+    /// The leader searches for the last matching entry, one append at a time.
     Probe,
-    /// Streaming.
+    /// The logs match, and the leader streams appends.
     Replicate,
-    /// It waits for a snapshot.
+    /// The follower waits for a snapshot.
     Snapshot,
 }
 
 impl PeerState {
-    /// In lower case, for logs and metrics.
+    /// The state's name in lower case, for logs and metrics.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Probe => "probe",
@@ -85,17 +85,17 @@ impl PeerState {
 }
 
 impl RaftNode {
-    /// This member.
+    /// This member's id.
     pub fn id(&self) -> NodeId {
         self.config.id
     }
 
-    /// Its term.
+    /// The current term.
     pub fn term(&self) -> Term {
         self.term
     }
 
-    /// Its role.
+    /// The current role.
     pub fn role(&self) -> Role {
         match &self.role {
             RoleState::Follower(_) => Role::Follower,
@@ -105,7 +105,7 @@ impl RaftNode {
         }
     }
 
-    /// The leader of its term, as far as known.
+    /// The leader of the current term, if known.
     pub fn leader(&self) -> Option<NodeId> {
         match &self.role {
             RoleState::Follower(follower) => follower.leader,
@@ -135,7 +135,7 @@ impl RaftNode {
         is_held.then(|| self.log.iter(index, index).next())?
     }
 
-    /// The first index in memory, if any: one after what was compacted.
+    /// The index at which the log in memory begins, right after the last compacted entry.
     pub fn first_index(&self) -> Index {
         self.log.base().index.next()
     }
@@ -145,7 +145,7 @@ impl RaftNode {
         self.log.last().index
     }
 
-    /// Highest index that the state machine reported.
+    /// The highest index that the state machine has applied.
     pub fn applied_index(&self) -> Index {
         self.log.applied()
     }
@@ -160,7 +160,8 @@ impl RaftNode {
         self.membership.since()
     }
 
-    /// The membership as of `index`, which is not compacted: what a snapshot there must carry.
+    /// The membership as of `index`, which a snapshot at that index must carry. The log must not be
+    /// compacted beyond `index`.
     pub fn membership_at(&self, index: Index) -> &Configuration {
         self.membership.at(index)
     }

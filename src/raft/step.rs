@@ -1,11 +1,15 @@
 //! The first checks of every message: whether it is valid, and its term (§5.1).
 //!
-//! Terms are compared here and nowhere else. A higher term makes this member a follower, unless the
-//! sender could disturb a working leader with it: a pre-vote changes no term, a candidate must pass
-//! `should_consider`, a leader must have standing (`standing`), and replies count only from
-//! members. A term that is too far ahead is approached in steps. The sender of a lower term gets a
-//! reply with the higher one, so that an old leader steps down and a member that is behind catches
-//! up. A message that no correct member sends is dropped.
+//! A message that no correct member would send is dropped. Then terms are compared, here and
+//! nowhere else.
+//!
+//! A higher term makes this member a follower, with exceptions that protect a working leader: a
+//! pre-vote changes no term, a candidate must pass `should_consider`, a leader must be an accepted
+//! sender (`standing`), and replies count only from members. A term that is too far ahead is
+//! approached in steps.
+//!
+//! A request of a lower term gets a reply with this member's term, so that an old leader steps down
+//! and a lagging member catches up.
 
 use crate::testpoints::{Mark, mark, mutate};
 
@@ -23,10 +27,16 @@ impl RaftNode {
     pub fn step(&mut self, mut message: Message) {
         if is_valid(self.id(), &message) {
             self.detector.heard(message.from, &self.config);
+            // An acknowledgement counts only in its own term. Example: member 2 acknowledged index
+            // 7 in term 3. When member 1 leads again in term 5, its entry 7 may be a different one.
             mutate!(StaleAckCounted if matches!(message.body, Body::Appended { .. })
                 => message.term = message.term.max(self.term));
+            // A vote counts only in its own term. Example: member 2 voted for member 1 in term 3,
+            // but may have voted for member 3 in term 4.
             mutate!(StaleVoteCounted if matches!(message.body, Body::Vote { .. })
                 => message.term = message.term.max(self.term));
+            // `TimeoutNow` counts only in its own term. Example: a delayed order from the former
+            // leader 1 must not make member 2 campaign against the new leader 3.
             mutate!(StaleTimeoutNow if matches!(message.body, Body::TimeoutNow)
                 => message.term = self.term);
             match message.term.cmp(&self.term) {
@@ -46,7 +56,8 @@ impl RaftNode {
         self.assert_invariants();
     }
 
-    /// A message of a lower term has no effect here, but its sender may need this member's term.
+    /// Handles a message of a lower term. A request is refused, and the reply gives its sender the
+    /// current term.
     fn handle_lower_term(&mut self, message: Message) {
         let from = message.from;
         match message.body {
@@ -60,8 +71,8 @@ impl RaftNode {
                 self.send(from, Body::Vote { granted: false, pre_vote });
             }
             Body::Removed { .. } => self.handle_removed(from),
-            // Whether the proposals were appended in that term is not known any more: the reply
-            // says nothing about them, and only carries the term.
+            // Send a refusal that lists no request and only carries the term. This member no longer
+            // knows whether it appended these requests in the earlier term.
             Body::Propose { .. } | Body::Change { .. } => {
                 self.send(from, Body::Refused { ids: Vec::new(), why: Refusal::NotLeader });
             }
@@ -85,13 +96,13 @@ impl RaftNode {
         }
     }
 
-    /// A message of a higher term: adopts it if the sender may raise it. False: the message is
-    /// dropped.
+    /// Adopts the higher term of `message` if its sender may raise this member's term. Returns
+    /// false if the message must be dropped.
     fn handle_higher_term(&mut self, message: &Message) -> bool {
         let from = message.from;
         let follow = match &message.body {
-            // The leader of a later term may have joined in a configuration that has not arrived
-            // here.
+            // Follow a leader only if it is an accepted sender. An unknown leader may have joined
+            // recently, so `may_claim_to_lead` asks the other members about it.
             Body::Append { .. } | Body::Heartbeat { .. } | Body::InstallSnapshot { .. } => {
                 if !self.may_claim_to_lead(from) {
                     return false;
@@ -99,24 +110,32 @@ impl RaftNode {
                 true
             }
             Body::RequestVote { last, pre_vote, transfer } => {
-                let (candidate, term, last) = (from, message.term, *last);
-                let (pre_vote, transfer) = (*pre_vote, *transfer);
-                let request = VoteRequest { candidate, term, last, pre_vote, transfer };
+                let request = VoteRequest {
+                    candidate: from,
+                    term: message.term,
+                    last: *last,
+                    pre_vote: *pre_vote,
+                    transfer: *transfer,
+                };
+                // A pre-vote never raises the term. Example: member 3 cannot win, but requests a
+                // pre-vote from member 2. If 2 adopted the term, its next reply would depose leader
+                // 1.
                 let raises_term = !pre_vote;
                 mutate!(PreVoteRaisesTerm => let raises_term = true);
                 raises_term && self.should_consider(request)
             }
-            // A granted pre-vote carries the term of its request. The term of the others does not
-            // matter.
+            // These messages never raise the term. A granted pre-vote only echoes the term of its
+            // request, and the other three are independent of terms.
             Body::Vote { granted: true, pre_vote: true }
             | Body::AskMembers
             | Body::Members { .. }
             | Body::Removed { .. } => false,
-            // Only valid for a follower of its sender, in the same term.
+            // Drop `TimeoutNow`: only the leader of this member's current term may send it.
             Body::TimeoutNow => {
                 mark(Mark::TimeoutNowIgnored);
                 return false;
             }
+            // Replies and forwarded requests raise the term only if a member sent them.
             Body::Vote { .. }
             | Body::Appended { .. }
             | Body::Rejected { .. }
@@ -132,6 +151,8 @@ impl RaftNode {
                 true
             }
         };
+        // A leader adopts a higher term too. Example: member 3 is in term 5 and refuses the appends
+        // of leader 1 in term 4. It cannot catch up until 1 steps down and a new term begins.
         mutate!(FutureIgnored if self.role.is_leader() => let follow = false);
         if follow {
             let term = self.within_reach(message.term);
@@ -203,11 +224,11 @@ impl RaftNode {
     }
 }
 
-/// Whether a correct member could have sent this to `own`.
-fn is_valid(own: NodeId, message: &Message) -> bool {
+/// Whether a correct member could have sent `message` to the member `own_id`.
+fn is_valid(own_id: NodeId, message: &Message) -> bool {
     let Message { from, to, term, body } = message;
-    *to == own
-        && *from != own
+    *to == own_id
+        && *from != own_id
         && term.0 <= NUMBER_MAX
         && match body {
             Body::RequestVote { last, .. } => is_valid_id(*last, *term),
@@ -281,8 +302,8 @@ fn is_valid_change(change: &Change) -> bool {
     }
 }
 
-/// Whether proposals come from the member where they arrived, in order.
+/// Whether all proposals have `from` as their origin, and strictly increasing sequence numbers.
 fn originate_from(from: NodeId, proposals: &[Proposal]) -> bool {
     proposals.iter().all(|proposal| proposal.id.origin == from)
-        && proposals.is_sorted_by(|one, next| one.id.sequence < next.id.sequence)
+        && proposals.is_sorted_by(|previous, next| previous.id.sequence < next.id.sequence)
 }

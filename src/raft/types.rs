@@ -43,8 +43,8 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// Identifies a member's data directory. If the member begins again with an empty directory, that
-/// one has another id, since it does not hold the same data.
+/// Identifies a member's data directory. A member that starts again with an empty directory gets a
+/// new id, so that its peers can tell that the old data is gone.
 ///
 /// The lower 48 bits are random. The upper 16 count the directories that the member lost before.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -53,7 +53,7 @@ pub struct DirectoryId(pub u64);
 impl DirectoryId {
     const RANDOM_BITS: u32 = 48;
 
-    /// The id of a directory that follows `lost` others, with the lower bits of `random`.
+    /// Builds an id from the number of directories `lost` before, and the lower bits of `random`.
     pub const fn new(lost: u16, random: u64) -> Self {
         let random = random & ((1 << Self::RANDOM_BITS) - 1);
         // Zero stands for no directory.
@@ -66,13 +66,14 @@ impl DirectoryId {
         (self.0 >> Self::RANDOM_BITS) as u16
     }
 
-    /// The random part, which a directory keeps when its count of lost predecessors becomes known.
+    /// The random part of the id. It stays the same when the cluster fills in the count of lost
+    /// directories.
     pub const fn random(self) -> u64 {
         self.0 & ((1 << Self::RANDOM_BITS) - 1)
     }
 
-    /// The id with few of its random bits. That is enough to tell two directories apart in nearly
-    /// all cases, and a host that learns it still cannot impersonate the member.
+    /// The id with only 8 of its random bits. That tells two directories apart in nearly all cases,
+    /// but is too little to impersonate the member.
     #[must_use]
     pub const fn fingerprint(self) -> Self {
         const MASK: u64 = 0xff;
@@ -86,19 +87,19 @@ impl DirectoryId {
         Self((self.lost() as u64) << Self::RANDOM_BITS | (self.0 & 0xffff))
     }
 
-    /// Whether no directory has this id. The configuration names such ids for members whose
-    /// directories all count as lost, and any host can guess them.
+    /// Whether this id is a placeholder that belongs to no directory. The configuration lists one
+    /// for a member whose directories all count as lost. Any host can guess a placeholder.
     pub const fn is_vacant(self) -> bool {
         self.random() <= 1
     }
 }
 
-/// Whether `directory` is the present data directory of member `id`, and not a lost one. The
-/// present one is that in `named`, the directories in the configuration in force, or else the
-/// `first` one that was recorded for this id.
+/// Whether `directory` is the current data directory of member `id`, and not a lost one.
 ///
-/// A later directory than the known one counts, too. The cluster counted the lost ones when it took
-/// the member back: the receiver has missed that change, and may need the sender to learn of it.
+/// The current directory is the one in `named`, which comes from the configuration in force. If the
+/// member has no entry there, it is the `first` directory that was recorded for the member.
+///
+/// A directory that is newer than the known one is accepted too.
 pub fn is_current(
     named: &BTreeMap<NodeId, DirectoryId>,
     first: Option<DirectoryId>,
@@ -106,8 +107,12 @@ pub fn is_current(
     directory: Option<DirectoryId>,
 ) -> bool {
     let Some(known) = named.get(&id).copied().or(first) else { return true };
+    // Accept a newer directory. Example: member 3 rejoins with a new disk and becomes leader while
+    // member 5 is down. Member 5 can learn of the new disk only from member 3's appends.
     let is_later = directory.is_some_and(|directory| directory.lost() > known.lost());
     mutate!(LaterDirectoryRefused => let is_later = false);
+    // Refuse a replaced directory. Example: if member 3's old disk came back to life, the old and
+    // the new disk could each cast member 3's vote in the same term.
     mutate!(OldDirectoryCounted if directory == first => return true);
     directory == Some(known) || is_later
 }
@@ -191,7 +196,7 @@ pub struct RequestId {
 /// A command that is to be appended. Raft does not interpret `data`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Proposal {
-    /// The request.
+    /// The id of the request that proposed the command.
     pub id: RequestId,
     /// The encoded command.
     pub data: Bytes,
@@ -230,8 +235,8 @@ impl Entry {
     }
 }
 
-/// The persistent state of a member (§5.1). `commit` shortens a restart: it may lag, and is never
-/// ahead of the commit index.
+/// The persistent state of a member (§5.1). `commit` is stored only to speed up a restart: it may
+/// lag behind the true commit index, but never exceeds it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HardState {
     /// The latest term seen.
@@ -276,10 +281,10 @@ pub struct Configuration {
     pub addresses: BTreeMap<NodeId, String>,
     /// The published attributes of each member.
     pub attributes: BTreeMap<NodeId, Attributes>,
-    /// The data directory of each member that lost an earlier one. Without an entry, the first one
-    /// that a member had counts.
+    /// The current data directory of each member that has lost an earlier one. A member that is not
+    /// listed still uses its first directory.
     pub directories: BTreeMap<NodeId, DirectoryId>,
-    /// The request that led to it, if one did.
+    /// The membership request that produced this configuration, if any.
     pub request: Option<RequestId>,
 }
 
@@ -294,8 +299,9 @@ impl Configuration {
         let sets = [&self.voters, &self.outgoing, &self.learners, &self.removed];
         let ids: usize = sets.iter().map(|set| set.len() * 8).sum();
         let addresses: usize = self.addresses.values().map(|address| address.len() + 8).sum();
-        let said = |one: &Attributes| one.name.len() + one.client_addr.len() + 8;
-        let attributes: usize = self.attributes.values().map(said).sum();
+        let size_of_attributes =
+            |published: &Attributes| published.name.len() + published.client_addr.len() + 8;
+        let attributes: usize = self.attributes.values().map(size_of_attributes).sum();
         let pairs = self.promoting.len() + self.directories.len();
         ids + pairs * 16 + addresses + attributes
     }
@@ -336,6 +342,7 @@ pub struct SnapshotMeta {
     pub config: Configuration,
 }
 
-/// The number of a batch for the disk. A report of one number covers all lower ones.
+/// The sequence number of a batch for the disk. When a batch is reported durable, all earlier
+/// batches are durable too.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PersistSeq(pub u64);
