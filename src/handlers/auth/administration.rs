@@ -4,35 +4,44 @@ use std::net::IpAddr;
 
 use bytes::Bytes;
 
-use crate::kv::{Access, AuthRequest, AuthResponse, Store, WriteRequest};
+use crate::kv::{Access, AuthRequest, AuthResponse, Credential, Store, WriteRequest};
 
 use super::super::{Consistency, Error, Outcome, Server};
 use super::claims::TokenSubject;
 use super::{Caller, passwords};
 
-/// The length of the secret that signs tokens. Each time that authentication is turned on, there is
-/// a new one.
+/// The length of the secret that signs tokens. A new secret is generated whenever authentication is
+/// turned on.
 const SECRET_BYTES: usize = 32;
 
 /// Maximum number of login attempts while the user keeps changing concurrently.
 const LOGIN_TRIES: usize = 8;
 
-/// A login under a longer name fails at once unless that user exists. Thousands may wait, and each
-/// keeps its name in memory.
+/// A login for an unknown user with a longer name fails at once instead of being queued. Thousands
+/// of logins may be queued, and each keeps its name in memory.
 const WAITING_NAME_BYTES_MAX: usize = 1024;
 
 /// A password as the client sent it.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Password {
-    /// Not hashed yet.
+    /// A plaintext password.
     Plain(String),
-    /// A hash in bcrypt's format. Empty if no password matches.
+    /// A bcrypt hash. An empty hash matches no password.
     Hashed(Bytes),
 }
 
+/// The state of the store that a login depends on.
+struct LoginState {
+    /// The secret that signs tokens. None while authentication is off.
+    secret: Option<Bytes>,
+    credential: Option<Credential>,
+    auth_revision: u64,
+    revision: i64,
+}
+
 impl Server {
-    /// Changes users and roles by an [`AuthRequest`], or reads them by an
-    /// [`AuthRead`](crate::kv::AuthRead), which determines the type of the answer.
+    /// Changes users and roles with an [`AuthRequest`], or reads them with an
+    /// [`AuthRead`](crate::kv::AuthRead). The request determines the type of the response.
     pub async fn administer<A>(
         &self,
         caller: &Caller,
@@ -47,7 +56,7 @@ impl Server {
         self.administer(caller, AuthRequest::Enable { secret }).await
     }
 
-    /// Adds a user. One without a password can only authenticate with its certificate.
+    /// Adds a user. A user without a password can only authenticate with a certificate.
     pub async fn user_add(
         &self,
         caller: &Caller,
@@ -84,8 +93,8 @@ impl Server {
         }
     }
 
-    /// Logs a user in at the address `client`: returns a token for `name`, and the revision of the
-    /// store.
+    /// Logs in the user `name`, who connects from `client`. Returns the store's revision and a
+    /// token.
     ///
     /// # Errors
     ///
@@ -98,19 +107,24 @@ impl Server {
     ) -> Result<Outcome<(i64, String)>, Error> {
         let password = passwords::significant(password);
         self.wait_for(Consistency::Linearizable).await?;
-        let look = |store: &Store| {
-            let (auth, revision) = (store.auth(), store.revision());
-            let secret = auth.is_enabled().then(|| auth.secret().clone());
-            (secret, auth.credential(name), auth.revision(), revision)
+        let read_state = |store: &Store| {
+            let auth = store.auth();
+            LoginState {
+                secret: auth.is_enabled().then(|| auth.secret().clone()),
+                credential: auth.credential(name),
+                auth_revision: auth.revision(),
+                revision: store.revision(),
+            }
         };
-        let mut seen = self.handle.read_store(look).await;
+        let mut seen = self.handle.read_store(read_state).await;
         for _ in 0..LOGIN_TRIES {
-            let (secret, credential, ..) = &seen;
+            let LoginState { secret, credential, .. } = &seen;
             let secret = secret.as_ref().ok_or(Error::AuthDisabled)?;
             if secret.is_empty() {
-                // The cluster was restored with the users of another one, but without its secret.
+                // Generate a secret: this cluster was restored with another cluster's users, but
+                // without its secret.
                 let _ = self.auth_enable(&Caller::member()).await?;
-                seen = self.handle.read_store(look).await;
+                seen = self.handle.read_store(read_state).await;
                 continue;
             }
             if credential.as_ref().is_some_and(|credential| credential.no_password) {
@@ -120,27 +134,32 @@ impl Server {
                 return Err(Error::LoginFailed);
             }
             let hash = credential.as_ref().map(|credential| credential.password_hash.clone());
-            let fits = self.passwords.verify(client, password.clone(), hash).await?;
-            // Verifying takes long, and the password may have changed in the meantime.
-            let before = std::mem::replace(&mut seen, self.handle.read_store(look).await);
-            if (&before.0, &before.1) != (&seen.0, &seen.1) {
+            let is_correct = self.passwords.verify(client, password.clone(), hash).await?;
+            // Verification is slow, so start over if the password or the secret changed meanwhile.
+            let before = std::mem::replace(&mut seen, self.handle.read_store(read_state).await);
+            if before.secret != seen.secret || before.credential != seen.credential {
                 continue;
             }
-            let (Some(secret), Some(credential), auth_revision, revision) = &seen else {
+            let (Some(secret), Some(credential)) = (&seen.secret, &seen.credential) else {
                 return Err(Error::LoginFailed);
             };
-            if !fits {
+            if !is_correct {
                 return Err(Error::LoginFailed);
             }
-            let (credential, auth_revision) = (credential.revision, *auth_revision);
-            let subject = TokenSubject { user: name, credential, auth_revision, secret };
-            let (me, members) = (self.handle.status().node_id, self.handle.members());
-            // A replica that does not answer must not delay a login.
+            let subject = TokenSubject {
+                user: name,
+                credential: credential.revision,
+                auth_revision: seen.auth_revision,
+                secret,
+            };
+            let me = self.handle.status().node_id;
+            let members = self.handle.members();
+            // Do not ask replicas for the time: an unresponsive replica must not delay a login.
             let others = members.into_iter().filter(|member| member.id != me && !member.replica);
             let others = others.map(|member| member.peer_addr).collect();
             let token = self.tokens.issue(&subject, self.tokens.now(others).await)?;
             let term = self.handle.status().term;
-            return Ok(Outcome { response: (*revision, token), term, reservation: None });
+            return Ok(Outcome { response: (seen.revision, token), term, reservation: None });
         }
         Err(Error::TooManyPasswords)
     }

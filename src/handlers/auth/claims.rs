@@ -15,8 +15,7 @@ pub(super) struct TokenSubject<'a> {
 #[derive(Clone, Debug)]
 pub(super) struct Claims {
     pub(super) user: Arc<str>,
-    /// The only auth revision at which the claims are valid for keys. None if they are valid at
-    /// any.
+    /// If set, the claims grant access to keys only while the store is at this auth revision.
     pub(super) revision: Option<u64>,
     /// The signature that [`Tokens::verify`](super::Tokens::verify) has yet to check. None if the
     /// claims are verified.
@@ -30,7 +29,7 @@ impl Claims {
     }
 }
 
-/// The signature of a token, which identifies it.
+/// The signature of a token. It also serves as the token's id.
 pub(super) type Signature = [u8; 32];
 
 /// The signed part of a token and its signature, which have yet to be verified.

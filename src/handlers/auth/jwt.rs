@@ -1,8 +1,8 @@
 //! JSON Web Tokens (RFC 7519), with etcd's claims: `username`, `revision` and `exp`.
 //!
-//! They are signed with keys that the operator gives to each member, so other services can issue
-//! and verify them. Unlike the cluster's own tokens, they are only valid for keys at the auth
-//! revision at which they were issued: after any change of users or roles, a client has to log in
+//! The operator gives the signing keys to each member, so other services can issue and verify these
+//! tokens too. Unlike the cluster's own tokens, a JWT grants access to data only at the auth
+//! revision at which it was issued. After any change of users or roles, a client has to log in
 //! again.
 
 use std::time::{Duration, SystemTime};
@@ -59,7 +59,7 @@ impl Jwt {
         let (header, claims) = signed.split_once('.')?;
         let (header, claims) = (object(header)?, object(claims)?);
         let now_s = since_epoch(now).as_secs_f64();
-        // As in etcd, each of the times may be absent, and there is no leeway.
+        // As in etcd, `exp`, `nbf` and `iat` are optional, and are checked without leeway.
         let holds = |name, rule: fn(&f64, &f64) -> bool| {
             claims.get(name).is_none_or(|time| time.as_f64().is_some_and(|at| rule(&now_s, &at)))
         };
@@ -69,7 +69,7 @@ impl Jwt {
             && holds("nbf", f64::ge)
             && holds("iat", f64::ge);
         let (user, revision) = (claims.get("username")?.as_str()?, claims.get("revision")?);
-        // Some libraries write every number with a fraction.
+        // Accept `7.0` for `7`: some libraries write every number with a fraction.
         let revision = revision.to_string().trim_end_matches(".0").parse().ok()?;
         is_valid.then(|| Claims { user: user.into(), revision: Some(revision), unverified: None })
     }
@@ -141,7 +141,7 @@ mod tests {
             assert_eq!(user(&jwt, &token), Some(("ann".to_owned(), Some(7))), "{}", options.method);
             assert_eq!(user(&jwt, &token[..token.len() - 4]), None);
             let over = jwt.issue("ann", 7, SystemTime::now() - Duration::from_mins(6));
-            assert_eq!(user(&jwt, &over.expect("signed")), None, "its time is over");
+            assert_eq!(user(&jwt, &over.expect("signed")), None, "the token has expired");
         }
     }
 
@@ -169,7 +169,7 @@ mod tests {
         assert_eq!(fault(options("EdDSA", Some(&private), Some(&other))), Some(JwtError::Pair));
     }
 
-    /// Signed by another program with the same secret.
+    /// Builds a token as another program with the same secret would.
     fn signed(header: &str, claims: &str) -> String {
         let message = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
         let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, b"a secret");
@@ -181,10 +181,11 @@ mod tests {
     fn token_needs_the_configured_algorithm_and_a_valid_expiry() {
         let jwt = Jwt::new(&options("HS256", Some(b"a secret"), None)).expect("a key");
         let header = r#"{"alg":"HS256","typ":"JWT"}"#;
-        let later = SystemTime::now().duration_since(UNIX_EPOCH).expect("after it").as_secs() + 60;
+        let later =
+            SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs() + 60;
         let claims = |exp: &str| format!(r#"{{"username":"ann","revision":7{exp}}}"#);
         let read = |header: &str, exp: &str| user(&jwt, &signed(header, &claims(exp))).is_some();
-        assert!(read(header, ""), "as in etcd, no end is none");
+        assert!(read(header, ""), "as in etcd, a token without `exp` never expires");
         assert!(read(header, &format!(r#","exp":{later}"#)));
         assert!(!read(header, r#","exp":1"#));
         assert!(!read(header, r#","exp":"never""#));

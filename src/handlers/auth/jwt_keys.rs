@@ -1,4 +1,5 @@
-//! The signing methods of JSON Web Tokens (RFC 7518), with the keys and algorithms of TLS.
+//! The signing methods of JSON Web Tokens (RFC 7518), implemented with the TLS library's
+//! algorithms.
 
 use std::sync::Arc;
 
@@ -58,7 +59,7 @@ impl Keys {
         }
     }
 
-    /// None without a private key.
+    /// Signs `message`. Returns None without a private key.
     pub(super) fn sign(&self, message: &[u8]) -> Option<Vec<u8>> {
         match self {
             Self::Secret(key) => Some(hmac::sign(key, message).as_ref().to_vec()),
@@ -78,12 +79,12 @@ impl Keys {
     }
 }
 
-/// How the two numbers of an ECDSA signature are written.
+/// The encoding of the two numbers of an ECDSA signature.
 #[derive(Clone, Copy)]
 enum Form {
-    /// In DER.
+    /// DER, as TLS uses it.
     Tls,
-    /// Concatenated, each of fixed length.
+    /// Two fixed-length numbers, concatenated, as a JWT uses them.
     Token,
 }
 

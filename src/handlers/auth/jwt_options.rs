@@ -1,4 +1,4 @@
-//! The operator's settings for JSON Web Tokens, and their faults.
+//! The settings for JSON Web Tokens, and their validation errors.
 
 use std::time::Duration;
 
@@ -10,9 +10,9 @@ use crate::net::tls::KeyError;
 pub struct JwtOptions {
     /// The name of the algorithm in RFC 7518.
     pub method: String,
-    /// Verifies tokens.
+    /// The key that verifies tokens.
     pub public_key: Option<Vec<u8>>,
-    /// Signs tokens. For HMAC it is the secret. Without it this member issues no tokens.
+    /// The key that signs tokens, or the HMAC secret. Without it this member issues no tokens.
     pub private_key: Option<Vec<u8>>,
     /// The time after which a token expires.
     pub ttl: Duration,
@@ -28,9 +28,9 @@ pub enum JwtError {
     #[error("a key is missing or empty: priv-key for HS, else pub-key, priv-key or both")]
     NoKey,
     /// A key does not fit the algorithm.
-    #[error("{0} has another kind of key, or another curve, than this sign-method needs")]
+    #[error("{0} has the wrong key type or curve for this sign-method")]
     Key(&'static str),
-    /// The file of this option has no key that can be used.
+    /// The file given for the named option contains no usable key.
     #[error("{0} {1}")]
     Unusable(&'static str, KeyError),
     /// The two keys are not a pair.

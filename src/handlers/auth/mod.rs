@@ -1,11 +1,12 @@
 //! Authentication and authorization: identifies the user of a request and checks its permissions.
 //!
-//! Every operation is checked here. A read is checked before it reads the store and again
-//! afterwards, since permissions may change in the meantime. A write is checked before it is
-//! proposed, so that the log does not contain what would be rejected. The decisive check of a write
-//! is made when it is applied (see [`kv`]), so the command carries its user. A member that lags may
-//! not know the user, the permission or the token yet, so it rejects a request only after it has
-//! caught up to a read index, like a linearizable read.
+//! Every operation is checked here. A read is checked before and after it reads the store, since
+//! permissions may change in the meantime. A write is checked before it is proposed, to keep
+//! unauthorized commands out of the log. The decisive check happens when the write is applied (see
+//! [`kv`]), so the command carries its user.
+//!
+//! A lagging member may not know a user, permission or token yet. It therefore rejects a request
+//! only after it has caught up to a read index.
 //!
 //! While authentication is off, a check only reads one number and ignores the credentials.
 
@@ -42,15 +43,14 @@ pub struct Caller {
     /// The connection on which the request arrived, if it is known.
     pub connection: Option<ConnectionId>,
     credentials: Credentials,
-    /// The claims of the token, once they are verified: a call that waits for long may outlive its
-    /// token.
+    /// The token's claims, cached once verified, so that a long call can outlive its token.
     verified: OnceLock<Claims>,
 }
 
-/// What identifies the sender of a request. The `Debug` output does not contain the token.
+/// The credentials sent with a request. The `Debug` output does not contain the token.
 #[derive(Clone, Default)]
 pub enum Credentials {
-    /// Nothing.
+    /// The request carries no credentials.
     #[default]
     None,
     /// A token, which has yet to be verified.
@@ -73,17 +73,18 @@ impl std::fmt::Debug for Credentials {
 }
 
 impl Caller {
-    /// A client.
+    /// Creates the caller for a client request.
     pub fn new(connection: Option<ConnectionId>, credentials: Credentials) -> Self {
         Self { connection, credentials, verified: OnceLock::new() }
     }
 
-    /// This member itself.
+    /// Creates the caller for a request that this member makes itself.
     pub fn member() -> Self {
         Self::new(None, Credentials::Member)
     }
 
-    /// Whether it has credentials that `principal` ignores, because authentication was off.
+    /// Whether the caller sent credentials but `principal` is anonymous, which happens while
+    /// authentication is off.
     pub(super) fn is_missing_from(&self, principal: &Principal) -> bool {
         matches!(self.credentials, Credentials::Token(_) | Credentials::Certificate(_))
             && *principal == Principal::default()
@@ -98,7 +99,7 @@ pub struct ReadPermit {
     revision: Option<u64>,
 }
 
-/// The user whose permissions a watch needs as long as it exists.
+/// The user who created a watch. The watch ends if this user loses permission to read its keys.
 #[derive(Clone, Debug, Default)]
 pub struct WatchOwner {
     /// None if the watch was created without a certificate while authentication was off.
@@ -111,7 +112,8 @@ impl WatchOwner {
         mutate!(WatchOutlivesPermission => return Ok(()));
         let of = |user: &Arc<str>| Identity {
             user: Arc::clone(user),
-            // The current revision: a change ends the watch only if it removes the permission.
+            // Use the current auth revision, so that an auth change ends the watch only if it
+            // removes the permission.
             revision: store.auth().revision(),
         };
         let identity = self.user.as_ref().map(of).unwrap_or_default();
@@ -126,8 +128,8 @@ impl Server {
         Self { tokens: Arc::new(tokens), passwords, ..self }
     }
 
-    /// The user that `caller` is, as far as this member can verify it. While authentication is off,
-    /// it can verify certificates, but not the cluster's own tokens. Locks the store.
+    /// The user name of `caller`, if this member can verify it. While authentication is off,
+    /// certificates can be verified, but the cluster's own tokens cannot. Locks the store.
     pub fn verified_user(&self, caller: &Caller) -> Option<Arc<str>> {
         match self.principal_now(caller, &|_: &Store, _: &mut Principal| Ok(())) {
             Ok(Principal::Client(identity)) if !identity.user.is_empty() => Some(identity.user),
@@ -135,8 +137,8 @@ impl Server {
         }
     }
 
-    /// The permissions of `caller` as far as this member has applied the log, so without a quorum.
-    /// None if everything is permitted.
+    /// The permissions of `caller` in this member's applied state. Needs no quorum. Returns None if
+    /// everything is permitted.
     pub(crate) async fn known_permissions(
         &self,
         caller: &Caller,
@@ -166,7 +168,8 @@ impl Server {
         };
         let before = self.handle.auth().revision();
         let revision = match self.principal(caller, check).await? {
-            // Some accesses permit a user who was identified at an older revision.
+            // Take the later revision: some kinds of access accept an identity from an older auth
+            // revision.
             Principal::Client(identity) if identity.revision > 0 => {
                 Some(identity.revision).max(before)
             }
@@ -190,7 +193,7 @@ impl Server {
         Err(kv::Error::OldAuthRevision.into())
     }
 
-    /// `command` with its principal, for the log. Checks that `caller` may propose it.
+    /// Checks that `caller` may propose `command`, and attaches the caller's identity for the log.
     pub(super) async fn attributed(
         &self,
         caller: &Caller,
@@ -202,8 +205,8 @@ impl Server {
         }
         let mut envelope = Envelope::from(command);
         if matches!(caller.credentials, Credentials::Member) {
-            // Marked even while authentication is off, since it may be on when the command is
-            // applied.
+            // Mark internal commands even while authentication is off, since it may be on by the
+            // time they are applied.
             envelope.origin = Principal::Member;
         } else if self.handle.auth().revision().is_some() {
             let command = &envelope.command;
@@ -216,7 +219,7 @@ impl Server {
         Ok(envelope)
     }
 
-    /// The owner of a watch of `keys` that `caller` creates. Checks that it may read them.
+    /// Checks that `caller` may watch `keys`, and returns the owner to record for the watch.
     pub(super) async fn watch_owner(
         &self,
         caller: &Caller,
@@ -228,8 +231,8 @@ impl Server {
         };
         let has_token = matches!(caller.credentials, Credentials::Token(_));
         if has_token && self.handle.auth().revision().is_none() {
-            // This member may have yet to learn that authentication is on. A watch needs no
-            // leader, so an error leaves it without a user.
+            // Catch up first: this member may not know yet that authentication is on. Ignore a
+            // failure, since a watch needs no leader. The watch then has no user.
             let _ = self.handle.read_index().await;
         }
         let user = match (self.principal(caller, check).await?, &caller.credentials) {
@@ -240,7 +243,8 @@ impl Server {
         Ok(WatchOwner { user })
     }
 
-    /// Identifies `caller` and runs `check` for it. A rejection is repeated after a read index.
+    /// Identifies `caller` and runs `check`. If either fails, catches up to a read index and
+    /// retries once.
     async fn principal(
         &self,
         caller: &Caller,
@@ -301,10 +305,10 @@ impl Server {
             verified = Some(Claims { unverified: None, ..claims });
         }
         checked?;
-        // Only after a successful check: this member may lag, so after a rejection the token is
-        // verified again.
+        // Cache the claims only after a successful check. After a rejection this member catches up,
+        // and must verify the token again.
         if let Some(claims) = verified {
-            // This fails only if another task of the same call has set it already.
+            // `set` fails only if another task of the same call has already cached the claims.
             let _ = caller.verified.set(claims);
         }
         Ok(principal)
@@ -327,7 +331,7 @@ mod tests {
     async fn internal_commands_are_marked_before_auth_is_enabled() {
         let server = server();
         let command = || Command::Compact(CompactionRequest { revision: 1 });
-        let envelope = server.attributed(&Caller::member(), command()).await.expect("it may");
+        let envelope = server.attributed(&Caller::member(), command()).await.expect("permitted");
         assert_eq!(envelope.origin, Principal::Member);
     }
 
@@ -335,7 +339,7 @@ mod tests {
     async fn a_certificate_names_the_owner_of_a_watch_before_authentication_is_on() {
         let caller = Caller::new(None, Credentials::Certificate("ann".into()));
         let keys = KeySet::One(Arc::from(*b"a"));
-        let owner = server().watch_owner(&caller, &keys).await.expect("it may");
+        let owner = server().watch_owner(&caller, &keys).await.expect("permitted");
         assert_eq!(owner.user.as_deref(), Some("ann"));
     }
 }

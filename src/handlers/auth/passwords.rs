@@ -14,7 +14,7 @@ use crate::os::sync::MutexExt;
 use super::super::Error;
 use super::turns::Turns;
 
-/// bcrypt ignores all further bytes. As in etcd, longer passwords are rejected, not truncated.
+/// The number of password bytes that bcrypt uses. As in etcd, a longer password cannot be set.
 const PASSWORD_BYTES_MAX: usize = 72;
 
 /// Work for the threads that hash passwords.
@@ -23,25 +23,25 @@ pub type PasswordWork = Box<dyn FnOnce() + Send>;
 /// Hashes and verifies passwords.
 #[derive(Clone)]
 pub struct Passwords {
-    /// Wakes a thread for the next job. It holds one call for each queued job.
+    /// The channel that wakes a hashing thread. It holds one wake-up call for each job in `work`.
     calls: SyncSender<PasswordWork>,
     work: Arc<Mutex<Turns<PasswordWork>>>,
     cost: u32,
 }
 
 impl Passwords {
-    /// `calls` is the queue of the threads that run the work. `cost` is bcrypt's, from 4 to 31:
-    /// each step doubles the time that a hash takes.
+    /// Creates a hasher. `calls` is the queue of the hashing threads. `cost` is the bcrypt cost,
+    /// from 4 to 31, where each step doubles the time of a hash.
     pub fn new(calls: SyncSender<PasswordWork>, cost: u32) -> Self {
         Self { calls, work: Arc::new(Mutex::new(Turns::new())), cost }
     }
 
-    /// Without threads, so every password is rejected.
+    /// Creates a hasher without threads, which rejects every password.
     pub(in super::super) fn unattended() -> Self {
         Self::new(sync_channel(1).0, bcrypt::DEFAULT_COST)
     }
 
-    /// The hash of `password`, for an administrator.
+    /// Hashes a `password` that an administrator sets.
     ///
     /// # Errors
     ///
@@ -51,7 +51,7 @@ impl Passwords {
             return Err(Error::PasswordTooLong);
         }
         let cost = self.cost;
-        let hash = self.done(None, move || bcrypt::hash(password, cost)).await?;
+        let hash = self.run_queued(None, move || bcrypt::hash(password, cost)).await?;
         Ok(hash.expect("the cost is in range, and there is randomness").into())
     }
 
@@ -70,10 +70,10 @@ impl Passwords {
             // If `hash` is malformed, no password matches it.
             bcrypt::verify(password, hash).unwrap_or(false)
         };
-        Ok(self.done(client, fits).await? && known)
+        Ok(self.run_queued(client, fits).await? && known)
     }
 
-    async fn done<T: Send + 'static>(
+    async fn run_queued<T: Send + 'static>(
         &self,
         client: Option<IpAddr>,
         work: impl FnOnce() -> T + Send + 'static,
@@ -102,12 +102,12 @@ impl Passwords {
         let mut queue = lock(&self.work);
         queue.add(client, work);
         if self.calls.try_send(call).is_err() {
-            queue.give_up_last();
+            queue.evict_last();
         }
     }
 }
 
-/// The part of `password` that bcrypt reads, so that a login that waits takes little memory.
+/// Truncates `password` to the part that bcrypt reads, so that a queued login takes little memory.
 pub(super) fn significant(mut password: String) -> String {
     password.truncate(password.ceil_char_boundary(PASSWORD_BYTES_MAX));
     password.shrink_to_fit();
@@ -118,7 +118,7 @@ fn lock(work: &Mutex<Turns<PasswordWork>>) -> MutexGuard<'_, Turns<PasswordWork>
     work.locked()
 }
 
-/// A hash of that `cost` that no known password matches.
+/// A hash with the given `cost` that no known password matches.
 fn dummy_hash(cost: u32) -> String {
     const SALT_AND_HASH_CHARS: usize = 53;
     format!("$2b${cost:02}${}", ".".repeat(SALT_AND_HASH_CHARS))
@@ -151,9 +151,9 @@ mod tests {
         let verify = |password: &str, hash| passwords.verify(None, password.to_owned(), hash);
         assert_eq!(verify("open sesame", Some(hash.clone())).await, Ok(true));
         assert_eq!(verify("open barley", Some(hash)).await, Ok(false));
-        assert_eq!(verify("", Some(Bytes::new())).await, Ok(false), "no password fits");
-        let gos = "$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga";
-        assert_eq!(verify("allmine", Some(gos.into())).await, Ok(true), "as others write it");
+        assert_eq!(verify("", Some(Bytes::new())).await, Ok(false), "an empty hash never matches");
+        let go_hash = "$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga";
+        assert_eq!(verify("allmine", Some(go_hash.into())).await, Ok(true), "a `$2a$` hash works");
     }
 
     #[tokio::test]
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_user_costs_as_much_as_a_known_one() {
+    fn dummy_hash_for_unknown_users_has_the_configured_cost() {
         let hash = dummy_hash(COST);
         let parts: bcrypt::HashParts = hash.parse().expect("a hash");
         assert_eq!(parts.get_cost(), COST);
@@ -184,9 +184,9 @@ mod tests {
         };
         let (first, second, third, other) = (begin(1), begin(1), begin(1), begin(2));
         assert_eq!(third.1, Some(Err(Error::TooManyPasswords)));
-        assert!([first.1, second.1, other.1].iter().all(Option::is_none), "they wait");
+        assert!([first.1, second.1, other.1].iter().all(Option::is_none), "the logins are queued");
         let given_up = second.0.now_or_never();
-        assert_eq!(given_up, Some(Err(Error::TooManyPasswords)), "the other has its place");
+        assert_eq!(given_up, Some(Err(Error::TooManyPasswords)), "evicted for the other client");
         for call in to_do.try_iter() {
             call();
         }

@@ -1,7 +1,8 @@
 //! Turns authentication on in a new cluster, before any client is served.
 //!
-//! Every member proposes the same steps, and a step that another member took is no error. Clients
-//! wait meanwhile, so the store stays new until the last step, also across restarts.
+//! Every member proposes the same steps, and tolerates a step that another member has already done.
+//! Clients are blocked meanwhile, so the store still counts as new until the last step, even after
+//! a restart.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +15,8 @@ use crate::kv::{self, AuthRequest, ROOT, Store};
 use super::super::{Error, Server};
 use super::Caller;
 
-/// The auth revision after the user, the role and the grant. Turning authentication off raises it,
-/// so a cluster in which an operator did that is never new again.
+/// The auth revision once the root user and role are created and the role is granted. Turning
+/// authentication off raises the revision further, so such a cluster never counts as new again.
 const PREPARED_REVISION: u64 = 4;
 const CLIENT_WAIT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -38,25 +39,27 @@ impl Server {
         }
         if self.handle.auth().revision().is_none() {
             warn!(
-                "authentication is off, and the root password has no effect: it counts only in a \
+                "authentication is off, and the root password has no effect: it applies only to a \
                  new cluster. `etcdctl auth enable` turns authentication on"
             );
         }
         if let Some(created) = &self.root_created {
-            // This is the only place that sets it.
+            // `set` cannot fail, because nothing else sets `root_created`.
             let _ = created.set(());
         }
     }
 
     async fn enable_with_root(&self, password: &str) -> Result<(), Error> {
-        // An empty member of a used cluster has a new store until it has caught up.
+        // Catch up first: until then, an empty member of an existing cluster also looks new.
         self.handle.read_index().await?;
         if !self.handle.read_store(is_new).await {
             return Ok(());
         }
         let (member, root) = (Caller::member(), || ROOT.to_owned());
-        unless_done(self.user_add(&member, root(), Some(password.to_owned())).await.map(drop))?;
-        unless_done(
+        ignore_already_exists(
+            self.user_add(&member, root(), Some(password.to_owned())).await.map(drop),
+        )?;
+        ignore_already_exists(
             self.administer(&member, AuthRequest::RoleAdd { name: root() }).await.map(drop),
         )?;
         self.administer(&member, AuthRequest::UserGrantRole { name: root(), role: root() }).await?;
@@ -65,7 +68,8 @@ impl Server {
         Ok(())
     }
 
-    /// Waits until clients may be served. The error makes them try another member.
+    /// Waits until the setup of `root` is done. Fails with an error that makes clients try another
+    /// member.
     pub(in super::super) async fn wait_for_root(&self) -> Result<(), Error> {
         let Some(created) = self.root_created.as_ref().filter(|created| !created.initialized())
         else {
@@ -85,7 +89,7 @@ fn is_new(store: &Store) -> bool {
     is_empty && !auth.is_enabled() && auth.revision() <= PREPARED_REVISION
 }
 
-fn unless_done(step: Result<(), Error>) -> Result<(), Error> {
+fn ignore_already_exists(step: Result<(), Error>) -> Result<(), Error> {
     match step {
         Ok(()) | Err(Error::Kv(kv::Error::UserExists | kv::Error::RoleExists)) => Ok(()),
         Err(error) => Err(error),

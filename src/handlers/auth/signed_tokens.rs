@@ -20,13 +20,13 @@ use crate::os::sync::MutexExt;
 use super::claims::{Claims, TokenSubject, UnverifiedSignature};
 use super::token_lifetime::Renewals;
 
-/// The first signed byte.
+/// The format version, which is the first byte of a token's signed part.
 const VERSION: u8 = 1;
 
 /// The length of version, expiry and credential, which precede the user's name.
 const HEAD_BYTES: usize = 17;
 
-/// Longer tokens are invalid: names of users are much shorter.
+/// The maximum length of a valid token. Real user names need far less.
 const TOKEN_BYTES_MAX: usize = 16 * 1024;
 
 type Clock = Box<dyn Fn(Vec<String>) -> BoxFuture<'static, SystemTime> + Send + Sync>;
@@ -35,7 +35,7 @@ type Clock = Box<dyn Fn(Vec<String>) -> BoxFuture<'static, SystemTime> + Send + 
 pub struct SignedTokens {
     ttl_ms: u64,
     renewals: Arc<Mutex<Renewals>>,
-    /// See [`Tokens::dated_by`](super::Tokens::dated_by).
+    /// The source of token timestamps. See [`Tokens::dated_by`](super::Tokens::dated_by).
     pub(super) clock: Option<Clock>,
 }
 
@@ -51,7 +51,7 @@ impl SignedTokens {
         Self { ttl_ms: millis(ttl), renewals: Arc::default(), clock: None }
     }
 
-    /// See [`Tokens::resume`](super::Tokens::resume).
+    /// Restores `saved` renewals. See [`Tokens::resume`](super::Tokens::resume).
     pub(super) fn resume(
         &self,
         saved: &[u8],
@@ -75,8 +75,8 @@ impl SignedTokens {
         format!("{}.{}", URL_SAFE_NO_PAD.encode(signed), URL_SAFE_NO_PAD.encode(signature))
     }
 
-    /// Whether a token is valid now: its signature, the revision of the user's `credential`, and
-    /// the time. A success renews the token.
+    /// Checks a token's signature, its expiry, and that `credential`, the revision of the user's
+    /// password, is unchanged. A successful check renews the token.
     pub(super) fn verify(
         &self,
         token: &UnverifiedSignature,
@@ -112,7 +112,7 @@ pub(super) fn read(token: &str) -> Option<Claims> {
 }
 
 fn signature(secret: &[u8]) -> Hmac<Sha256> {
-    Hmac::new_from_slice(secret).expect("a secret of any length will do")
+    Hmac::new_from_slice(secret).expect("HMAC accepts a key of any length")
 }
 
 fn since_epoch_ms(now: SystemTime) -> u64 {

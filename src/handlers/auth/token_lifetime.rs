@@ -1,5 +1,5 @@
-//! When a token expires: `RAFT_AUTH_TOKEN_TTL_MS` after its login, or after its last use on this
-//! member. Each use is recorded here as a renewal.
+//! Token expiry. A token expires `RAFT_AUTH_TOKEN_TTL_MS` after the login, or after its last use on
+//! this member. Each use is recorded here as a renewal.
 //!
 //! The number of tokens is bounded. Expired ones are evicted through an index by time, so no call
 //! searches all tokens.
@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::claims::Signature;
 
-/// Maximum number of recorded renewals. Other tokens expire at the time that they contain.
+/// Maximum number of renewed tokens. Further tokens keep the expiry time they were issued with.
 const TOKENS_MAX: usize = 16 * 1024;
 
-/// The first byte of saved renewals. A signature and a time follow for each token.
+/// The format byte at the start of saved renewals. Each token's signature and expiry time follow.
 const FORMAT: u8 = 1;
 
 /// The times of expiry of renewed tokens.
@@ -24,8 +24,8 @@ pub(super) struct Renewals {
 }
 
 impl Renewals {
-    /// Renews a token, which is valid for at least `ttl_ms` then. `until_ms` is the time that it
-    /// contains. False if it has expired.
+    /// Extends a token's life to at least `ttl_ms` from now. `until_ms` is the expiry time that it
+    /// was issued with. Returns false if the token has already expired.
     pub(super) fn renew(
         &mut self,
         token: Signature,
@@ -38,10 +38,11 @@ impl Renewals {
         if now_ms >= known_ms.unwrap_or(0).max(until_ms) {
             return false;
         }
-        // Never earlier than the token's own expiry, which applies after an eviction.
+        // A renewal never ends before the token's original expiry, which applies after an eviction.
         let renewed_ms = now_ms.saturating_add(ttl_ms).max(until_ms);
         if known_ms == Some(renewed_ms) {
-            // A busy client uses its token many times in a millisecond.
+            // The expiry is unchanged. This is common: a busy client uses its token many times per
+            // millisecond.
             return true;
         }
         if let Some(known_ms) = known_ms {
@@ -63,7 +64,7 @@ impl Renewals {
         if saved.is_empty() { saved } else { [&[FORMAT], &saved[..]].concat() }
     }
 
-    /// Adds `saved` renewals, which may be damaged: none of them lasts beyond `latest_ms`.
+    /// Loads `saved` renewals. Expiry times are capped at `latest_ms`, in case the data is damaged.
     pub(super) fn load(&mut self, saved: &[u8], latest_ms: u64) {
         let [FORMAT, rest @ ..] = saved else { return };
         let mut rest = rest;
@@ -107,14 +108,14 @@ mod tests {
         let mut renewals = Renewals::default();
         let mut renew = |number, now_ms| renewals.renew(token(number), TTL_MS, now_ms, TTL_MS);
         for number in 0..=TOKENS_MAX {
-            // The first is renewed before the others.
+            // Token 0 is renewed first, so it expires first.
             assert!(renew(number, if number == 0 { 1 } else { 2 }));
         }
-        assert!(renew(1, TTL_MS), "it was renewed");
-        assert!(!renew(TOKENS_MAX, TTL_MS), "there was no room, so it ends as it was given");
-        assert!(!renew(0, TTL_MS + 1), "it is over");
+        assert!(renew(1, TTL_MS), "token 1 was renewed");
+        assert!(!renew(TOKENS_MAX, TTL_MS), "the table was full, so the original expiry applies");
+        assert!(!renew(0, TTL_MS + 1), "token 0 has expired");
         assert!(renewals.renew(token(TOKENS_MAX), 2 * TTL_MS, TTL_MS + 1, TTL_MS));
-        assert_eq!(renewals.until_ms.len(), TOKENS_MAX, "it has the place of the first");
+        assert_eq!(renewals.until_ms.len(), TOKENS_MAX, "the new token replaces token 0");
         assert_eq!(renewals.by_time.len(), TOKENS_MAX);
     }
 

@@ -22,7 +22,7 @@ pub enum Tokens {
     None,
 }
 
-// The trait objects within, a clock and a signing key, are only read.
+// `Tokens` is unwind safe because its trait objects, a clock and a signing key, are only read.
 impl UnwindSafe for Tokens {}
 impl RefUnwindSafe for Tokens {}
 
@@ -37,9 +37,9 @@ impl Tokens {
         Jwt::new(options).map(|jwt| Self::Jwt(Box::new(jwt)))
     }
 
-    /// Takes the timestamps of the cluster's own tokens from `clock`, which gets the peer addresses
-    /// of the other members. JSON Web Tokens are also read by other services, and keep the time of
-    /// this host.
+    /// Sets the `clock` that timestamps the cluster's own tokens. It is called with the peer
+    /// addresses of the other members. JSON Web Tokens always use this host's time, because other
+    /// services read them too.
     pub(crate) fn dated_by(
         mut self,
         clock: impl Fn(Vec<String>) -> BoxFuture<'static, SystemTime> + Send + Sync + 'static,
@@ -50,7 +50,7 @@ impl Tokens {
         self
     }
 
-    /// The time of a token that is issued now.
+    /// The timestamp for a new token. `others` are the peer addresses of the other members.
     pub(super) async fn now(&self, others: Vec<String>) -> SystemTime {
         match self {
             Self::Signed(SignedTokens { clock: Some(clock), .. }) => clock(others).await,
@@ -58,8 +58,9 @@ impl Tokens {
         }
     }
 
-    /// Restores the renewals that an earlier process has `saved`. Returns a function that yields
-    /// the bytes to save, or none once the tokens are dropped. None for JSON Web Tokens.
+    /// Restores the renewals that an earlier process has `saved`, and returns a function that
+    /// serializes the current renewals. That function returns None once `self` is dropped. Only the
+    /// cluster's own tokens have renewals: for other kinds, there is no function.
     pub(crate) fn resume(&self, saved: &[u8]) -> Option<impl Fn() -> Option<Vec<u8>> + use<>> {
         let Self::Signed(tokens) = self else { return None };
         Some(tokens.resume(saved, SystemTime::now()))
@@ -78,7 +79,7 @@ impl Tokens {
         }
     }
 
-    /// The claims of a token. None if it is malformed, or invalid with any secret.
+    /// Parses the claims of a token. None if it is malformed, or is an invalid JSON Web Token.
     pub(super) fn read(&self, token: &str) -> Option<Claims> {
         match self {
             Self::Signed(_) => signed_tokens::read(token),
@@ -87,7 +88,7 @@ impl Tokens {
         }
     }
 
-    /// The user in a token, for the fuzzers. Only a JSON Web Token is verified by then.
+    /// The user named in a token, for the fuzzers. Only JSON Web Tokens are verified here.
     #[cfg(feature = "sim")]
     pub fn user_in(&self, token: &str) -> Option<String> {
         self.read(token).map(|claims| claims.user.as_ref().to_owned())
@@ -131,25 +132,25 @@ mod tests {
 
     #[test]
     fn token_is_valid_on_every_member_until_it_expires() {
-        let [one, other] = [TTL; 2].map(Tokens::signed);
-        let token = one.issue(&subject("ann", b"secret"), at(0)).expect("signed");
+        let [issuer, other] = [TTL; 2].map(Tokens::signed);
+        let token = issuer.issue(&subject("ann", b"secret"), at(0)).expect("signed");
         assert_eq!(&*other.read(&token).expect("a token").user, "ann");
         assert!(is_valid(&other, &token, b"secret", 7, 299));
-        assert!(!is_valid(&one, &token, b"secret", 7, 300), "it was renewed elsewhere");
+        assert!(!is_valid(&issuer, &token, b"secret", 7, 300), "renewals are local to a member");
         assert!(is_valid(&other, &token, b"secret", 7, 598), "each use renews it");
         assert!(!is_valid(&other, &token, b"secret", 7, 598 + 300));
     }
 
     #[test]
-    fn renewals_outlast_a_restart_and_revive_no_token() {
+    fn renewals_survive_a_restart_and_expired_tokens_stay_expired() {
         let [before, after] = [TTL; 2].map(Tokens::signed);
         let issue = |user| before.issue(&subject(user, b"secret"), at(0)).expect("signed");
         let (used, idle) = (issue("ann"), issue("bob"));
         assert!(is_valid(&before, &idle, b"secret", 7, 1));
         assert!(is_valid(&before, &used, b"secret", 7, 299));
         let save = before.resume(&[]).expect("the cluster's own tokens");
-        let Tokens::Signed(restarted) = &after else { panic!("they are signed") };
-        drop(restarted.resume(&save().expect("they exist"), at(400)));
+        let Tokens::Signed(restarted) = &after else { panic!("expected signed tokens") };
+        drop(restarted.resume(&save().expect("the tokens are alive"), at(400)));
         assert!(is_valid(&after, &used, b"secret", 7, 400));
         assert!(!is_valid(&after, &idle, b"secret", 7, 400));
         drop(before);
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_secret_signs_no_token() {
+    fn token_signed_with_an_empty_secret_is_invalid() {
         let tokens = Tokens::signed(TTL);
         let token = tokens.issue(&subject("root", b""), at(0)).expect("signed");
         assert!(!is_valid(&tokens, &token, b"", 7, 1));

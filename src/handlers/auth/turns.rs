@@ -1,16 +1,16 @@
 //! A fair queue for expensive work that any client may request: round robin over the clients'
 //! addresses.
 //!
-//! So a host that requests a lot waits for its own requests, and hardly delays other hosts. When
-//! the queue is full, the work whose turn would come last is rejected.
+//! A host that sends many requests mostly delays itself. When the queue is full, the job that would
+//! run last is rejected.
 
 use std::net::IpAddr;
 
 /// A round-robin queue of clients' work.
 pub(super) struct Turns<W> {
-    /// The turn of the work that was dequeued last.
+    /// The round number of the job that was dequeued last.
     now: u64,
-    /// In the order of arrival.
+    /// The queued jobs, in order of arrival.
     waiting: Vec<Waiting<W>>,
 }
 
@@ -28,20 +28,20 @@ impl<W> Turns<W> {
 
     /// Adds work of `client`, behind all of its earlier work.
     pub(super) fn add(&mut self, client: Option<IpAddr>, work: W) {
-        let own = self.waiting.iter().filter(|waiting| waiting.client == client);
-        let last = own.map(|waiting| waiting.turn).max().unwrap_or(self.now);
+        let same_client = self.waiting.iter().filter(|waiting| waiting.client == client);
+        let last = same_client.map(|waiting| waiting.turn).max().unwrap_or(self.now);
         self.waiting.push(Waiting { client, turn: last + 1, work });
     }
 
-    /// Evicts the work that would run last, which may be the newest.
-    pub(super) fn give_up_last(&mut self) {
+    /// Evicts the job that would run last. This may be the job that was just added.
+    pub(super) fn evict_last(&mut self) {
         let places = 0..self.waiting.len();
         if let Some(last) = places.max_by_key(|place| self.waiting[*place].turn) {
             self.waiting.remove(last);
         }
     }
 
-    /// Takes the next work.
+    /// Dequeues the next job.
     pub(super) fn take(&mut self) -> Option<W> {
         let next = (0..self.waiting.len()).min_by_key(|place| self.waiting[*place].turn)?;
         let Waiting { turn, work, .. } = self.waiting.remove(next);
@@ -81,11 +81,11 @@ mod tests {
     #[test]
     fn full_queue_drops_the_newest_job_of_the_busiest_client() {
         let mut turns = turns(&[(1, "a1"), (1, "a2"), (1, "a3"), (2, "b1")]);
-        turns.give_up_last();
+        turns.evict_last();
         turns.add(Some(address(3)), "c1");
-        turns.give_up_last();
+        turns.evict_last();
         turns.add(Some(address(4)), "d1");
-        turns.give_up_last();
-        assert_eq!(rest(turns), ["a1", "b1", "c1"], "of equals, the latest");
+        turns.evict_last();
+        assert_eq!(rest(turns), ["a1", "b1", "c1"], "a tie evicts the newest job");
     }
 }
