@@ -3,10 +3,10 @@
 //! The requests of a batch share one read index and, from a follower, one message to the leader.
 //! If the leader changes, the batch is sent to the next one: a repeated keep-alive is harmless.
 //!
-//! A batch is sent when it has as many requests as were in progress at the last reply, or after
-//! [`GATHER_TIME`]. So a single request is not delayed, and neither are clients that send one after
-//! the other. With many independent clients the batches grow: a hundred thousand leases need about
-//! a hundred of them per second.
+//! The target size of a batch is the number of requests that were in flight when the last reply
+//! arrived. A batch is sent when it reaches that size, or after [`GATHER_TIME`]. So clients that
+//! send one request at a time are not delayed. With many independent clients the batches grow:
+//! 100,000 leases need about 100 batches per second.
 
 use std::mem;
 use std::sync::{Arc, Mutex};
@@ -36,10 +36,10 @@ const BATCH_MAX: usize = 1024;
 /// The maximum number of batches that wait for the leader's reply.
 const BATCHES_MAX: usize = 64;
 
-/// The maximum number of requests that wait for a batch. Callers with more requests wait.
+/// The maximum number of queued requests. Callers wait while the queue is full.
 const QUEUE_MAX: usize = 16 * BATCH_MAX;
 
-/// The delay before a batch is sent again if no leader change is known.
+/// The delay before a failed batch is retried. A leader change ends the delay early.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The replies to a batch.
@@ -51,7 +51,8 @@ pub trait LeaderCalls: Send + Sync {
     fn lease_times(&self, leader: NodeId, requests: Vec<LeaseRequest>)
     -> BoxFuture<'static, Times>;
 
-    /// The same, and confirms to `leader` that this member is still in `term`.
+    /// Like [`Self::lease_times`], but also confirms to `leader` that this member is still in the
+    /// given term.
     fn lease_times_in(
         &self,
         _term: Term,
@@ -78,8 +79,8 @@ impl LeaseAnswer {
         self.receive().await
     }
 
-    /// Like [`received`](Self::received), but by reference, to wait for one of several replies.
-    /// Must not be called again after it has returned.
+    /// Like [`received`](Self::received), but borrows `self`, so that a caller can wait for several
+    /// replies at once. Must not be called again after it has returned.
     pub async fn receive(&mut self) -> Result<Option<LeaseTime>, Error> {
         let answer = (&mut self.0).await.unwrap_or(Err(RequestError::Stopped));
         Ok(answer?)
@@ -96,7 +97,7 @@ pub struct LeaseBatcher {
 struct Shared {
     handle: Handle,
     calls: Option<Arc<dyn LeaderCalls>>,
-    /// Taken by [`LeaseBatcher::run`].
+    /// The receiving end of the queue, until [`LeaseBatcher::run`] takes it.
     queued: Mutex<Option<mpsc::Receiver<Waiting>>>,
 }
 
@@ -138,7 +139,8 @@ async fn gather<T, F: Future<Output = ()>>(
         let room = BATCH_MAX - batch.len();
         let may_send = !batch.is_empty() && sending.len() < BATCHES_MAX;
         if may_send && (batch.len() >= enough || Instant::now() >= due) {
-            let (count, reply) = (batch.len(), send(mem::take(&mut batch)));
+            let count = batch.len();
+            let reply = send(mem::take(&mut batch));
             sending.push(reply.map(move |()| count));
             continue;
         }
@@ -165,12 +167,13 @@ async fn gather<T, F: Future<Output = ()>>(
 /// the callers.
 async fn send(shared: Arc<Shared>, batch: Vec<Waiting>) {
     let deadline = Instant::now() + shared.handle.limits().request_timeout;
-    // A caller that has given up needs no reply.
-    let batch: Vec<Waiting> = batch.into_iter().filter(|one| !one.reply.is_closed()).collect();
+    // Drop the requests whose callers have cancelled.
+    let batch: Vec<Waiting> =
+        batch.into_iter().filter(|waiting| !waiting.reply.is_closed()).collect();
     if batch.is_empty() {
         return;
     }
-    let requests: Vec<LeaseRequest> = batch.iter().map(|one| one.request).collect();
+    let requests: Vec<LeaseRequest> = batch.iter().map(|waiting| waiting.request).collect();
     let mut status = shared.handle.watch_status();
     let times = loop {
         status.mark_unchanged();
@@ -183,7 +186,8 @@ async fn send(shared: Arc<Shared>, batch: Vec<Waiting>) {
                 | RequestError::ConnectionLost,
             ) if Instant::now() < deadline => {
                 let again = deadline.min(Instant::now() + RETRY_DELAY);
-                // This fails if the member is ending, since its status does not change any more.
+                // Wait for a status change or the retry delay. A closed channel means that the
+                // member is stopping.
                 if let Ok(Err(_)) = timeout_at(again, status.changed()).await {
                     break Err(RequestError::Stopped);
                 }
@@ -193,14 +197,14 @@ async fn send(shared: Arc<Shared>, batch: Vec<Waiting>) {
     };
     match times {
         Ok(times) if times.len() == batch.len() => {
-            for (one, time) in batch.into_iter().zip(times) {
-                let _ = one.reply.send(Ok(time));
+            for (waiting, time) in batch.into_iter().zip(times) {
+                let _ = waiting.reply.send(Ok(time));
             }
         }
         times => {
             let why = times.err().unwrap_or(RequestError::ConnectionLost);
-            for one in batch {
-                let _ = one.reply.send(Err(why));
+            for waiting in batch {
+                let _ = waiting.reply.send(Err(why));
             }
         }
     }
@@ -216,14 +220,15 @@ async fn call_leader(shared: &Shared, requests: Vec<LeaseRequest>) -> Times {
     }
     let calls = shared.calls.as_ref().ok_or(RequestError::NotLeader)?;
     let mut statuses = handle.watch_status();
-    // A member that is not ready may have lost a later term with its disk, so it confirms nothing.
+    // Confirm the term only if this member is ready. Otherwise it may have lost its disk, and
+    // forgotten a later term.
     let call = if status.ready {
         calls.lease_times_in(status.term, leader, requests)
     } else {
         calls.lease_times(leader, requests)
     };
     tokio::select! {
-        // The late reply of a deposed leader must not win.
+        // Check for a leader change first, so that a deposed leader's late reply is discarded.
         biased;
         _ = statuses.wait_for(|now| (now.leader, now.term) != (status.leader, status.term)) => {
             Err(RequestError::LeaderChanged)
@@ -243,7 +248,7 @@ mod tests {
 
     const ROUND_TRIP: Duration = Duration::from_millis(2);
 
-    /// A queue whose requests are answered after a round trip, and the number of batches so far.
+    /// Starts a batcher that replies after one round trip. Returns its queue and a batch counter.
     fn start() -> (mpsc::Sender<oneshot::Sender<()>>, Arc<AtomicU32>) {
         let (queue, queued) = mpsc::channel(QUEUE_MAX);
         let batches = Arc::new(AtomicU32::new(0));

@@ -1,7 +1,7 @@
 //! Leases: granted and revoked through the log, and kept alive by the leader.
 //!
-//! A keep-alive writes nothing to the log. Each member sends those that it receives to the leader,
-//! in batches (`batcher`).
+//! A keep-alive writes nothing to the log. Each member forwards its clients' keep-alives to the
+//! leader in batches (`batcher`).
 
 mod batcher;
 
@@ -25,13 +25,13 @@ pub use batcher::{LeaderCalls, LeaseAnswer, LeaseBatcher};
 /// How many random ids are tried for a new lease.
 const ID_TRIES: usize = 8;
 
-/// The memory that a lease takes in a list of leases and in its message.
+/// The response memory reserved for each lease in a lease list, including its encoded form.
 const LISTED_LEASE_BYTES: u64 = 64;
 
 /// A step stops reading a lease's keys after this many bytes: a key may be as long as a request.
 const STEP_BYTES: usize = 64 << 10;
 
-/// The shortest time to live of a lease in seconds. It is etcd's at its default election timeout.
+/// The minimum TTL of a lease in seconds. It equals etcd's minimum at the default election timeout.
 pub const LEASE_TTL_MIN_S: i64 = 2;
 
 /// The shortest time to live that a member grants, in seconds. As in etcd, a lease must last longer
@@ -50,7 +50,7 @@ pub struct LeaseDetails {
     pub time: Option<LeaseTime>,
     /// The keys in order, if they were requested.
     pub keys: Vec<Bytes>,
-    /// Memory reserved for the keys, unless they are small. It is released when dropped.
+    /// Memory reserved for the keys, released on drop. A small list has no reservation.
     pub reservation: Option<Reservation>,
 }
 
@@ -107,7 +107,7 @@ impl Server {
         caller: &Caller,
         lease: LeaseId,
     ) -> Result<LeaseAnswer, Error> {
-        // A member without the data knows no users.
+        // Refuse before authorizing: a member without the cluster's data knows no users.
         self.refuse_without_data()?;
         let _ = self.authorize(caller, Access::LeaseRenewal(lease)).await?;
         self.leases.request(LeaseRequest { lease, keep_alive: true }).await
@@ -123,14 +123,16 @@ impl Server {
         let _ = self.authorize(caller, Access::Anything).await?;
         let answer = self.leases.request(LeaseRequest { lease, keep_alive: false }).await?;
         let time = answer.received().await?;
-        let (mut keys, mut reservation) = (Vec::new(), None);
-        if wants_keys && time.is_some() {
-            // The leader's reply may be ahead of this member.
+        let (keys, reservation) = if wants_keys && time.is_some() {
+            // Catch up before reading the keys: this member may lag behind the leader's reply.
             self.wait_for(Consistency::Linearizable).await?;
             let permit = self.authorize(caller, Access::LeaseKeys(lease)).await?;
-            (keys, reservation) = self.lease_keys(caller, lease).await?;
+            let found = self.lease_keys(caller, lease).await?;
             self.ensure_still_permitted(permit)?;
-        }
+            found
+        } else {
+            (Vec::new(), None)
+        };
         let revision = self.revision();
         Ok(LeaseDetails { revision, time, keys, reservation })
     }
@@ -144,27 +146,27 @@ impl Server {
         let reservation = self.reader(caller).reserve_unless_small(bytes).await?;
         let (mut by_expiry, mut last) = (BTreeSet::new(), None);
         loop {
-            let (revision, some) = self
+            let (revision, batch) = self
                 .handle
                 .read_store(|store| {
-                    let some = store.leases_above(last).take(STEP_KEYS);
-                    (store.revision(), some.map(|lease| lease.id).collect::<Vec<_>>())
+                    let batch = store.leases_above(last).take(STEP_KEYS);
+                    (store.revision(), batch.map(|lease| lease.id).collect::<Vec<_>>())
                 })
                 .await;
             self.ensure_still_permitted(permit)?;
-            if some.is_empty() {
+            if batch.is_empty() {
                 let ids = by_expiry.into_iter().map(|(_, id)| id).collect();
                 let term = self.handle.status().term;
                 return Ok(Outcome { response: (revision, ids), term, reservation });
             }
-            permit = self.authorize(caller, Access::LeasesKeys(&some)).await?;
-            last = some.last().copied();
-            by_expiry.extend(self.expiry_ranks(&some).await?.into_iter().zip(some));
+            permit = self.authorize(caller, Access::LeasesKeys(&batch)).await?;
+            last = batch.last().copied();
+            by_expiry.extend(self.expiry_ranks(&batch).await?.into_iter().zip(batch));
         }
     }
 
-    /// The sort key of each lease: its remaining seconds according to the leader, and within a
-    /// second the order of the grants. One that has just ended comes first.
+    /// The sort key of each lease: its remaining seconds according to the leader, with ties broken
+    /// by grant order. A lease that has just ended sorts first.
     async fn expiry_ranks(&self, leases: &[LeaseId]) -> Result<Vec<(i64, u64)>, Error> {
         let mut answers = Vec::new();
         for &lease in leases {
@@ -190,24 +192,24 @@ impl Server {
         let (mut keys, mut bytes): (Vec<Bytes>, u64) = (Vec::new(), 0);
         let mut reservation: Option<Reservation> = None;
         loop {
-            let some = self.next_lease_keys(lease, keys.last()).await;
-            if some.is_empty() {
+            let batch = self.next_lease_keys(lease, keys.last()).await;
+            if batch.is_empty() {
                 return Ok((keys, reservation));
             }
-            bytes += held_bytes(&some);
+            bytes += held_bytes(&batch);
             if bytes > reservation.as_ref().map_or(SMALL_BYTES, Reservation::bytes) {
-                // A response that waits for memory holds none.
+                // Release the old reservation before waiting for a larger one, to avoid deadlock.
                 drop(reservation.take());
-                let rest_bytes = self.measure_lease_keys(&reader, lease, some.last()).await?;
+                let rest_bytes = self.measure_lease_keys(&reader, lease, batch.last()).await?;
                 reservation = reader.reserve_unless_small(bytes + rest_bytes).await?;
             }
-            keys.extend(some);
+            keys.extend(batch);
             tokio::task::yield_now().await;
         }
     }
 
-    /// The size of the keys of `lease` that are greater than `after`, unless it exceeds the limit
-    /// of a response.
+    /// Measures the keys of `lease` that are greater than `after`. Fails as soon as their size
+    /// exceeds the response size limit.
     async fn measure_lease_keys(
         &self,
         reader: &Reader<'_>,
@@ -216,13 +218,13 @@ impl Server {
     ) -> Result<u64, Error> {
         let (mut after, mut bytes) = (after.cloned(), 0);
         loop {
-            let some = self.next_lease_keys(lease, after.as_ref()).await;
-            if some.is_empty() {
+            let batch = self.next_lease_keys(lease, after.as_ref()).await;
+            if batch.is_empty() {
                 return Ok(bytes);
             }
-            bytes += held_bytes(&some);
+            bytes += held_bytes(&batch);
             reader.check(bytes)?;
-            after = some.last().cloned();
+            after = batch.last().cloned();
             tokio::task::yield_now().await;
         }
     }
