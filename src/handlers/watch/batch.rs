@@ -10,7 +10,7 @@ pub(super) type Match<'a> = (&'a Arc<Watcher>, usize);
 
 /// The events of a revision that a watch receives.
 pub(super) struct Batch<'a> {
-    /// Their positions, before the filter by kind.
+    /// The positions of the matching events, before they are filtered by kind.
     wanted: &'a [Match<'a>],
     kinds: Kinds,
     pub(super) events: Arc<[Arc<SharedEvent>]>,
@@ -27,6 +27,6 @@ impl<'a> Batch<'a> {
     pub(super) fn suits(&self, wanted: &[Match<'_>], kinds: Kinds) -> bool {
         self.kinds == kinds
             && self.wanted.len() == wanted.len()
-            && self.wanted.iter().zip(wanted).all(|(one, other)| one.1 == other.1)
+            && self.wanted.iter().zip(wanted).all(|((_, left), (_, right))| left == right)
     }
 }

@@ -7,8 +7,7 @@ use bytes::Bytes;
 
 use crate::kv::Event;
 
-/// An event and its encodings. All watches that receive it share it, so each encoding is computed
-/// once.
+/// An event with its cached encodings. Watches share the event, so each encoding is computed once.
 #[derive(Debug)]
 pub struct SharedEvent {
     event: Event,

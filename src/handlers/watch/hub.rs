@@ -1,4 +1,4 @@
-//! The task that follows the store, and the streams of watches that are open.
+//! The hub: the task that delivers the store's new events, and the registry of open watch streams.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -28,7 +28,7 @@ const STREAMS_MAX: usize = 1 << 17;
 /// How often the hub checks whether the member is stopping, has halted, or knows no leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The interval of that check while no stream is open.
+/// Replaces [`POLL_INTERVAL`] while no stream is open.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Delivers new events to the synced watches of one member. Clones share the state.
@@ -50,7 +50,7 @@ struct Shared {
 struct State {
     synced: Synced,
     streams_opened: u64,
-    /// The streams end at the next look at the member.
+    /// Set at shutdown. The hub then ends all streams at its next poll.
     is_stopping: bool,
     stopped: bool,
 }
@@ -62,20 +62,24 @@ pub struct WatchCounts {
     pub streams: usize,
     /// Watches.
     pub watches: usize,
-    /// Watches that are behind, so that they read history.
+    /// Watches that are catching up from history.
     pub behind: usize,
     /// Events that were delivered to watches since the start.
     pub events: u64,
-    /// Watches that were refused since the start, for lack of memory.
+    /// Watches refused for lack of memory since the member started.
     pub refused: u64,
 }
 
 impl Hub {
     /// A hub for the member of `handle`.
     pub fn new(handle: Handle, limits: WatchLimits) -> Self {
-        let (readers, events) = (HeldReaders::default(), AtomicU64::new(0));
         let shared = Shared {
-            source: ChangeFeed { handle, limits, readers, events },
+            source: ChangeFeed {
+                handle,
+                limits,
+                readers: HeldReaders::default(),
+                events: AtomicU64::new(0),
+            },
             state: Mutex::default(),
             joined: Notify::new(),
             memory: WatchMemory::new(limits.memory_bytes),
@@ -121,28 +125,29 @@ impl Hub {
     /// Delivers new events until the member stops.
     pub async fn run(self) {
         let mut revisions = self.handle().revisions();
-        let mut next_look = next_multiple(POLL_INTERVAL);
-        let mut led = Instant::now();
+        let mut next_poll = next_multiple(POLL_INTERVAL);
+        let mut leader_seen_at = Instant::now();
         loop {
-            let (idle, unused) = {
+            let (has_synced_watches, has_streams) = {
                 let synced = &self.shared.state.locked().synced;
-                (synced.count == 0, synced.streams.is_empty())
+                (synced.count > 0, !synced.streams.is_empty())
             };
-            if !unused {
-                next_look = next_look.min(next_multiple(POLL_INTERVAL));
+            if has_streams {
+                next_poll = next_poll.min(next_multiple(POLL_INTERVAL));
             }
             tokio::select! {
                 // While there are no watches, writes do not wake this task.
-                changed = revisions.changed(), if !idle => {
+                changed = revisions.changed(), if has_synced_watches => {
                     if changed.is_err() {
                         return;
                     }
                     self.deliver_new().await;
                 }
                 () = self.shared.joined.notified() => self.deliver_new().await,
-                () = sleep_until(next_look) => {
-                    next_look = next_multiple(IDLE_POLL_INTERVAL);
-                    self.handle().store_gate().when_open(|| self.look_at_member(&mut led)).await;
+                () = sleep_until(next_poll) => {
+                    next_poll = next_multiple(IDLE_POLL_INTERVAL);
+                    let poll = || self.poll_member(&mut leader_seen_at);
+                    self.handle().store_gate().when_open(poll).await;
                 }
             }
         }
@@ -159,12 +164,12 @@ impl Hub {
         }
     }
 
-    /// Lets `reader` keep its history for a limited time.
+    /// Lets `reader` pin its history against compaction for a limited time.
     pub(super) fn hold(&self, reader: RevisionReader) -> HeldReader {
         self.shared.source.readers.hold(reader)
     }
 
-    /// Releases the history of the readers whose time is over at `now`.
+    /// Unpins the history of the readers whose deadline has passed at `now`.
     pub(super) fn release_history(&self, now: Instant) {
         self.shared.source.readers.release(now);
     }
@@ -173,10 +178,10 @@ impl Hub {
         self.shared.state.locked().is_stopping = true;
     }
 
-    fn look_at_member(&self, led: &mut Instant) {
+    fn poll_member(&self, leader_seen_at: &mut Instant) {
         self.release_history(Instant::now());
         let status = self.handle().status();
-        let leaderless = is_leaderless(&status, led);
+        let leaderless = is_leaderless(&status, leader_seen_at);
         let mut state = self.shared.state.locked();
         let ends_all = if state.is_stopping {
             Some(RequestError::Stopped.into())
@@ -189,11 +194,11 @@ impl Hub {
             let lacks_leader = leaderless && stream.requires_leader;
             ends_all.or(lacks_leader.then_some(RequestError::NoLeader.into()))
         };
-        let told = state.synced.revision();
-        state.synced.end_denied(self.handle(), told);
+        let delivered = state.synced.revision();
+        state.synced.end_denied(self.handle(), delivered);
         state.stopped = state.is_stopping;
         if ends_all.is_none() && !leaderless {
-            // Skips the scan: there may be very many streams, and none has to end.
+            // No stream has to end, so skip the scan over what may be very many streams.
             return;
         }
         state.synced.streams.retain(|_, stream| match end(stream) {
@@ -227,7 +232,7 @@ impl Hub {
     /// Removes a stream and its watches.
     pub(super) fn close<'a>(&self, stream: u64, watches: impl Iterator<Item = &'a Arc<Watcher>>) {
         self.shared.state.locked().synced.streams.remove(&stream);
-        // Yields in between, since there may be very many watches.
+        // Take the lock separately for each watch, since there may be very many watches.
         watches.for_each(|watcher| self.leave(watcher));
     }
 
@@ -247,12 +252,12 @@ impl Hub {
         synced.leave(watcher, synced.revision());
     }
 
-    /// See [`Synced::notify_progress`].
+    /// Sends a progress notification for a whole stream. See [`Synced::notify_progress`].
     pub(super) fn notify_progress(&self, stream: u64, watches: usize) {
         self.shared.state.locked().synced.notify_progress(stream, watches, &self.shared.source);
     }
 
-    /// See [`Synced::notify_progress_of`].
+    /// Sends a progress notification to one watch, if it is synced.
     pub(super) fn notify_progress_of(&self, watcher: &Arc<Watcher>) {
         self.shared.state.locked().synced.notify_progress_of(watcher);
     }

@@ -16,18 +16,18 @@ use crate::handlers::per_connection::PerConnection;
 use crate::kv::KeySet;
 use crate::net::budget::{self, FairBudget};
 
-/// The maximum common part of the budget for waiting events.
+/// The cap on the part of the queued-events budget that is open to all connections.
 const WAITING_COMMON_BYTES: usize = 128 << 20;
 
 /// The memory of a watch without its keys. Half is for the watch and its entries in the maps of its
 /// stream and the hub; the rest is for items that may be queued for it.
 const WATCH_BYTES: usize = 512;
 
-/// The memory of the id of a watch that the member has ended. The id stays in use until the client
+/// The memory charged for a watch that the member has ended. Its id stays in use until the client
 /// cancels the watch.
 const ENDED_BYTES: u32 = 64;
 
-/// Waiting events are not counted up to this size, which is about that of their stream.
+/// Queued events up to this size are not charged. The stream itself takes about as much memory.
 pub(super) const SMALL_BYTES: usize = 8 << 10;
 
 /// The memory of all watches of a member. Clones share the budgets.
@@ -51,18 +51,19 @@ pub(super) struct Share {
     waiting: budget::Share,
 }
 
-/// The reserved memory of one watch, or of the id of one that has ended. Released when dropped.
+/// The memory reservation of a watch, or of an ended watch's id. Released when dropped.
 #[derive(Debug)]
 pub(super) struct Held {
     share: Arc<Share>,
     bytes: u32,
-    /// Whether it counts as a watch.
+    /// True for a live watch, false for the id of an ended watch.
     is_watch: bool,
 }
 
 impl WatchMemory {
-    /// The common part for watches has `watches_bytes`, and the part with equal shares a third of
-    /// that. Waiting events get a sixth.
+    /// Creates the budgets. Watches get `watches_bytes` that any connection may use, plus a third
+    /// of that as a reserve that is shared equally. Queued events get up to a sixth of
+    /// `watches_bytes`, plus their own reserve.
     pub(super) fn new(watches_bytes: usize) -> Self {
         let waiting_bytes = (watches_bytes / 6).min(WAITING_COMMON_BYTES);
         Self(Arc::new(Shared {
@@ -132,7 +133,7 @@ impl Share {
         self.memory.0.waiting.release(&self.waiting, bytes);
     }
 
-    /// Counts `frame` until it is written to the client's socket and freed.
+    /// Charges `frame` to the connection until it is written to the client's socket and freed.
     pub(super) fn counted(self: &Arc<Self>, frame: Vec<u8>) -> Bytes {
         if frame.len() <= SMALL_BYTES || !self.take_waiting(frame.len()) {
             return frame.into();
@@ -141,7 +142,7 @@ impl Share {
     }
 }
 
-/// Bytes on their way to a client.
+/// An outgoing frame that releases its charge when dropped.
 struct Counted {
     frame: Vec<u8>,
     share: Arc<Share>,
@@ -179,11 +180,11 @@ mod tests {
     }
 
     fn keys(key_bytes: usize) -> KeySet {
-        KeySet::new(vec![b'k'; key_bytes].into(), Bytes::new()).expect("it is one key")
+        KeySet::new(vec![b'k'; key_bytes].into(), Bytes::new()).expect("a valid key")
     }
 
     #[test]
-    fn long_keys_count_and_ended_watches_free_memory() {
+    fn watch_is_charged_for_its_key_until_it_ends() {
         let memory = memory();
         let (share, long) = (memory.share(None), keys(1 << 20));
         let mut all: Vec<Held> = std::iter::from_fn(|| share.hold(&long)).take(1000).collect();
@@ -192,7 +193,7 @@ mod tests {
         let ended = share.hold_id();
         assert_eq!(memory.watches(), 766);
         all.extend(share.hold(&long));
-        assert_eq!(memory.watches(), 767, "an id takes little");
+        assert_eq!(memory.watches(), 767, "the id of an ended watch takes little memory");
         drop((all, ended));
         let left = memory.0.watches.used_bytes();
         assert_eq!((memory.watches(), left), (0, 0));
@@ -215,24 +216,24 @@ mod tests {
         let other = memory.share(Some(ConnectionId(2)));
         let others: Vec<_> = (0..2000).map_while(|_| other.hold(&keys(10))).collect();
         assert_eq!(others.len(), 2000);
-        assert!(greedy.hold(&keys(10)).is_none(), "it has its share");
+        assert!(greedy.hold(&keys(10)).is_none(), "the connection has used up its share");
         assert!(Arc::ptr_eq(&greedy, &memory.share(Some(ConnectionId(1)))));
         drop((all, others, greedy, other));
         assert_eq!(memory.0.watches.used_bytes(), 0);
     }
 
     #[test]
-    fn a_frame_counts_until_it_is_freed() {
+    fn large_frame_is_charged_until_it_is_freed() {
         let memory = memory();
         let share = memory.share(None);
         let waiting = || memory.0.waiting.used_bytes();
         let small = share.counted(vec![7; SMALL_BYTES]);
-        assert_eq!(waiting(), 0, "a small one costs no count");
+        assert_eq!(waiting(), 0, "a small frame is not charged");
         let large = share.counted(vec![7; SMALL_BYTES + 1]);
         assert_eq!((waiting(), large.len()), (SMALL_BYTES + 1, SMALL_BYTES + 1));
         assert!(share.take_waiting(WAITING_COMMON_BYTES - waiting()));
-        assert_eq!(share.limit(1 << 20), SMALL_BYTES, "the connection has its share");
-        assert_eq!(memory.share(None).limit(1 << 20), 1 << 20, "another has its own");
+        assert_eq!(share.limit(1 << 20), SMALL_BYTES, "the connection has used up its share");
+        assert_eq!(memory.share(None).limit(1 << 20), 1 << 20, "other connections are unaffected");
         drop((small, large));
         share.release_waiting(waiting());
         assert_eq!((waiting(), share.limit(1 << 20)), (0, 1 << 20));

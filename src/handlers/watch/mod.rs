@@ -7,21 +7,23 @@
 //! ```
 //!
 //! A watch is *synced* or *behind*. The [`Hub`] reads each new revision once and delivers its
-//! events to the synced watches that match. A watch is behind if it starts at an earlier revision,
-//! or if the queue of its stream was full. Then its own stream reads history from the store, as
-//! fast as the client reads, until it has caught up. So a client that does not read costs a queue
-//! of bounded size, and delays no other. If its history is compacted in the meantime, the watch is
-//! cancelled with the revision of the compaction. While clients write, history is read more slowly
-//! (`pace`). A watch whose keys changed seldom skips the other revisions (`search`).
+//! events to the matching synced watches. A watch is behind if it starts at an earlier revision, or
+//! if the queue of its stream was full. Its stream then reads history from the store, as fast as
+//! the client reads, until the watch has caught up. So a client that does not read costs only a
+//! bounded queue, and delays no other client.
+//!
+//! If the history that a watch needs is compacted, the watch is cancelled with the compaction
+//! revision. History is read more slowly while clients write (`pace`). A watch whose keys rarely
+//! change skips the revisions that do not touch them (`search`).
 //!
 //! A revision with more events than fit in a queue is always read from history, in parts. So no
 //! response is in memory as a whole, however much one command deletes. All queues together have a
 //! limit, of which each connection has a share (`memory`).
 //!
-//! Clients resume a watch after the revision in the header of its last response. So that revision
-//! is one up to which the watch has received all events, and it never decreases. This holds for
-//! each watch by itself, since the watches of a stream are at different revisions. The one
-//! exception is [`WatchResponse::Created`].
+//! Clients resume a watch after the revision in the header of its last response. The watch must
+//! therefore have received all events up to that revision, and the revision never decreases. This
+//! holds per watch, since the watches of a stream are at different revisions. The only exception is
+//! [`WatchResponse::Created`].
 //!
 //! A watch needs the permission to read its keys, when it is created and as long as it exists. If
 //! the permission is revoked, the watch ends before it receives any later event. etcd checks only
@@ -60,21 +62,21 @@ pub use stream::WatchStream;
 /// The id in a response that does not belong to a single watch.
 pub const NO_WATCH: i64 = -1;
 
-/// The size of the queue for a stream's client, the steps in which history is read, and the memory
-/// of all watches.
+/// Limits on stream queues, on history reads, and on the memory of all watches.
 #[derive(Clone, Copy, Debug)]
 pub struct WatchLimits {
     /// The number of events at which a queue is full. It also limits the events of one revision.
     pub queue_events: usize,
-    /// The corresponding limit in bytes.
+    /// The number of bytes at which a queue is full. It also limits the bytes of one revision.
     pub queue_bytes: usize,
-    /// The maximum number of changes read under one hold of the store's lock.
+    /// The maximum number of changes read per acquisition of the store's lock.
     pub step_changes: usize,
-    /// A response with history ends once its events reach this size.
+    /// A response read from history takes no more events once it has this many bytes.
     pub step_bytes: usize,
     /// The length of the pauses in reading history while clients write (`pace`).
     pub pause: Duration,
-    /// The watch memory that any connection may use. Beyond that, each connection has a share.
+    /// The watch memory that is open to all connections. Once it is used up, each connection is
+    /// limited to a fair share of a reserve.
     pub memory_bytes: usize,
 }
 
@@ -101,22 +103,22 @@ pub struct WatchRequest {
     pub start_revision: i64,
     /// The id of the watch. None means the next free id.
     pub id: Option<i64>,
-    /// Events contain the previous state of the key.
+    /// Whether events include the previous state of the key.
     pub prev_kv: bool,
     /// The kinds of events that the watch receives.
     pub kinds: Kinds,
-    /// The watch receives progress notifications while there are no events.
+    /// Whether the watch receives progress notifications while there are no events.
     pub progress_notify: bool,
-    /// A large response may be sent in parts.
+    /// Whether a large response may be sent in fragments.
     pub fragment: bool,
 }
 
 /// The kinds of events that a watch receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kinds {
-    /// Puts.
+    /// Whether the watch receives puts.
     pub put: bool,
-    /// Deletions.
+    /// Whether the watch receives deletions.
     pub delete: bool,
 }
 
@@ -157,7 +159,7 @@ impl Server {
 pub enum WatchResponse {
     /// A watch was created.
     Created {
-        /// Its id.
+        /// The id of the watch.
         id: i64,
         /// The revision of the store, as in etcd. A client has caught up once it has the events up
         /// to this revision.
@@ -165,7 +167,7 @@ pub enum WatchResponse {
     },
     /// A request to create a watch was invalid.
     Rejected {
-        /// The revision before the watch's first, or that of the store if it is lower.
+        /// The revision just before the requested start, capped at the store's revision.
         revision: i64,
         /// The reason.
         reason: &'static str,
@@ -181,7 +183,7 @@ pub enum WatchResponse {
     },
     /// A watch has ended.
     Canceled {
-        /// Its id.
+        /// The id of the watch.
         id: i64,
         /// The revision up to which the watch has received all events.
         revision: i64,
@@ -192,8 +194,8 @@ pub enum WatchResponse {
     Events {
         /// The id of the watch.
         id: i64,
-        /// The revision up to which the watch has all events with this response. All parts of a
-        /// response have the same, since etcd's Go client keeps the header of the first.
+        /// The revision up to which the watch has received all events, including these. All parts
+        /// of a response carry the same revision, because etcd's Go client keeps the first header.
         revision: i64,
         /// The term in which the events were read.
         term: Term,
@@ -201,10 +203,10 @@ pub enum WatchResponse {
         events: Arc<[Arc<SharedEvent>]>,
         /// Whether the events include the previous state of the key.
         prev_kv: bool,
-        /// The response may be sent in parts.
+        /// Whether the response may be sent in fragments.
         fragment: bool,
-        /// Whether the next response has further events of the last revision, or ends it without
-        /// events. Otherwise each revision is complete.
+        /// Whether the last revision continues in the next response. The final part of a revision
+        /// may have no events.
         more: bool,
     },
     /// All events up to a revision were delivered.

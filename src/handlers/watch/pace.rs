@@ -1,10 +1,11 @@
-//! The pace at which a watch reads history while clients write.
+//! Throttles the history reads of watches while clients write.
 //!
-//! Writes wait for the store while history is read. And on the same machine, a client that receives
-//! a long history can need more CPU time than the members. So while clients write, a watch reads in
-//! smaller steps, and its stream pauses now and then. But it must read at least twice as fast as
-//! clients write, since otherwise it would never catch up. If necessary, it reads with full steps
-//! and without pauses. Without writes, it reads as fast as its client.
+//! Reading history blocks writes to the store. Also, a client on the same machine that receives a
+//! long history can use more CPU time than the members. So while clients write, a watch reads in
+//! smaller steps, and its stream pauses regularly.
+//!
+//! To be sure of catching up, a watch must still read at least twice as fast as clients write, with
+//! full steps and no pauses if necessary. Without writes, it reads as fast as its client.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,12 +20,12 @@ const IDLE_STEPS: u8 = 16;
 /// How many times a full step may be halved.
 const HALVINGS_MAX: u8 = 2;
 
-/// The minimum that a client receives between two pauses: this many small events, or fewer large
-/// ones. A step is not cut short for a pause.
+/// A stream pauses after a step once it has sent `PAUSE_EVENTS` events from history. A large event
+/// counts once more for each `PAUSE_EVENT_BYTES` of its size.
 const PAUSE_EVENTS: usize = 64;
 const PAUSE_EVENT_BYTES: usize = 512;
 
-/// The pace of one watch.
+/// The throttling state of one watch.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     /// The revision of the store at the last step. 0 before the first.
@@ -36,7 +37,7 @@ pub(super) struct Pace {
 }
 
 impl Pace {
-    /// The size of the next step, where `full` is that of a full one.
+    /// The size of the next step, given the `full` unthrottled size.
     pub(super) fn step(&self, full: usize) -> usize {
         (full >> self.halvings).max(1)
     }
@@ -51,7 +52,8 @@ impl Pace {
         let before = std::mem::replace(&mut self.revision, revision);
         let written = if before == 0 { 0 } else { revision - before };
         self.busy_steps = if written > 0 { IDLE_STEPS } else { self.busy_steps.saturating_sub(1) };
-        // The next step reads at least twice as much as is written, even if it is halved.
+        // Choose the step size so that the next step reads at least twice as many revisions as
+        // clients write.
         self.halvings = if self.busy_steps == 0 {
             0
         } else if read >= 4 * written {
@@ -67,18 +69,19 @@ impl Pace {
 /// The pauses of a stream, in which it reads no history. New events are delivered meanwhile.
 #[derive(Debug, Default)]
 pub(super) struct HistoryPauses {
-    /// The size of the history since the last pause, in events.
+    /// The events sent from history since the last pause, weighted by size.
     received: usize,
     until: Option<Instant>,
 }
 
 impl HistoryPauses {
-    /// Notes events from history, and begins a pause if it is time for one.
+    /// Counts events sent from history, and starts a pause once there are enough.
     pub(super) fn note(&mut self, events: &[Arc<SharedEvent>], pause: Duration) {
         let size = |event: &Arc<SharedEvent>| 1 + event.size_bytes() / PAUSE_EVENT_BYTES;
         self.received += events.iter().map(size).sum::<usize>();
         if self.received >= PAUSE_EVENTS && !pause.is_zero() {
-            (self.received, self.until) = (0, Some(Instant::now() + pause));
+            self.received = 0;
+            self.until = Some(Instant::now() + pause);
         }
     }
 
@@ -97,7 +100,7 @@ mod tests {
     fn catch_up_steps_shrink_only_under_writes() {
         let mut pace = Pace::default();
         let mut steps = Vec::new();
-        // The first step has nothing to compare with.
+        // The first step cannot detect writes, because it has no earlier revision to compare with.
         for revision in [1000, 1000, 1001, 1009, 1010].into_iter().chain([1010; 16]) {
             pace.note(100, revision);
             steps.push((pace.step(1024), pace.has_pauses()));
@@ -113,8 +116,8 @@ mod tests {
         for written in 1..=512 {
             let (mut pace, mut revision) = (Pace::default(), 1_000_000);
             for _ in 0..100 {
-                let read = i64::try_from(pace.step(FULL)).expect("it is small");
-                assert!(read >= 2 * written, "{read} revisions beside {written} new ones");
+                let read = i64::try_from(pace.step(FULL)).expect("the step fits in i64");
+                assert!(read >= 2 * written, "read {read} revisions while {written} were written");
                 revision += written;
                 pace.note(read, revision);
             }
@@ -126,7 +129,7 @@ mod tests {
         let mut pace = Pace::default();
         let (mut next, mut revision) = (1, 1_000_000);
         for _ in 0..10_000 {
-            let step = i64::try_from(pace.step(1024)).expect("it is small");
+            let step = i64::try_from(pace.step(1024)).expect("the step fits in i64");
             let read = step.min(revision + 1 - next);
             next += read;
             pace.note(read, revision);
@@ -135,6 +138,6 @@ mod tests {
             }
             revision += 400;
         }
-        panic!("it is at {next}, and the store at {revision}");
+        panic!("the watch never caught up: it is at {next}, and the store at {revision}");
     }
 }

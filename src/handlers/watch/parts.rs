@@ -1,5 +1,5 @@
-//! Delivers a revision that is too large for a queue to one watch. It is read from history part by
-//! part, so that no more than one part is in memory.
+//! Delivers an oversized revision, whose events do not fit in a queue. The revision is read from
+//! history in parts, so that only one part is in memory at a time.
 
 use std::sync::Arc;
 
@@ -24,14 +24,12 @@ pub(super) struct Parts {
 }
 
 impl Parts {
-    /// Begins with the events that `reader` reads for `watcher`.
+    /// Prepares to deliver the revision that `reader` reads to `watcher`.
     pub(super) fn new(watcher: Arc<Watcher>, reader: HeldReader) -> Self {
-        let (events, bytes) = (Vec::new(), 0);
-        let (has_begun, has_ended) = (false, false);
-        Self { watcher, reader, events, bytes, has_begun, has_ended }
+        Self { watcher, reader, events: Vec::new(), bytes: 0, has_begun: false, has_ended: false }
     }
 
-    /// Whether a part was returned, and another one has to follow it.
+    /// Whether the first part was returned. From then on, the revision must be completed.
     pub(super) fn are_begun(&self) -> bool {
         self.has_begun
     }
@@ -46,7 +44,7 @@ impl Parts {
         self.reader.locked().reader.revision()
     }
 
-    /// A reader of all events of the revision.
+    /// A new reader that starts again at the first event of the revision.
     pub(super) fn restarted(&self) -> RevisionReader {
         self.reader.locked().reader.restarted()
     }
@@ -83,7 +81,8 @@ impl Parts {
             return Ok(None);
         }
         self.has_begun = true;
-        let (term, more) = (hub.handle().status().term, !has_ended);
+        let term = hub.handle().status().term;
+        let more = !has_ended;
         Ok(Some(WatchResponse::Events { id, revision, term, events, prev_kv, fragment, more }))
     }
 }

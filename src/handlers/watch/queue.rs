@@ -20,7 +20,7 @@ const RESERVED_STEP_BYTES: usize = 64 << 10;
 /// The size of a response without events.
 const RESPONSE_BYTES: usize = 64;
 
-/// A response takes no events of further revisions once it has this size, that of an HTTP/2 frame.
+/// Consecutive responses of a watch are merged until they reach this size, that of an HTTP/2 frame.
 const JOINED_BYTES: usize = 32 << 10;
 
 /// An empty queue keeps the capacity for this many items, which is about [`SMALL_BYTES`].
@@ -31,8 +31,8 @@ const KEPT_ITEMS: usize = 128;
 pub(super) enum Item {
     /// A response to the client.
     Response(WatchResponse),
-    /// A watch has fallen behind, and has to read history. `number` tells whether the watch with
-    /// this `id` is still the same. If there is a `reader`, it reads the first revision.
+    /// A watch has fallen behind, and has to read history. `number` identifies the watch even if
+    /// its `id` is reused. `reader` is set if the first missed revision is too large for a queue.
     Behind { id: i64, number: u64, reader: Option<HeldReader> },
     /// A watch has ended, since its client may not read its keys any more.
     Denied { id: i64, number: u64, why: Error },
@@ -45,7 +45,7 @@ pub(super) enum Item {
 pub(super) enum NoRoom {
     /// The queue is full.
     Full,
-    /// The events are too many for any queue.
+    /// The events would not fit even in an empty queue.
     Large,
 }
 
@@ -58,13 +58,13 @@ pub(super) struct Queue {
 #[derive(Debug, Default)]
 struct State {
     items: VecDeque<Item>,
-    /// The number of queued events. Those that watches of this stream share count once.
+    /// The number of queued events. Events shared by several watches count once.
     events: usize,
-    /// The size of the queued responses, and of those that the stream has taken last. It holds
-    /// these until it takes the next one.
+    /// The size of the queued responses plus `taken_bytes`.
     bytes: usize,
+    /// The size of the response that the stream took last, and holds until it takes the next.
     taken_bytes: usize,
-    /// The part of `bytes` that counts for the connection.
+    /// The bytes that are charged to the connection's share for this queue.
     reserved_bytes: usize,
     /// The memory of the connection. None until the first watch is created.
     share: Option<Arc<Share>>,
@@ -92,9 +92,9 @@ impl Queue {
         }
     }
 
-    /// Adds the events of one revision. Once they are queued for one watch of the stream, other
-    /// watches that share them always fit. Returns the waker of a stream that waits for items. The
-    /// caller has to wake it.
+    /// Queues the events of one revision. The queue counts as full only for new events: a response
+    /// that shares the events of the preceding response may exceed its capacity. If the stream is
+    /// waiting, returns its waker, which the caller must wake.
     pub(super) fn push_events(
         &self,
         response: WatchResponse,
@@ -116,7 +116,7 @@ impl Queue {
         Ok(state.waker.take())
     }
 
-    /// Takes the next item. Consecutive responses with events of the same watch become one.
+    /// Takes the next item, merging consecutive event responses of the same watch.
     pub(super) fn pop(&self) -> Option<Item> {
         self.state.locked().pop()
     }
@@ -133,7 +133,8 @@ impl Queue {
         }
     }
 
-    /// Counts events that the stream has taken from history.
+    /// Charges the `bytes` of a response that the stream has read from history, bypassing the
+    /// queue.
     pub(super) fn count_taken(&self, bytes: usize) {
         let mut state = self.state.locked();
         state.settle();
@@ -163,7 +164,7 @@ impl Queue {
         }
         let before = state.waker.replace(cx.waker().clone());
         drop(state);
-        // It may be the last reference to a task, which is freed with it.
+        // Drop the old waker outside the lock: it may be the last reference to a task, and free it.
         drop(before);
         Poll::Pending
     }
@@ -182,7 +183,7 @@ impl State {
         Some(item)
     }
 
-    /// Takes the next item as it is. A response counts until the next call of
+    /// Takes the next item without merging. A response stays charged until the next call of
     /// [`settle`](Self::settle).
     fn take(&mut self) -> Option<Item> {
         let item = self.items.pop_front()?;
@@ -194,8 +195,8 @@ impl State {
         Some(item)
     }
 
-    /// Adds the events of the responses behind `response` to it, as long as they are for the same
-    /// watch. So a client that reads slowly gets fewer responses, as from etcd.
+    /// Merges the following responses into `response`, as long as they are for the same watch. As
+    /// with etcd, a slow client thus gets fewer and larger responses.
     fn join_following(&mut self, response: &mut WatchResponse) {
         let WatchResponse::Events { id, revision, term, events, .. } = response else { return };
         let mut joined = Vec::new();
@@ -203,8 +204,8 @@ impl State {
             && let Some(Item::Response(WatchResponse::Events { id: next, .. })) = self.items.front()
             && *next == *id
             && let Some(Item::Response(WatchResponse::Events {
-                revision: later,
-                term: then,
+                revision: next_revision,
+                term: next_term,
                 events: more,
                 ..
             })) = self.take()
@@ -213,15 +214,16 @@ impl State {
                 joined.extend_from_slice(events);
             }
             joined.extend_from_slice(&more);
-            (*revision, *term) = (later, then);
+            *revision = next_revision;
+            *term = next_term;
         }
         if !joined.is_empty() {
             *events = joined.into();
         }
     }
 
-    /// Called when the stream takes the next response, which means that it has sent the previous
-    /// one.
+    /// Stops charging for the response that was taken last. The stream has sent it by the time it
+    /// takes the next response.
     fn settle(&mut self) {
         self.bytes -= std::mem::take(&mut self.taken_bytes);
         if self.bytes <= SMALL_BYTES {
@@ -229,7 +231,8 @@ impl State {
         }
     }
 
-    /// Counts a response of this size. It exists already, so it counts even beyond the limit.
+    /// Adds a response's size to the totals, even beyond the limit: its memory is already
+    /// allocated.
     fn count(&mut self, (events, bytes): (usize, usize)) {
         let _ = self.reserve(bytes);
         self.events += events;
@@ -266,19 +269,19 @@ impl Drop for State {
     }
 }
 
-/// Whether a response has the same events as its neighbour in the queue.
-fn shares_events(response: &WatchResponse, neighbour: Option<&Item>) -> bool {
+/// Whether `response` shares its event list with the `adjacent` item in the queue.
+fn shares_events(response: &WatchResponse, adjacent: Option<&Item>) -> bool {
     let WatchResponse::Events { events, .. } = response else { return false };
-    let Some(Item::Response(WatchResponse::Events { events: others, .. })) = neighbour else {
+    let Some(Item::Response(WatchResponse::Events { events: others, .. })) = adjacent else {
         return false;
     };
     Arc::ptr_eq(events, others)
 }
 
-/// The size that a response adds to the queue next to `neighbour`, and frees when it is removed.
+/// The size that a response adds to the queue next to `adjacent`, and frees when it is removed.
 /// Shared events count once.
-fn size_beside(response: &WatchResponse, neighbour: Option<&Item>) -> (usize, usize) {
-    if shares_events(response, neighbour) { (0, RESPONSE_BYTES) } else { size(response) }
+fn size_beside(response: &WatchResponse, adjacent: Option<&Item>) -> (usize, usize) {
+    if shares_events(response, adjacent) { (0, RESPONSE_BYTES) } else { size(response) }
 }
 
 /// The number of events, and the size in memory.

@@ -8,8 +8,8 @@ use crate::handlers::STALL_MAX;
 use crate::kv::RevisionReader;
 use crate::os::sync::MutexExt;
 
-/// How long a reader pins its history before its first step. A watch that is further behind is
-/// cancelled by a compaction, like any other.
+/// How long a reader pins its history before its first step. After that, a compaction cancels its
+/// watch like any other watch that is behind.
 const UNUSED_MAX: Duration = Duration::from_secs(30);
 
 pub(super) type HeldReader = Arc<Mutex<Pinned>>;
@@ -22,25 +22,25 @@ pub(super) struct Pinned {
 }
 
 impl Pinned {
-    /// Gives the client time to read the next part.
+    /// Extends the pin, so that the client has time to read the next part.
     pub(super) fn extend(&mut self) {
         self.until = Instant::now() + STALL_MAX;
     }
 }
 
-/// All such readers.
+/// The registry of all readers with an expiring pin.
 #[derive(Debug, Default)]
 pub(super) struct HeldReaders(Mutex<Vec<Weak<Mutex<Pinned>>>>);
 
 impl HeldReaders {
-    /// Lets `reader` keep its history until [`Self::release`].
+    /// Registers `reader`, which pins its history until [`Self::release`] finds the pin expired.
     pub(super) fn hold(&self, reader: RevisionReader) -> HeldReader {
         let reader = Arc::new(Mutex::new(Pinned { reader, until: Instant::now() + UNUSED_MAX }));
         self.0.locked().push(Arc::downgrade(&reader));
         reader
     }
 
-    /// Releases the history of the readers whose time is over at `now`.
+    /// Unpins the history of the readers whose deadline has passed at `now`.
     pub(super) fn release(&self, now: Instant) {
         self.0.locked().retain(|held| {
             let Some(held) = held.upgrade() else { return false };

@@ -1,21 +1,25 @@
-//! When a watch that is behind searches the index for its changes, instead of scanning them all.
+//! Decides whether a watch that is catching up finds its changes through the key index, or scans
+//! all changes.
 
 use crate::kv::{KeySet, SparseChanges, Store};
 
-/// A search may visit this many entries of the index for each change that a step may scan.
+/// The budget of an index search: this many index entries for each change that a scan step may
+/// read.
 const VISITS_PER_CHANGE: usize = 16;
 
-/// The steps that scan after a failed search. They make its cost a small part of the whole.
+/// After a failed index search, this many steps scan before the next attempt. This amortises the
+/// cost of failed searches.
 const SCANS_AFTER_FAILURE: u8 = 128;
 
-/// The searches of one watch.
+/// One watch's backoff after failed index searches.
 #[derive(Debug, Default)]
 pub(super) struct Search {
     scans_left: u8,
 }
 
 impl Search {
-    /// The changes from revision `from` on that the next step reads. None if it has to scan.
+    /// Searches the index for the changes of `keys` since revision `from`. None means that the
+    /// caller has to scan instead.
     pub(super) fn changes(
         &mut self,
         store: &Store,

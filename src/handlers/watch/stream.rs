@@ -24,9 +24,9 @@ use super::search::Search;
 use super::watcher::Watcher;
 use super::{SharedEvent, WatchLimits, WatchRequest, WatchResponse};
 
-/// The number of pending responses at which the stream accepts no more requests. A connection that
-/// has used up its share of the memory has its own limit.
+/// The number of pending responses at which the stream accepts no more requests.
 const QUEUE_MAX: usize = 4096;
+/// Replaces [`QUEUE_MAX`] for a connection that has used up its share of the memory.
 const QUEUE_SMALL_MAX: usize = 64;
 
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
@@ -49,7 +49,7 @@ pub struct WatchStream {
     /// The id of the watch that read history last.
     last_turn: i64,
     pauses: HistoryPauses,
-    /// The revision that a watch reads in parts. That watch is not in `behind`.
+    /// The oversized revision that is being delivered in parts. Its watch is not in `behind`.
     parts: Option<Parts>,
     /// The memory of the client's connection. None until the first watch is created.
     share: Option<Arc<Share>>,
@@ -65,7 +65,7 @@ pub struct WatchStream {
 /// The state of a watch that is behind.
 #[derive(Default)]
 struct Behind {
-    /// Reads its next revision, if that is too large for a queue.
+    /// The reader of the watch's next revision, if that revision is too large for a queue.
     reader: Option<HeldReader>,
     pace: Pace,
     search: Search,
@@ -78,11 +78,12 @@ struct Ended {
     _held: Held,
 }
 
-/// The times for progress notifications.
+/// The schedule of periodic progress notifications.
 struct Progress {
     times: Interval,
-    /// The ids of the watches that have received something since the last one.
-    told: BTreeSet<i64>,
+    /// The ids of the watches that have received events since the last tick, and so need no
+    /// notification.
+    active: BTreeSet<i64>,
 }
 
 impl WatchStream {
@@ -118,15 +119,15 @@ impl WatchStream {
         })
     }
 
-    /// Whether the client has read enough responses for the next request.
+    /// Whether the stream accepts another request. False while too many responses are unread.
     pub fn takes_requests(&self) -> bool {
         let bytes = QUEUE_MAX * size_of::<Item>();
         let has_room = self.bytes_max(bytes) == bytes;
         self.queue.len() < if has_room { QUEUE_MAX } else { QUEUE_SMALL_MAX }
     }
 
-    /// How many more bytes may be queued for the client: `bytes`, or few if its connection has used
-    /// up its share of the memory.
+    /// How many more bytes may be queued for the client: `bytes`, or a small amount if its
+    /// connection has used up its share of the memory.
     pub fn bytes_max(&self, bytes: usize) -> usize {
         self.share.as_ref().map_or(bytes, |share| share.limit(bytes))
     }
@@ -150,8 +151,8 @@ impl WatchStream {
         self.respond(WatchResponse::Denied { id: None, revision, why });
     }
 
-    /// Creates a watch. The outcome is the next response. All watches of a stream count for the
-    /// connection `client` of the first.
+    /// Creates a watch, and queues the outcome as a response. All watches of a stream are charged
+    /// to the `client` given for its first watch.
     pub(super) fn create_for(
         &mut self,
         client: Option<ConnectionId>,
@@ -207,7 +208,7 @@ impl WatchStream {
             let begin = Instant::now() + self.progress_interval;
             let mut times = tokio::time::interval_at(begin, self.progress_interval);
             times.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            self.progress = Some(Progress { times, told: BTreeSet::new() });
+            self.progress = Some(Progress { times, active: BTreeSet::new() });
         }
         self.watches_made += 1;
         let number = self.watches_made;
@@ -229,7 +230,8 @@ impl WatchStream {
         self.watches.insert(id, Arc::clone(&watcher));
         self.respond(WatchResponse::Created { id, revision });
         if next <= revision || !self.hub.join(&watcher) {
-            // Through the queue, so that the client learns of the watch before it receives events.
+            // Start catching up through the queue, so that the client gets `Created` before any
+            // events.
             self.queue.push(Item::Behind { id, number, reader: None });
         }
     }
@@ -247,8 +249,8 @@ impl WatchStream {
         self.respond(WatchResponse::Canceled { id, revision, compact_revision: 0 });
     }
 
-    /// Requests a progress notification for all watches. It is sent if there are any and all are
-    /// synced.
+    /// Requests a progress notification for the whole stream. It is sent only if the stream has
+    /// watches and all of them are synced.
     pub fn request_progress(&mut self) {
         if !self.reads_history() && !self.watches.is_empty() {
             self.hub.notify_progress(self.number, self.watches.len());
@@ -263,8 +265,8 @@ impl WatchStream {
     /// there is none.
     pub async fn next(&mut self) -> Result<WatchResponse, Error> {
         loop {
-            // Alternates, so that neither the watches that are behind nor the synced ones wait for
-            // the others. But nothing may come between the parts of a revision.
+            // Alternate between history and the queue, so that neither lagging nor synced watches
+            // starve. The parts of one revision are never interleaved with other responses.
             self.history_next = !self.history_next;
             let within_revision = self.parts.as_ref().is_some_and(Parts::are_begun);
             let pause = self.pauses.until();
@@ -299,8 +301,8 @@ impl WatchStream {
         }
     }
 
-    /// A response that is available now, for callers that take several at once. None while any
-    /// watch is behind.
+    /// Takes a queued response without waiting, so that callers can batch responses. Returns None
+    /// while any watch is behind.
     pub fn ready(&mut self) -> Option<WatchResponse> {
         if self.reads_history() {
             return None;
@@ -320,9 +322,9 @@ impl WatchStream {
 
     fn progress_is_due(&mut self) {
         let Some(progress) = &mut self.progress else { return };
-        let told = std::mem::take(&mut progress.told);
+        let active = std::mem::take(&mut progress.active);
         for watcher in self.watches.values() {
-            if watcher.progress_notify && !told.contains(&watcher.id) {
+            if watcher.progress_notify && !active.contains(&watcher.id) {
                 self.hub.notify_progress_of(watcher);
             }
         }
@@ -332,7 +334,7 @@ impl WatchStream {
         if let Some(progress) = &mut self.progress
             && let WatchResponse::Events { id, .. } = response
         {
-            progress.told.insert(*id);
+            progress.active.insert(*id);
         }
     }
 
@@ -341,12 +343,12 @@ impl WatchStream {
         self.parts.is_some() || !self.behind.is_empty()
     }
 
-    /// Whether the watch with this `id` is still the one with this `number`.
+    /// Whether `id` still refers to the watch `number`. The id may have been cancelled or reused.
     fn has(&self, id: i64, number: u64) -> bool {
         self.watches.get(&id).is_some_and(|watcher| watcher.number == number)
     }
 
-    /// Queues a watch for reading history. The `reader` reads the first revision, if there is one.
+    /// Schedules a watch to read history. If `reader` is given, it supplies the first revision.
     fn fell_behind(&mut self, id: i64, number: u64, reader: Option<HeldReader>) {
         if self.has(id, number) {
             self.behind.insert(id, Behind { reader, ..Behind::default() });
@@ -408,7 +410,8 @@ impl WatchStream {
             return Ok(None);
         }
         let term = self.hub.handle().status().term;
-        let (revision, more) = (revision_before(next, revision), false);
+        let revision = revision_before(next, revision);
+        let more = false;
         let response =
             WatchResponse::Events { id, revision, term, events, prev_kv, fragment, more };
         self.note_read(&response);
@@ -417,8 +420,9 @@ impl WatchStream {
 
     /// Begins to read the next revision of a watch, which is too large to be read at once.
     fn begin_parts(&mut self, watcher: Arc<Watcher>) -> Option<WatchResponse> {
-        let (keys, next, prev_kv) = (watcher.keys.clone(), watcher.next(), watcher.prev_kv);
-        let begin = |store: &Store| RevisionReader::begin(store, keys, next, prev_kv);
+        let keys = watcher.keys.clone();
+        let next = watcher.next();
+        let begin = |store: &Store| RevisionReader::begin(store, keys, next, watcher.prev_kv);
         match self.hub.handle().with_store(begin) {
             Ok(reader) => {
                 self.parts = Some(Parts::new(watcher, self.hub.hold(reader)));
@@ -428,7 +432,7 @@ impl WatchStream {
         }
     }
 
-    /// Reads some events of such a revision.
+    /// Reads the next events of an oversized revision.
     fn read_part(&mut self, mut parts: Parts) -> Result<Option<WatchResponse>, Error> {
         let bytes_max = self.bytes_max(self.hub.limits().step_bytes);
         let Watcher { id, number, .. } = *parts.watcher;
@@ -436,13 +440,15 @@ impl WatchStream {
             Ok(response) => response,
             Err(_) if parts.are_begun() => return Err(Error::HistoryLost),
             Err(_) => {
-                // The rest of the revision may be readable without the previous values.
+                // Retry with a normal history read: the compaction may have removed only the
+                // previous values.
                 self.fell_behind(id, number, None);
                 return Ok(None);
             }
         };
         if parts.are_complete() {
-            // The watch may have been cancelled in the meantime.
+            // Continue with the next revision. `fell_behind` ignores a watch that was cancelled
+            // meanwhile.
             parts.watcher.set_next(parts.revision() + 1);
             self.fell_behind(id, number, None);
         } else {
@@ -454,7 +460,8 @@ impl WatchStream {
         Ok(response)
     }
 
-    /// Counts events from history.
+    /// Accounts for a response read from history: in the metrics, the memory and the progress
+    /// state.
     fn note_read(&mut self, response: &WatchResponse) {
         if let WatchResponse::Events { events, .. } = response {
             self.hub.count_events(events.len());
@@ -463,11 +470,12 @@ impl WatchStream {
         self.note_delivered(response);
     }
 
-    /// Adds up `size` over all events of the revision whose first part was returned last. `size`
-    /// gets an event, and whether the response includes the previous state of the key.
+    /// Measures the whole revision that is being delivered in parts, by summing `size` over its
+    /// events. The second argument of `size` is the watch's `prev_kv`.
     pub async fn measure(&mut self, size: fn(&Event, bool) -> u64) -> Result<u64, Error> {
         let Some(parts) = &self.parts else { return Ok(0) };
-        let (mut reader, watcher) = (parts.restarted(), Arc::clone(&parts.watcher));
+        let mut reader = parts.restarted();
+        let watcher = Arc::clone(&parts.watcher);
         let WatchLimits { step_changes, step_bytes, .. } = *self.hub.limits();
         let mut sum = 0;
         while !reader.has_ended() {
@@ -502,8 +510,8 @@ impl WatchStream {
         revision
     }
 
-    /// The revision up to which a watch that has ended receives all events. A revision whose parts
-    /// are begun is completed first.
+    /// The last revision that an ended watch receives in full. This includes a revision that is
+    /// being delivered in parts, since that delivery is completed first.
     fn last_revision(&self, watcher: &Arc<Watcher>) -> i64 {
         mutate!(EndedWatchAhead => return self.revision());
         match &self.parts {
@@ -517,7 +525,7 @@ impl WatchStream {
         self.behind.remove(&id);
         self.parts.take_if(|parts| parts.watcher == watcher && !parts.are_begun());
         if let Some(progress) = &mut self.progress {
-            progress.told.remove(&id);
+            progress.active.remove(&id);
         }
         Some(watcher)
     }
@@ -531,9 +539,11 @@ impl WatchStream {
     }
 }
 
-/// The revision for a header of a watch that has yet to receive revision `next`, while the store is
-/// at `current`. A `next` below 1 names no revision. Revision 1 has no events, and clients take 0
-/// for a missing header.
+/// The header revision for a watch whose next revision is `next`: `next - 1`, capped at the store's
+/// `current` revision. A `next` below 1 is unset, and yields `current`.
+///
+/// The result is at least 1, because clients treat 0 as a missing header. That skips nothing, since
+/// revision 1 has no events.
 fn revision_before(next: i64, current: i64) -> i64 {
     mutate!(WatchHeaderAhead => return current);
     if next < 1 { current } else { (next - 1).max(1).min(current) }

@@ -1,7 +1,7 @@
 //! The synced watches, and the delivery of new revisions to them.
 //!
-//! One lock protects [`Synced`], and with it the revision up to which the watches have received
-//! events. So a response that contains a revision is queued after all events up to it.
+//! One lock protects [`Synced`], including the revision up to which events were delivered. So a
+//! response that reports a revision is always queued after all events up to that revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use super::readers::{HeldReader, HeldReaders};
 use super::watcher::Watcher;
 use super::{NO_WATCH, SharedEvent, WatchLimits, WatchResponse};
 
-/// The maximum number of revisions, and the approximate number of events, read under one hold of
+/// The maximum number of revisions, and the approximate number of events, read per acquisition of
 /// the store's lock.
 const STEP_REVISIONS: usize = 64;
 const STEP_EVENTS: usize = 512;
@@ -28,8 +28,7 @@ const STEP_EVENTS: usize = 512;
 /// that contains its key.
 const STEP_MATCHES: usize = 4096;
 
-/// The number of queued responses after which their streams are woken. That takes some tens of
-/// microseconds.
+/// Streams are woken after this many responses were queued, which takes tens of microseconds.
 const WAKE_RESPONSES: usize = 256;
 
 /// The member whose changes are delivered, and the state of the delivery.
@@ -45,14 +44,14 @@ pub(super) struct ChangeFeed {
 /// The synced watches, and all streams.
 #[derive(Default)]
 pub(super) struct Synced {
-    /// The watches.
+    /// The synced watches, indexed by their keys.
     index: KeySetIndex<Arc<Watcher>>,
-    /// Their number.
+    /// The number of synced watches.
     pub(super) count: usize,
-    /// The number of those that want the previous state of the keys.
+    /// The number of synced watches that request `prev_kv`.
     prev_kv: usize,
-    /// Reads the changes of the store. None while there are no synced watches, since it pins
-    /// history.
+    /// The reader of the store's changes. It pins history, so it exists only while there are synced
+    /// watches.
     changes: Option<ChangeReader>,
     /// The auth revision at which all synced watches were last checked. None if authentication was
     /// off.
@@ -67,8 +66,8 @@ pub(super) struct Stream {
     pub(super) requires_leader: bool,
     /// The number of synced watches.
     synced: usize,
-    /// The numbers of the synced watches that start at a future revision, each paired with that
-    /// revision. The store may have reached some of them since.
+    /// The start revision and number of each synced watch that starts in the future. Entries whose
+    /// revision has been reached are removed lazily.
     later: BTreeSet<(i64, u64)>,
 }
 
@@ -83,7 +82,7 @@ impl Stream {
 struct NewRevision {
     revision: i64,
     events: Vec<Event>,
-    /// The watches for which it has more events than fit in a queue.
+    /// The watches that match more events of this revision than fit in a queue.
     overrun: Vec<Arc<Watcher>>,
 }
 
@@ -91,17 +90,17 @@ struct NewRevision {
 struct Delivery<'a> {
     source: &'a ChangeFeed,
     term: Term,
-    /// Pins the revisions.
+    /// A reader positioned before these revisions, which pins them against compaction.
     begin: &'a ChangeReader,
     /// The waiting streams that have received responses since the last wake-up.
     wakers: Vec<Waker>,
-    /// The number of responses since then.
+    /// The number of responses queued since the last wake-up.
     responses: usize,
 }
 
 impl Delivery<'_> {
-    /// Notes a response in the queue of a stream. Wake-ups are batched: a stream that is woken at
-    /// once would often need a system call for each response.
+    /// Records that a response was queued. Wake-ups are batched, because waking a stream at once
+    /// would often cost a system call per response.
     fn note(&mut self, waker: Option<Waker>) {
         self.wakers.extend(waker);
         self.responses += 1;
@@ -135,9 +134,8 @@ impl Synced {
         if self.changes.as_ref().is_some_and(|changes| changes.revision() >= from) {
             return false;
         }
-        // The permission was checked for the history that the watch has read. It may have been
-        // revoked since, and all watches are only checked again after the next change of
-        // permissions.
+        // Check the permission again. It may have been revoked since the watch last read history,
+        // and the hub rechecks synced watches only after the next auth change.
         if handle.auth().revision().is_some()
             && let Err(why) = check(handle, watcher)
         {
@@ -145,8 +143,8 @@ impl Synced {
             return true;
         }
         if self.changes.is_none() {
-            // Begins where the watch is. If it began at the current revision, the watch would miss
-            // writes in between, and have to read history again.
+            // Start reading at the watch's revision. Starting at the store's revision would skip
+            // the writes in between, and the watch would have to read history again.
             self.changes = handle.with_store(|store| ChangeReader::begin_at(store, from));
         }
         let has_begun = self.changes.is_some();
@@ -157,10 +155,10 @@ impl Synced {
     }
 
     fn add(&mut self, watcher: &Arc<Watcher>) {
-        let told = self.revision();
+        let delivered = self.revision();
         if let Some(stream) = self.streams.get_mut(&watcher.stream) {
             stream.synced += 1;
-            if watcher.next() > told + 1 {
+            if watcher.next() > delivered + 1 {
                 stream.later.insert((watcher.next(), watcher.number));
             }
         }
@@ -174,9 +172,9 @@ impl Synced {
         self.changes.as_ref().map_or(0, ChangeReader::revision)
     }
 
-    /// Removes a watch that has received all events up to revision `told`. False if it was not
-    /// synced.
-    pub(super) fn leave(&mut self, watcher: &Arc<Watcher>, told: i64) -> bool {
+    /// Removes a watch that has received all events up to revision `delivered`. Returns false if
+    /// the watch was not synced.
+    pub(super) fn leave(&mut self, watcher: &Arc<Watcher>, delivered: i64) -> bool {
         let was_synced = self.index.remove(&watcher.keys, watcher);
         if was_synced {
             self.count -= 1;
@@ -185,7 +183,7 @@ impl Synced {
                 stream.synced -= 1;
                 stream.later.remove(&(watcher.next(), watcher.number));
             }
-            watcher.set_next(watcher.next().max(told + 1));
+            watcher.set_next(watcher.next().max(delivered + 1));
         }
         if self.count == 0 {
             self.changes = None;
@@ -193,27 +191,27 @@ impl Synced {
         was_synced
     }
 
-    /// Sends a stream a progress notification for all of its `watches`, if all are synced and none
-    /// begins at a later revision. Takes the same time for any number of them.
+    /// Sends a progress notification for a whole stream, if all of its `watches` are synced and
+    /// none starts at a future revision. The cost does not depend on the number of watches.
     pub(super) fn notify_progress(&mut self, stream: u64, watches: usize, source: &ChangeFeed) {
         mutate!(ProgressEarly => {
             let revision = source.handle.with_store(Store::revision);
             return self.queue_progress(stream, watches, revision);
         });
-        // Only one step, however large the backlog, so that other tasks can run.
+        // Deliver only one step of the backlog, however large it is, so that other tasks can run.
         self.step(source);
-        if let Some(told) = self.changes.as_ref().map(ChangeReader::revision) {
-            self.queue_progress(stream, watches, told);
+        if let Some(delivered) = self.changes.as_ref().map(ChangeReader::revision) {
+            self.queue_progress(stream, watches, delivered);
         }
     }
 
-    fn queue_progress(&mut self, stream: u64, watches: usize, told: i64) {
+    fn queue_progress(&mut self, stream: u64, watches: usize, delivered: i64) {
         let Some(stream) = self.streams.get_mut(&stream) else { return };
-        while stream.later.first().is_some_and(|(from, _)| *from <= told + 1) {
+        while stream.later.first().is_some_and(|(from, _)| *from <= delivered + 1) {
             stream.later.pop_first();
         }
         if stream.synced == watches && stream.later.is_empty() {
-            let progress = WatchResponse::Progress { id: NO_WATCH, revision: told };
+            let progress = WatchResponse::Progress { id: NO_WATCH, revision: delivered };
             stream.queue.push(Item::Response(progress));
         }
     }
@@ -243,7 +241,8 @@ impl Synced {
                     watches > 0
                 };
                 let (overrun, next) = if changes.next_changes(store) > events_max {
-                    // One command may delete millions of keys, so most events are not read here.
+                    // In a large revision, read only the events that fit in a watch's queue. One
+                    // command may delete millions of keys.
                     let (overrun, wanted) = index.divide(&changes.next_keys(store), events_max);
                     let is_wanted = |key: &[u8]| wanted.contains(key) && is_wanted(key);
                     (overrun, changes.next(store, prev_kv, is_wanted))
@@ -256,12 +255,13 @@ impl Synced {
             }
             Ok(true)
         });
-        // If a permission was revoked before these revisions, this member knows it by now.
+        // Check permissions between reading and delivering. Any revocation that precedes these
+        // revisions has been applied by now.
         self.end_denied(&source.handle, begin.revision());
         if !read.is_empty() {
             let term = source.handle.status().term;
-            let (wakers, responses) = (Vec::new(), 0);
-            let mut delivery = Delivery { source, term, begin: &begin, wakers, responses };
+            let mut delivery =
+                Delivery { source, term, begin: &begin, wakers: Vec::new(), responses: 0 };
             let sent: u64 = read.into_iter().map(|new| self.send(new, &mut delivery)).sum();
             delivery.wake();
             source.events.fetch_add(sent, Ordering::Relaxed);
@@ -273,26 +273,26 @@ impl Synced {
     }
 
     /// Ends the watches whose clients may not read their keys any more. They have received all
-    /// events up to revision `told`.
-    pub(super) fn end_denied(&mut self, handle: &Handle, told: i64) {
+    /// events up to revision `delivered`.
+    pub(super) fn end_denied(&mut self, handle: &Handle, delivered: i64) {
         let auth_revision = handle.auth().revision();
         if std::mem::replace(&mut self.auth_revision, auth_revision) == auth_revision {
             return;
         }
-        // The store's lock is released in between, since there may be very many watches.
+        // Lock the store separately for each check, since there may be very many watches.
         let mut denied = Vec::new();
         self.index.visit_all(|watcher| {
             denied.extend(check(handle, watcher).err().map(|why| (Arc::clone(watcher), why)));
         });
         for (watcher, why) in denied {
-            // The stream reads the watch's revision as soon as it finds the denial.
-            self.leave(&watcher, told);
+            // Call `leave` first: it sets the watch's revision, which the stream reads as soon as
+            // it sees the denial.
+            self.leave(&watcher, delivered);
             deny(&watcher, why);
         }
     }
 
-    /// Delivers the events of a revision, and returns their number. Each watch that receives an
-    /// event counts.
+    /// Delivers the events of a revision. Returns their number, summed over all receiving watches.
     fn send(&mut self, new: NewRevision, delivery: &mut Delivery<'_>) -> u64 {
         let NewRevision { revision, events, overrun } = new;
         for watcher in overrun {
@@ -322,18 +322,18 @@ impl Synced {
         for (place, event) in events.iter().enumerate() {
             self.index.visit(&event.kv.key, |watcher| wanted.push((watcher, place)));
         }
-        // By watch, and the events of each watch in order.
+        // Sort by watch, then by the position of the event.
         wanted.sort_unstable();
         let (mut sent, mut refused) = (0, Vec::new());
         let mut latest: Option<Batch<'_>> = None;
-        for group in wanted.chunk_by(|one, other| one.0 == other.0) {
+        for group in wanted.chunk_by(|left, right| left.0 == right.0) {
             let watcher = group[0].0;
             let is_early = revision < watcher.next();
             mutate!(FutureWatchTold => let is_early = false);
             if is_early {
                 continue;
             }
-            // Most watches of a revision receive the same events as the one before.
+            // Reuse the previous watch's batch if possible: most watches receive the same events.
             let batch = latest
                 .take()
                 .filter(|batch| batch.suits(group, watcher.kinds))
@@ -372,7 +372,8 @@ impl Synced {
         self.fall_behind(watcher, revision, reader);
     }
 
-    /// Makes a synced watch read history from revision `next` on, and that one with `reader`.
+    /// Makes a synced watch read history from revision `next` on. If `reader` is given, it supplies
+    /// that first revision.
     fn fall_behind(&mut self, watcher: &Arc<Watcher>, next: i64, reader: Option<HeldReader>) {
         if self.leave(watcher, next - 1) {
             let Watcher { id, number, .. } = **watcher;
@@ -380,9 +381,9 @@ impl Synced {
         }
     }
 
-    /// The store was replaced by one that lacks some of the revisions after `told`. The affected
-    /// watches have to read history.
-    fn lose_history(&mut self, told: i64) {
+    /// Handles a replaced store that lacks some revisions after `delivered`: the affected watches
+    /// fall behind, and have to read history.
+    fn lose_history(&mut self, delivered: i64) {
         let now = self.revision();
         let mut missed = Vec::new();
         self.index.visit_all(|watcher| {
@@ -391,7 +392,7 @@ impl Synced {
             }
         });
         for watcher in missed {
-            self.fall_behind(&watcher, told + 1, None);
+            self.fall_behind(&watcher, delivered + 1, None);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The state of a watch (etcd: `watcher`). Its stream and the hub share the record. There may be
-//! hundreds of thousands, so it has no field that only a few of them need.
+//! The state of a watch (etcd: `watcher`), shared by its stream and the hub. There may be hundreds
+//! of thousands of watches, so rarely needed fields are kept elsewhere.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use super::queue::Queue;
 pub(super) struct Watcher {
     /// The number of its stream.
     pub(super) stream: u64,
-    /// Its number in the stream. A client may reuse the id of a watch that has ended.
+    /// The watch's unique number within its stream. Unlike `id`, it is never reused.
     pub(super) number: u64,
     pub(super) id: i64,
     pub(super) keys: KeySet,
@@ -34,10 +34,11 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
-    /// The first revision that the watch had yet to receive when it became synced or fell behind.
+    /// The first undelivered revision, as of when the watch last became synced, fell behind or read
+    /// history.
     ///
-    /// The hub sets it while the watch is synced, and the stream while it is behind. One hands the
-    /// watch to the other under a lock, so no memory ordering is needed here.
+    /// The hub sets it while the watch is synced, and the stream while it is behind. Ownership
+    /// passes between them under a lock, so relaxed memory ordering is enough.
     pub(super) fn next(&self) -> i64 {
         self.next.load(atomic::Ordering::Relaxed)
     }

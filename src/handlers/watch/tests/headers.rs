@@ -21,7 +21,7 @@ async fn client_that_resumes_after_each_header_gets_every_event() {
         written.push(member.put("a", ""));
         (0..1000).for_each(|_| _ = member.put("other", ""));
     }
-    let (mut start, mut told) = (1, Vec::new());
+    let (mut start, mut received) = (1, Vec::new());
     while start <= written[4] {
         let mut stream = member.open();
         stream.create(&from("a", "", start));
@@ -30,14 +30,14 @@ async fn client_that_resumes_after_each_header_gets_every_event() {
         let WatchResponse::Events { revision, events, .. } = response else {
             panic!("{response:?}")
         };
-        told.extend(events.iter().map(|event| event.kv.mod_revision));
+        received.extend(events.iter().map(|event| event.kv.mod_revision));
         start = revision + 1;
     }
-    assert_eq!(told, written);
+    assert_eq!(received, written);
 }
 
 #[tokio::test]
-async fn created_names_the_revision_of_the_store() {
+async fn created_response_carries_the_store_revision() {
     let member = member();
     let first = member.put("a", "");
     let current = member.put("other", "");
@@ -53,7 +53,7 @@ async fn created_names_the_revision_of_the_store() {
 }
 
 #[tokio::test]
-async fn refused_watch_gets_the_revision_before_its_first() {
+async fn refusal_carries_the_revision_before_the_requested_start() {
     let member = member();
     (0..9).for_each(|_| _ = member.put("a", ""));
     let mut stream = member.open();
@@ -70,14 +70,14 @@ async fn cancellation_names_the_last_delivered_revision() {
     created(&mut stream).await;
     let delivered = member.put("a", "1");
     member.deliver();
-    // The hub does not run in between.
+    // This write stays undelivered: without an await, the hub cannot run before the cancellation.
     member.put("a", "2");
     stream.cancel(0);
     assert_eq!([header(&mut stream).await, header(&mut stream).await], [delivered; 2]);
 }
 
 #[tokio::test]
-async fn cancellation_within_a_revision_follows_its_parts() {
+async fn cancellation_waits_for_the_remaining_parts_of_a_revision() {
     let member = member();
     member.put_keys();
     let deleted = member.delete_keys();

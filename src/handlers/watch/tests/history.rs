@@ -1,4 +1,4 @@
-//! Watches that read history, and streams that end before they do.
+//! Tests of watches that catch up from history, or are closed before they have caught up.
 
 use super::*;
 
@@ -14,19 +14,19 @@ async fn long_history_is_paced_only_while_clients_write() {
         stream.create(&from("a", "", 1));
         assert_eq!(created(&mut stream).await, 0);
         let began = tokio::time::Instant::now();
-        let (mut steps, mut told, mut written) = (Vec::new(), 0, REVISIONS);
-        while told < written {
+        let (mut steps, mut received, mut written) = (Vec::new(), 0, REVISIONS);
+        while received < written {
             let step = events(&mut stream).await.len();
             steps.push(step);
-            told += step;
-            if clients_write && told < REVISIONS {
+            received += step;
+            if clients_write && received < REVISIONS {
                 member.put("a", "more");
                 written += 1;
             }
         }
-        let rested = began.elapsed() > Duration::ZERO;
+        let has_paused = began.elapsed() > Duration::ZERO;
         let is_small = steps.iter().skip(1).any(|step| *step < steps[0] / 2);
-        assert_eq!((rested, told), (clients_write, written), "{steps:?}");
+        assert_eq!((has_paused, received), (clients_write, written), "{steps:?}");
         assert!(is_small || !clients_write, "{steps:?}");
     }
 }
@@ -60,7 +60,7 @@ async fn reused_watch_id_gets_no_history_of_its_predecessor() {
 }
 
 #[tokio::test]
-async fn quiet_watch_catches_up_in_one_step() {
+async fn watch_of_a_rarely_changed_key_catches_up_in_one_step() {
     let member = member();
     let first = member.put("quiet", "1");
     for _ in 0..5000 {

@@ -6,7 +6,7 @@ use std::time::Instant;
 use super::*;
 use crate::handlers::STALL_MAX;
 
-/// More keys than fit in a queue. With their values, they are three steps of history.
+/// More keys than fit in a queue. Reading their history with values takes three steps.
 const KEYS: usize = 1500;
 
 impl Member {
@@ -27,8 +27,8 @@ impl Member {
 
     /// Whether compacted history is still pinned after a full physical compaction.
     fn keeps_history(&self) -> bool {
-        while !self.machine.write().expect("no test panics with it").compact_step(100) {}
-        self.machine.read().expect("no test panics with it").store().compaction_pending()
+        while !self.machine.write().expect("not poisoned").compact_step(100) {}
+        self.machine.read().expect("not poisoned").store().compaction_pending()
     }
 }
 
@@ -93,18 +93,19 @@ async fn synced_watch_gets_all_of_a_large_revision_despite_compaction() {
     stream.create(&WatchRequest { prev_kv: true, ..from("k", "l", 0) });
     assert_eq!(created(&mut stream).await, 0);
     let deleted = member.delete_keys();
-    // The hub does not run in between.
+    // Compact without an await, before the hub has seen the deletion.
     member.compact(deleted);
-    let (mut told, mut more) = (0, true);
+    let (mut received, mut more) = (0, true);
     while more {
         let response = next(&mut stream).await;
         let WatchResponse::Events { events, more: has_more, .. } = response else {
             panic!("{response:?}")
         };
         assert!(events.iter().all(|event| event.prev_kv.is_some()));
-        (told, more) = (told + events.len(), has_more);
+        received += events.len();
+        more = has_more;
     }
-    assert_eq!(told, KEYS);
+    assert_eq!(received, KEYS);
 }
 
 #[tokio::test]
@@ -119,11 +120,11 @@ async fn multipart_response_pins_history_for_a_limited_time() {
     let revision = member.put("a", "");
     member.compact(revision);
     member.server.watches().release_history(Instant::now() + STALL_MAX / 2);
-    assert!(member.keeps_history(), "the client may be slow");
+    assert!(member.keeps_history(), "history stays pinned for a slow client");
     assert!(matches!(next(&mut stream).await, WatchResponse::Events { more: true, .. }));
     member.server.watches().release_history(Instant::now() + STALL_MAX);
     assert!(!member.keeps_history());
-    let end = tokio::time::timeout(TIMEOUT, stream.next()).await.expect("it ends");
+    let end = tokio::time::timeout(TIMEOUT, stream.next()).await.expect("the stream ends");
     assert_eq!(end.expect_err("the rest is compacted"), Error::HistoryLost);
 }
 
@@ -147,7 +148,7 @@ async fn connection_out_of_event_memory_catches_up_from_history() {
             assert_eq!(events(stream).await, [seen(revision, "a", value)]);
         }
     }
-    // The watch reads the rest of the history, and is synced.
+    // Poll the stream until the watch has read the remaining history and is synced again.
     let synced = async {
         while member.server.watches().counts().behind > 0 {
             let wait = Duration::from_millis(1);

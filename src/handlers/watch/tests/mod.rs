@@ -1,4 +1,4 @@
-//! Streams of watches with a hub, over a store to which the test writes.
+//! Tests of watch streams and the hub, against a store that the tests write to directly.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicI64;
@@ -25,7 +25,7 @@ mod history;
 mod large;
 mod turns;
 
-/// Long enough for any wait, which takes milliseconds.
+/// A generous timeout for waits that normally take milliseconds.
 const TIMEOUT: Duration = Duration::from_mins(1);
 
 struct Member {
@@ -47,9 +47,10 @@ fn member() -> Member {
 
 impl Member {
     fn apply(&self, command: impl Into<Envelope>) -> i64 {
-        let mut machine = self.machine.write().expect("no test panics with it");
+        let mut machine = self.machine.write().expect("not poisoned");
         let index = machine.applied() + 1;
-        let revision = machine.apply(LogPosition { term: 1, index }, command).expect("it is valid");
+        let revision =
+            machine.apply(LogPosition { term: 1, index }, command).expect("a valid command");
         machine.compact_step(0);
         drop(machine);
         self.revisions.send_replace(revision);
@@ -63,7 +64,7 @@ impl Member {
     /// Compacts the history to `revision`, also physically.
     fn compact(&self, revision: i64) {
         self.apply(Command::Compact(CompactionRequest { revision }));
-        while !self.machine.write().expect("no test panics with it").compact_step(100) {}
+        while !self.machine.write().expect("not poisoned").compact_step(100) {}
     }
 
     fn change(&self, change: fn(&mut node::Status)) {
@@ -75,7 +76,7 @@ impl Member {
     }
 
     fn open(&self) -> WatchStream {
-        self.server.watch(false).expect("it does not stop")
+        self.server.watch(false).expect("the member is running")
     }
 }
 
@@ -98,7 +99,7 @@ fn from(key: &str, range_end: &str, start_revision: i64) -> WatchRequest {
 
 async fn next(stream: &mut WatchStream) -> WatchResponse {
     let response = tokio::time::timeout(TIMEOUT, stream.next()).await;
-    response.expect("it comes in time").expect("the stream goes on")
+    response.expect("a response arrives in time").expect("the stream stays open")
 }
 
 /// The revisions, keys and values of the next events.
@@ -106,14 +107,14 @@ async fn events(stream: &mut WatchStream) -> Vec<(i64, String, String)> {
     let response = next(stream).await;
     let WatchResponse::Events { events, .. } = response else { panic!("no events: {response:?}") };
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-    let one = |event: &Arc<SharedEvent>| {
+    let summarize = |event: &Arc<SharedEvent>| {
         (event.kv.mod_revision, text(&event.kv.key), text(&event.kv.value))
     };
-    events.iter().map(one).collect()
+    events.iter().map(summarize).collect()
 }
 
-/// The next `count` events, which come with one response or with several.
-async fn told(stream: &mut WatchStream, count: usize) -> Vec<(i64, String, String)> {
+/// Collects the next `count` events, which may span several responses.
+async fn collect_events(stream: &mut WatchStream, count: usize) -> Vec<(i64, String, String)> {
     let mut all = Vec::new();
     while all.len() < count {
         all.extend(events(stream).await);
@@ -148,7 +149,7 @@ async fn watch_gets_new_events_and_requested_history() {
     member.put("a", "1");
     member.put("a", "2");
     for stream in [&mut now, &mut past] {
-        assert_eq!(told(stream, 2).await, [seen(3, "a", "1"), seen(4, "a", "2")]);
+        assert_eq!(collect_events(stream, 2).await, [seen(3, "a", "1"), seen(4, "a", "2")]);
     }
     assert_eq!(events(&mut future).await, [seen(4, "a", "2")]);
 }
@@ -172,23 +173,23 @@ async fn events_of_a_revision_arrive_together_and_filtered() {
         RequestOp::Put(put("k1", "a")),
     ];
     member.apply(Command::Txn(TxnRequest { success, ..Default::default() }));
-    let mut told = BTreeMap::new();
+    let mut received = BTreeMap::new();
     for _ in 0..2 {
         let WatchResponse::Events { id, revision, events, .. } = next(&mut stream).await else {
-            panic!("events were to come")
+            panic!("expected events")
         };
         assert_eq!(revision, 3);
         let kinds: Vec<_> = events.iter().map(|event| (event.kind, event.kv.key.clone())).collect();
-        told.insert(id, kinds);
+        received.insert(id, kinds);
     }
     let deleted = (EventKind::Delete, Bytes::from("k0"));
     let puts = ["k2", "k1"].map(|key| (EventKind::Put, Bytes::from(key)));
     let all = [vec![deleted.clone()], puts.to_vec()].concat();
-    assert_eq!(told, BTreeMap::from([(0, all), (1, vec![deleted])]));
+    assert_eq!(received, BTreeMap::from([(0, all), (1, vec![deleted])]));
 }
 
 #[tokio::test]
-async fn ids_and_ranges_are_checked_as_by_etcd() {
+async fn watch_ids_and_ranges_are_validated_as_in_etcd() {
     let member = member();
     let mut stream = member.open();
     stream.create(&WatchRequest { id: Some(1), ..from("a", "", 0) });
@@ -250,20 +251,20 @@ async fn a_watch_whose_history_is_compacted_is_cancelled_with_the_revision() {
     let mut stream = member.open();
     stream.create(&from("a", "", 7));
     stream.create(&from("a", "", 8));
-    let (mut canceled, mut told) = (None, Vec::new());
-    while canceled.is_none() || told.len() < 4 {
+    let (mut canceled, mut received) = (None, Vec::new());
+    while canceled.is_none() || received.len() < 4 {
         match next(&mut stream).await {
             WatchResponse::Created { .. } => {}
             WatchResponse::Canceled { id, revision, compact_revision } => {
                 canceled = Some((id, revision, compact_revision));
             }
             WatchResponse::Events { id: 1, events, .. } => {
-                told.extend(events.iter().map(|event| event.kv.mod_revision));
+                received.extend(events.iter().map(|event| event.kv.mod_revision));
             }
             other => panic!("{other:?}"),
         }
     }
-    assert_eq!((canceled, told), (Some((0, 6, 8)), vec![8, 9, 10, 11]));
+    assert_eq!((canceled, received), (Some((0, 6, 8)), vec![8, 9, 10, 11]));
 }
 
 #[tokio::test]
@@ -305,7 +306,7 @@ async fn watch_does_not_retain_the_request_buffer() {
 async fn watches_with_long_keys_are_refused_once_they_fill_their_memory() {
     let member = member();
     let mut stream = member.open();
-    let long = KeySet::new(vec![b'a'; 1 << 20].into(), Bytes::new()).expect("it is one key");
+    let long = KeySet::new(vec![b'a'; 1 << 20].into(), Bytes::new()).expect("a valid key");
     let client = Some(ConnectionId(7));
     let share = member.server.watches().memory().share(client);
     let all: Vec<_> = std::iter::from_fn(|| share.hold(&long)).take(1000).collect();
@@ -316,7 +317,7 @@ async fn watches_with_long_keys_are_refused_once_they_fill_their_memory() {
     assert_eq!(reason, "etcdserver: too many requests");
     let mut other = member.open();
     other.create(&request);
-    assert_eq!(created(&mut other).await, 0, "another connection has its share");
+    assert_eq!(created(&mut other).await, 0, "another connection has its own share");
     drop(all);
     stream.create_for(client, WatchOwner::default(), &request);
     assert_eq!(created(&mut stream).await, 0);
@@ -325,7 +326,7 @@ async fn watches_with_long_keys_are_refused_once_they_fill_their_memory() {
 /// A watch of `a` that has read all history before revision `next`.
 fn watcher(member: &Member, next: i64) -> Arc<Watcher> {
     let WatchRequest { keys, kinds, prev_kv, progress_notify, fragment, .. } = from("a", "", next);
-    let keys = keys.expect("there is one");
+    let keys = keys.expect("the range is not empty");
     let held = member.server.watches().memory().share(None).hold(&keys);
     Arc::new(Watcher {
         stream: 0,
@@ -339,13 +340,13 @@ fn watcher(member: &Member, next: i64) -> Arc<Watcher> {
         progress_notify,
         fragment,
         next: AtomicI64::new(next),
-        _held: held.expect("there is room"),
+        _held: held.expect("enough memory"),
     })
 }
 
 #[test]
-fn a_watch_takes_little_memory() {
-    // With the counts of its references, and rounded by the allocator, this is 128 bytes.
+fn watcher_fits_in_a_128_byte_allocation() {
+    // 112 bytes plus the two reference counts of its `Arc` fill a 128-byte allocation.
     assert!(size_of::<Watcher>() <= 112, "{} bytes", size_of::<Watcher>());
 }
 
@@ -357,8 +358,8 @@ async fn first_watch_gets_writes_made_during_its_catch_up() {
     let watcher = watcher(&member, 3);
     assert!(member.server.watches().join(&watcher));
     while member.server.watches().step() {}
-    let told = watcher.queue.pop();
-    assert!(matches!(told, Some(Item::Response(WatchResponse::Events { revision: 3, .. }))));
+    let received = watcher.queue.pop();
+    assert!(matches!(received, Some(Item::Response(WatchResponse::Events { revision: 3, .. }))));
 }
 
 #[tokio::test]
@@ -367,8 +368,8 @@ async fn unsynced_watch_pins_no_history() {
     let by_member = |command| member.apply(Envelope { origin: Principal::Member, command });
     let compact = |revision| {
         by_member(Command::Compact(CompactionRequest { revision }));
-        while !member.machine.write().expect("no test panics with it").compact_step(100) {}
-        let machine = member.machine.read().expect("no test panics with it");
+        while !member.machine.write().expect("not poisoned").compact_step(100) {}
+        let machine = member.machine.read().expect("not poisoned");
         assert!(!machine.store().compaction_pending(), "nobody holds history");
     };
     let write = || by_member(Command::Put(put("a", "")));
@@ -376,7 +377,7 @@ async fn unsynced_watch_pins_no_history() {
     compact(write());
     assert!(
         !member.server.watches().join(&watcher(&member, 2)),
-        "it has to hear of the compaction"
+        "a watch at a compacted revision must not become synced"
     );
     compact(write());
 
@@ -401,19 +402,19 @@ async fn synced_watch_misses_no_event_to_compaction() {
     stream.create(&WatchRequest { prev_kv: true, ..from("a", "", 0) });
     created(&mut stream).await;
     for number in 1..200 {
-        // The hub does not run in between.
+        // Write twice and compact without an await, so that the hub cannot run in between.
         member.put("a", &number.to_string());
         let revision = member.put("a", &number.to_string());
         member.compact(revision);
         let WatchResponse::Events { events, .. } = next(&mut stream).await else {
-            panic!("events were to come")
+            panic!("expected events")
         };
         let revisions = events.iter().map(|event| {
-            let before = event.prev_kv.as_ref().expect("it is no creation");
+            let before = event.prev_kv.as_ref().expect("the key existed before");
             (before.mod_revision, event.kv.mod_revision)
         });
         let expected = [(revision - 2, revision - 1), (revision - 1, revision)];
-        assert_eq!(revisions.collect::<Vec<_>>(), expected, "both, in one response");
+        assert_eq!(revisions.collect::<Vec<_>>(), expected, "both events arrive in one response");
     }
     let counts = WatchCounts { streams: 1, watches: 1, behind: 0, events: 398, refused: 0 };
     assert_eq!(member.server.watches().counts(), counts);
@@ -421,7 +422,7 @@ async fn synced_watch_misses_no_event_to_compaction() {
     assert_eq!(member.server.watches().counts(), WatchCounts { streams: 0, watches: 0, ..counts });
     let revision = member.put("a", "last");
     member.compact(revision);
-    let machine = member.machine.read().expect("no test panics with it");
+    let machine = member.machine.read().expect("not poisoned");
     assert!(!machine.store().compaction_pending(), "nobody holds history any more");
 }
 
@@ -431,34 +432,35 @@ async fn progress_follows_events_and_requires_all_watches_synced() {
     let mut stream = member.open();
     stream.request_progress();
     stream.create(&from("a", "b", 0));
-    assert_eq!(created(&mut stream).await, 0, "as by etcd, no watch makes no progress");
+    assert_eq!(created(&mut stream).await, 0, "as in etcd, an empty stream gets no progress");
     for number in 0..50 {
         let revision = member.put("a", &number.to_string());
         stream.request_progress();
         assert_eq!(events(&mut stream).await, [seen(revision, "a", &number.to_string())]);
         let response = next(&mut stream).await;
-        let WatchResponse::Progress { id: NO_WATCH, revision: told } = response else {
+        let WatchResponse::Progress { id: NO_WATCH, revision: received } = response else {
             panic!("{response:?}")
         };
-        assert_eq!(told, revision);
+        assert_eq!(received, revision);
     }
     stream.create(&from("a", "", 1000));
     let later = created(&mut stream).await;
     stream.request_progress();
     let revision = member.put("a", "more");
-    assert_eq!(events(&mut stream).await, [seen(revision, "a", "more")], "one begins later");
+    // No progress notification comes first, because one watch starts at a future revision.
+    assert_eq!(events(&mut stream).await, [seen(revision, "a", "more")]);
     stream.cancel(later);
     stream.request_progress();
     assert!(matches!(next(&mut stream).await, WatchResponse::Canceled { .. }));
-    let told = next(&mut stream).await;
-    assert!(matches!(told, WatchResponse::Progress { id: NO_WATCH, .. }), "it is gone: {told:?}");
+    let received = next(&mut stream).await;
+    assert!(matches!(received, WatchResponse::Progress { id: NO_WATCH, .. }), "{received:?}");
 }
 
 #[tokio::test]
 async fn idle_watch_gets_periodic_progress_on_request() {
     let member = member();
     let server = member.server.clone().with_progress_interval(Duration::from_millis(20));
-    let mut stream = server.watch(false).expect("it does not stop");
+    let mut stream = server.watch(false).expect("the member is running");
     stream.create(&from("a", "", 0));
     stream.create(&WatchRequest { progress_notify: true, ..from("a", "", 0) });
     assert_eq!((created(&mut stream).await, created(&mut stream).await), (0, 1));
@@ -486,40 +488,43 @@ async fn watch_resumes_after_the_store_is_replaced() {
             let command = Command::Put(put("a", &revision.to_string()));
             other
                 .apply(LogPosition { term: 1, index: revision.cast_unsigned() }, command)
-                .expect("it is valid");
+                .expect("a valid command");
         }
         if let Some(revision) = compacted {
             let compact = Command::Compact(CompactionRequest { revision });
             other
                 .apply(LogPosition { term: 1, index: upto.cast_unsigned() + 1 }, compact)
-                .expect("it is valid");
+                .expect("a valid command");
         }
-        *member.machine.write().expect("no test panics with it") = other;
+        *member.machine.write().expect("not poisoned") = other;
         member.revisions.send_replace(upto);
     };
     replace(4, None);
-    assert_eq!(told(&mut stream, 2).await, [seen(3, "a", "3"), seen(4, "a", "4")]);
+    assert_eq!(collect_events(&mut stream, 2).await, [seen(3, "a", "3"), seen(4, "a", "4")]);
     replace(9, Some(7));
     let response = next(&mut stream).await;
     let WatchResponse::Canceled { id: 0, compact_revision: 7, .. } = response else {
-        panic!("5 and 6 are not to be had: {response:?}")
+        panic!("expected a cancellation, since revisions 5 and 6 are compacted: {response:?}")
     };
 }
 
 #[tokio::test]
 async fn streams_end_on_shutdown_or_loss_of_a_required_leader() {
     let member = member();
-    let mut patient = member.open();
-    let mut led = member.server.watch(true).expect("there is a leader");
-    // The begin of a stop ends no stream: the leadership transfer comes first.
-    member.change(|status| (status.leader, status.shutting_down) = (None, true));
-    let end = tokio::time::timeout(TIMEOUT, led.next()).await.expect("it ends");
+    let mut ordinary = member.open();
+    let mut needs_leader = member.server.watch(true).expect("there is a leader");
+    // `shutting_down` alone ends no stream, because the leadership transfer comes first.
+    member.change(|status| {
+        status.leader = None;
+        status.shutting_down = true;
+    });
+    let end = tokio::time::timeout(TIMEOUT, needs_leader.next()).await.expect("the stream ends");
     assert_eq!(end.expect_err("no leader"), Error::Request(RequestError::NoLeader));
-    patient.create(&from("a", "", 0));
-    created(&mut patient).await;
+    ordinary.create(&from("a", "", 0));
+    created(&mut ordinary).await;
     member.server.end_streams();
-    let end = tokio::time::timeout(TIMEOUT, patient.next()).await.expect("it ends");
-    assert_eq!(end.expect_err("it stops"), Error::Request(RequestError::Stopped));
+    let end = tokio::time::timeout(TIMEOUT, ordinary.next()).await.expect("the stream ends");
+    assert_eq!(end.expect_err("the member stops"), Error::Request(RequestError::Stopped));
     assert!(member.server.watch(false).is_err());
 }
 
@@ -530,8 +535,8 @@ async fn streams_end_when_apply_halts() {
     stream.create(&from("a", "", 0));
     created(&mut stream).await;
     member.change(|status| status.halted_before = Some(Index(7)));
-    let end = tokio::time::timeout(TIMEOUT, stream.next()).await.expect("it ends");
-    assert_eq!(end.expect_err("it applies nothing"), Error::Request(RequestError::ApplyHalted));
+    let end = tokio::time::timeout(TIMEOUT, stream.next()).await.expect("the stream ends");
+    assert_eq!(end.expect_err("apply is halted"), Error::Request(RequestError::ApplyHalted));
     assert!(member.server.watch(false).is_err());
 }
 
@@ -560,24 +565,24 @@ async fn random_watches_miss_and_repeat_no_event() {
             let created = next(&mut stream).await;
             let WatchResponse::Created { revision, .. } = created else { panic!("{created:?}") };
             let first = if start == 0 { revision + 1 } else { start };
-            let keys = from(key, range_end, 0).keys.expect("there are some");
+            let keys = from(key, range_end, 0).keys.expect("the range is not empty");
             let wanted = |revision: &i64| {
                 let number = usize::try_from(*revision - 2).expect("writes begin at 2");
                 keys.contains([b"a", b"b", b"c"][number % 3])
             };
             let expected: Vec<i64> = (first.max(2)..WRITES + 2).filter(wanted).collect();
-            let mut told = Vec::new();
-            while told.len() < expected.len() {
-                told.extend(events(&mut stream).await.iter().map(|(revision, ..)| *revision));
+            let mut received = Vec::new();
+            while received.len() < expected.len() {
+                received.extend(events(&mut stream).await.iter().map(|(revision, ..)| *revision));
             }
-            assert_eq!(told, expected, "watch {nth} from {start}");
+            assert_eq!(received, expected, "watch {nth} from {start}");
         }
     };
     let keys = [("a", ""), ("b", "d"), ("", "\0")].into_iter().cycle();
     let watches: Vec<_> =
         (0..24).zip(keys).map(|(nth, keys)| tokio::spawn(watch(nth, keys))).collect();
     for watch in watches {
-        watch.await.expect("it was told all");
+        watch.await.expect("the watch received all events");
     }
-    writer.await.expect("it wrote all");
+    writer.await.expect("the writer finished");
 }

@@ -1,4 +1,4 @@
-//! Very many watches of one key, and very many revisions at a time.
+//! Tests of the hub under load: very many watches of one key, and a long backlog of revisions.
 
 use super::*;
 
@@ -36,7 +36,7 @@ async fn hub_yields_between_revisions_with_many_watchers() {
     let stream = watched(&member, WATCHES).await;
     member.put("a", "1");
     member.put("a", "2");
-    assert!(member.server.watches().step(), "there is more");
+    assert!(member.server.watches().step(), "the second revision is still pending");
     assert_eq!(member.server.watches().counts().events, WATCHES as u64);
     drop(stream);
 }
@@ -50,16 +50,16 @@ async fn progress_request_does_not_wait_for_the_whole_backlog() {
         newest = member.put("a", &number.to_string());
     }
     stream.request_progress();
-    let mut told = 1;
+    let mut delivered = 1;
     loop {
         match next(&mut stream).await {
-            WatchResponse::Events { revision, .. } => told = revision,
+            WatchResponse::Events { revision, .. } => delivered = revision,
             WatchResponse::Progress { revision, .. } => {
-                assert_eq!(revision, told, "it comes behind the events");
+                assert_eq!(revision, delivered, "progress reports the last delivered revision");
                 break;
             }
             other => panic!("{other:?}"),
         }
     }
-    assert!(told < newest, "others had no turn before {told}");
+    assert!(delivered < newest, "the request delivered the whole backlog, up to {delivered}");
 }
