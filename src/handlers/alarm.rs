@@ -1,8 +1,8 @@
-//! Alarms: requests of clients to raise, clear and list them, and the alarm that a member raises
-//! when the data reaches its quota.
+//! Alarms. Clients can raise, clear and list them, and a member raises NOSPACE when the data
+//! reaches its quota.
 //!
-//! Unlike in etcd, that alarm clears itself once a compaction has freed space, so no operator has
-//! to. `node::space` has the rules.
+//! Unlike in etcd, an automatic NOSPACE alarm is cleared without an operator once a compaction has
+//! freed space. The rules are in `node::space`.
 
 use std::time::Duration;
 
@@ -16,13 +16,13 @@ use crate::raft::NodeId;
 
 use super::{Caller, Consistency, Error, Outcome, Server};
 
-/// How often a member looks at its space, or repeats a failed request.
+/// How often a member checks its space usage, or retries a failed alarm request.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The same while writes are refused.
+/// How often a member checks its space usage while an alarm blocks writes.
 const ALARMED_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How long a compaction that has made room waits for the end of the alarm.
+/// How long a compaction request that has freed space waits for the alarm to be cleared.
 const CLEARING_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Server {
@@ -35,25 +35,25 @@ impl Server {
         self.write(caller, request).await
     }
 
-    /// All active alarms, including those that were acknowledged before the call.
+    /// Lists the active alarms with a linearizable read.
     pub async fn alarms(&self) -> Result<Vec<Alarm>, Error> {
         self.wait_for(Consistency::Linearizable).await?;
         Ok(self.known_alarms())
     }
 
-    /// The active alarms as far as this member has applied the log.
+    /// The active alarms in this member's applied state, which may be stale.
     pub fn known_alarms(&self) -> Vec<Alarm> {
         self.handle().figures().alarms().into_iter().map(|(alarm, _)| alarm).collect()
     }
 
     /// Whether the data of this member differs from that of the others, or may differ.
     pub fn is_corrupt(&self) -> bool {
-        let own = self.handle().status().node_id.get();
-        self.handle().figures().is_corrupt(own)
+        let local_id = self.handle().status().node_id.get();
+        self.handle().figures().is_corrupt(local_id)
     }
 
-    /// Raises the alarm when this member is full, clears alarms that are no longer needed, and
-    /// bounds the history that readers keep. Never returns.
+    /// Raises NOSPACE when this member is full, clears alarms that are no longer needed, and limits
+    /// the compacted history that long reads pin. Never returns.
     pub async fn keep_alarms(self) {
         let (handle, mut has_refused) = (self.handle(), false);
         loop {
@@ -66,19 +66,19 @@ impl Server {
             has_refused |= timeout_at(next_multiple(pause), refusal).await.is_ok();
             handle.space().sweep();
             if handle.store_gate().when_open(|| handle.free_held_history(false)).await {
-                warn!("a backup or long read has kept too many compacted versions, and ends");
+                warn!("aborted a backup or long read that has kept too many compacted versions");
             }
             if self.alarm_due(has_refused).is_none() {
                 has_refused = false;
             } else if let Err(error) = self.change_alarm(has_refused).await {
-                warn!(?error, "an alarm cannot be raised or cleared yet");
+                warn!(?error, "could not raise or clear an alarm; retrying");
                 sleep(POLL_INTERVAL).await;
             }
         }
     }
 
     async fn change_alarm(&self, has_refused: bool) -> Result<(), Error> {
-        // A member that catches up passes through the sizes of the past.
+        // Catch up before deciding: a member that is still replaying the log sees outdated sizes.
         self.handle().read_index().await?;
         let Some((action, alarm)) = self.alarm_due(has_refused) else { return Ok(()) };
         self.alarm(&Caller::member(), AlarmRequest { action, alarm, automatic: true }).await?;
@@ -100,8 +100,8 @@ impl Server {
         Ok(())
     }
 
-    /// The alarm that this member has to raise or clear. The alarm names the member with the
-    /// smallest quota. A learner that serves no clients stops no writes.
+    /// The alarm that this member has to raise or clear. A NOSPACE alarm names the member with the
+    /// smallest quota. A learner that serves no clients never raises it.
     fn alarm_due(&self, has_refused: bool) -> Option<(AlarmAction, Alarm)> {
         let (status, level) = (self.handle().status(), self.handle().space().level());
         let member = level.limit.peer.unwrap_or(status.node_id).get();
@@ -134,8 +134,8 @@ impl Server {
         self.handle().members().iter().any(|member| member.id.get() == id)
     }
 
-    /// Waits briefly for the end of an automatic alarm, if a compaction has made room. So the
-    /// client's next write succeeds.
+    /// Waits briefly for an automatic NOSPACE alarm to be cleared, if a compaction has freed space,
+    /// so that the client's next write succeeds.
     pub(super) async fn wait_for_clearing(&self) {
         let is_clearing = || {
             let level = self.handle().space().level();

@@ -1,4 +1,5 @@
-//! Which calls a member takes while it starts, joins, is rebuilt, or is a replica that is behind.
+//! Decides which calls a member accepts while it is starting, joining or being rebuilt, or is a
+//! stale replica.
 //!
 //! Each refusal here comes before the call has any effect, so another member can serve the call
 //! instead (ADR 51).
@@ -13,28 +14,29 @@ use crate::raft::NodeId;
 
 use super::{Error, Server};
 
-/// How long a call waits at a member that has a leader, and still catches up after its start. That
-/// usually takes milliseconds, but minutes if the member needs a snapshot.
+/// How long a call waits for a newly started member to catch up, once a leader is known. Catching
+/// up usually takes milliseconds, but minutes if the member needs a snapshot.
 const CATCH_UP_WAIT: Duration = Duration::from_millis(250);
 
-/// A member that hangs delays its own removal by this much.
+/// How long the removal of a member waits for that member to drain its calls.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Server {
-    /// For the server of a start that has no node yet.
+    /// Marks this server as a startup placeholder whose node does not exist yet.
     #[must_use]
     pub(crate) fn without_node(self) -> Self {
         Self { has_node: false, ..self }
     }
 
-    /// Whether this member serves every call itself, without a wait for a leader or for its start.
+    /// Whether this member can serve every call itself, without waiting for a leader or startup.
     pub(crate) fn is_ready(&self) -> bool {
         let status = self.handle.status();
         status.ready && !status.removed && !self.handle.is_draining()
     }
 
-    /// Whether this member starts, joins, is rebuilt, is removed, or is a stale replica. A halted
-    /// member, and a learner that an operator asked for, stay as they are until the operator acts.
+    /// Whether this member is temporarily unable to serve: it is starting, joining, being rebuilt
+    /// or removed, or is a stale replica. A halted member and a permanent learner do not count,
+    /// because their state lasts until an operator acts.
     pub(crate) fn is_in_passing_state(&self) -> bool {
         let status = self.handle.status();
         match self.admit() {
@@ -44,7 +46,7 @@ impl Server {
         }
     }
 
-    /// Rejects a call that only voters and replicas serve, unless this member is one of these now.
+    /// Rejects a call unless this member is currently a voter or an up-to-date replica.
     pub(crate) fn admit(&self) -> Result<(), Error> {
         let status = self.handle.status();
         if !self.has_node || status.removed || (status.learner && status.lacks_data) {
@@ -72,11 +74,12 @@ impl Server {
     }
 
     async fn catch_up(&self) -> Result<(), Error> {
-        // A halted member never catches up, so the client gets that reason.
+        // Fail at once if the member is halted, because it would never catch up.
         self.refuse_when_halted()?;
         let mut read = pin!(self.handle.read_index());
         loop {
-            // Without a leader, the read waits for the election.
+            // `CATCH_UP_WAIT` applies only while a leader is known. During an election, keep
+            // waiting.
             let had_leader = self.handle.status().leader.is_some();
             match timeout(CATCH_UP_WAIT, &mut read).await {
                 Ok(Err(_)) if self.handle.status().lacks_data => return Err(Error::NotReady),
@@ -87,14 +90,13 @@ impl Server {
         }
     }
 
-    /// Rejects a request that is answered from this member's store alone, if the store lacks the
-    /// cluster's data.
+    /// Rejects a local read if this member's store does not have the cluster's data yet.
     pub(crate) fn refuse_without_data(&self) -> Result<(), Error> {
         if self.handle.status().lacks_data { Err(Error::NotReady) } else { Ok(()) }
     }
 
-    /// Like [`Self::refuse_without_data`], and also at a replica whose store may be older than
-    /// `RAFT_REPLICA_MAX_LAG`.
+    /// Rejects a local read if this member lacks the cluster's data, or is a replica that may lag
+    /// by more than `RAFT_REPLICA_MAX_LAG`.
     pub(crate) fn refuse_without_recent_data(&self) -> Result<(), Error> {
         self.refuse_without_data()?;
         self.refuse_when_stale()
@@ -113,14 +115,14 @@ impl Server {
         }
     }
 
-    /// Rejects a request that learners do not serve, if this member is a learner and no replica.
+    /// Rejects a request if this member is a learner. Replicas are exempt.
     pub fn refuse_at_learner(&self) -> Result<(), Error> {
         let status = self.handle.status();
         if status.learner && !status.replica { Err(Error::Learner) } else { Ok(()) }
     }
 
-    /// Like [`Self::require_leader`], but first waits for an election, as long as an open stream
-    /// does.
+    /// Like [`Self::require_leader`], but first waits for an election. The timeout is the same as
+    /// for open streams that require a leader.
     pub(crate) async fn wait_for_leader(&self) -> Result<(), Error> {
         let (mut health, mut leaderless) = (self.health.changes(), self.health.leaderless());
         tokio::select! {
@@ -131,8 +133,8 @@ impl Server {
         self.require_leader()
     }
 
-    /// Prepares the removal of `member`. The leader ignores a removed member, so the calls in
-    /// progress there would time out.
+    /// Drains the calls of `member` before it is removed. The leader ignores a removed member, so
+    /// its in-flight calls would otherwise time out.
     pub(crate) async fn drain(&self, member: NodeId) {
         let drained = async {
             if member == self.handle.status().node_id {
@@ -144,21 +146,21 @@ impl Server {
         drop(timeout(DRAIN_TIMEOUT, drained).await);
     }
 
-    /// Resolves once this member stops without the cluster's data, as it does before a rebuild. No
-    /// call should hold up that stop with a wait for the data.
+    /// Resolves once this member is shutting down and lacks the cluster's data, as happens before a
+    /// rebuild. Calls that wait for the data must give up then, or they would delay the shutdown.
     pub(crate) async fn stop_without_data(&self) {
         drop(self.health.changes().wait_for(|now| now.shutting_down && now.lacks_data).await);
     }
 
-    /// Ends the streams of clients. A leader that stops does so only after the leadership transfer,
-    /// so that the streams find a leader at their next member.
+    /// Ends all client streams. A stopping leader calls this only after its leadership transfer, so
+    /// that clients find a leader when they reconnect to another member.
     pub(crate) fn end_streams(&self) {
         self.health.set_stopping();
         self.watches.end_streams();
     }
 
-    /// Rejects a request that requires a leader, if this member knows none. A member that starts or
-    /// stops cannot tell whether the cluster has a leader, and `no leader` would end a watch.
+    /// Rejects a request if this member knows no leader. During startup and shutdown the error is
+    /// `NotReady`: the cluster may well have a leader, and `no leader` would end a client's watch.
     pub fn require_leader(&self) -> Result<(), Error> {
         let status = self.handle.status();
         match status.leader {

@@ -13,19 +13,19 @@ use crate::kv::{self, CompactionRequest};
 
 use super::{Caller, Error, Server};
 
-/// The longest time between two compactions by age. It is shorter if the retention period is.
+/// The interval between periodic compactions, unless the retention period is shorter.
 const PERIODIC_INTERVAL_MAX: Duration = Duration::from_hours(1);
 /// The number of revision samples per compaction interval.
 const SAMPLES_PER_INTERVAL: u32 = 10;
-/// The time between two compactions by number of revisions.
+/// The interval between compactions in revision mode.
 const REVISIONS_INTERVAL: Duration = Duration::from_mins(5);
 
-/// The history that is kept.
+/// How much history automatic compaction keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retention {
-    /// The history of this period.
+    /// Keep the history of this period.
     Period(Duration),
-    /// This number of revisions.
+    /// Keep this number of revisions.
     Revisions(u64),
 }
 
@@ -43,7 +43,7 @@ struct Periodic {
     sample_interval: Duration,
     samples: VecDeque<i64>,
     samples_max: usize,
-    /// The time to the next compaction. It is a whole period for the first one.
+    /// The delay until the next compaction. The first compaction waits a whole retention period.
     due_after: Duration,
     compacted_at: Duration,
     compacted: i64,
@@ -94,8 +94,8 @@ impl Schedule {
         }
     }
 
-    /// The revision to compact, if a compaction is due. To be called at the end of an interval,
-    /// `now` after the start, when the store is at `revision`.
+    /// The revision to compact, if a compaction is due. Call this at the end of each interval.
+    /// `now` is the time since the schedule started, and `revision` the store's current revision.
     fn due(&self, now: Duration, revision: i64) -> Option<i64> {
         match self {
             Self::Periodic(periodic) => {
@@ -155,7 +155,7 @@ impl Server {
 mod tests {
     use super::*;
 
-    /// The compactions (minute and revision), if one revision is written per minute.
+    /// Simulates one write per minute, and returns the minute and revision of each compaction.
     fn compactions(retention: Retention, minutes: u64) -> Vec<(u64, i64)> {
         let mut schedule = Schedule::new(retention);
         let mut compactions = Vec::new();
@@ -220,6 +220,6 @@ mod tests {
             }
         }
         assert_eq!(first_due, Some(Duration::from_hours(1)));
-        assert_eq!(schedule.due(now, 3), Some(3), "it was not done");
+        assert_eq!(schedule.due(now, 3), Some(3), "the compaction stays due until it succeeds");
     }
 }

@@ -1,6 +1,6 @@
-//! The basis of locks and elections (etcd: `client/v3/concurrency`). Clients create keys under a
-//! common prefix, each attached to a lease. The key with the lowest creation revision belongs to
-//! the owner.
+//! The wait queue shared by locks and elections (etcd: `client/v3/concurrency`). Clients create
+//! keys under a common prefix, each attached to a lease. The key with the lowest creation revision
+//! belongs to the owner.
 //!
 //! A waiter watches the key that was created just before its own, so only one waiter wakes when the
 //! owner is gone. It also watches its own key, so it notices at once if its lease ends. The
@@ -32,20 +32,20 @@ use crate::os::sync::MutexExt;
 use super::watch::{Kinds, WatchRequest, WatchResponse, WatchStream};
 use super::{Caller, Consistency, Error, Outcome, Server};
 
-/// The maximum number of abandoned places that wait for their deletion.
+/// The maximum number of keys of cancelled calls that are queued for deletion.
 const ABANDONED_MAX: usize = 4096;
 
-/// Maximum number of concurrent deletions. Thousands may be abandoned at once, and the next owner
-/// waits for those before it.
-const LEAVING_MAX: usize = 64;
+/// Maximum number of concurrent deletions of abandoned keys. Thousands of calls may be cancelled at
+/// once, and the next owner has to wait until the keys ahead of it are deleted.
+const DELETIONS_MAX: usize = 64;
 
-/// The time to live, in seconds, of a lease that is created for a client without one. It is etcd's.
+/// The TTL in seconds of the lease that a client gets if it supplies none. etcd uses the same TTL.
 const SESSION_TTL_S: i64 = 60;
 
-/// A place in the queue for a lock or an election.
+/// A client's place in the wait queue of a lock or an election.
 #[derive(Clone, Debug)]
 pub(super) struct Place {
-    /// `<name>/`.
+    /// The prefix of all keys in the queue: `<name>/`.
     pub(super) prefix: Bytes,
     /// The key, whose name contains the lease.
     pub(super) key: Bytes,
@@ -53,16 +53,17 @@ pub(super) struct Place {
     pub(super) created: i64,
 }
 
-/// A place, and the revision at which one call wrote it.
+/// A place in the queue, and the revision at which a particular call wrote its key.
 #[derive(Clone, Debug)]
 pub(super) struct Claim {
     pub(super) place: Place,
-    /// The revision of that write.
+    /// The revision at which the call wrote the key.
     pub(super) written: i64,
 }
 
 impl Claim {
-    /// The transaction that deletes the key if no other call can rely on it as an owner.
+    /// Builds the transaction that deletes the key of a cancelled call. The key is kept if another
+    /// call has written it since, or if this call was a retry and the key now owns the lock.
     fn withdrawal(&self) -> TxnRequest {
         let Self { place: Place { prefix, key, created }, written } = self;
         let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
@@ -87,7 +88,7 @@ pub(super) struct Taken {
     pub(super) place: Place,
     /// The revision of the store when the place was created or found.
     pub(super) revision: i64,
-    /// None if the client is the owner.
+    /// The guard to hold while the client waits. None if the client is already the owner.
     pub(super) waiting: Option<Waiting>,
 }
 
@@ -104,12 +105,12 @@ pub(super) fn prefix_end(prefix: &[u8]) -> Bytes {
     Bytes::from_static(b"\0")
 }
 
-/// `<name>/`.
+/// The key prefix of a lock or an election: `<name>/`.
 pub(super) fn prefix(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
-/// `<name>/<lease>`, with the lease in hexadecimal.
+/// The key of a waiter: `<name>/<lease>`, with the lease in hexadecimal.
 pub(super) fn place_key(prefix: &[u8], lease: i64) -> Bytes {
     let sign = if lease < 0 { "-" } else { "" };
     [prefix, format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into()
@@ -136,7 +137,7 @@ pub(super) fn created_at(key: &Bytes, revision: i64) -> Compare {
     }
 }
 
-/// The key in the response to operation `at` of a transaction, which reads a single key.
+/// The key that operation number `at` of a transaction has read, if any.
 fn found_in(response: &TxnResponse<Found>, at: usize) -> Option<KeyValue> {
     match response.responses.get(at) {
         Some(ResponseOp::Range(range)) => range.kvs.to_list().into_iter().next(),
@@ -144,7 +145,7 @@ fn found_in(response: &TxnResponse<Found>, at: usize) -> Option<KeyValue> {
     }
 }
 
-/// The places whose clients disconnected while they waited. They have yet to be deleted.
+/// The deletion queue for the keys of clients that disconnected while they waited.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Abandoned(Arc<Abandonments>);
 
@@ -155,7 +156,7 @@ struct Abandonments {
 }
 
 impl Abandoned {
-    /// If there are too many, the place ends with its lease.
+    /// Queues a key for deletion. If the queue is full, the key stays until its lease expires.
     fn add(&self, claim: Claim) {
         let mut places = self.0.places.locked();
         if places.len() < ABANDONED_MAX {
@@ -169,14 +170,14 @@ impl Abandoned {
     }
 }
 
-/// A place while its client waits. Unless [`Self::keep`] is called, dropping it abandons the place.
+/// A guard that queues a waiter's key for deletion when dropped, unless [`Self::keep`] is called.
 pub(super) struct Waiting {
     claim: Option<Claim>,
     abandoned: Abandoned,
 }
 
 impl Waiting {
-    /// To be called when the client has become the owner, or when the key is gone.
+    /// Disarms the guard. Call this when the client has become the owner, or the key is gone.
     pub(super) fn keep(mut self) {
         self.claim = None;
     }
@@ -194,18 +195,18 @@ impl Server {
     /// Deletes the keys of clients that disconnected while they waited for a lock or an election.
     /// Never returns.
     pub async fn delete_abandoned_keys(self) {
-        let mut leaving = FuturesUnordered::new();
+        let mut deletions = FuturesUnordered::new();
         loop {
-            while leaving.len() < LEAVING_MAX
+            while deletions.len() < DELETIONS_MAX
                 && let Some(claim) = self.abandoned.take()
             {
-                leaving.push(self.give_up(claim));
+                deletions.push(self.give_up(claim));
             }
             tokio::select! {
-                // The simulator runs this, and needs the same order each time.
+                // Poll in a fixed order, because the simulator needs deterministic runs.
                 biased;
-                () = self.abandoned.0.added.notified(), if leaving.len() < LEAVING_MAX => {}
-                Some(()) = leaving.next() => {}
+                () = self.abandoned.0.added.notified(), if deletions.len() < DELETIONS_MAX => {}
+                Some(()) = deletions.next() => {}
             }
         }
     }
@@ -224,7 +225,7 @@ impl Server {
         self.delete_abandoned_keys().await;
     }
 
-    /// Guards the place of `claim` while its client waits.
+    /// Returns a guard that has the key of `claim` deleted if the waiting call is cancelled.
     pub(super) fn waiting(&self, claim: Claim) -> Waiting {
         Waiting { claim: Some(claim), abandoned: self.abandoned.clone() }
     }
@@ -253,8 +254,8 @@ impl Server {
         Ok(granted.response.id.0)
     }
 
-    /// Creates a place under `prefix`, or takes over the existing place of the lease. Its key gets
-    /// `value`, if that is given.
+    /// Joins the queue under `prefix`: creates a key for `lease`, or takes over the lease's
+    /// existing key. Sets the key to `value`, if one is given.
     pub(super) async fn take_place(
         &self,
         caller: &Caller,
@@ -302,15 +303,16 @@ impl Server {
         }
     }
 
-    /// Whether `place` is known to have been the first since its creation. No call abandons such a
-    /// place, so a repeated one need not write, and the revisions stay those of etcd.
+    /// Whether `place` is known to have been first in the queue since its creation. No cancelled
+    /// call deletes such a key, so a retry need not rewrite it, and revisions match etcd's.
     async fn never_waited(&self, caller: &Caller, place: &Place) -> bool {
         let at_creation = RangeRequest { revision: place.created, ..first_created(&place.prefix) };
-        matches!(self.one(caller, at_creation).await, Ok(Some(first)) if first.key == place.key)
+        let first = self.read_key(caller, at_creation).await;
+        matches!(first, Ok(Some(first)) if first.key == place.key)
     }
 
-    /// Waits until `place` is the first. Returns the revision of the read that has found this. None
-    /// if the key is gone, for example because its lease has ended.
+    /// Waits until `place` is first in the queue, and returns the revision at which that was seen.
+    /// Returns None if the key is gone, for example because its lease has expired.
     pub(super) async fn wait_for_place(
         &self,
         caller: &Caller,
@@ -323,8 +325,10 @@ impl Server {
                 max_create_revision: place.created - 1,
                 ..first_created(&place.prefix)
             };
-            // Nothing precedes a place with creation revision 1, and a bound of 0 would mean none.
-            let before = if place.created > 1 { self.one(caller, request).await? } else { None };
+            // Skip the read for creation revision 1: no key can be older, and a
+            // `max_create_revision` of 0 would mean no limit.
+            let before =
+                if place.created > 1 { self.read_key(caller, request).await? } else { None };
             let Some(before) = before else {
                 return self.held_at(caller, place).await;
             };
@@ -332,8 +336,8 @@ impl Server {
             for key in [&before.key, &place.key] {
                 self.create_watch(caller, &mut watch, watching(key, 0)).await;
             }
-            // The watches do not report deletions before they were created.
-            let gone = self.one(caller, only(&before.key)).await?;
+            // Read both keys again, because the watches miss deletions from before their creation.
+            let gone = self.read_key(caller, only(&before.key)).await?;
             let gone = gone.is_none_or(|kv| kv.create_revision != before.create_revision);
             if !gone && self.held_at(caller, place).await?.is_some() {
                 deleted(&mut watch).await?;
@@ -344,16 +348,16 @@ impl Server {
         }
     }
 
-    /// The revision of the store, if the key of `place` is still the one that was created for it.
+    /// Returns the store's revision, or None if the key of `place` was deleted or recreated.
     async fn held_at(&self, caller: &Caller, place: &Place) -> Result<Option<i64>, Error> {
-        let own = self.range(caller, only(&place.key), Consistency::Linearizable).await?;
-        let RangeResponse { revision, kvs, .. } = own.response;
+        let outcome = self.range(caller, only(&place.key), Consistency::Linearizable).await?;
+        let RangeResponse { revision, kvs, .. } = outcome.response;
         let is_held = kvs.to_list().iter().any(|kv| kv.create_revision == place.created);
         Ok(is_held.then_some(revision))
     }
 
     /// Reads one key.
-    pub(super) async fn one(
+    pub(super) async fn read_key(
         &self,
         caller: &Caller,
         request: RangeRequest,
@@ -368,7 +372,7 @@ pub(super) fn only(key: &Bytes) -> RangeRequest {
     RangeRequest { key: key.clone(), ..RangeRequest::default() }
 }
 
-/// A request to watch `key`, which is not empty, from `start_revision` on. 0 means from now on.
+/// A request to watch the non-empty `key` from `start_revision`, where 0 means the next revision.
 pub(super) fn watching(key: &Bytes, start_revision: i64) -> WatchRequest {
     WatchRequest {
         keys: KeySet::new(key.clone(), Bytes::new()),

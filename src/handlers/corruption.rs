@@ -4,8 +4,8 @@
 //! entry in the log, slowly, and reports the hash. Unlike in etcd this is on by default, and a
 //! member that differs from the majority exits while the others continue.
 //!
-//! Replicas have no say, since they could outvote the voters. Each compares its own hash with the
-//! majority's, and exits without an alarm if they differ.
+//! Replicas do not count toward the majority, since they could outvote the voters. Each replica
+//! compares its hash with the majority's, and exits without an alarm if they differ.
 
 use std::time::Duration;
 
@@ -20,24 +20,23 @@ use crate::raft::Index;
 use super::read::STEP_KEYS;
 use super::{Caller, Error, Server};
 
-/// How often a member checks whether it has to report a hash, or was found to differ.
+/// How often a member polls for a pending hash check, and for a corruption alarm that names it.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The pause between two steps of a hash, which is never urgent.
+/// The pause between two steps of hashing the store, which is low-priority work.
 const STEP_PAUSE: Duration = Duration::from_millis(1);
 
 impl Server {
-    /// Takes part in comparisons, and starts one in each `interval` while this member leads.
-    /// Without an interval it starts none. Returns when the data of this member differs from that
-    /// of the majority.
+    /// Takes part in hash checks. While this member leads, it also starts a check every `interval`,
+    /// if one is given. Returns when this member's data differs from the majority's.
     pub async fn compare_data(self, interval: Option<Duration>) {
-        let (mut began, mut own) = (Instant::now(), None);
-        while !self.differs() && !self.replica_differs(own).await {
+        let (mut began, mut local_report) = (Instant::now(), None);
+        while !self.differs() && !self.replica_differs(local_report).await {
             let committed = self.handle().status().commit;
             sleep_aligned(POLL_INTERVAL).await;
             let take_check = || self.handle().take_hash_check();
             if let Some(scan) = self.handle().store_gate().when_open(take_check).await {
-                own = self.report(scan).await;
+                local_report = self.report(scan).await;
             }
             let due = interval.is_some_and(|interval| began.elapsed() >= interval);
             if due && self.handle().status().leader_confirmed {
@@ -50,13 +49,15 @@ impl Server {
         }
     }
 
-    /// All voters, and the learners that have the log up to `committed`. A learner that is down
-    /// would raise the majority, and so hide a difference among the voters.
+    /// The members that take part in a check: all voters, and the learners that have the log up to
+    /// `committed`. Counting a learner that is down would enlarge the required majority, and could
+    /// hide a difference among the voters.
     fn compared_members(&self, committed: Index) -> Vec<u64> {
         let (members, status) = (self.handle().members(), self.handle().status());
         let keeps_up = |id| status.match_indexes.get(id).is_some_and(|index| *index >= committed);
-        let compared =
-            members.iter().filter(|one| !one.learner || (!one.replica && keeps_up(&one.id)));
+        let compared = members
+            .iter()
+            .filter(|member| !member.learner || (!member.replica && keeps_up(&member.id)));
         compared.map(|member| member.id.get()).collect()
     }
 
@@ -79,10 +80,12 @@ impl Server {
         Some(request)
     }
 
-    async fn replica_differs(&self, own: Option<HashReportRequest>) -> bool {
-        let Some(own) = own.filter(|_| self.handle().status().replica) else { return false };
-        let agreed = self.handle().read_store(|store| store.agreed_hash(own.check)).await;
-        agreed.is_some_and(|hash| hash != own.hash)
+    async fn replica_differs(&self, local_report: Option<HashReportRequest>) -> bool {
+        let Some(local_report) = local_report.filter(|_| self.handle().status().replica) else {
+            return false;
+        };
+        let agreed = self.handle().read_store(|store| store.agreed_hash(local_report.check)).await;
+        agreed.is_some_and(|hash| hash != local_report.hash)
     }
 
     /// Computes the hash. None if a snapshot has replaced the store in the meantime.
@@ -99,7 +102,7 @@ impl Server {
         }
     }
 
-    /// Rejects requests from the time an alarm names this member until it exits.
+    /// Rejects requests once a corruption alarm names this member, which then exits.
     pub(super) fn refuse_when_corrupt(&self) -> Result<(), Error> {
         if self.differs() { Err(RequestError::Stopped.into()) } else { Ok(()) }
     }

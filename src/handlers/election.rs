@@ -1,5 +1,5 @@
-//! Elections for clients without a library for them (etcd: `v3election`). They are based on
-//! `concurrency`.
+//! Server-side elections (etcd: `v3election`), built on `concurrency`. They serve clients whose
+//! library does not implement elections.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,7 +16,8 @@ use super::concurrency::{self, Place, Taken};
 use super::watch::{SharedEvent, WatchRequest, WatchResponse, WatchStream};
 use super::{Caller, Consistency, Error, Outcome, Server};
 
-/// Identifies a leader in its requests. The revision is a fencing token.
+/// The proof of leadership that an elected client sends with its requests. The revision is a
+/// fencing token.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeaderKey {
     /// The name of the election.
@@ -147,7 +148,7 @@ impl Observer {
     ///
     /// # Errors
     ///
-    /// [`Error`], after which the observation is over.
+    /// Any [`Error`] ends the observation.
     pub async fn next(&mut self) -> Result<Outcome<(i64, KeyValue)>, Error> {
         let (revision, leader) = self.next_leader().await?;
         let reader = self.server.reader(&self.caller);
@@ -159,7 +160,7 @@ impl Observer {
     async fn next_leader(&mut self) -> Result<(i64, KeyValue), Error> {
         loop {
             if self.watched.is_none()
-                && let Some(found) = self.look().await?
+                && let Some(found) = self.read_and_watch_leader().await?
             {
                 return Ok(found);
             }
@@ -168,7 +169,8 @@ impl Observer {
                 continue;
             };
             match event.kind {
-                // Another client may have become leader long ago.
+                // The leader is gone. Read the store again, because the next leader's key may
+                // already exist.
                 EventKind::Delete => {
                     self.watched = None;
                     self.events.clear();
@@ -184,13 +186,13 @@ impl Observer {
 
     /// Reads the leader, if there is one, and begins to watch it. Without a leader, watches for the
     /// next one.
-    async fn look(&mut self) -> Result<Option<(i64, KeyValue)>, Error> {
+    async fn read_and_watch_leader(&mut self) -> Result<Option<(i64, KeyValue)>, Error> {
         let first = concurrency::first_created(&self.prefix);
         let outcome = self.server.range(&self.caller, first, Consistency::Linearizable).await?;
         let RangeResponse { revision, kvs, .. } = outcome.response;
         if let Some(leader) = kvs.to_list().into_iter().next() {
-            // The watch does not start at the key's last change: that may be compacted, and the
-            // watch would fail each time.
+            // Start the watch after the read, not at the key's last change. That change may be
+            // compacted, and then every attempt to watch would fail.
             self.watch(concurrency::watching(&leader.key, revision + 1)).await?;
             return Ok(Some((revision, leader)));
         }
@@ -261,7 +263,7 @@ mod tests {
         fn new() -> Self {
             let mut machine = Machine::new();
             let grant = Command::LeaseGrant(LeaseGrantRequest { id: LeaseId(1), ttl_s: 60 });
-            machine.apply(LogPosition { term: 1, index: 1 }, grant).expect("it is the first");
+            machine.apply(LogPosition { term: 1, index: 1 }, grant).expect("the lease is new");
             let machine = Arc::new(RwLock::new(machine));
             let (handle, ends) = Handle::for_tests(Arc::clone(&machine), vec![]);
             let work = std::sync::mpsc::sync_channel(1).0;
@@ -273,11 +275,13 @@ mod tests {
         async fn apply(&mut self) {
             let (data, reply) = match self.requests.recv().await {
                 Some(Event::Propose { data, reply }) => (data, reply),
-                Some(Event::Read { reply }) => return reply.send(Ok(())).expect("it waits"),
+                Some(Event::Read { reply }) => {
+                    return reply.send(Ok(())).expect("the caller waits");
+                }
                 other => panic!("{other:?}"),
             };
             let command = Envelope::decode(&data).expect("encoded by the handle");
-            let mut machine = self.machine.write().expect("no test panics with it");
+            let mut machine = self.machine.write().expect("not poisoned");
             let index = machine.applied() + 1;
             let answer = machine.apply_and_answer(LogPosition { term: 1, index }, command);
             machine.compact_step(0);
@@ -295,7 +299,7 @@ mod tests {
         let (won, ()) = tokio::join!(campaign("one"), member.apply());
         won.expect("nobody else leads");
         let mut again = Box::pin(campaign("another"));
-        // The first proposal finds the place of the client, and the second changes the value.
+        // The first proposal finds the client's existing key, and the second changes the value.
         tokio::select! {
             _ = &mut again => panic!("the value is still the old one"),
             () = member.apply() => {}
@@ -306,7 +310,7 @@ mod tests {
         };
         assert!(matches!(second, Some(Event::Propose { .. })));
         drop(again);
-        assert!(server.abandoned.take().is_none(), "its place is not given up");
+        assert!(server.abandoned.take().is_none(), "the leader's key must not be deleted");
     }
 
     /// Runs `call` until it ends or waits for a watch, and returns whether it has ended.
@@ -320,9 +324,10 @@ mod tests {
         }
     }
 
-    /// Lease 1 leads. Lease 2 campaigns twice, and cancels the calls `given_up`. Their clean-up
-    /// runs after lease 1 has resigned if `is_late`. Returns whether the key of lease 2 is left.
-    async fn key_survives(given_up: &[usize], is_late: bool) -> bool {
+    /// Lets lease 2 campaign twice while lease 1 leads, then cancels the calls whose indexes are in
+    /// `cancelled`. If `resigns_first`, lease 1 resigns before the cancelled calls are cleaned up.
+    /// Returns whether the key of lease 2 still exists.
+    async fn key_survives(cancelled: &[usize], resigns_first: bool) -> bool {
         let mut member = Member::new();
         let (server, caller) = (member.server.clone(), Caller::default());
         let campaign = |lease| Box::pin(server.campaign(&caller, "e".into(), lease, "v".into()));
@@ -330,12 +335,12 @@ mod tests {
         assert!(run(&mut member, &mut campaign(1)).await);
         let mut calls = [Some(campaign(2)), Some(campaign(2))];
         for call in calls.iter_mut().flatten() {
-            assert!(!run(&mut member, call).await, "it waits");
+            assert!(!run(&mut member, call).await, "lease 2 must wait for lease 1");
         }
-        for at in given_up {
+        for at in cancelled {
             calls[*at] = None;
         }
-        if is_late {
+        if resigns_first {
             assert!(run(&mut member, &mut Box::pin(server.unlock(&caller, "e/1".into()))).await);
         }
         assert!(!run(&mut member, &mut Box::pin(server.clone().delete_abandoned_keys())).await);
@@ -363,9 +368,9 @@ mod tests {
         let mut unanswered = Vec::new();
         while unanswered.len() < 3 {
             tokio::select! {
-                () = &mut giving_up => panic!("it never ends"),
+                () = &mut giving_up => panic!("the deletion task must not return"),
                 request = requests.recv() => unanswered.push(request.expect("the server is there")),
-                () = tokio::time::sleep(TIMEOUT) => panic!("only {unanswered:?}"),
+                () = tokio::time::sleep(TIMEOUT) => panic!("too few deletions: {unanswered:?}"),
             }
         }
     }
@@ -379,8 +384,8 @@ mod tests {
         let leader = LeaderKey { lease: 0, ..won.expect("nobody else leads").leader };
         let proclaim = server.proclaim(&caller, leader, "another".into());
         let (proclaimed, ()) = tokio::join!(proclaim, member.apply());
-        proclaimed.expect("it leads");
-        let machine = member.machine.read().expect("no test panics with it");
+        proclaimed.expect("the client is the leader");
+        let machine = member.machine.read().expect("not poisoned");
         let keys: Vec<Bytes> = machine.store().lease_keys_above(LeaseId(1), b"").collect();
         assert_eq!(keys, ["e/1"]);
     }

@@ -7,7 +7,7 @@ use crate::raft::ChangeError;
 /// Why an operation was rejected, or failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Error {
-    /// The node returned no outcome.
+    /// The node could not complete the request.
     Request(RequestError),
     /// The state machine rejected the request, or would reject it.
     Kv(kv::Error),
@@ -19,27 +19,27 @@ pub enum Error {
     NotTaken,
     /// A watch received a part of a revision, and the rest has been compacted since.
     HistoryLost,
-    /// The write was applied, but its response is too large or would have to wait too long.
+    /// The write was applied, but its response is too large or timed out waiting for memory.
     Unanswered,
     /// The write was applied, but a snapshot has replaced the store before its response was read.
     ResponseLost,
     /// The sort order or target does not exist.
     InvalidSortOption,
-    /// A range stream was requested in another order than that of the keys.
+    /// A range stream was requested with a sort order other than ascending by key.
     StreamedSort,
     /// A range stream was requested with a filter by revision.
     StreamedFilter,
-    /// Not exactly one valid peer URL was given.
+    /// The request does not contain exactly one valid peer URL.
     BadUrls,
     /// The peer URL belongs to another member.
     PeerUrlsExist,
     /// There is a learner already that has not been promoted.
     TooManyLearners,
-    /// After the change, too few voters would ever have been started to form a quorum.
+    /// The change would leave too few started voters to form a quorum.
     NotEnoughStarted,
     /// Learners do not serve this request.
     Learner,
-    /// This member starts, joins, is rebuilt or leaves. The request had no effect.
+    /// This member is starting, joining, being rebuilt or leaving. The request had no effect.
     NotReady,
     /// The data do not fit the quota of the learner that is to be promoted.
     QuotaTooSmall,

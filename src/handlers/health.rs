@@ -1,8 +1,8 @@
 //! Notifies the streams of clients when the health of this member changes, and when it shuts down.
 //!
-//! Clients may have tens of thousands of such streams. To wake a task of another thread costs a
-//! system call, so the driver must not wake each stream. It wakes only the task here, which runs on
-//! the same threads as the streams and wakes them.
+//! Clients may have tens of thousands of streams. Waking a task on another thread costs a system
+//! call, so the driver wakes only the monitor task. The monitor runs on the same threads as the
+//! streams, and wakes them in turn.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use crate::os::timer::next_multiple;
 /// How often the monitor checks whether the event loop of the node hangs.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A stream that requires a leader ends if there was none for this long. etcd waits for three
+/// A stream that requires a leader ends after this long without a leader. etcd waits for three
 /// election timeouts.
 const NO_LEADER_MAX: Duration = Duration::from_secs(3);
 
@@ -38,14 +38,14 @@ impl HealthMonitor {
         Self(Arc::new(Shared { handle, health, stopping, leaderless }))
     }
 
-    /// Follows the member until it has ended. To be spawned.
+    /// Monitors the member until it has stopped. Spawn this as a task.
     pub async fn run(self) {
         let mut statuses = self.0.handle.watch_status();
-        let mut led = Instant::now();
+        let mut leader_seen_at = Instant::now();
         loop {
-            self.look();
-            self.look_for_leader(&mut led);
-            // A driver that hangs publishes no status.
+            self.publish_health();
+            self.publish_leaderless(&mut leader_seen_at);
+            // Also poll on a timer, because a hung driver publishes no status.
             let next = timeout_at(next_multiple(POLL_INTERVAL), statuses.changed()).await;
             if let Ok(Err(_)) = next {
                 return self.set_stopping();
@@ -56,7 +56,7 @@ impl HealthMonitor {
     /// The current status, updated whenever the result of a health check changes, and when a leader
     /// is found or lost.
     pub fn changes(&self) -> watch::Receiver<Arc<Status>> {
-        self.look();
+        self.publish_health();
         self.0.health.subscribe()
     }
 
@@ -69,41 +69,42 @@ impl HealthMonitor {
         self.0.stopping.subscribe()
     }
 
-    /// Becomes true when the member has had no leader for long enough to end streams that require
-    /// one.
+    /// Becomes true when no leader has been known for so long that streams requiring a leader end.
     pub fn leaderless(&self) -> watch::Receiver<bool> {
         self.0.leaderless.subscribe()
     }
 
-    fn look_for_leader(&self, led: &mut Instant) {
-        let is_leaderless = is_leaderless(&self.0.handle.status(), led);
-        let is_news = |told: &mut bool| std::mem::replace(told, is_leaderless) != is_leaderless;
-        self.0.leaderless.send_if_modified(is_news);
+    fn publish_leaderless(&self, leader_seen_at: &mut Instant) {
+        let is_leaderless = is_leaderless(&self.0.handle.status(), leader_seen_at);
+        let has_changed =
+            |published: &mut bool| std::mem::replace(published, is_leaderless) != is_leaderless;
+        self.0.leaderless.send_if_modified(has_changed);
     }
 
-    fn look(&self) {
+    fn publish_health(&self) {
         let Shared { handle, health, .. } = &*self.0;
         let results = |status: &Status| {
             let has_leader = status.leader.is_some();
             (status.alive, status.ready, status.leader_confirmed, status.shutting_down, has_leader)
         };
-        health.send_if_modified(|told| {
+        health.send_if_modified(|published| {
             let status = handle.status();
-            let is_news = results(&status) != results(told);
-            if is_news {
-                *told = status;
+            let has_changed = results(&status) != results(published);
+            if has_changed {
+                *published = status;
             }
-            is_news
+            has_changed
         });
     }
 }
 
-/// Whether streams that require a leader end. `led` is the last time at which there was one.
-pub(super) fn is_leaderless(status: &Status, led: &mut Instant) -> bool {
+/// Whether no leader has been known for [`NO_LEADER_MAX`]. Updates `leader_seen_at` if one is
+/// known.
+pub(super) fn is_leaderless(status: &Status, leader_seen_at: &mut Instant) -> bool {
     if status.leader.is_some() {
-        *led = Instant::now();
+        *leader_seen_at = Instant::now();
     }
-    led.elapsed() > NO_LEADER_MAX
+    leader_seen_at.elapsed() > NO_LEADER_MAX
 }
 
 #[cfg(test)]
@@ -112,16 +113,16 @@ mod tests {
     use crate::raft::Term;
 
     #[test]
-    fn health_streams_wake_only_for_their_service() {
+    fn subscribers_wake_only_for_the_changes_they_subscribed_to() {
         let (handle, ends) = Handle::for_tests(Arc::default(), vec![]);
         let monitor = HealthMonitor::new(handle.without_store());
         let (mut changes, stopping) = (monitor.changes(), monitor.stopping());
         let mut wakes = |change: fn(&mut Status)| {
             ends.status.send_modify(|status| change(Arc::make_mut(status)));
-            monitor.look();
-            let is_woken = changes.has_changed().expect("it is open");
+            monitor.publish_health();
+            let is_woken = changes.has_changed().expect("the channel is open");
             changes.mark_unchanged();
-            (is_woken, stopping.has_changed().expect("it is open"))
+            (is_woken, stopping.has_changed().expect("the channel is open"))
         };
         assert_eq!(wakes(|status| status.term = Term(6)), (false, false));
         assert_eq!(wakes(|status| status.ready = false), (true, false));

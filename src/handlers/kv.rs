@@ -25,7 +25,7 @@ impl Server {
     ///
     /// # Errors
     ///
-    /// [`Error`]; a read has no effect.
+    /// Any [`Error`]. A failed read has no effect.
     pub async fn range(
         &self,
         caller: &Caller,
@@ -118,8 +118,9 @@ impl Server {
             let reader = self.reader(caller);
             let reservation = reader.prepare(&envelope.command).await?;
             let Applied { answer, term, .. } = self.handle.propose(envelope).await?;
-            // This member had yet to learn that authentication is on. The command had no effect,
-            // and now the credentials can be verified.
+            // Retry if the command was proposed without its user because this member did not yet
+            // know that authentication is on. The rejected command had no effect, and the
+            // credentials can be verified now.
             if let Some(copy) = copy
                 && matches!(answer, Err(kv::Error::UserEmpty))
                 && self.handle.auth().revision().is_some()

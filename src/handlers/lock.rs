@@ -1,4 +1,5 @@
-//! Locks for clients without a library for them (etcd: `v3lock`). They are based on `concurrency`.
+//! Server-side locks (etcd: `v3lock`), built on `concurrency`. They serve clients whose library
+//! does not implement locks.
 
 use bytes::Bytes;
 
@@ -8,9 +9,9 @@ use super::concurrency::{self, Place, Taken};
 use super::{Caller, Error, Outcome, Server};
 
 impl Server {
-    /// Waits for the lock `name`. Returns a key, and the client holds the lock as long as this key
-    /// exists, which is at most as long as the lease lives. A client without a lease gets one of 60
-    /// seconds, which is not kept alive. A client that disconnects while it waits loses its place.
+    /// Waits for the lock `name`, and returns a key that is attached to `lease`. The client holds
+    /// the lock as long as this key exists. A client without a lease gets a 60-second lease that is
+    /// not kept alive. A client that disconnects while waiting loses its place in the queue.
     ///
     /// # Errors
     ///

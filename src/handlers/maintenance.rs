@@ -18,9 +18,9 @@ use super::{Error, Server};
 pub struct MemberStatus {
     /// The leader, if this member knows it.
     pub leader: Option<NodeId>,
-    /// Its term.
+    /// The member's current term.
     pub term: Term,
-    /// The last index that it knows to be committed.
+    /// The member's commit index.
     pub committed: Index,
     /// The last applied index.
     pub applied: Index,
@@ -36,7 +36,7 @@ pub struct MemberStatus {
     pub is_learner: bool,
 }
 
-/// Asks another member to give up its clients or its leadership.
+/// Peer calls that ask another member to drain its clients or to transfer its leadership.
 pub(crate) trait TransferCalls: Send + Sync {
     fn drain(&self, member: NodeId) -> BoxFuture<'_, ()>;
 
@@ -46,14 +46,17 @@ pub(crate) trait TransferCalls: Send + Sync {
 /// Maximum number of cached hashes, as in etcd.
 const HASHES_KEPT_MAX: usize = 10;
 
-/// The latest hashes that clients requested by revision. A compaction to such a revision discards
-/// history that its hash covers, and clients expect the same hash afterwards. etcd hashes all data
-/// at each compaction for that; here a compaction stays proportional to what it discards.
+/// A cache of the latest hashes that clients requested for a specific revision.
+///
+/// Clients expect the same hash after a compaction to that revision, although the compaction
+/// discards history that the hash covers. etcd achieves this by hashing all data at each
+/// compaction. With this cache, the cost of a compaction stays proportional to what it discards.
 #[derive(Clone, Debug, Default)]
 pub(super) struct KeptHashes(Arc<Mutex<VecDeque<StoreHash>>>);
 
 impl KeptHashes {
-    /// The answer for the revision of `computed`, which is kept for the next request.
+    /// Returns the cached hash if the store has since been compacted to exactly the hashed
+    /// revision, and otherwise `computed`. Caches the result.
     fn answer(&self, computed: StoreHash) -> StoreHash {
         let mut kept = self.0.locked();
         let at = kept.iter().position(|hash| hash.hash_revision == computed.hash_revision);
@@ -108,12 +111,13 @@ impl Server {
             tokio::task::yield_now().await;
         }
         let mut hash = scan.finish();
-        // The checksum of an empty store is 0, which clients take for a missing field.
+        // Never return 0, the checksum of an empty store: clients would treat it as a missing
+        // field.
         hash.hash = hash.hash.max(1);
         Ok(if revision > 0 { self.hashes.answer(hash) } else { hash })
     }
 
-    /// Lets [`Self::forward_move_leader`] reach the leader.
+    /// Sets the peer calls that [`Self::forward_move_leader`] and [`Self::drain`] use.
     pub(crate) fn with_transfers(self, calls: Arc<dyn TransferCalls>) -> Self {
         Self { transfers: Some(calls), ..self }
     }

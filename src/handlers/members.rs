@@ -24,18 +24,18 @@ const LEARNERS_MAX: usize = 1;
 /// Maximum number of attempts to choose an id: another member may assign the same one concurrently.
 const ID_TRIES: usize = 4;
 
-/// If two callers register the same member at once, the second one finds it registered on its next
-/// try. If two replicas ask for the last place, the second one finds it taken.
+/// Maximum number of attempts to register a member. The caller that loses a race retries once, and
+/// then finds that the member is already registered, or that the replica limit is reached.
 const REGISTER_TRIES: usize = 2;
 
-/// How long a change waits for another one to finish, and how often it checks.
+/// How long a membership change waits for the previous change to finish, and how often it polls.
 const CHANGE_WAIT_MAX: Duration = Duration::from_secs(2);
 const CHANGE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Returns the data directory that a node has recorded for a member, which may be the node itself.
+/// Looks up the data directory id that this node has recorded for a member, itself included.
 pub type KnownDirectory = Arc<dyn Fn(NodeId) -> Option<DirectoryId> + Send + Sync>;
 
-/// The membership of one node's cluster.
+/// Reads and changes the cluster's membership through the local node.
 #[derive(Clone)]
 pub struct Membership<S = SharedStore> {
     handle: Handle<S>,
@@ -43,13 +43,14 @@ pub struct Membership<S = SharedStore> {
     token_hash: Option<u64>,
 }
 
-/// The data that can still be read from a lost directory. Both fields are empty if it had no data.
+/// The metadata that is still readable in a lost data directory. Both fields are empty if the
+/// directory had no data.
 #[derive(Clone, Debug, Default)]
 pub struct LostDirectory {
-    /// The cluster of its data.
+    /// The id of the cluster that the data belonged to.
     pub cluster: Option<u64>,
-    /// The data directories of the members that it had recorded, as
-    /// [fingerprints](DirectoryId::fingerprint).
+    /// The [fingerprint](DirectoryId::fingerprint) of each member's data directory, as recorded in
+    /// the lost directory.
     pub met: BTreeMap<NodeId, DirectoryId>,
 }
 
@@ -65,23 +66,24 @@ pub enum Registered {
 /// Why a node was not registered.
 #[derive(Debug)]
 pub enum NotRegistered {
-    /// Its id belongs to a member at another address.
+    /// The node's id belongs to a member at another address.
     IdInUse {
-        /// The id.
+        /// The requested id.
         id: NodeId,
-        /// The address of that member.
+        /// The address of the member that has the id.
         address: String,
     },
-    /// Its address belongs to this member.
+    /// The node's address already belongs to the given member.
     AddressInUse(NodeId),
-    /// Its id was removed, or is below many that were. This one is free.
+    /// The node's id was removed, or lies in the range of old ids that count as removed. The value
+    /// is a free id to use instead.
     IdSpent(NodeId),
     /// The node has data of another cluster, and this may be the only copy.
     OtherCluster,
-    /// These members have lost their data since the node met them, and the cluster did not notice
-    /// it. So the node may have the only copy of the data.
+    /// These members have lost their data since the node last saw them, unnoticed by the cluster.
+    /// The node may therefore have the only copy of the data.
     MembersEmptied(Vec<NodeId>),
-    /// The cluster has as many replicas as it may have.
+    /// The cluster already has the maximum number of replicas.
     TooManyReplicas,
     /// The membership could not be read or changed.
     Request(RequestError),
@@ -94,7 +96,7 @@ impl From<RequestError> for NotRegistered {
 }
 
 impl<S> Membership<S> {
-    /// The membership of the cluster of `handle`'s node.
+    /// Creates the membership operations for the node behind `handle`.
     pub fn new(handle: Handle<S>) -> Self {
         Self { handle, known_directory: Arc::new(|_| None), token_hash: None }
     }
@@ -114,13 +116,13 @@ impl<S> Membership<S> {
         self.token_hash
     }
 
-    /// The same membership, for the consensus thread.
+    /// Drops access to the store, so that the consensus thread can use the result.
     pub(crate) fn without_store(self) -> Membership<NoStore> {
         let Self { handle, known_directory, token_hash } = self;
         Membership { handle: handle.without_store(), known_directory, token_hash }
     }
 
-    /// The node.
+    /// The handle of the local node.
     pub fn handle(&self) -> &Handle<S> {
         &self.handle
     }
@@ -130,7 +132,7 @@ impl<S> Membership<S> {
         self.handle.members()
     }
 
-    /// The members, after a read index.
+    /// Lists the members with a linearizable read.
     pub async fn list_linearizable(&self) -> Result<Vec<Member>, Error> {
         self.handle.read_index().await?;
         Ok(self.list())
@@ -170,7 +172,8 @@ impl<S> Membership<S> {
         self.change(Change::UpdateAddress { id, address: address.to_string() }).await
     }
 
-    /// Promotes a learner that has caught up to a voter, unless its quota would stop all writes.
+    /// Promotes a caught-up learner to a voter. Fails if the data do not fit the learner's quota,
+    /// which would block all writes.
     pub async fn promote(&self, id: NodeId) -> Result<(), Error> {
         if self.handle.space().is_too_small(id, self.handle.status().node_id) {
             return Err(Error::QuotaTooSmall);
@@ -178,10 +181,11 @@ impl<S> Membership<S> {
         self.change(Change::Promote(id)).await
     }
 
-    /// Ensures that `id` is a member at `address`. If it is new, it replaces the member `replaces`.
-    /// A caller that did not receive the response can repeat the request. If `id` is a member at
-    /// another address, the request is rejected: the caller cannot prove that it is that member,
-    /// and changing the address would disconnect a healthy one.
+    /// Ensures that `id` is a member at `address`. A new member replaces the member `replaces`. The
+    /// call is idempotent.
+    ///
+    /// The request is rejected if `id` is a member at another address. The caller cannot prove that
+    /// it is that member, and changing the address could disconnect a healthy member.
     pub async fn register(
         &self,
         id: NodeId,
@@ -197,14 +201,14 @@ impl<S> Membership<S> {
         self.register_by(id, address, changes).await
     }
 
-    /// Like [`register`](Self::register), for a replica. A member keeps the role that it has.
+    /// Like [`register`](Self::register), but adds a replica. An existing member keeps its role.
     pub(crate) async fn register_replica(
         &self,
         id: NodeId,
         address: &HostPort,
     ) -> Result<Registered, NotRegistered> {
         let changes = |config: &Configuration| {
-            // A leader of an earlier release does not count them.
+            // Check the replica limit here too: a leader of an earlier release does not enforce it.
             if config.replicas().count() >= REPLICAS_MAX {
                 return Err(NotRegistered::TooManyReplicas);
             }
@@ -245,15 +249,15 @@ impl<S> Membership<S> {
         }
     }
 
-    /// Records that member `id` waits for a rebuild. Its peer port is closed meanwhile, so only its
-    /// requests show that it runs.
+    /// Records that member `id` is waiting for a rebuild. Its peer port is closed meanwhile, so its
+    /// rejoin requests are the only sign that it is running.
     pub(crate) fn note_rejoin_request(&self, id: NodeId, address: &HostPort) {
         if self.list().iter().any(|member| member.id == id && member.peer_addr == *address) {
             self.handle.conditions().rejoining_peers.insert(id.get(), clock::unix_ms());
         }
     }
 
-    /// Checks that `id` is a member, and at `address`.
+    /// Checks that `id` is a member whose peer address is `address`.
     pub async fn check_address(&self, id: NodeId, address: &HostPort) -> Result<(), NotRegistered> {
         self.handle.read_index().await?;
         match self.list().into_iter().find(|member| member.id == id) {
@@ -266,11 +270,13 @@ impl<S> Membership<S> {
         }
     }
 
-    /// Lets member `id`, which has `lost` its data directory, start again with the new directory
-    /// `directory`. Returns the directory in the configuration, and the term in which the member
-    /// starts. A request from another address is rejected, since the caller probably has the id of
-    /// another member by mistake. The member then removes what is left of its data, so this also
-    /// rejects a member that may have the only copy.
+    /// Lets member `id`, which has `lost` its data directory, rejoin with the new `directory`.
+    /// Returns the directory id as recorded in the configuration, and the term in which the member
+    /// starts.
+    ///
+    /// A request from another address is rejected, since the caller probably uses another member's
+    /// id by mistake. A member that may have the only copy of the data is rejected too, because a
+    /// member deletes its remaining data when it rejoins.
     pub async fn rejoin(
         &self,
         id: NodeId,
@@ -288,7 +294,8 @@ impl<S> Membership<S> {
         }
         self.change_when_ready(vec![Change::Rejoin { id, directory }]).await?;
         self.handle.conditions().rejoining_peers.remove(&id.get());
-        // This member has applied the change, so its term is not lower than that of the entry.
+        // The local term is safe to return: this member has applied the change, so its term is at
+        // least the entry's term.
         let configuration = self.handle.membership();
         let named = configuration.directories.get(&id).copied();
         match named.filter(|named| named.random() == directory.random()) {
@@ -297,9 +304,9 @@ impl<S> Membership<S> {
         }
     }
 
-    /// Makes a change once other changes in progress are finished. A member publishes its name when
-    /// it starts, and a new leader has to finish the change of its predecessor. Clients need not
-    /// know about that.
+    /// Changes the membership, retrying briefly while another change is in progress. This hides
+    /// internal changes from clients: a member publishes its name when it starts, and a new leader
+    /// has to finish its predecessor's change.
     async fn change_when_ready(&self, changes: Vec<Change>) -> Result<(), RequestError> {
         let asked = Instant::now();
         loop {
@@ -340,8 +347,7 @@ impl<S> Membership<S> {
     }
 }
 
-/// Whether the voters after `change` have no quorum even if all members that were ever started are
-/// reachable.
+/// Whether the voters that have ever been started are too few for a quorum after `change`.
 fn too_few_started(
     config: &Configuration,
     change: &Change,
@@ -367,8 +373,9 @@ fn too_few_started(
     voters.iter().filter(is_there).count() < voters.len() / 2 + 1
 }
 
-/// The members of `config` whose data directory differs from that in `met`, although they never
-/// rejoined: the cluster counts the directories that each member has lost.
+/// The members of `config` that have lost their data unnoticed: their data directory differs from
+/// the one in `met`, although they never rejoined. A rejoin would have raised the count of lost
+/// directories in the directory id.
 fn emptied_since(
     met: &BTreeMap<NodeId, DirectoryId>,
     config: &Configuration,
@@ -386,8 +393,8 @@ fn spent(config: &Configuration) -> NotRegistered {
     next_id(config).map_or_else(without_advice, NotRegistered::IdSpent)
 }
 
-/// The next id, above all that were ever used. If an operator has chosen the highest possible id,
-/// it is the lowest unused one.
+/// The id for a new member: the highest id ever used, plus one. If that would overflow, returns the
+/// lowest unused id.
 fn next_id(config: &Configuration) -> Option<NodeId> {
     let last = config.members().last().max(config.removed.last()).map_or(0, |id| id.get());
     let next = last.max(config.removed_upto).checked_add(1).and_then(NodeId::new);
@@ -409,7 +416,7 @@ mod tests {
         let id = |raw| NodeId::new(raw).expect("positive");
         let config = |voters: &[u64]| Configuration::of_voters(voters.iter().copied().map(id));
         let table: [(&[u64], Change, &[u64], bool); 6] = [
-            // The last voter.
+            // Removing the last voter leaves no quorum.
             (&[1], Change::Remove(id(1)), &[1], true),
             (&[1, 2, 3], Change::Remove(id(2)), &[1, 2, 3], false),
             (&[1, 2, 3], Change::Remove(id(1)), &[1, 2], true),
@@ -419,8 +426,8 @@ mod tests {
         ];
         for (voters, change, started, expected) in table {
             let is_started = |id: NodeId| started.contains(&id.get());
-            let told = too_few_started(&config(voters), &change, is_started);
-            assert_eq!(told, expected, "{change:?} of {voters:?}, started {started:?}");
+            let actual = too_few_started(&config(voters), &change, is_started);
+            assert_eq!(actual, expected, "{change:?} of {voters:?}, started {started:?}");
         }
     }
 
@@ -434,7 +441,7 @@ mod tests {
         let present = |member: NodeId| match member.get() {
             1 => Some(first),
             2 | 5 => Some(DirectoryId::new(0, 8)),
-            // The cluster has accepted it again.
+            // Member 3 lost its data, but has rejoined properly.
             3 => Some(DirectoryId::new(1, 9)),
             _ => None,
         };

@@ -5,8 +5,8 @@
 //! `etcdserver/v3_server.go`). `api` converts requests and maps errors; the probes of `admin` use
 //! the same reads.
 //!
-//! [`Server`] has no state of its own apart from limits, times of revisions and renewals of tokens.
-//! Pending requests are in `node`, and the semantics of commands are in `kv`.
+//! [`Server`] keeps only limits, revision timestamps and token renewals as its own state. Pending
+//! requests are in `node`, and the semantics of commands are in `kv`.
 
 mod alarm;
 mod auth;
@@ -66,7 +66,7 @@ pub use watch::{
 /// How often a watch with `progress_notify` receives a progress notification. It is etcd's default.
 const WATCH_PROGRESS_INTERVAL: Duration = Duration::from_mins(10);
 
-/// The time after its last use at which a token expires. It is etcd's default.
+/// A token expires this long after its last use. This is etcd's default.
 const TOKEN_TTL: Duration = Duration::from_mins(5);
 
 /// The text of [`Error::ReplicaStale`].
@@ -119,12 +119,12 @@ pub struct Outcome<R> {
     pub response: R,
     /// The term of the response, for its header.
     pub term: Term,
-    /// Memory reserved for the response, unless that is small. It is released when dropped.
+    /// Memory reserved for the response, released on drop. Small responses have no reservation.
     pub reservation: Option<Reservation>,
 }
 
 impl Server {
-    /// The operations of the node behind `handle`, whose responses share `response_memory`.
+    /// Creates a server for the node behind `handle`. Its responses share `response_memory`.
     pub fn new(handle: Handle, response_memory: ResponseMemory) -> Self {
         let watches = Hub::new(handle.clone(), WatchLimits::default());
         let leases = LeaseBatcher::new(handle.clone(), None);
@@ -156,7 +156,7 @@ impl Server {
         Self { txn_ops_max, ..self }
     }
 
-    /// Lets this member, as the leader, clear the alarm of a member that is down.
+    /// Sets the cluster overview. The leader uses it to clear the alarm of a member that is down.
     #[must_use]
     pub(crate) fn with_overview(self, overview: Overview) -> Self {
         Self { overview: Some(overview), ..self }
@@ -168,24 +168,25 @@ impl Server {
         Self { watch_progress_interval, ..self }
     }
 
-    /// Sets the memory of all watches. To be called before [`watches`](Self::watches).
+    /// Sets the memory limit of all watches. Call this before [`watches`](Self::watches).
     #[must_use]
     pub fn with_watch_memory(self, memory_bytes: usize) -> Self {
         let limits = WatchLimits { memory_bytes, ..WatchLimits::default() };
         Self { watches: Hub::new(self.handle.clone(), limits), ..self }
     }
 
-    /// The hub of the watches. Its [`run`](Hub::run) has to be spawned.
+    /// The hub that delivers events to watches. The caller must spawn [`Hub::run`].
     pub fn watches(&self) -> &Hub {
         &self.watches
     }
 
-    /// The health of this member, for streams. Its [`run`](HealthMonitor::run) has to be spawned.
+    /// The monitor that notifies streams of health changes. The caller must spawn
+    /// [`HealthMonitor::run`].
     pub fn health(&self) -> &HealthMonitor {
         &self.health
     }
 
-    /// Begins a stream of watches.
+    /// Opens a watch stream.
     ///
     /// # Errors
     ///
@@ -204,7 +205,7 @@ impl Server {
         &self.revision_times
     }
 
-    /// The node.
+    /// The handle of the local node.
     pub fn handle(&self) -> &Handle {
         &self.handle
     }
@@ -214,7 +215,7 @@ impl Server {
         &self.response_memory
     }
 
-    /// Waits until this member may answer a read of that consistency.
+    /// Waits until this member may serve a read with the given `consistency`.
     pub async fn wait_for(&self, consistency: Consistency) -> Result<(), Error> {
         self.wait_for_root().await?;
         self.refuse_when_halted()?;
@@ -225,7 +226,8 @@ impl Server {
                 self.handle.read_index().await?;
             }
         }
-        // After a restart, the alarm may be among the entries that were waited for.
+        // Check for corruption last: after a restart, the alarm may be among the entries that were
+        // applied during the wait.
         self.refuse_when_corrupt()
     }
 }

@@ -1,12 +1,11 @@
-//! The status of the whole cluster as this member sees it: for the console and its advice, for the
-//! lag of replicas, and for the alarm of a member that is away.
+//! The status of the whole cluster as this member sees it. It feeds the console and its advice,
+//! measures replica lag, and lets the leader clear the alarm of a member that is down.
 //!
-//! Other members are polled often while there are subscribers, and less often without. So the
-//! events and last values of a member outlive it, even if the console is opened only after its
-//! death.
+//! Other members are polled often while there are subscribers, and less often otherwise. A dead
+//! member's last events and values are thus available even if the console is opened only later.
 //!
-//! Each member has at most one call in progress, so one that does not respond delays no other. It
-//! is shown as silent after [`REPORT_TIMEOUT`], unless it is heard and only its link is slow.
+//! Members are polled concurrently, with at most one call in flight each. A member is shown as
+//! silent after [`REPORT_TIMEOUT`], unless it is still reachable and only its link is slow.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -25,47 +24,47 @@ use crate::node::{Handle, LoadHistory, Member, MemberReport, clock};
 use crate::os::sync::MutexExt;
 use crate::raft::{Index, NodeId};
 
-/// The time between two views.
+/// The interval at which views are published to subscribers.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// The time between two rounds of calls without subscribers.
+/// The interval at which members are polled while there are no subscribers.
 const UNWATCHED_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How many events and outages of each other member are kept.
 const PAST_MAX: usize = 64;
 
-/// The time in which a member has to report. It is shorter than two intervals, so that the second
-/// view after the call shows that a member does not answer: within a second of its death.
+/// The timeout for a member's report. It is shorter than two view intervals, so that a dead member
+/// is shown as silent within a second.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// The same for a member that is heard. Its report may share a slow link with a snapshot.
+/// The report timeout for a reachable member, whose report may share a slow link with a snapshot.
 const SLOW_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A member lags if it has not applied an entry this long after that was committed.
+/// A member counts as lagging if it has not applied an entry this long after its commit.
 const LAG_MIN: Duration = Duration::from_secs(5);
 
-/// When this member last heard another one.
+/// The state of this member's contact with a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerContact {
     /// The other member.
     pub id: NodeId,
-    /// Whether a connection with it is open, and it was heard lately.
+    /// Whether a connection to the peer is open and has recently delivered a message.
     pub reached: bool,
-    /// The time since it was last heard. None if it was not heard yet.
+    /// The time since the peer's last message. None if no message has arrived yet.
     pub last_contact: Option<Duration>,
 }
 
-/// Calls other members for their reports, and knows when each was last heard.
+/// Fetches reports from other members, and tracks the last contact with each.
 pub trait PeerReports: Send + Sync {
-    /// Returns the report of `member`, or the reason why there is none. Adds the samples that
-    /// `load` does not have yet.
+    /// Fetches the report of `member`, and adds its new load samples to `load`. An error says why
+    /// the call failed.
     fn report(
         &self,
         member: NodeId,
         load: LoadHistory,
     ) -> BoxFuture<'static, Result<MemberReport, String>>;
 
-    /// The contact with each other member that this one connects to.
+    /// The contact state of each peer that this member connects to.
     fn contacts(&self) -> Vec<PeerContact>;
 
     /// Whether `member` announced its stop when it was last connected.
@@ -83,48 +82,50 @@ pub struct MemberView {
     pub report: Option<Arc<MemberReport>>,
     /// The recent load that its clients cause.
     pub load: LoadHistory,
-    /// The time since which it does not report, and the reason. None if it does.
+    /// How long the member has failed to report, and why. None while it reports.
     pub silent: Option<(Duration, String)>,
-    /// Whether it has announced its stop, and has not returned.
+    /// Whether the member has announced its shutdown, and has not returned since.
     pub has_stopped: bool,
-    /// Whether it takes seconds to apply what is committed.
+    /// Whether the member takes several seconds to apply committed entries.
     pub lags: bool,
-    /// For a replica, its distance from the cluster.
+    /// How far the member is behind the cluster, if it is a replica.
     pub replica_lag: Option<ReplicaLag>,
 }
 
 /// The status of the cluster at one time.
 #[derive(Clone, Debug)]
 pub struct ClusterView {
-    /// The member that has collected it.
+    /// The member that has collected this view.
     pub by: NodeId,
     /// All members, ordered by id.
     pub members: Vec<MemberView>,
 }
 
 impl ClusterView {
-    /// Whether `view` is of a member that is silent only because it waits for a rebuild.
+    /// Whether the member in `view` is silent only because it is waiting for a rebuild.
     pub(crate) fn awaits_rebuild(&self, view: &MemberView) -> bool {
         let present = self.members.iter().filter(|other| other.silent.is_none());
         let mut reports = present.filter_map(|other| other.report.as_ref());
         let id = view.member.id.get();
-        view.silent.is_some() && reports.any(|one| one.conditions.rejoining_peers.contains_key(&id))
+        view.silent.is_some()
+            && reports.any(|report| report.conditions.rejoining_peers.contains_key(&id))
     }
 }
 
-/// A time in which a member was not reached.
+/// A period during which a member was unreachable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Outage {
-    /// In milliseconds since 1970.
+    /// The start and end, in Unix milliseconds.
     pub(crate) ms: Range<u64>,
-    /// The member had announced its stop.
+    /// Whether the member had announced its shutdown.
     pub(crate) is_stop: bool,
 }
 
-/// Measures lag in time: under load, a healthy member is thousands of entries behind.
+/// Measures apply lag in time, since even a healthy member is thousands of entries behind under
+/// load.
 #[derive(Debug, Default)]
 struct Lag {
-    /// An entry that the member has yet to apply, and a time at which it was committed.
+    /// An entry that the member has not applied yet, and when it was seen to be committed.
     awaited: Option<(Index, Instant)>,
     is_long: bool,
 }
@@ -141,9 +142,9 @@ impl Lag {
     }
 }
 
-/// The last reports of another member.
+/// The results of polling one member.
 #[derive(Debug, Default)]
-struct Heard {
+struct Polled {
     report: Option<Arc<MemberReport>>,
     reported_at: Option<Instant>,
     load: LoadHistory,
@@ -159,19 +160,20 @@ struct Heard {
 struct FailedCalls {
     since: Instant,
     why: String,
-    /// The member was not heard at all. A report that is only late is no outage.
+    /// Whether the member was unreachable. A report that is merely late is not an outage.
     is_outage: bool,
     is_stop: bool,
 }
 
-impl Heard {
+impl Polled {
     fn reported(&mut self, mut report: MemberReport, now_ms: u64) {
-        // A member that has restarted has lost its events.
+        // Keep the older events of the previous report: a restarted member has lost them.
         let first_ms = report.events.first().map_or(u64::MAX, |event| event.at_ms);
         let known = self.report.iter().flat_map(|known| &known.events);
         report.events.splice(..0, known.take_while(|event| event.at_ms < first_ms).cloned());
         report.events.drain(..report.events.len().saturating_sub(PAST_MAX));
-        (self.report, self.reported_at) = (Some(Arc::new(report)), Some(Instant::now()));
+        self.report = Some(Arc::new(report));
+        self.reported_at = Some(Instant::now());
         if let Some(FailedCalls { since, is_outage: true, is_stop, .. }) = self.failed.take() {
             if self.outages.len() == PAST_MAX {
                 self.outages.pop_front();
@@ -181,41 +183,42 @@ impl Heard {
         }
     }
 
-    /// `unheard`: the time since the last contact, if the member is not reached.
-    fn fail(&mut self, why: String, unheard: Option<Duration>, has_stopped: bool) {
+    /// Records a failed call. `unreachable_for` is None if the member is still reachable.
+    fn fail(&mut self, why: String, unreachable_for: Option<Duration>, has_stopped: bool) {
         let now = Instant::now();
         let earlier = self.failed.take();
-        let heard_at = unheard.and_then(|unheard| now.checked_sub(unheard));
+        let heard_at = unreachable_for.and_then(|unreachable_for| now.checked_sub(unreachable_for));
         self.failed = Some(FailedCalls {
             since: heard_at.or(earlier.as_ref().map(|earlier| earlier.since)).unwrap_or(now),
             why,
             is_stop: has_stopped || earlier.as_ref().is_some_and(|earlier| earlier.is_stop),
-            is_outage: unheard.is_some() || earlier.is_some_and(|earlier| earlier.is_outage),
+            is_outage: unreachable_for.is_some()
+                || earlier.is_some_and(|earlier| earlier.is_outage),
         });
     }
 }
 
-/// Collects the views. Clones share the state.
+/// Polls the members and publishes cluster views. Clones share the state.
 #[derive(Clone)]
 pub struct Overview(Arc<Shared>);
 
 struct Shared {
     handle: Handle,
     peers: Arc<dyn PeerReports>,
-    heard: Mutex<BTreeMap<NodeId, Heard>>,
+    polled: Mutex<BTreeMap<NodeId, Polled>>,
     views: watch::Sender<Arc<ClusterView>>,
     wanted: Notify,
 }
 
 impl Overview {
-    /// `handle` is this member's, and `peers` calls the others.
+    /// Creates an overview for the member behind `handle`, which polls the others through `peers`.
     pub fn new(handle: Handle, peers: Arc<dyn PeerReports>) -> Self {
         let empty = ClusterView { by: handle.status().node_id, members: Vec::new() };
-        let (views, heard) = (watch::Sender::new(Arc::new(empty)), Mutex::default());
-        Self(Arc::new(Shared { handle, peers, heard, views, wanted: Notify::new() }))
+        let (views, polled) = (watch::Sender::new(Arc::new(empty)), Mutex::default());
+        Self(Arc::new(Shared { handle, peers, polled, views, wanted: Notify::new() }))
     }
 
-    /// The contact with each other member that this one connects to. Needs no calls.
+    /// The contact state of each peer that this member connects to. Makes no network calls.
     pub fn contacts(&self) -> Vec<PeerContact> {
         self.0.peers.contacts()
     }
@@ -227,25 +230,25 @@ impl Overview {
         views
     }
 
-    /// The times in which `member` was not reached and that have ended, oldest first.
+    /// The past outages of `member`, oldest first. An ongoing outage is not included.
     pub(crate) fn outages(&self, member: NodeId) -> Vec<Outage> {
-        self.heard().get(&member).map(|known| known.outages.clone().into()).unwrap_or_default()
+        self.polled().get(&member).map(|known| known.outages.clone().into()).unwrap_or_default()
     }
 
     /// The last report of `member`, if it has arrived since `time`.
     pub(crate) fn report_since(&self, member: NodeId, time: Instant) -> Option<Arc<MemberReport>> {
-        self.heard().get(&member).filter(|known| known.reported_at >= Some(time))?.report.clone()
+        self.polled().get(&member).filter(|known| known.reported_at >= Some(time))?.report.clone()
     }
 
-    /// How far `member` is behind, if it is a replica that has reported. One that has fallen silent
-    /// counts as getting nothing since.
+    /// How far `member` is behind, if it is a replica that has reported. A silent replica is
+    /// assumed to have made no progress since its last report.
     pub(crate) fn replica_lag(&self, member: &Member) -> Option<ReplicaLag> {
         let handle = &self.0.handle;
         if member.id == handle.status().node_id {
             return handle.replica_lag();
         }
-        let heard = self.heard();
-        let known = heard.get(&member.id).filter(|_| member.replica)?;
+        let polled = self.polled();
+        let known = polled.get(&member.id).filter(|_| member.replica)?;
         let report = known.report.as_ref()?;
         let lag = report.conditions.replica_lag?;
         let Some(reported_at) = known.reported_at.filter(|_| known.failed.is_some()) else {
@@ -261,7 +264,7 @@ impl Overview {
     /// Whether `member` can clear an alarm that it has raised.
     pub(super) fn raiser(&self, member: NodeId) -> Raiser {
         let is_lost = self.contacts().iter().any(|peer| peer.id == member && !peer.reached);
-        let report = self.heard().get(&member).and_then(|known| known.report.clone());
+        let report = self.polled().get(&member).and_then(|known| known.report.clone());
         let is_stuck = report.as_ref().is_some_and(|report| {
             report.conditions.lacks_data
                 || report.conditions.halted_before.is_some()
@@ -270,7 +273,7 @@ impl Overview {
         if is_lost || is_stuck { Raiser::Absent } else { Raiser::Present }
     }
 
-    /// Collects reports, and makes views while there are subscribers. To be spawned.
+    /// Collects reports, and publishes views while there are subscribers. Spawn this as a task.
     pub async fn run(self) {
         let mut calls = FuturesUnordered::new();
         let mut changes = self.0.handle.member_registry().changes();
@@ -280,7 +283,7 @@ impl Overview {
                     while calls.next().await.is_some() {}
                     std::future::pending::<()>().await;
                 };
-                // The others record their parts of an election a moment later.
+                // Poll shortly after an election, once the other members have recorded it too.
                 let election = async {
                     self.0.handle.timeline().added().await;
                     sleep(INTERVAL).await;
@@ -304,27 +307,29 @@ impl Overview {
         }
     }
 
-    fn heard(&self) -> MutexGuard<'_, BTreeMap<NodeId, Heard>> {
-        self.0.heard.locked()
+    fn polled(&self) -> MutexGuard<'_, BTreeMap<NodeId, Polled>> {
+        self.0.polled.locked()
     }
 
     fn observe_lags(&self) {
-        let (own, now, mut heard) = (self.0.handle.status(), Instant::now(), self.heard());
-        let answering = heard.values().filter(|known| known.failed.is_none());
+        let local = self.0.handle.status();
+        let now = Instant::now();
+        let mut polled = self.polled();
+        let answering = polled.values().filter(|known| known.failed.is_none());
         let reports = answering.filter_map(|known| known.report.as_ref());
-        let committed = reports.map(|report| report.commit_index).fold(own.commit, Index::max);
-        let revisions = heard.values().filter_map(|known| Some(known.report.as_ref()?.revision));
+        let committed = reports.map(|report| report.commit_index).fold(local.commit, Index::max);
+        let revisions = polled.values().filter_map(|known| Some(known.report.as_ref()?.revision));
         self.0.handle.freshness().note_newest(revisions.max().unwrap_or(0));
-        heard.entry(own.node_id).or_default().lag.observe(own.applied, committed, now);
-        for Heard { report, lag, .. } in heard.values_mut().filter(|known| !known.called) {
+        polled.entry(local.node_id).or_default().lag.observe(local.applied, committed, now);
+        for Polled { report, lag, .. } in polled.values_mut().filter(|known| !known.called) {
             if let Some(report) = report {
                 lag.observe(report.applied_index, committed, now);
             }
         }
     }
 
-    /// The members to show. A member that waits for its data is in no configuration that it knows,
-    /// but it dials those that have accepted it.
+    /// The members to show. A member that is waiting for its data knows no configuration that
+    /// contains it, so it also lists itself and the peers that it connects to.
     fn members(&self) -> Vec<Member> {
         let (status, mut members) = (self.0.handle.status(), self.0.handle.members());
         let is_listed = |members: &[Member], id| members.iter().any(|member| member.id == id);
@@ -348,34 +353,35 @@ impl Overview {
         members
     }
 
-    /// The other members without a call in progress.
+    /// Returns the other members that have no call in flight, and marks them as called.
     fn to_call(&self) -> Vec<Member> {
-        let own = self.0.handle.status().node_id;
+        let local = self.0.handle.status().node_id;
         let mut members = self.members();
-        let mut heard = self.heard();
-        heard.retain(|id, _| members.iter().any(|member| member.id == *id));
+        let mut polled = self.polled();
+        polled.retain(|id, _| members.iter().any(|member| member.id == *id));
         members.retain(|member| {
-            member.id != own
-                && !std::mem::replace(&mut heard.entry(member.id).or_default().called, true)
+            member.id != local
+                && !std::mem::replace(&mut polled.entry(member.id).or_default().called, true)
         });
         members
     }
 
     async fn call(&self, id: NodeId) {
         let lost = || self.contacts().into_iter().find(|peer| peer.id == id && !peer.reached);
-        // The call would only fail to connect, and no subscriber would read the error.
+        // Without subscribers, skip an unreachable member: nobody would read the connection error.
         let result = if self.0.views.receiver_count() == 0 && lost().is_some() {
             Err("not connected".to_owned())
         } else {
-            let load = self.heard().get(&id).map(|known| known.load.clone()).unwrap_or_default();
+            let load = self.polled().get(&id).map(|known| known.load.clone()).unwrap_or_default();
             self.report(id, load).await
         };
-        let unheard = result.is_err().then(lost).flatten().and_then(|peer| peer.last_contact);
-        if let Some(known) = self.heard().get_mut(&id) {
+        let unreachable_for =
+            result.is_err().then(lost).flatten().and_then(|peer| peer.last_contact);
+        if let Some(known) = self.polled().get_mut(&id) {
             known.called = false;
             match result {
                 Ok(report) => known.reported(report, clock::unix_ms()),
-                Err(why) => known.fail(why, unheard, self.0.peers.has_stopped(id)),
+                Err(why) => known.fail(why, unreachable_for, self.0.peers.has_stopped(id)),
             }
         }
     }
@@ -396,8 +402,8 @@ impl Overview {
     fn view(&self) -> ClusterView {
         let by = self.0.handle.status().node_id;
         let view = |member: Member| {
-            let (replica_lag, heard) = (self.replica_lag(&member), self.heard());
-            let known = heard.get(&member.id);
+            let (replica_lag, polled) = (self.replica_lag(&member), self.polled());
+            let known = polled.get(&member.id);
             let lags = known.is_some_and(|known| known.lag.is_long);
             if member.id == by {
                 let report = Some(Arc::new(self.0.handle.report()));
@@ -435,10 +441,10 @@ mod tests {
     use crate::node::{LoadSample, TimelineEvent};
     use crate::raft::Term;
 
-    /// Member 3 reports what `own` does, and a sample. Member 2, which is called first, does not
-    /// answer unless it is alive.
+    /// Fake peers that return the report of `local` and one load sample. Member 2, which is called
+    /// first, responds only while `second_lives` is set.
     struct Others {
-        own: Handle,
+        local: Handle,
         second_lives: Arc<AtomicBool>,
     }
 
@@ -448,7 +454,7 @@ mod tests {
             member: NodeId,
             load: LoadHistory,
         ) -> BoxFuture<'static, Result<MemberReport, String>> {
-            let report = self.own.report();
+            let report = self.local.report();
             let answers = member.get() != 2 || self.second_lives.load(Ordering::Relaxed);
             Box::pin(async move {
                 if !answers {
@@ -478,13 +484,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_member_that_does_not_answer_delays_no_other() {
-        let own = handle();
-        let others = Others { own: own.clone(), second_lives: Arc::default() };
-        let overview = Overview::new(own, Arc::new(others));
+        let local = handle();
+        let others = Others { local: local.clone(), second_lives: Arc::default() };
+        let overview = Overview::new(local, Arc::new(others));
         tokio::spawn(overview.clone().run());
         let mut views = overview.subscribe();
         let mut next = async || {
-            views.changed().await.expect("it runs");
+            views.changed().await.expect("the overview runs");
             Arc::clone(&views.borrow_and_update())
         };
         let first = next().await;
@@ -502,29 +508,29 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn last_report_is_kept_without_subscribers() {
-        let (own, second_lives) = (handle(), Arc::new(AtomicBool::new(true)));
-        let others = Others { own: own.clone(), second_lives: Arc::clone(&second_lives) };
-        let overview = Overview::new(own, Arc::new(others));
+        let (local, second_lives) = (handle(), Arc::new(AtomicBool::new(true)));
+        let others = Others { local: local.clone(), second_lives: Arc::clone(&second_lives) };
+        let overview = Overview::new(local, Arc::new(others));
         tokio::spawn(overview.clone().run());
         sleep(UNWATCHED_INTERVAL + INTERVAL).await;
         second_lives.store(false, Ordering::Relaxed);
         let mut views = overview.subscribe();
         let is_silent = |second: &MemberView| second.silent.is_some();
         let view = views.wait_for(|view| view.members.get(1).is_some_and(is_silent)).await;
-        let second = view.expect("it runs").members[1].clone();
+        let second = view.expect("the overview runs").members[1].clone();
         assert!(second.report.is_some());
         assert_eq!(second.load.latest_ms(), 5000);
     }
 
     #[tokio::test(start_paused = true)]
     async fn reports_are_fetched_after_an_election() {
-        let own = handle();
-        let others = Others { own: own.clone(), second_lives: Arc::default() };
-        let overview = Overview::new(own.clone(), Arc::new(others));
+        let local = handle();
+        let others = Others { local: local.clone(), second_lives: Arc::default() };
+        let overview = Overview::new(local.clone(), Arc::new(others));
         tokio::spawn(overview.clone().run());
         sleep(2 * INTERVAL).await;
         assert!(overview.view().members[2].report.is_none());
-        own.timeline().add(Term(2), "follows member 3".to_owned());
+        local.timeline().add(Term(2), "follows member 3".to_owned());
         sleep(2 * INTERVAL).await;
         assert!(overview.view().members[2].report.is_some());
     }
@@ -535,17 +541,17 @@ mod tests {
             let event = |&at_ms| TimelineEvent { at_ms, term: Term(1), text: String::new() };
             MemberReport { events: times.iter().map(event).collect(), ..handle().report() }
         };
-        let mut heard = Heard::default();
-        heard.reported(report(&[1]), 5000);
-        heard.fail("no answer".to_owned(), None, false);
-        heard.reported(report(&[1, 2]), 6000);
-        assert!(heard.outages.is_empty(), "a late report is no outage");
-        heard.fail("refused".to_owned(), Some(Duration::from_millis(300)), true);
+        let mut polled = Polled::default();
+        polled.reported(report(&[1]), 5000);
+        polled.fail("no answer".to_owned(), None, false);
+        polled.reported(report(&[1, 2]), 6000);
+        assert!(polled.outages.is_empty(), "a late report is no outage");
+        polled.fail("refused".to_owned(), Some(Duration::from_millis(300)), true);
         tokio::time::advance(Duration::from_millis(700)).await;
-        heard.reported(report(&[8000]), 9000);
-        heard.reported(report(&[8000, 8001]), 9250);
-        assert_eq!(heard.report.expect("a report").events, report(&[1, 2, 8000, 8001]).events);
-        assert_eq!(heard.outages, [Outage { ms: 8000..9000, is_stop: true }]);
+        polled.reported(report(&[8000]), 9000);
+        polled.reported(report(&[8000, 8001]), 9250);
+        assert_eq!(polled.report.expect("a report").events, report(&[1, 2, 8000, 8001]).events);
+        assert_eq!(polled.outages, [Outage { ms: 8000..9000, is_stop: true }]);
     }
 
     #[test]
@@ -565,23 +571,23 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_member_that_dies_is_silent_within_a_second() {
+    async fn dead_member_is_shown_as_silent_within_a_second() {
         /// Two timers that expire together fire in random order, so the test is repeated.
         const DEATHS: usize = 16;
-        let (own, second_lives) = (handle(), Arc::new(AtomicBool::new(true)));
-        let others = Others { own: own.clone(), second_lives: Arc::clone(&second_lives) };
-        let overview = Overview::new(own, Arc::new(others));
+        let (local, second_lives) = (handle(), Arc::new(AtomicBool::new(true)));
+        let others = Others { local: local.clone(), second_lives: Arc::clone(&second_lives) };
+        let overview = Overview::new(local, Arc::new(others));
         tokio::spawn(overview.clone().run());
         let mut views = overview.subscribe();
         for _ in 0..DEATHS {
             let lives = |view: &Arc<ClusterView>| {
                 view.members.get(1).is_some_and(|second| second.silent.is_none())
             };
-            drop(views.wait_for(lives).await.expect("it runs"));
-            // Just after it was called.
+            drop(views.wait_for(lives).await.expect("the overview runs"));
+            // Member 2 dies just after it was polled, which is the worst case.
             second_lives.store(false, Ordering::Relaxed);
             let died = tokio::time::Instant::now();
-            drop(views.wait_for(|view| !lives(view)).await.expect("it runs"));
+            drop(views.wait_for(|view| !lives(view)).await.expect("the overview runs"));
             assert!(died.elapsed() < Duration::from_secs(1), "after {:?}", died.elapsed());
             second_lives.store(true, Ordering::Relaxed);
         }

@@ -13,7 +13,8 @@ pub(super) struct PerConnection<T>(Mutex<Table<T>>);
 #[derive(Debug)]
 struct Table<T> {
     entries: BTreeMap<ConnectionId, Weak<T>>,
-    /// The size at which dead entries are removed. It doubles, so their cost is amortised.
+    /// The table size that triggers the next removal of dead entries. It is set to twice the number
+    /// of live entries, which amortises the cost.
     sweep_at: usize,
 }
 
@@ -26,7 +27,8 @@ impl<T> PerConnection<T> {
         self.0.locked().entries.get(&connection)?.upgrade()
     }
 
-    /// Without a `connection`, the state is not shared.
+    /// Returns the state of `connection`, creating it with `new` if needed. Without a `connection`,
+    /// returns new state that is not shared.
     pub(super) fn get_or(
         &self,
         connection: Option<ConnectionId>,

@@ -1,12 +1,12 @@
-//! A range in chunks (etcd 3.7's `RangeStream`). It needs the memory of one chunk, whatever the
-//! size of the range.
+//! Reads a range in chunks (etcd 3.7's `RangeStream`). A stream needs memory for only one chunk,
+//! whatever the size of the range.
 //!
 //! All chunks have the revision of the first. History is pinned only while a chunk is read, so a
 //! slow client does not prevent compaction. If the revision is compacted between two chunks, the
 //! stream fails.
 //!
-//! Deliberately absent, as in etcd: other sort orders than by key, and filters by revision. They
-//! need the whole range at once.
+//! As in etcd, a stream is always sorted by key and cannot filter by revision. Other orders and
+//! filters would need the whole range at once.
 
 use bytes::Bytes;
 
@@ -23,8 +23,7 @@ pub struct RangeStream {
     server: Server,
     caller: Caller,
     permit: ReadPermit,
-    /// The request for the rest: it begins with the first key of the next chunk, and has the
-    /// remaining limit.
+    /// The request for the remaining keys. Its start key and limit are updated after each chunk.
     rest: RangeRequest,
     /// Whether the request has a limit.
     limited: bool,
@@ -42,9 +41,9 @@ pub struct RangeChunk {
     pub response: RangeResponse<Found>,
     /// Whether this is the last chunk.
     pub last: bool,
-    /// The term in which it was read.
+    /// The term in which the chunk was read.
     pub term: Term,
-    /// Memory reserved for it, unless it is small. It is released when dropped.
+    /// Memory reserved for the chunk, released on drop. Small chunks have no reservation.
     pub reservation: Option<Reservation>,
 }
 
@@ -101,7 +100,7 @@ impl RangeStream {
         }
         let (mut response, reservation) = loop {
             match self.read().await {
-                // The values are larger than those of earlier chunks.
+                // Retry with fewer keys: these values are larger than those of earlier chunks.
                 Err(Error::ResponseTooLarge) if self.chunk_keys > 1 => self.chunk_keys /= 2,
                 read => break read?,
             }
@@ -122,7 +121,7 @@ impl RangeStream {
         Ok(Some(RangeChunk { response, last: self.ended, term, reservation }))
     }
 
-    /// Reads one chunk. A request whose response is always small is answered with one chunk.
+    /// Reads one chunk. A count or a single key always takes just one chunk.
     async fn read(&self) -> Result<(RangeResponse<Found>, Option<Reservation>), Error> {
         let reader = self.server.reader(&self.caller);
         let request = self.rest.clone();
@@ -136,8 +135,8 @@ impl RangeStream {
         reader.first_keys(RangeRequest { limit: chunk_keys, ..request }).await
     }
 
-    /// Continues after the last key of `chunk`. Adjusts the number of keys so that the next chunk
-    /// has about the largest size of a request.
+    /// Moves past the last key of `chunk`, and adjusts the number of keys per chunk so that the
+    /// next chunk is about as large as the request size limit.
     fn advance(&mut self, chunk: &RangeResponse<Found>) {
         let keys = chunk.kvs.len();
         let keys = i64::try_from(keys).unwrap_or(i64::MAX);

@@ -12,7 +12,8 @@ use crate::node::Handle;
 use super::response_memory::{Reservation, ResponseMemory, SMALL_BYTES};
 use super::{ConnectionId, Error};
 
-/// Maximum number of keys examined under one hold of the store's lock: some tens of microseconds.
+/// Maximum number of keys examined per acquisition of the store's lock. Such a step takes tens of
+/// microseconds.
 pub const STEP_KEYS: usize = 512;
 
 /// A read in steps, which collects its results.
@@ -111,7 +112,7 @@ impl Scan for AnswerScan {
     }
 }
 
-/// Reads for one client: from a node's store, within the memory for responses.
+/// Reads the store on behalf of one client, within the response memory limit.
 pub(super) struct Reader<'a> {
     pub(super) handle: &'a Handle,
     pub(super) memory: &'a ResponseMemory,
@@ -125,7 +126,7 @@ impl Reader<'_> {
         request: RangeRequest,
     ) -> Result<(RangeResponse<Found>, Option<Reservation>), Error> {
         if request.range_end.is_empty() {
-            // One step reads it, so nothing has to be pinned.
+            // A single key is read in one step, so no history has to be pinned.
             let response = self.handle.read_store(|store| store.find(&request)).await?;
             let reservation = self.reserve_unless_small(response.kvs.held_bytes()).await?;
             return Ok((response, reservation));
@@ -162,8 +163,8 @@ impl Reader<'_> {
         Ok((response, reservation))
     }
 
-    /// Reads the keys that belong to the answer to an applied write. `reservation` is what
-    /// [`Self::prepare`] returned for it.
+    /// Completes the response to an applied write by reading the keys that it returns.
+    /// `reservation` is the result of [`Self::prepare`] for that write.
     pub(super) async fn answer(
         &self,
         answer: Answer,
@@ -194,14 +195,15 @@ impl Reader<'_> {
         Ok((response, reservation))
     }
 
-    /// Rejects a write if its answer would be too large, as far as that can be estimated before it
-    /// is applied. Reserves memory for the answer, unless that is small.
+    /// Estimates the response size of a write before it is proposed. Rejects the write if the
+    /// response would be too large, and otherwise reserves memory unless the response is small.
     pub(super) async fn prepare(&self, command: &Command) -> Result<Option<Reservation>, Error> {
         let written_bytes = self.handle.limits().request_bytes_max as u64;
         let mut bytes = 0;
         if command.shows_values() {
             bytes = self.handle.read_store(|store| store.shown_bytes(command)).await;
-            // The answer holds a new copy of a kept value, which may be enlarged first.
+            // With `ignore_value`, reserve for the largest possible value. The response holds a
+            // copy of the existing value, and another write may enlarge that value first.
             if command.keeps_values() {
                 bytes = bytes.max(written_bytes);
             }
@@ -212,7 +214,7 @@ impl Reader<'_> {
         {
             let estimate = self.measured(estimate).await?;
             if estimate.held_bytes() > SMALL_BYTES {
-                // A transaction may read its own writes.
+                // Add the size of a request, because a transaction may read its own writes.
                 bytes += estimate.peak_bytes() + written_bytes;
             }
         }
@@ -254,7 +256,7 @@ impl Reader<'_> {
             let held_bytes = scan.held_bytes();
             self.check(held_bytes)?;
             if held_bytes > reservation.as_ref().map_or(SMALL_BYTES, Reservation::bytes) {
-                // A response that waits for memory holds none.
+                // Release the old reservation before waiting for a larger one, to avoid deadlock.
                 drop(reservation.take());
                 let mut bytes = held_bytes;
                 if !done {
@@ -270,7 +272,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Measures the final size of a scan, unless it exceeds the limit of a response.
+    /// Measures the final size of a scan. Fails as soon as it exceeds the response size limit.
     async fn measured(&self, mut estimate: Estimate) -> Result<Estimate, Error> {
         while !self.handle.read_store(|store| estimate.step(store, STEP_KEYS)).await {
             self.check(estimate.held_bytes())?;
@@ -287,7 +289,7 @@ impl Reader<'_> {
         }
         let (done, sorted) = oneshot::channel();
         self.memory.run_in_background(Box::new(move || drop(done.send(scan.collect()))));
-        sorted.await.expect("work that was taken is done")
+        sorted.await.expect("queued background work always runs")
     }
 }
 
@@ -297,7 +299,8 @@ fn shrink(reservation: &mut Option<Reservation>, bytes: u64) {
     }
 }
 
-/// A scan that may be dropped at any time. Its results are then freed in the background.
+/// A guard around a running scan. If the read is cancelled, large results are freed in the
+/// background.
 struct Unfinished<'a, S: Scan> {
     scan: Option<S>,
     memory: &'a ResponseMemory,
@@ -305,7 +308,7 @@ struct Unfinished<'a, S: Scan> {
 
 impl<S: Scan> Unfinished<'_, S> {
     fn step(&mut self, store: &Store) -> Result<bool, S::StepError> {
-        self.scan.as_mut().expect("it is here until it is taken").step(store)
+        self.scan.as_mut().expect("only `into_inner` takes the scan").step(store)
     }
 
     fn held_bytes(&self) -> u64 {
@@ -313,11 +316,11 @@ impl<S: Scan> Unfinished<'_, S> {
     }
 
     fn estimate(&self) -> Estimate {
-        self.scan.as_ref().expect("it is here until it is taken").estimate()
+        self.scan.as_ref().expect("only `into_inner` takes the scan").estimate()
     }
 
     fn into_inner(mut self) -> S {
-        self.scan.take().expect("it is here until it is taken")
+        self.scan.take().expect("only `into_inner` takes the scan")
     }
 }
 
@@ -339,7 +342,8 @@ mod tests {
         SortTarget,
     };
 
-    /// One response may take half of it, and an eighth is for medium ones.
+    /// The total response memory. One response may use half, and an eighth is kept for medium
+    /// responses.
     const MEMORY_BYTES: u64 = 8 << 20;
 
     /// A store and its reader.
@@ -358,9 +362,11 @@ mod tests {
         }
 
         fn apply(&self, command: Command) -> Answer {
-            let mut machine = self.machine.write().expect("no test panics with it");
+            let mut machine = self.machine.write().expect("not poisoned");
             let index = machine.applied() + 1;
-            machine.apply_and_answer(LogPosition { term: 1, index }, command).expect("it is valid")
+            machine
+                .apply_and_answer(LogPosition { term: 1, index }, command)
+                .expect("a valid command")
         }
 
         /// Writes `keys` keys with values of the given size.
@@ -404,22 +410,22 @@ mod tests {
         };
         let page = RangeRequest { limit: 500, ..all() };
         for request in [all(), page, last_written] {
-            let (response, reservation) = reader.range(request).await.expect("there is room");
+            let (response, reservation) = reader.range(request).await.expect("enough memory");
             assert_eq!(reserved_bytes(reservation), response.kvs.held_bytes());
         }
         let success = vec![RequestOp::Range(all())];
         let txn = TxnRequest { success, ..TxnRequest::default() };
-        let (response, reservation) = reader.txn(txn).await.expect("there is room");
+        let (response, reservation) = reader.txn(txn).await.expect("enough memory");
         assert_eq!(reserved_bytes(reservation), response.held_bytes());
-        let reservation = reader.prepare(&deletion()).await.expect("there is room");
+        let reservation = reader.prepare(&deletion()).await.expect("enough memory");
         let answer = node.apply(deletion());
         let (response, reservation) =
-            reader.answer(answer, reservation).await.expect("there is room");
+            reader.answer(answer, reservation).await.expect("enough memory");
         assert_eq!(reserved_bytes(reservation), response.held_bytes());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn single_values_of_an_answer_are_reserved_before_the_write() {
+    async fn memory_for_returned_values_is_reserved_before_the_write() {
         let node = Node::new();
         node.fill(2, 40_000);
         let put = |prev_kv| PutRequest { key: "0000".into(), prev_kv, ..PutRequest::default() };
@@ -440,9 +446,9 @@ mod tests {
             (txn(vec![RequestOp::Put(large), get("new")], vec![]), 4),
             (Command::Put(kept), 6),
         ] {
-            let reservation = node.reader().prepare(&command).await.expect("there is room");
+            let reservation = node.reader().prepare(&command).await.expect("enough memory");
             assert_eq!(
-                reservation.map_or(0, |one| one.bytes()) / 10_000,
+                reservation.map_or(0, |reserved| reserved.bytes()) / 10_000,
                 tens_of_kb,
                 "{command:?}"
             );
@@ -450,20 +456,20 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn list_of_roles_is_reserved_once_it_is_large() {
+    async fn role_list_reserves_memory_only_when_large() {
         let (node, list) = (Node::new(), Command::Auth(AuthRequest::RoleList));
         for (name_bytes, is_reserved) in [(10, false), (100_000, true)] {
             node.apply(Command::Auth(AuthRequest::RoleAdd { name: "r".repeat(name_bytes) }));
-            let before = node.reader().prepare(&list).await.expect("there is room");
+            let before = node.reader().prepare(&list).await.expect("enough memory");
             assert_eq!(before.is_some(), is_reserved);
             let answered = node.reader().answer(node.apply(list.clone()), before).await;
-            let (_, kept) = answered.expect("there is room");
+            let (_, kept) = answered.expect("enough memory");
             assert_eq!(kept.is_some_and(|kept| kept.bytes() > name_bytes as u64), is_reserved);
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn responses_over_the_budget_are_serialized() {
+    async fn responses_that_together_exceed_the_budget_take_turns() {
         let node = Node::new();
         node.fill(3000, 1024);
         let reader = node.reader();
@@ -474,17 +480,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn answer_larger_than_its_estimate_grows_its_reservation() {
-        // Once with an answer that is complete at once, and once with a pending one.
+        // With 100 keys the answer is `Ready`, and with 600 it is `Pending`.
         for keys in [100, 600] {
             let node = Node::new();
             node.fill(keys, 1024);
             let reader = node.reader();
-            let reservation = reader.prepare(&deletion()).await.expect("there is room");
+            let reservation = reader.prepare(&deletion()).await.expect("enough memory");
             let before = reservation.as_ref().map_or(0, Reservation::bytes);
             node.fill(keys, 4096);
             let answer = node.apply(deletion());
             let (response, reservation) =
-                reader.answer(answer, reservation).await.expect("there is room");
+                reader.answer(answer, reservation).await.expect("enough memory");
             assert!(response.held_bytes() > before, "{keys} keys");
             assert_eq!(reserved_bytes(reservation), response.held_bytes());
         }

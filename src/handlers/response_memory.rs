@@ -8,15 +8,15 @@
 //! *medium* responses, so that they do not wait for *large* ones, which share the rest. Medium
 //! responses may also use that rest while it is free. Each connection has a limit for each size.
 //!
-//! A response reserves all of its memory at once. A read that takes more than one step is measured
-//! before it is collected, by a scan that keeps nothing ([`Estimate`]). So no response waits for
-//! memory that is reserved and not needed, and no response holds a part of its memory while it
-//! waits for the rest: two such responses could wait for each other. The answer to a write may
-//! outgrow its reservation if other writes are applied before it. Then it releases its reservation
-//! and waits for one of the full size.
+//! A response reserves all of its memory at once. A read that takes more than one step is first
+//! measured by a scan that keeps nothing ([`Estimate`]). So no memory is reserved needlessly, and
+//! no response holds some memory while it waits for more, which could deadlock.
 //!
-//! The keys that a scan has found while it waits are not counted: the scan pins their history, so
-//! the store keeps them anyway.
+//! The response to a write may outgrow its reservation if other writes are applied first. It then
+//! releases the reservation and waits for a new one of the full size.
+//!
+//! While a scan waits for memory, the keys that it has already found are not counted. The scan pins
+//! their history, so the store keeps them anyway.
 //!
 //! [`Estimate`]: crate::kv::Estimate
 
@@ -36,23 +36,23 @@ use super::{ConnectionId, Error};
 /// The largest message that gRPC in Go, and so an etcd client, can receive.
 pub const MESSAGE_BYTES_MAX: u64 = i32::MAX as u64;
 
-/// The size up to which a response is small.
+/// Responses up to this size are small, and need no reservation.
 pub const SMALL_BYTES: u64 = 16 << 10;
 
 /// How long a request waits for the memory that its response takes.
 const RESERVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A response is cancelled if its client reads nothing on its connection for this long. The limit
-/// is below [`RESERVE_TIMEOUT`], so a response that waits for the memory still gets it.
+/// A response is cancelled if its client reads nothing on its connection for this long. This is
+/// shorter than [`RESERVE_TIMEOUT`], so the memory is freed before waiting responses time out.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long a response keeps its memory and history without advancing, while its connection
-/// delivers other bytes. Those may be the earlier megabytes of the same response, or belong to
-/// other calls of a client that has abandoned this one.
+/// How long a response may keep its memory and history without progress while its connection is
+/// still delivering other bytes. Those bytes may be buffered parts of the same response, or the
+/// client may have abandoned this call and be reading others.
 pub(crate) const STALL_MAX: Duration = Duration::from_mins(10);
 
 /// The interval between checks for stalled responses.
-const STALL_LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Work that would delay other requests, such as sorting or freeing a long list.
 pub type Work = Box<dyn FnOnce() + Send>;
@@ -84,7 +84,7 @@ struct Shared {
     work: SyncSender<Work>,
 }
 
-/// The free bytes for responses of each size.
+/// The free bytes for each size class of responses.
 #[derive(Debug)]
 struct Budget {
     large: Arc<Semaphore>,
@@ -129,12 +129,12 @@ impl Reservation {
         self.of_total.num_permits() as u64
     }
 
-    /// Moves `bytes` of this reservation, or all of it if it has fewer, to a new one.
+    /// Moves up to `bytes` from this reservation into a new reservation.
     #[must_use]
     pub fn split(&mut self, bytes: u64) -> Self {
         let count = (permits(bytes) as usize).min(self.of_total.num_permits());
         let take = |permit: &mut OwnedSemaphorePermit| {
-            permit.split(count).expect("both halves have the same number")
+            permit.split(count).expect("both permits cover the same number of bytes")
         };
         Self {
             of_total: take(&mut self.of_total),
@@ -150,14 +150,14 @@ impl Reservation {
     }
 }
 
-/// One permit is one byte.
+/// Converts bytes to semaphore permits, one permit per byte.
 fn permits(bytes: u64) -> u32 {
     u32::try_from(bytes).unwrap_or(u32::MAX)
 }
 
 impl ResponseMemory {
-    /// All responses together may take `memory_bytes`, and each of them half of that. `work` is the
-    /// queue of a thread that runs what it receives.
+    /// Limits all responses together to `memory_bytes`, and a single response to half of that.
+    /// `work` is the job queue of a background thread.
     pub fn new(memory_bytes: u64, work: SyncSender<Work>) -> Self {
         let bytes_max = (memory_bytes / 2).min(MESSAGE_BYTES_MAX);
         let medium = memory_bytes / 8;
@@ -197,8 +197,8 @@ impl ResponseMemory {
         let take = |budget: &Budget| budget.of(size).acquire_many_owned(permits(bytes));
         let (of_connection, of_total) = (take(&connection), take(&self.shared.total));
         let both = async {
-            // The connection's budget comes first: a response that waits for others of its
-            // connection holds nothing of the total.
+            // Acquire the connection's budget first, so that a response holds none of the total
+            // budget while it waits behind its own connection.
             let of_connection = of_connection.await;
             (of_connection, of_total.await)
         };
@@ -261,14 +261,15 @@ impl ResponseMemory {
     /// Cancels responses that their clients do not read. Never returns.
     pub async fn cancel_stalled(self) {
         loop {
-            sleep_aligned(STALL_LOOK_INTERVAL).await;
+            sleep_aligned(STALL_CHECK_INTERVAL).await;
             let in_progress = std::mem::take(&mut *self.shared.in_progress.locked());
             for outgoing in in_progress {
                 let Some(response) = outgoing.upgrade() else { continue };
                 if !response.cancel_if_stalled() {
                     self.shared.in_progress.locked().push(outgoing);
                 }
-                // A check may take system calls, and thousands of responses may have stalled.
+                // Yield regularly: a check may make system calls, and thousands of responses may
+                // have stalled.
                 tokio::task::coop::consume_budget().await;
             }
         }
@@ -305,20 +306,20 @@ mod tests {
     async fn large_responses_block_each_other_but_not_medium_ones() {
         let memory = memory();
         let most = memory.bytes_max();
-        let first = memory.reserve(Some(client(1)), most).await.expect("there is room");
+        let first = memory.reserve(Some(client(1)), most).await.expect("enough memory");
         assert_eq!(memory.reserved_bytes(), most);
         let second = memory.reserve(Some(client(2)), most);
-        assert!(waits(second).await, "half is taken, and an eighth is for others");
+        assert!(waits(second).await, "half is taken, and an eighth is kept for medium responses");
         let rest = memory.reserve(Some(client(2)), memory.available_bytes()).await;
-        assert!(rest.is_ok(), "so much is left");
+        assert!(rest.is_ok(), "the remaining bytes can be reserved");
         let medium = memory.reserve(Some(client(3)), SMALL_BYTES + 1).await;
         assert!(medium.is_ok());
         drop((first, rest));
-        memory.reserve(Some(client(2)), most).await.expect("there is room");
+        memory.reserve(Some(client(2)), most).await.expect("enough memory");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn reservation_timeout_is_refused_and_counted() {
+    async fn reservation_that_times_out_fails_and_is_counted() {
         let memory = memory();
         let _first = memory.reserve(Some(client(1)), memory.bytes_max()).await;
         let second = memory.reserve(Some(client(2)), memory.bytes_max()).await;
@@ -333,7 +334,7 @@ mod tests {
         let medium = |port| memory.reserve(Some(client(port)), most);
         let mut held = Vec::new();
         for port in 0..MEMORY_BYTES / most {
-            held.push(medium(port as usize).await.expect("there is room"));
+            held.push(medium(port as usize).await.expect("enough memory"));
         }
         assert_eq!(memory.available_bytes(), 0);
         assert!(waits(medium(1000)).await, "all is taken");
@@ -345,28 +346,28 @@ mod tests {
     async fn shrinking_a_reservation_frees_memory_for_others() {
         let memory = memory();
         let most = memory.bytes_max();
-        let mut first = memory.reserve(Some(client(1)), most).await.expect("there is room");
+        let mut first = memory.reserve(Some(client(1)), most).await.expect("enough memory");
         first.shrink(1 << 20);
         assert_eq!(first.bytes(), 1 << 20);
-        memory.reserve(Some(client(2)), most).await.expect("there is room");
+        memory.reserve(Some(client(2)), most).await.expect("enough memory");
     }
 
     #[tokio::test]
     async fn connection_is_limited_to_its_share() {
         let memory = memory();
         let most = memory.bytes_max();
-        let first = memory.reserve(Some(client(1)), 1 << 20).await.expect("there is room");
+        let first = memory.reserve(Some(client(1)), 1 << 20).await.expect("enough memory");
         assert!(waits(memory.reserve(Some(client(1)), most)).await);
         memory.reserve(Some(client(2)), most).await.expect("another connection");
         drop(first);
-        memory.reserve(Some(client(1)), most).await.expect("there is room");
+        memory.reserve(Some(client(1)), most).await.expect("enough memory");
     }
 
     #[tokio::test]
     async fn split_reservation_is_released_independently() {
         let memory = memory();
         let (all, whole) = (memory.available_bytes(), memory.bytes_max());
-        let mut reservation = memory.reserve(Some(client(1)), whole).await.expect("there is room");
+        let mut reservation = memory.reserve(Some(client(1)), whole).await.expect("enough memory");
         let part = reservation.split(1 << 20);
         assert_eq!(memory.available_bytes(), all - whole);
         drop(part);

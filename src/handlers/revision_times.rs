@@ -1,54 +1,58 @@
-//! Coarse notes of when this member's store had which revision. They are neither stored nor
-//! replicated.
+//! An approximate mapping between times and the revisions of this member's store. It is neither
+//! persisted nor replicated.
 
 use std::sync::{Arc, Mutex};
 
 use crate::os::sync::MutexExt;
 
-const NOTES_MAX: usize = 8192;
+const SAMPLES_MAX: usize = 8192;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Note {
+struct Sample {
     at_ms: u64,
     revision: i64,
 }
 
-/// Notes that ascend in both time and revision. Clones share them.
+/// Samples of the store's revision, ascending in both time and revision. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct RevisionTimes(Arc<Mutex<Vec<Note>>>);
+pub(crate) struct RevisionTimes(Arc<Mutex<Vec<Sample>>>);
 
 impl RevisionTimes {
-    /// Notes that the store has `revision` at `at_ms`.
+    /// Records that the store was at `revision` at time `at_ms`.
     pub(crate) fn note(&self, at_ms: u64, revision: i64) {
-        let mut notes = self.0.locked();
-        // The clock may have been set back.
-        while notes.pop_if(|last| last.at_ms >= at_ms).is_some() {}
-        if notes.last().is_some_and(|last| last.revision >= revision) {
+        let mut samples = self.0.locked();
+        // Drop the samples that are not older than this one: the clock may have been set back.
+        while samples.pop_if(|last| last.at_ms >= at_ms).is_some() {}
+        if samples.last().is_some_and(|last| last.revision >= revision) {
             return;
         }
-        if notes.len() == NOTES_MAX {
-            // Old notes are thinned out more than new ones, so the error stays a small share of
-            // a note's age.
-            let mut share = NOTES_MAX as u64;
-            while notes.len() > NOTES_MAX * 3 / 4 {
+        if samples.len() == SAMPLES_MAX {
+            // Thin out old samples more than new ones, so that the error stays a small fraction of
+            // a sample's age.
+            let mut share = SAMPLES_MAX as u64;
+            while samples.len() > SAMPLES_MAX * 3 / 4 {
                 share /= 2;
-                notes.dedup_by(|note, kept| (note.at_ms - kept.at_ms) * share < at_ms - note.at_ms);
+                samples.dedup_by(|sample, kept| {
+                    (sample.at_ms - kept.at_ms) * share < at_ms - sample.at_ms
+                });
             }
         }
-        notes.push(Note { at_ms, revision });
+        samples.push(Sample { at_ms, revision });
     }
 
     /// The last revision that is known to have existed at `at_ms`.
     pub(crate) fn revision_at(&self, at_ms: u64) -> Option<i64> {
-        let notes = self.0.locked();
-        notes[..notes.partition_point(|note| note.at_ms <= at_ms)].last().map(|note| note.revision)
+        let samples = self.0.locked();
+        samples[..samples.partition_point(|sample| sample.at_ms <= at_ms)]
+            .last()
+            .map(|sample| sample.revision)
     }
 
-    /// A time by which `revision` existed. None if it is older than the notes, or newer.
+    /// A time by which `revision` existed. None if `revision` is outside the sampled range.
     pub(crate) fn time_of(&self, revision: i64) -> Option<u64> {
-        let notes = self.0.locked();
-        let place = notes.partition_point(|note| note.revision < revision);
-        notes.get(place).filter(|_| place > 0).map(|note| note.at_ms)
+        let samples = self.0.locked();
+        let place = samples.partition_point(|sample| sample.revision < revision);
+        samples.get(place).filter(|_| place > 0).map(|sample| sample.at_ms)
     }
 }
 
@@ -69,11 +73,11 @@ mod tests {
     }
 
     #[test]
-    fn month_of_notes_is_bounded_and_within_one_percent_of_the_age() {
+    fn month_of_samples_stays_bounded_and_accurate_to_one_percent() {
         const END_S: i64 = 30 * 86_400;
         let times = RevisionTimes::default();
         (0..=END_S).for_each(|second| times.note(second.cast_unsigned() * 1000, second));
-        assert!(times.0.locked().len() <= NOTES_MAX);
+        assert!(times.0.locked().len() <= SAMPLES_MAX);
         for age_s in [1, 60, 3600, 86_400, END_S] {
             let second = END_S - age_s;
             let found = times.revision_at(second.cast_unsigned() * 1000).expect("a note");

@@ -1,4 +1,4 @@
-//! Sizes by prefix and the changes of a key, from this member's own copy of the store.
+//! Reports space usage by prefix, and the change history of a key, from the local store.
 
 use bytesize::ByteSize;
 
@@ -47,7 +47,7 @@ impl Server {
         Ok(changes)
     }
 
-    /// The prefixes that fill the store, for the log.
+    /// The largest prefixes and their sizes, formatted for a log line.
     pub(super) async fn largest_prefixes(&self) -> Option<String> {
         let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
         let mut prefixes = Prefixes::default();
@@ -79,7 +79,7 @@ impl Server {
             match self.handle.read_store(|store| scan.step(store, STEP_KEYS, &mut visit)).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => tokio::task::yield_now().await,
-                // A snapshot has replaced the store. Clients repeat a read after this error.
+                // A snapshot has replaced the store. Return an error that clients retry.
                 Err(_) => return Err(RequestError::LeaderChanged.into()),
             }
         }
