@@ -1,30 +1,32 @@
-//! Changes of files that survive a crash. The data directory has its own, on a simulated disk.
+//! Crash-safe file operations. The data directory uses separate code, which can run on a simulated
+//! disk.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-/// Makes the names in `directory` durable.
+/// Syncs `directory`, which makes its entries durable.
 pub(crate) fn sync_directory(directory: impl AsRef<Path>) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// Makes the name of `path` durable, or its absence.
+/// Syncs the parent directory, which makes the creation, renaming or removal of `path` durable.
 pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
     sync_directory(path.with_file_name("."))
 }
 
-/// Replaces the file at `path` by one with the permissions `mode`, which has the added `extension`
-/// until it is whole. After a failure or a crash, `path` has its old content or the new one.
+/// Atomically replaces the file at `path` with a new file that has the permissions `mode`. The
+/// temporary file is named `path` plus `extension`. After a failure or a crash, `path` has either
+/// its old or its new content.
 pub(crate) fn replace(
     path: &Path,
     extension: &str,
     mode: u32,
     write: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> io::Result<()> {
-    // In the same directory, because a rename is atomic only within one file system. The name is
-    // fixed, so that the next attempt removes what a crash has left.
+    // Put the temporary file in the same directory, because a rename is atomic only within one file
+    // system. Its name is fixed, so that the next attempt removes a leftover from a crash.
     let temporary = path.with_added_extension(extension);
     drop(fs::remove_file(&temporary));
     let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
@@ -43,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leftover_of_a_crash_is_replaced_with_its_permissions() {
+    fn replace_discards_a_leftover_temporary_file_and_sets_the_mode() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("secret");
         fs::write(directory.path().join("secret.tmp"), "never finished").unwrap();

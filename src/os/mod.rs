@@ -1,5 +1,5 @@
-//! The system calls that differ between Linux and other systems. Elsewhere each has a fallback that
-//! is correct, and at most slower.
+//! The system calls that differ between Linux and other systems. On other systems, each has a
+//! fallback that is correct but may be slower.
 
 pub(crate) mod durable;
 pub(crate) mod sync;
@@ -42,8 +42,8 @@ mod system {
         let _ = fadvise(file, 0, None, Advice::DontNeed);
     }
 
-    /// Starts to write these dirty `bytes` of `file` to the disk. Linux does that when it is
-    /// advised to drop them, and keeps the pages that are not written yet.
+    /// Starts writeback of the dirty `bytes` of `file`. On Linux, `POSIX_FADV_DONTNEED` starts the
+    /// writeback and keeps the pages that are not written yet.
     pub(crate) fn start_writeback(file: &File, bytes: Range<u64>) {
         let _ = fadvise(file, bytes.start, NonZero::new(bytes.end - bytes.start), Advice::DontNeed);
     }
@@ -74,7 +74,7 @@ mod system {
 
     pub(crate) fn start_writeback(_file: &File, _bytes: Range<u64>) {}
 
-    /// Here `setpriority` would slow the whole process down.
+    /// Does nothing: outside Linux, `setpriority` would slow down the whole process.
     pub(crate) fn lower_thread_priority(_nice: i32) {}
 
     pub(crate) fn socket_address(name: &OsStr) -> io::Result<SocketAddr> {
@@ -110,11 +110,11 @@ pub(crate) struct Space {
 }
 
 impl Space {
-    /// The largest number that a gauge can hold.
+    /// Sizes are capped at the largest number that a metrics gauge can hold.
     const BYTES_MAX: u64 = i64::MAX as u64;
 
-    /// For file systems that report no size: ramfs, tmpfs with `size=0`, and FUSE without `statfs`.
-    /// Only a failed write shows that they are full.
+    /// The unlimited space assumed for file systems that report no size: ramfs, tmpfs with
+    /// `size=0`, and FUSE without `statfs`. Only a failed write shows that they are full.
     const UNREPORTED: Self = Self { total_bytes: Self::BYTES_MAX, free_bytes: Self::BYTES_MAX };
 
     /// The file system that contains `path`.
@@ -127,7 +127,7 @@ impl Space {
     }
 
     fn of_blocks(total: u64, free: u64, block_bytes: u64) -> Self {
-        // File systems on an object store may report any number of blocks.
+        // Saturate, because file systems backed by an object store may report huge block counts.
         let bytes = |blocks: u64| blocks.saturating_mul(block_bytes).min(Self::BYTES_MAX);
         match bytes(total) {
             0 => Self::UNREPORTED,

@@ -1,5 +1,5 @@
-//! Locks that ignore poisoning. A panic ends the process, so poison could only turn a test's first
-//! failure into many.
+//! Locks that ignore poisoning. In production a panic ends the process, and in tests poisoning
+//! would only turn one failure into many.
 
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 

@@ -1,18 +1,18 @@
 //! The kernel's byte counts of a TCP connection.
 //!
-//! Linux buffers megabytes for a socket, and reports it writable only when a third of that is free.
-//! So writes do not show whether a slow client reads. The counts are those of `TCP_INFO`. They come
-//! from `sock_diag(7)`, because that socket option needs unsafe code.
+//! Linux buffers megabytes for a socket, and reports it writable only when a third of the buffer is
+//! free. So writes do not show whether a slow client is reading, but the counters of `TCP_INFO` do.
+//! They are fetched through `sock_diag(7)`, because `getsockopt` would need unsafe code.
 
 use std::net::SocketAddr;
 
 /// The bytes that a connection has carried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TcpBytes {
-    /// Sent, and acknowledged by the other side.
+    /// The bytes that were sent and that the peer has acknowledged.
     pub(crate) acknowledged: u64,
     pub(crate) received: u64,
-    /// In the buffers of the socket now, in both directions.
+    /// The bytes currently in the socket's send and receive buffers.
     pub(crate) queued: u64,
 }
 
@@ -25,7 +25,7 @@ pub(crate) fn tcp_bytes(local: SocketAddr, remote: SocketAddr) -> Option<TcpByte
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let protocol = Some(netlink::SOCK_DIAG);
     let socket = socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, protocol).ok()?;
-    // The kernel queues its reply during the write.
+    // The non-blocking read needs no wait: the kernel queues its reply during the write.
     rustix::io::write(&socket, &sock_diag::request(local, remote)).ok()?;
     let mut reply = [0; 2048];
     let len = rustix::io::read(&socket, &mut reply).ok()?;
@@ -49,8 +49,9 @@ mod sock_diag {
     const IPPROTO_TCP: u8 = 6;
     const INET_DIAG_INFO: u16 = 2;
 
-    /// An `nlmsghdr` with an `inet_diag_req_v2`, and one with an `inet_diag_msg`.
+    /// The size of an `nlmsghdr` plus an `inet_diag_req_v2`.
     const REQUEST_BYTES: u32 = 16 + 56;
+    /// The size of an `nlmsghdr` plus an `inet_diag_msg`.
     const REPLY_HEAD_BYTES: usize = 16 + 72;
 
     /// The offsets of `idiag_rqueue` and `idiag_wqueue` in the reply.
@@ -132,7 +133,7 @@ mod tests {
             let (mut server, remote) = listener.accept().expect("a connection");
             server.write_all(&[0; 700]).expect("written");
             client.read_exact(&mut [0; 700]).expect("read");
-            // These bytes carry the acknowledgement.
+            // Send data back, so that it carries the ACK for the 700 bytes.
             client.write_all(&[0; 30]).expect("written");
             server.read_exact(&mut [0; 20]).expect("read");
             let expected = TcpBytes { acknowledged: 700, received: 30, queued: 10 };

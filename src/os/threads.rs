@@ -1,4 +1,4 @@
-//! Threads and runtimes: everything that the system may refuse to start.
+//! Starts and stops threads and tokio runtimes, and reports when the system refuses to start one.
 
 use std::io;
 use std::thread::{self, JoinHandle};
@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::spawn_blocking;
 
-/// How long the end of a runtime waits for threads that are blocked by a disk or a name server.
+/// How long a runtime's shutdown waits for threads that are blocked on disk I/O or DNS.
 const BLOCKED_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The system is out of threads or sockets.
@@ -41,9 +41,9 @@ pub(crate) fn runtime(mut builder: Builder) -> Result<Runtime, SystemError> {
     built.map_err(|source| SystemError { what: "start a runtime", source })
 }
 
-/// Ends a runtime without waiting for blocked threads. Dropping it would wait until every name is
-/// resolved. Threads that write to a disk may be abandoned, because nothing that they write counts
-/// before they report it.
+/// Shuts a runtime down, waiting only briefly for blocked threads. Dropping it would wait for every
+/// DNS lookup. Abandoning a disk write is safe, because nothing relies on a write before its
+/// completion is reported.
 pub(crate) fn end_runtime(runtime: Runtime) {
     runtime.shutdown_timeout(BLOCKED_TIMEOUT);
 }
@@ -62,18 +62,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_runtime_ends_while_a_name_is_being_resolved() {
+    fn runtime_shutdown_does_not_wait_for_a_blocked_thread() {
         const TIMEOUT: Duration = Duration::from_mins(1);
-        let runtime = runtime(Builder::new_current_thread()).expect("the system has room");
+        let runtime = runtime(Builder::new_current_thread()).expect("the runtime starts");
         let (start, started) = mpsc::channel();
         let (answer, answered) = mpsc::channel::<()>();
         let resolving = runtime.spawn_blocking(move || {
             start.send(()).expect("the test waits");
             answered.recv_timeout(TIMEOUT)
         });
-        started.recv().expect("it has a thread");
+        started.recv().expect("the blocking task starts");
         end_runtime(runtime);
-        assert!(!resolving.is_finished(), "it was waited for");
+        assert!(!resolving.is_finished(), "the shutdown must not wait for the blocked thread");
         drop(answer);
     }
 }

@@ -27,9 +27,9 @@ pub(crate) async fn sleep_aligned(period: Duration) {
     sleep_until(next_multiple(period)).await;
 }
 
-/// A timer for a deadline that moves all the time. tokio's timer wheel also wakes the thread at the
-/// multiple of 64 ms before a deadline, which nearly doubles the wake-ups for heartbeats. So this
-/// is a timer of the kernel, where the system has one.
+/// A timer for a deadline that changes often. It uses a kernel timer where available. tokio's timer
+/// wheel would wake the thread an extra time, at the multiple of 64 ms before each deadline, which
+/// nearly doubles the wake-ups for heartbeats.
 #[derive(Debug)]
 pub(crate) struct DeadlineTimer {
     deadline: Instant,
@@ -94,8 +94,9 @@ mod kernel {
             Ok(())
         }
 
-        /// The descriptor is never read: each expiry is a new edge, and the clock tells whether the
-        /// edge is that of `deadline`.
+        /// Waits until `deadline`. The descriptor need not be read, because each expiry triggers a
+        /// new readiness event. Events left over from an earlier deadline are skipped by checking
+        /// the clock.
         pub(super) async fn expired(&self, deadline: Instant) -> io::Result<()> {
             loop {
                 let mut edge = self.0.readable().await?;
@@ -158,7 +159,7 @@ mod tests {
             timer.kernel.take_if(|_| !uses_kernel);
             for wait_ms in [20, 0, 20, 1] {
                 timer.set(Instant::now() + Duration::from_millis(wait_ms));
-                timeout(Duration::from_mins(1), timer.expired()).await.expect("it expires");
+                timeout(Duration::from_mins(1), timer.expired()).await.expect("the timer fires");
                 assert!(Instant::now() >= timer.deadline(), "early after {wait_ms} ms");
             }
         }
