@@ -6,14 +6,14 @@ use crate::storage;
 
 use super::log;
 
-/// Stopped by a signal, or removed from the cluster.
+/// The node was stopped by a signal, or removed from the cluster.
 pub const CLEAN: u8 = 0;
 /// The result of `raft-node health` for a node that is not healthy.
 pub const UNHEALTHY: u8 = 1;
-/// The result of `raft-node etcd --check` for a start that would lose something, or wait.
+/// `raft-node etcd --check` found that a real start would lose something or would have to wait.
 pub(crate) const NEEDS_ATTENTION: u8 = 1;
-/// A port is in use, or its address is not on this machine yet. The node can start once that has
-/// changed, for example when the process before it has ended.
+/// A port is in use, or its address is not on this machine yet. A later start may succeed, for
+/// example once the previous process has exited.
 pub const PORT_UNAVAILABLE: u8 = 69;
 /// A bug: an assertion failed, or the data on the disk are intact and yet invalid.
 pub const BUG: u8 = 70;
@@ -29,8 +29,8 @@ pub fn of_storage(error: &storage::Error) -> u8 {
     if error.is_full() { DISK_FULL } else { DISK }
 }
 
-/// Logs the reason, whatever the log level is, and ends the process at once. Nothing may be
-/// acknowledged after this.
+/// Logs `why` regardless of the log level, and exits at once, so that no further request is
+/// acknowledged.
 pub fn fatal(code: u8, why: &str) -> ! {
     if tracing::enabled!(tracing::Level::ERROR) {
         error!(exit_code = code, "{why}");

@@ -1,8 +1,8 @@
 //! Writes the log to each of its outputs, through a bounded buffer and on a thread of its own.
 //!
-//! A thread that logs never waits for an output, which may be a full disk or a pipe that is not
-//! read. If the buffer is full, lines are dropped and counted. The others are written in order, as
-//! many at a time as there are.
+//! A thread that logs never waits for an output, which may be a full disk or a pipe that nobody
+//! reads. If the buffer is full, lines are dropped and counted. Buffered lines are written in
+//! order, in batches.
 
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
@@ -24,7 +24,7 @@ use crate::telemetry::metrics::LOG_LINES_LOST;
 /// The size of the buffer. Lines that do not fit are dropped.
 const PENDING_BYTES_MAX: usize = 1 << 20;
 
-/// How long the process waits at its end until the log is written.
+/// How long an exiting process waits for a log buffer to be flushed.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The pause before the next attempt if an output is non-blocking and full.
@@ -38,12 +38,12 @@ static AUDIT: OnceLock<Buffer> = OnceLock::new();
 /// The open outputs of the log.
 pub struct Outputs {
     writers: Vec<Box<dyn Write + Send>>,
-    /// Whether all are terminals.
+    /// Whether to use colours, which requires every output to be a terminal.
     has_colours: bool,
 }
 
 impl Outputs {
-    /// Opens those of `RAFT_LOG_OUTPUTS`. The error is a line for the operator.
+    /// Opens the outputs listed in `RAFT_LOG_OUTPUTS`. An error is a message for the operator.
     pub fn open(config: &NodeConfig) -> Result<Self, String> {
         let mut outputs = Self { writers: Vec::new(), has_colours: true };
         for output in &config.log_outputs {
@@ -76,7 +76,7 @@ pub fn start(config: &Config) -> Result<(), SystemError> {
     start_on(config, Outputs { writers: vec![Box::new(io::stderr())], has_colours })
 }
 
-/// Starts the log of the process.
+/// Starts the log of the process, on the given `outputs`.
 pub fn start_on(config: &NodeConfig, outputs: Outputs) -> Result<(), SystemError> {
     let Outputs { writers, has_colours } = outputs;
     let buffers = LOG.get_or_init(|| writers.iter().map(|_| Buffer::default()).collect());
@@ -107,7 +107,7 @@ pub(super) fn write_unfiltered(why: &str) {
     }
 }
 
-/// Waits a moment until the log is written. To be called before the process ends.
+/// Waits, with a timeout, until the buffered lines are written. Call this before the process exits.
 pub fn flush() {
     for buffer in AUDIT.get().into_iter().chain(LOG.get().into_iter().flatten()) {
         buffer.flush(FLUSH_TIMEOUT);
@@ -117,9 +117,11 @@ pub fn flush() {
 /// A function that takes whole lines.
 pub(crate) type Sink = Box<dyn Fn(&[u8]) + Send + Sync>;
 
-/// Starts a thread with this name that writes lines to `out`. If an earlier node of this process
-/// has started it, that thread continues with its own output. Returns a non-blocking sink, which
-/// drops lines if the buffer is full, like the log.
+/// Starts the thread `name`, which writes the audit log to `out`. Returns a non-blocking sink that
+/// drops lines if the buffer is full.
+///
+/// If an earlier node in this process has already started the thread, it keeps its old output, and
+/// `out` is dropped.
 pub(crate) fn lines(
     name: &'static str,
     mut out: impl Write + Send + 'static,
@@ -138,7 +140,7 @@ pub(crate) fn lines(
 /// Prints a line for the caller of a command. Errors are ignored: the caller may have closed the
 /// output.
 pub fn print(out: &mut impl Write, line: &str) {
-    // An error could not be reported anywhere.
+    // Ignore errors, because there is nowhere left to report them.
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());
 }
 
@@ -152,7 +154,7 @@ struct Buffer {
 #[derive(Debug, Default)]
 struct Lines {
     pending: Vec<u8>,
-    /// Whether the writer is writing lines that it has taken from here.
+    /// Whether the writer thread is still writing a batch that it took from `pending`.
     writing: bool,
 }
 
@@ -176,7 +178,7 @@ impl Buffer {
     fn write_out(&self, out: &mut impl Write) {
         let mut batch = Vec::new();
         let mut broken_line = false;
-        let mut told = 0;
+        let mut reported = 0;
         loop {
             let mut lines = self.lock();
             lines.writing = false;
@@ -191,7 +193,7 @@ impl Buffer {
             if broken_line {
                 batch.insert(0, b'\n');
             }
-            let written = write_most(out, &batch);
+            let written = write_until_error(out, &batch);
             let rest = &batch[written..];
             broken_line = match batch[..written].last() {
                 Some(last) => *last != b'\n',
@@ -199,9 +201,9 @@ impl Buffer {
             };
             LOG_LINES_LOST.inc_by(rest.split_inclusive(|byte| *byte == b'\n').count() as u64);
             let lost = LOG_LINES_LOST.get();
-            if rest.is_empty() && lost > told {
-                warn!(lines = lost - told, "log lines were lost: they could not be written");
-                told = lost;
+            if rest.is_empty() && lost > reported {
+                warn!(lines = lost - reported, "log lines were lost: they could not be written");
+                reported = lost;
             }
         }
     }
@@ -221,7 +223,7 @@ impl Buffer {
 }
 
 /// Writes `bytes` until `out` fails. Returns the number of bytes written.
-fn write_most(out: &mut impl Write, bytes: &[u8]) -> usize {
+fn write_until_error(out: &mut impl Write, bytes: &[u8]) -> usize {
     let mut written = 0;
     while written < bytes.len() {
         match out.write(&bytes[written..]) {
@@ -258,13 +260,13 @@ mod tests {
 
     use super::*;
 
-    /// Takes `room` bytes, and then nothing.
-    struct Narrow {
+    /// A writer that accepts `room` bytes, and then fails like a full disk.
+    struct LimitedWriter {
         room: usize,
         taken: Vec<u8>,
     }
 
-    impl Write for Narrow {
+    impl Write for LimitedWriter {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             let count = bytes.len().min(self.room);
             if count == 0 {
@@ -282,21 +284,21 @@ mod tests {
 
     #[test]
     fn full_output_takes_a_partial_write() {
-        let mut out = Narrow { room: 7, taken: Vec::new() };
-        assert_eq!(write_most(&mut out, b"one\ntwo\n"), 7);
-        assert_eq!(write_most(&mut out, b"three\n"), 0);
+        let mut out = LimitedWriter { room: 7, taken: Vec::new() };
+        assert_eq!(write_until_error(&mut out, b"one\ntwo\n"), 7);
+        assert_eq!(write_until_error(&mut out, b"three\n"), 0);
         assert_eq!(out.taken, b"one\ntwo");
     }
 
     /// Forwards each write, but blocks until the test allows it.
-    struct StandingWriter {
+    struct BlockingWriter {
         open: mpsc::Receiver<()>,
         out: mpsc::Sender<Vec<u8>>,
     }
 
-    impl Write for StandingWriter {
+    impl Write for BlockingWriter {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            self.open.recv().expect("the test goes on");
+            self.open.recv().expect("the test unblocks the writer");
             self.out.send(bytes.to_vec()).expect("the test listens");
             Ok(bytes.len())
         }
@@ -310,13 +312,13 @@ mod tests {
     fn restarted_node_reuses_the_audit_writer() {
         let begin = || {
             let (held, open) = mpsc::channel();
-            let writer = StandingWriter { open, out: mpsc::channel().0 };
-            drop(lines("audit", writer).expect("the system has room"));
+            let writer = BlockingWriter { open, out: mpsc::channel().0 };
+            drop(lines("audit", writer).expect("the thread starts"));
             held
         };
         let (first, second) = (begin(), begin());
         assert!(first.send(()).is_ok());
-        assert!(second.send(()).is_err(), "it was not dropped");
+        assert!(second.send(()).is_err(), "the second writer must have been dropped");
     }
 
     #[test]
@@ -324,7 +326,7 @@ mod tests {
         let buffer: &'static Buffer = Box::leak(Box::default());
         let (open, opened) = mpsc::channel();
         let (out, written) = mpsc::channel();
-        thread::spawn(move || buffer.write_out(&mut StandingWriter { open: opened, out }));
+        thread::spawn(move || buffer.write_out(&mut BlockingWriter { open: opened, out }));
         let lost = LOG_LINES_LOST.get();
         let line = [b"x".repeat(1023), b"\n".to_vec()].concat();
         let lines_max = PENDING_BYTES_MAX / line.len();
@@ -332,19 +334,19 @@ mod tests {
         while !buffer.lock().writing {
             thread::yield_now();
         }
-        // A full buffer, and at least one more line.
+        // Push one line more than the buffer holds.
         for _ in 0..=lines_max {
             buffer.push(&line);
         }
         assert!(LOG_LINES_LOST.get() > lost, "the buffer is bounded");
         buffer.flush(Duration::from_millis(1));
-        assert!(buffer.lock().writing, "the end of the process waits for a limited time");
+        assert!(buffer.lock().writing, "flush times out while the writer is blocked");
         open.send(()).expect("the writer waits");
         open.send(()).expect("the writer waits");
-        let first = written.recv().expect("the writer goes on");
+        let first = written.recv().expect("the writer resumes");
         assert_eq!(first.last(), Some(&b'\n'), "whole lines are written");
-        assert!(written.recv().expect("the writer goes on").len() <= PENDING_BYTES_MAX);
+        assert!(written.recv().expect("the writer resumes").len() <= PENDING_BYTES_MAX);
         buffer.flush(Duration::from_secs(10));
-        assert!(buffer.lock().pending.is_empty(), "everything that was taken is written");
+        assert!(buffer.lock().pending.is_empty(), "all buffered lines are written");
     }
 }

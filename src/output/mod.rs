@@ -1,4 +1,4 @@
-//! What the process tells its operator, whichever command it runs: its log and its exit code.
+//! The output that all commands have in common: the log and the exit code.
 
 pub mod exit;
 pub mod log;

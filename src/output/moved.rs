@@ -1,9 +1,10 @@
-//! The former paths of modules, for `RAFT_LOG`. A log line's target is the path of its module, and
-//! operators' filters name the paths that they know.
+//! Keeps `RAFT_LOG` filters working after modules have moved. A log line's target is its module
+//! path, and operators' filters may still name the old paths.
 
 use tracing_subscriber::filter::{LevelFilter, Targets};
 
-/// Modules that log: a former path, and the present one. A module may have had several.
+/// The old and the current path of each moved module that logs. A module may have several old
+/// paths.
 const MOVED: &[(&str, &str)] = &[
     ("admin", "api::admin"),
     ("api::slow_log", "api::pipeline::slow_log"),
@@ -73,8 +74,8 @@ pub(crate) fn with_old_targets(filter: &Targets) -> Targets {
             Some((target.len(), format!("{new}::{below}"), level))
         }));
     }
-    // A later directive for the same target replaces an earlier one. So the most specific of a
-    // module's old paths comes last, and then the operator's own directives.
+    // For equal targets, the last directive wins. So add the translated directives from least to
+    // most specific, and the operator's own directives last.
     added.sort_by_key(|(length, ..)| *length);
     Targets::new()
         .with_default(filter.default_level().unwrap_or(LevelFilter::OFF))
@@ -111,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn each_former_path_selects_the_start_and_the_tasks() {
+    fn old_paths_select_the_moved_startup_and_task_modules() {
         for (target, module) in [
             ("app", "start::import"),
             ("app", "output::exit"),
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn present_paths_exist() {
+    fn every_current_path_in_the_table_is_an_existing_module() {
         for (_, new) in MOVED {
             let path = Path::new("src").join(new.replace("::", "/"));
             assert!(path.is_dir() || path.with_extension("rs").is_file(), "{new}");
