@@ -1,4 +1,4 @@
-//! The archive, as one member sees it.
+//! The metrics of the archive, as one member sees it.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
@@ -13,22 +13,23 @@ use crate::os::sync::MutexExt;
 /// The state of the archive. Points in time are milliseconds since 1970.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchiveReport {
-    /// The start of the newest span without a gap. None before the first base.
+    /// The start of the newest gap-free period that can be restored. None before the first base
+    /// snapshot.
     pub restorable_from_ms: Option<u64>,
     /// The archive has every write before this time.
     pub restorable_to_ms: Option<u64>,
-    /// How long writes have been waiting for the archive. A follower learns of an upload up to 12
-    /// intervals late.
+    /// How long writes have been waiting to be archived. A follower may overstate this, since it
+    /// learns of an upload up to 12 upload intervals late.
     pub lag_ms: u64,
     /// The time between two uploads.
     pub interval_ms: u64,
-    /// Gaps in the retained history. The newest ends at `restorable_from_ms`.
+    /// The number of gaps in the retained history. The newest gap ends at `restorable_from_ms`.
     pub gaps: u64,
-    /// The present failure.
+    /// The current error, if archiving is failing.
     pub error: Option<String>,
     /// When this process, as leader, last verified the newest chain.
     pub verified_ms: Option<u64>,
-    /// Whether that verification was a replay, and not only a check of the checksums.
+    /// Whether the last verification replayed the data, rather than only checking checksums.
     pub is_replayed: bool,
     /// The time between two verifications.
     pub verify_interval_ms: u64,
@@ -79,7 +80,7 @@ pub struct ArchiveMetrics {
 }
 
 impl ArchiveMetrics {
-    /// None if the archive is off.
+    /// The latest report on the archive. None if archiving is off.
     pub fn report(&self) -> Option<ArchiveReport> {
         self.report.locked().clone()
     }

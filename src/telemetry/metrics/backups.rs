@@ -11,11 +11,12 @@ use prometheus_client::registry::Registry;
 pub struct BackupMetrics {
     /// The backup interval in seconds; 0 if backups are off.
     pub interval_seconds: Gauge<f64, AtomicU64>,
-    /// When the last one was written and verified, in seconds of Unix time; 0 if none was.
+    /// The Unix time in seconds of the last backup that was written and verified; 0 if there is
+    /// none.
     pub last_success_timestamp_seconds: Gauge,
-    /// The length of that file.
+    /// The file size of the last successful backup.
     pub last_size_bytes: Gauge<u64, AtomicU64>,
-    /// Attempts that failed, and failures to remove old ones.
+    /// Failed backups, and failures to remove old backups.
     pub failures: Counter,
 }
 

@@ -1,4 +1,4 @@
-//! etcd's metrics of its clients: their bytes, their versions, and their checks of `/health`.
+//! Client metrics under etcd's names: traffic, client versions, and `/health` checks.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -49,7 +49,8 @@ impl HealthChecks {
     }
 }
 
-/// The versions 3.0 to 3.15 have series of their own. Clients choose the label, so it is bounded.
+/// Only client versions 3.0 to 3.15 get their own series. Clients supply the label's value, so its
+/// cardinality must be bounded.
 const MINOR_VERSIONS: usize = 16;
 
 /// Unary calls and streams by the version of their client. The last row is for all other versions.

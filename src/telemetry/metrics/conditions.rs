@@ -1,5 +1,5 @@
-//! Conditions that need an operator: alarms, certificates that expire, and replicas that lag. As of
-//! the scrape.
+//! Metrics of conditions that need an operator: alarms, expiring certificates, and lagging
+//! replicas. They are updated at each scrape.
 
 use std::sync::atomic::AtomicU64;
 
@@ -9,7 +9,7 @@ use prometheus_client::registry::Registry;
 
 use super::Labels;
 
-/// The conditions that one member knows.
+/// The gauges for alarms, certificate expiry and replica lag.
 #[derive(Debug, Default)]
 pub struct ConditionMetrics {
     alarms: Family<Labels, Gauge>,
@@ -38,7 +38,8 @@ impl ConditionMetrics {
         );
     }
 
-    /// Replaces the lags: of each replica its id, the revisions, and the milliseconds if known.
+    /// Replaces the replica lag series. Each item holds a replica's id, its lag in revisions, and
+    /// its lag in milliseconds if known.
     pub(crate) fn set_replica_lags(&self, lags: impl Iterator<Item = (u64, u64, Option<u64>)>) {
         self.lag_revisions.clear();
         self.lag_seconds.clear();

@@ -5,10 +5,11 @@ use std::time::Duration;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 
-/// etcd counts a read index as slow when it repeats the request, after this time.
+/// A read index that takes longer counts as slow. etcd uses the same threshold, at which it
+/// retries.
 const SLOW_READ_INDEX: Duration = Duration::from_millis(500);
 
-/// Clones share the counts.
+/// Counts slow or failed read indexes and late heartbeats. Clones share the counts.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DelayMetrics {
     pub(crate) slow_read_indexes: Counter,

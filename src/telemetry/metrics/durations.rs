@@ -1,7 +1,8 @@
-//! Numbers of calls by duration: buckets for Prometheus, and percentiles for the console.
+//! Histograms of call durations: buckets for Prometheus, and percentiles for the console.
 //!
-//! Go's buckets, which alerts made for etcd expect, begin at 5 ms, and most calls take less than
-//! 1 ms. The buckets here are finer. They include Go's bounds, so sums of them are Go's buckets.
+//! Alerts written for etcd expect the default buckets of Prometheus's Go client. Those begin at 5
+//! ms, but most calls take less than 1 ms, so the buckets here are finer. They include all of Go's
+//! bounds, so Go's buckets can be computed by summing.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -18,7 +19,7 @@ const BOUNDS_US: [u64; 38] = [
 /// The default bucket bounds of Prometheus's Go client, in milliseconds.
 const GO_BOUNDS_MS: [u64; 11] = [5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000];
 
-/// One more than there are bounds: the last bucket has none.
+/// The number of buckets: one per bound, plus an overflow bucket.
 const BUCKETS: usize = BOUNDS_US.len() + 1;
 
 /// The bucket of a call that took `took_ns` nanoseconds.
@@ -26,7 +27,7 @@ fn bucket(took_ns: u64) -> usize {
     BOUNDS_US.partition_point(|bound_us| bound_us * 1000 < took_ns)
 }
 
-/// Numbers of calls by duration.
+/// A snapshot of a histogram of call durations.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Durations([u64; BUCKETS]);
 
@@ -44,7 +45,7 @@ impl Durations {
         }
     }
 
-    /// The calls that are not in `earlier`, which was read from the same counters before.
+    /// The calls counted since `earlier`, an older snapshot of the same histogram.
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
         Self(std::array::from_fn(|at| self.0[at].saturating_sub(earlier.0[at])))
@@ -55,8 +56,8 @@ impl Durations {
         self.0.iter().sum()
     }
 
-    /// The duration that a `share` of the calls, from 0 to 1, did not exceed. Interpolated within a
-    /// bucket; at most the last bound; zero without calls.
+    /// The quantile `share`, from 0 to 1, interpolated within its bucket. The result is capped at
+    /// the last bound, and is zero if there are no calls.
     pub fn quantile(&self, share: f64) -> Duration {
         let calls = self.count();
         if calls == 0 {
@@ -70,7 +71,8 @@ impl Durations {
                 let us = lower_us + (upper_us - lower_us) * (rank - below) / count;
                 return Duration::from_secs_f64(us / 1e6);
             }
-            (below, lower_us) = (below + count, upper_us);
+            below += count;
+            lower_us = upper_us;
         }
         Duration::from_micros(BOUNDS_US[BOUNDS_US.len() - 1])
     }
@@ -103,7 +105,7 @@ impl Default for DurationCounts {
 }
 
 impl DurationCounts {
-    /// Counts one that took `took_ns` nanoseconds.
+    /// Records a duration of `took_ns` nanoseconds.
     pub fn observe(&self, took_ns: u64) {
         self.0[bucket(took_ns)].fetch_add(1, Ordering::Relaxed);
     }
@@ -148,16 +150,16 @@ mod tests {
     #[test]
     fn quantiles_of_few_calls_are_within_their_bucket() {
         assert_eq!(Durations::default().quantile(0.99), Duration::ZERO);
-        let one = of_us([600]);
+        let single_call = of_us([600]);
         for share in [0.0, 0.5, 1.0] {
-            let us = one.quantile(share).as_micros();
+            let us = single_call.quantile(share).as_micros();
             assert!((500..=700).contains(&us), "{us} µs");
         }
         assert_eq!(of_us([60_000_000]).quantile(0.5), Duration::from_secs(10));
     }
 
     #[test]
-    fn an_interval_has_the_calls_since_its_start() {
+    fn since_subtracts_the_earlier_snapshot() {
         let (before, now) = (of_us([1000, 20_000]), of_us([1000, 1000, 20_000]));
         assert_eq!(now.since(&before), of_us([1000]));
         assert_eq!(now.since(&before).count(), 1);

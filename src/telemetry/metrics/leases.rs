@@ -1,4 +1,4 @@
-//! Leases, under etcd's names.
+//! Lease metrics, under etcd's names.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
@@ -6,9 +6,9 @@ use prometheus_client::registry::Registry;
 /// The leases of one member.
 #[derive(Debug, Default)]
 pub struct LeaseMetrics {
-    /// Leases granted, as applied here.
+    /// Lease grants that this member has applied.
     pub granted: Counter,
-    /// Leases that ended, expired or revoked, as applied here.
+    /// Lease revocations and expiries that this member has applied.
     pub revoked: Counter,
     /// Leases kept alive by this member, as a leader.
     pub renewed: Counter,

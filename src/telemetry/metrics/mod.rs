@@ -61,9 +61,9 @@ const SLOW_APPLY: Duration = Duration::from_millis(100);
 pub struct Constants {
     /// This member's id, as etcd's tools print it.
     pub server_id: String,
-    /// The version of etcd whose behaviour it has.
+    /// The etcd version that this member is compatible with.
     pub server_version: &'static str,
-    /// The lowest such version that every member has.
+    /// The lowest `server_version` among all members.
     pub cluster_version: &'static str,
 }
 
@@ -112,12 +112,12 @@ pub fn mirror(counter: &Counter, count: u64) {
     counter.inner().store(count, Ordering::Relaxed);
 }
 
-/// The requests of one kind under way on the client port, or their responses.
+/// The memory metrics for one kind of in-flight request, or for responses, on the client port.
 #[derive(Clone, Debug, Default)]
 pub struct RequestMetrics {
-    /// Their memory; for requests, their headers and arriving messages included.
+    /// The memory in use. For requests, this includes headers and partly received messages.
     pub memory_bytes: Gauge,
-    /// Refused for lack of memory, or for oversized headers.
+    /// Refusals for lack of memory, or for oversized headers.
     pub refused: Counter,
 }
 
@@ -147,7 +147,7 @@ pub struct PortMetrics {
     pub headers_refused: Counter,
     /// Connections closed for an error or a limit of HTTP itself.
     pub protocol_errors: Counter,
-    /// Connections of HTTP/1 closed because no further request came.
+    /// HTTP/1 connections closed because they were idle.
     pub idle_closed: Counter,
     /// Calls ended because their client stopped sending or reading.
     pub calls_timed_out: Counter,
@@ -186,7 +186,7 @@ impl PortMetrics {
     }
 }
 
-/// The gauges, counters and histograms, and how to print them.
+/// All gauges, counters and histograms of a member, with the registry that renders them.
 #[derive(Debug)]
 pub struct Metrics {
     registry: Registry,
@@ -195,7 +195,7 @@ pub struct Metrics {
     pub(crate) client_traffic: Arc<ClientTraffic>,
     pub(crate) health_checks: HealthChecks,
     pub(crate) delays: DelayMetrics,
-    /// The other members; as of the scrape.
+    /// The traffic with each peer, as of the scrape.
     pub peer_traffic: Arc<Peers>,
     /// Watches; as of the scrape.
     pub watches: WatchMetrics,
@@ -217,13 +217,13 @@ pub struct Metrics {
     pub is_leader: Gauge,
     /// 1 while this member is a learner.
     pub is_learner: Gauge,
-    /// Leaders seen, the first included.
+    /// Leader changes seen, including the first election.
     pub leader_changes: Counter,
     /// The highest committed index.
     pub committed_index: Counter,
     /// The highest applied index.
     pub applied_index: Counter,
-    /// Proposals of this member's clients under way.
+    /// In-flight proposals of this member's clients.
     pub proposals_pending: Gauge,
     /// Proposals of this member's clients that failed.
     pub proposals_failed: Counter,
@@ -235,7 +235,7 @@ pub struct Metrics {
     pub write_gap_seconds: Histogram,
     /// How long `fdatasync` of the log took.
     pub wal_fsync_seconds: Histogram,
-    /// The same durations, in finer buckets for the console.
+    /// The durations of `wal_fsync_seconds`, in finer buckets for the console.
     pub wal_fsyncs: DurationCounts,
     /// How long applying a batch took.
     pub apply_seconds: Histogram,
@@ -257,15 +257,16 @@ pub struct Metrics {
     pub disk_free_bytes: Gauge<u64, AtomicU64>,
     /// 1 while writes that add data are refused because the disk is full.
     pub disk_full: Gauge,
-    /// Damaged places in the data directory that would fail a start, as of the last scrub.
+    /// The number of corruptions in the data directory that would prevent a start, as of the last
+    /// scrub.
     pub disk_damages: Gauge,
     /// 1 while apply is halted at an entry that this release does not understand.
     pub apply_halted: Gauge,
-    /// Snapshots of its own state that this member wrote.
+    /// Local snapshots that this member has written.
     pub snapshots_saved: Counter,
-    /// How long writing a snapshot of its own state took.
+    /// How long writing a local snapshot took.
     pub snapshot_save_seconds: Histogram,
-    /// The client port.
+    /// Connections on the client port.
     pub clients: PortMetrics,
     /// Unary requests on the client port.
     pub calls: RequestMetrics,
@@ -273,7 +274,7 @@ pub struct Metrics {
     pub streams: RequestMetrics,
     /// Large responses on the client port; as of the scrape.
     pub responses: RequestMetrics,
-    /// The peer port.
+    /// Connections on the peer port.
     pub peers: PortMetrics,
     /// The round-trip time to each peer.
     round_trip_seconds: Family<Labels, Histogram, fn() -> Histogram>,
@@ -283,12 +284,12 @@ fn to(peer: u64) -> Labels {
     vec![("To", format!("{peer:x}"))]
 }
 
-/// 50 µs to about 1.6 s.
+/// Histogram buckets from 50 µs to about 1.6 s.
 fn latency_buckets() -> impl Iterator<Item = f64> {
     prometheus_client::metrics::histogram::exponential_buckets(0.000_05, 2.0, 16)
 }
 
-/// 1 ms to about half a minute.
+/// Histogram buckets from 1 ms to about half a minute.
 fn pause_buckets() -> impl Iterator<Item = f64> {
     prometheus_client::metrics::histogram::exponential_buckets(0.001, 2.0, 16)
 }

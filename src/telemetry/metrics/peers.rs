@@ -1,5 +1,5 @@
-//! The contact with each of the other members and the traffic to it, under etcd's names where etcd
-//! has the metric. The transport counts it, and the values are copied at each scrape.
+//! Connectivity and traffic metrics for each peer, under etcd's names where etcd has the metric.
+//! The transport keeps the counts, and each scrape copies them.
 
 use std::fmt;
 use std::sync::Mutex;
@@ -13,35 +13,35 @@ use prometheus_client::metrics::gauge::ConstGauge;
 
 use crate::os::sync::MutexExt;
 
-/// One other member.
+/// The connectivity and traffic totals of one peer.
 #[derive(Clone, Debug)]
 pub struct PeerTraffic {
-    /// Its id, as etcd's tools print it.
+    /// The peer's id, as etcd's tools print it.
     pub id: String,
-    /// Whether this member reaches it.
+    /// Whether the peer is reachable from this member.
     pub reached: bool,
-    /// The time since it was last heard. None if it was not heard yet.
+    /// The time since the peer's last message. None if no message has arrived yet.
     pub last_contact: Option<Duration>,
-    /// Connections to it that broke.
+    /// Lost connections to the peer.
     pub losses: u64,
-    /// Bytes sent to it.
+    /// Bytes sent to the peer.
     pub sent_bytes: u64,
-    /// Bytes received from it.
+    /// Bytes received from the peer.
     pub received_bytes: u64,
-    /// Messages to it that were dropped.
+    /// Messages to the peer that were dropped.
     pub send_failures: u64,
 }
 
 /// The traffic of all peers, as of the scrape.
 #[derive(Debug, Default)]
 pub struct Peers {
-    own: String,
+    local_id: String,
     traffic: Mutex<Vec<PeerTraffic>>,
 }
 
 impl Peers {
-    pub(super) fn new(own: String) -> Self {
-        Self { own, traffic: Mutex::default() }
+    pub(super) fn new(local_id: String) -> Self {
+        Self { local_id, traffic: Mutex::default() }
     }
 
     /// Replaces the traffic totals of all peers.
@@ -56,11 +56,11 @@ impl Collector for Peers {
         if traffic.is_empty() {
             return Ok(());
         }
-        let own = self.own.as_str();
+        let local_id = self.local_id.as_str();
         let (name, help) = ("etcd_network_active_peers", "Whether this member reaches the peer");
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
         for peer in &*traffic {
-            let labels = [("Local", own), ("Remote", peer.id.as_str())];
+            let labels = [("Local", local_id), ("Remote", peer.id.as_str())];
             let reached = ConstGauge::new(u64::from(peer.reached));
             reached.encode(family.encode_family(&labels)?)?;
         }
@@ -68,14 +68,14 @@ impl Collector for Peers {
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
         for peer in &*traffic {
             let Some(last_contact) = peer.last_contact else { continue };
-            let labels = [("Local", own), ("Remote", peer.id.as_str())];
+            let labels = [("Local", local_id), ("Remote", peer.id.as_str())];
             let seconds = ConstGauge::new(last_contact.as_secs_f64());
             seconds.encode(family.encode_family(&labels)?)?;
         }
         let (name, help) = ("etcd_network_disconnected_peers", "Lost peer connections");
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
         for peer in &*traffic {
-            let labels = [("Local", own), ("Remote", peer.id.as_str())];
+            let labels = [("Local", local_id), ("Remote", peer.id.as_str())];
             ConstCounter::new(peer.losses).encode(family.encode_family(&labels)?)?;
         }
         let (name, help) = ("etcd_network_peer_sent_bytes", "Bytes sent to the peer");

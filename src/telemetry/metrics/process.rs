@@ -1,5 +1,5 @@
-//! Process metrics from `/proc`, under the names of the Prometheus client libraries (`process_*`),
-//! and two of etcd's. Without `/proc` they are omitted.
+//! Process metrics from `/proc`: the usual `process_*` metrics of Prometheus client libraries, and
+//! etcd's two `os_fd_*` metrics. Without `/proc` they are omitted.
 
 use std::fmt;
 use std::fs;
@@ -25,7 +25,8 @@ struct Stat {
 }
 
 impl Stat {
-    /// The name of the program is in brackets, and may hold any character, brackets included.
+    /// Parses `/proc/self/stat`. Fields are counted from the last `)`, because the program name
+    /// before it may contain any character, including parentheses.
     fn parse(text: &str) -> Option<Self> {
         let (_, rest) = text.rsplit_once(')')?;
         let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
@@ -82,7 +83,7 @@ impl Process {
         let open = fs::read_dir("/proc/self/fd").map(|open| open.count() as u64);
         let limits = fs::read_to_string("/proc/self/limits").unwrap_or_default();
         if let Ok(open) = open {
-            // The directory itself is open while it is counted.
+            // Subtract the descriptor that was opened to list the directory.
             let open = open.saturating_sub(1);
             gauge(encoder, "process_open_fds", "Open file descriptors", open)?;
             gauge(encoder, "os_fd_used", "Open file descriptors", open)?;

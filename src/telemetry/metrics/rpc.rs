@@ -45,7 +45,7 @@ pub struct RpcName {
     pub service: &'static str,
     /// The method.
     pub method: &'static str,
-    /// Its kind.
+    /// Whether the method is unary or streaming.
     pub kind: RpcKind,
 }
 
@@ -74,8 +74,8 @@ const OK: usize = 0;
 const CANCELED: usize = 1;
 const UNKNOWN: usize = 2;
 
-/// The codes of calls that a healthy member would have served. A client cancels its call when it
-/// times out.
+/// The status codes that count as failures of the member. `Canceled` is included because a client
+/// cancels its call when it times out.
 const FAILURES: [&str; 7] = [
     "Canceled",
     "Unknown",
@@ -143,7 +143,8 @@ impl Rpcs {
         durations
     }
 
-    /// Like [`Self::durations`], without the calls that failed: a refusal is fast, and no service.
+    /// Like [`Self::durations`], but only for successful calls. Fast refusals would skew the
+    /// result.
     pub(crate) fn successes(&self, is_wanted: impl Fn(&RpcName) -> bool) -> Durations {
         let mut durations = Durations::default();
         for counts in self.0.iter().filter(|counts| is_wanted(&counts.name)) {
@@ -168,7 +169,7 @@ impl Rpcs {
     }
 }
 
-/// A call under way. One that is dropped before its end was cancelled by the client.
+/// An in-flight call. If it is dropped before [`Self::end`], it counts as cancelled by the client.
 #[derive(Debug)]
 pub struct RpcCall {
     rpcs: Arc<Rpcs>,
@@ -182,7 +183,7 @@ impl RpcCall {
         &self.rpcs.0[self.at]
     }
 
-    /// Unary, or a stream.
+    /// Whether the call is unary or streaming.
     pub fn kind(&self) -> RpcKind {
         self.counts().name.kind
     }
@@ -197,7 +198,7 @@ impl RpcCall {
         self.counts().sent.fetch_add(messages, Ordering::Relaxed);
     }
 
-    /// When it began.
+    /// When the call began.
     pub fn began(&self) -> Instant {
         self.began
     }
@@ -257,8 +258,8 @@ impl Rpcs {
         Ok(())
     }
 
-    /// Exports every code of every method, as Go does. The first failure is then a step from zero,
-    /// which `rate()` sees; it would miss a new series that starts at one.
+    /// Exports a series for every code of every method, even at zero, as Go does. Otherwise a new
+    /// series would start at 1, and `rate()` would miss the first failure.
     fn encode_handled(&self, encoder: &mut DescriptorEncoder<'_>) -> Encoded {
         let (name, help) = ("grpc_server_handled", "Calls completed, successful or not");
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
@@ -278,7 +279,8 @@ impl Rpcs {
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
         for counts in &self.0 {
             let durations = counts.took();
-            let (count, buckets) = (durations.count(), durations.in_go_buckets());
+            let count = durations.count();
+            let buckets = durations.in_go_buckets();
             let sum = Duration::from_nanos(counts.took_ns.load(Ordering::Relaxed)).as_secs_f64();
             family
                 .encode_family(&counts.labels())?
@@ -317,7 +319,7 @@ mod tests {
         registry.register_collector(Box::new(Arc::clone(&rpcs)));
         let printed = || {
             let mut text = String::new();
-            encode(&mut text, &registry).expect("a string takes it");
+            encode(&mut text, &registry).expect("writing to a string cannot fail");
             text
         };
         let mut call = rpcs.begin(0);

@@ -44,15 +44,16 @@ fn quality(accept: &str, media_type: &str) -> f32 {
     accept.split(',').map(weight).fold(0.0, f32::max)
 }
 
-/// Converts the encoder's output to the text format 0.0.4: a counter's family bears the name of
-/// its samples, a type that is unknown is called untyped, and there are no units and no end mark.
+/// Converts `OpenMetrics` text to the Prometheus text format 0.0.4. Counter families get the
+/// `_total` suffix, the type `unknown` becomes `untyped`, and `# UNIT` and `# EOF` lines are
+/// dropped.
 pub(super) fn prometheus(open_metrics: &str) -> String {
     let mut text = String::with_capacity(open_metrics.len() + 1024);
     let mut write = |parts: &[&str]| {
         text.extend(parts.iter().copied());
         text.push('\n');
     };
-    // The type decides the name in the line before it.
+    // Hold back each HELP line until the TYPE line after it, which decides the name's suffix.
     let mut help = None;
     for line in open_metrics.lines() {
         let (keyword, rest) =

@@ -1,4 +1,4 @@
-//! Traces of requests.
+//! Metrics of the trace exporter.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
@@ -8,7 +8,7 @@ use prometheus_client::registry::Registry;
 pub struct TraceMetrics {
     /// Traces that the collector accepted.
     pub sent: Counter,
-    /// Traces that it did not accept, or that were dropped from a full queue.
+    /// Traces that the collector did not accept, or that were dropped from a full queue.
     pub lost: Counter,
 }
 

@@ -23,12 +23,12 @@ pub struct WatchMetrics {
 
 impl WatchMetrics {
     pub(super) fn register(&self, registry: &mut Registry) {
-        let falling = [
+        let gauges = [
             ("etcd_debugging_mvcc_watch_stream_total", "Watch streams", &self.streams),
             ("etcd_debugging_mvcc_watcher_total", "Watches", &self.watches),
             ("etcd_debugging_mvcc_slow_watcher_total", "Watches that read history", &self.behind),
         ];
-        for (name, help, value) in falling {
+        for (name, help, value) in gauges {
             registry.register_collector(Box::new(Untyped { name, help, value: value.clone() }));
         }
         let counters = [
