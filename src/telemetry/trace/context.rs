@@ -29,7 +29,7 @@ impl Caller {
         Self::parse(headers.get(TRACEPARENT)?.to_str().ok()?)
     }
 
-    /// Later versions may add parts at the end.
+    /// Parses a `traceparent` value. Extra trailing fields are allowed only in versions after 0.
     fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split('-');
         let mut number = |digits| hex(parts.next()?, digits);

@@ -1,4 +1,4 @@
-//! Sends traces to the collector, in one call for all that end within a second.
+//! Sends traces to the collector, in batches that each cover up to one second.
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +22,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of calls per batch: well below a collector's message limit of 4 MiB.
 const BATCH_MAX: usize = 512;
 
-/// The timeout of an export. The queue fills meanwhile.
+/// The timeout of one export. New traces wait in the queue during an export.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The minimum interval between log lines about lost traces.
@@ -54,7 +54,7 @@ impl Exporter {
         (Self { jobs, reporter, ask, metrics, failures }, tracer)
     }
 
-    /// Exports to `collector` until all tracers are dropped. To be spawned.
+    /// Exports to `collector` until all tracers are dropped. Spawn this as a task.
     pub async fn run(mut self, collector: Channel) {
         let mut collector = TraceServiceClient::new(collector);
         while let Some((batch, flushed)) = self.next_batch().await {
@@ -62,13 +62,14 @@ impl Exporter {
                 self.export(&batch, &mut collector).await;
             }
             if let Some(flushed) = flushed {
-                // The caller may have given up.
+                // Ignore an error: the caller of `flush` may have timed out.
                 let _ = flushed.send(());
             }
         }
     }
 
-    /// The traces that ended within an interval or before a flush, and the waiter of the flush.
+    /// Collects traces until the interval ends, the batch is full, or a flush is requested. For a
+    /// flush, also returns the channel on which to confirm it.
     async fn next_batch(&mut self) -> Option<(Vec<Traced>, Option<oneshot::Sender<()>>)> {
         let mut next = Some(self.jobs.recv().await?);
         let due = tokio::time::Instant::now() + INTERVAL;
@@ -97,7 +98,8 @@ impl Exporter {
         let (lost, error) = match timeout(EXPORT_TIMEOUT, collector.export(request)).await {
             Ok(Ok(response)) => {
                 let partial = response.into_inner().partial_success.unwrap_or_default();
-                // The collector does not say which spans it rejected: each may be of another trace.
+                // Count one lost trace per rejected span: the collector does not say which spans it
+                // rejected.
                 let rejected = u64::try_from(partial.rejected_spans).unwrap_or(0);
                 (rejected.min(count), format!("{rejected} spans rejected; see the collector's log"))
             }
@@ -111,7 +113,7 @@ impl Exporter {
         self.metrics.lost.inc_by(lost);
         if let Some(suppressed) = self.failures.admit((), Instant::now()) {
             let suppressed = (suppressed > 0).then_some(suppressed);
-            warn!(error, suppressed, "traces are lost: the collector does not take them");
+            warn!(error, suppressed, "traces are lost: could not export them to the collector");
         }
     }
 }
@@ -178,7 +180,7 @@ mod tests {
 
     #[tokio::test]
     async fn unreachable_collector_drops_traces_without_blocking() {
-        // Nothing listens there, since the listener is gone.
+        // Bind a port and close it again, to get an address where nothing listens.
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let addr = listener.local_addr().expect("bound").to_string();
         drop(listener);

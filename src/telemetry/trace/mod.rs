@@ -1,9 +1,10 @@
 //! Traces of requests, for an OpenTelemetry collector (OTLP over gRPC).
 //!
-//! A [`Tracer`] decides at the start of a call whether it is traced: as its caller requests, or
-//! else at random. When a traced call ends, its data goes to the [`Exporter`], a task that asks all
-//! members when they wrote and applied the entries of the call. It converts everything to spans,
-//! and sends them in batches. So the log, the messages of Raft and other calls are not affected.
+//! A [`Tracer`] decides at the start of a call whether to trace it. It follows the caller's trace
+//! context, or samples at random if there is none. When a traced call ends, the [`Exporter`] task
+//! asks all members when they wrote and applied the call's entries, builds the spans, and sends
+//! them in batches. Tracing thus adds nothing to the log or to Raft messages, and affects no other
+//! call.
 //!
 //! Nothing waits for the collector. If the queue is full, or the collector does not accept the
 //! spans, they are lost and counted.
@@ -28,7 +29,7 @@ use context::Caller;
 pub use exporter::{AskMembers, Exporter};
 pub use spans::{MemberTimes, Reporter};
 
-// The name of release 0.1.0.
+// Release 0.1.0 exported `Reporter` as `Origin`. The alias is kept for compatibility.
 #[doc(hidden)]
 pub use spans::Reporter as Origin;
 
@@ -52,22 +53,22 @@ pub struct Tracer {
 #[derive(Debug)]
 enum Job {
     Export(Traced),
-    /// Send what has come so far, and say when that is done.
+    /// Export the traces queued so far, then notify the sender.
     Flush(oneshot::Sender<()>),
 }
 
 /// A call that has ended.
 #[derive(Clone, Copy, Debug)]
 pub struct Call {
-    /// Its service, by the full name.
+    /// The fully qualified service name.
     pub service: &'static str,
-    /// Its method.
+    /// The method name.
     pub method: &'static str,
-    /// When it came.
+    /// When the call arrived.
     pub began: Instant,
-    /// When it was answered or cancelled.
+    /// When the call was answered or cancelled.
     pub ended: Instant,
-    /// How it ended.
+    /// The gRPC status code of the call.
     pub code: Code,
     /// How many bytes of the request arrived.
     pub request_bytes: u32,
@@ -116,7 +117,7 @@ impl Tracer {
     pub async fn flush(&self) {
         let (done, flushed) = oneshot::channel();
         let flush = async {
-            // An error: the exporter has ended.
+            // If the send fails, the exporter has stopped, and there is nothing to wait for.
             if self.queue.send(Job::Flush(done)).await.is_ok() {
                 drop(flushed.await);
             }
@@ -156,17 +157,17 @@ mod tests {
     }
 
     #[test]
-    fn sampling_follows_the_caller_and_else_the_ratio() {
+    fn traceparent_header_overrides_the_sampling_ratio() {
         let sampled = "00-0af7651916cd43dd8448eb211c80319c-00f067aa0ba902b7-01";
         let unsampled = "00-0af7651916cd43dd8448eb211c80319c-00f067aa0ba902b7-00";
         for samples_per_million in [0, MILLION] {
-            let trace = begun(samples_per_million, Some(sampled)).expect("the caller wants one");
+            let trace = begun(samples_per_million, Some(sampled)).expect("the caller is sampled");
             assert_eq!(trace.parent.map(NonZeroU64::get), Some(0x00f0_67aa_0ba9_02b7));
             assert!(begun(samples_per_million, Some(unsampled)).is_none());
         }
         for none in [None, Some("nonsense")] {
             assert!(begun(0, none).is_none());
-            assert!(begun(MILLION, none).expect("one in a million").parent.is_none());
+            assert!(begun(MILLION, none).expect("every call is sampled").parent.is_none());
         }
     }
 
@@ -187,7 +188,7 @@ mod tests {
 mod testing {
     use super::*;
 
-    /// A put.
+    /// A successful `Put` call.
     pub(super) fn call(began: Instant, ended: Instant) -> Call {
         Call {
             service: "etcdserverpb.KV",

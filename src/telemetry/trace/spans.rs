@@ -1,8 +1,8 @@
 //! Converts a traced call to spans.
 //!
-//! The call is a span, and each of its stages is a child span. In the stage that waits for the
-//! commit, every member has two spans: one for writing the entry, and one for applying it. A member
-//! may do so after the call has ended, since a majority is enough for the response.
+//! The call is a span, and each of its stages is a child span. Under the commit stage, every member
+//! has two spans: one for writing the entry, and one for applying it. These spans may end after the
+//! call, since the response waits only for a majority.
 
 use std::collections::BTreeMap;
 use std::num::{NonZeroU64, NonZeroU128};
@@ -23,13 +23,13 @@ use super::{Call, Traced};
 /// The entry times that one member reports.
 #[derive(Clone, Debug)]
 pub struct MemberTimes {
-    /// Its name.
+    /// The member's name.
     pub member: String,
-    /// The entries.
+    /// When the member wrote and applied each entry.
     pub entries: Vec<EntryTime>,
 }
 
-/// The member that reports spans, as their resource attributes name it.
+/// The resource attributes that identify the member which exports the spans.
 #[derive(Clone, Debug)]
 pub struct Reporter {
     /// The name of the cluster (`service.name`).
@@ -38,7 +38,7 @@ pub struct Reporter {
     pub member: String,
 }
 
-/// The spans of all members for a batch of calls that this one has served.
+/// Builds the export request for a batch of calls that this member served, with all members' spans.
 pub(super) fn export(
     reporter: &Reporter,
     batch: &[Traced],
@@ -71,7 +71,7 @@ pub(super) fn export(
 fn add<'a>(
     spans: &mut BTreeMap<&'a str, Vec<Span>>,
     traced: &Traced,
-    own: &'a str,
+    local_member: &'a str,
     members: &'a [MemberTimes],
     clock: UnixClock,
 ) {
@@ -80,11 +80,11 @@ fn add<'a>(
         |began, ended| Interval { from_ns: clock.unix_ns(began), to_ns: clock.unix_ns(ended) };
     let whole = Place { trace: *trace, id: rand::random(), parent: *parent };
     let served = served_call(whole, call, interval(call.began, call.ended));
-    spans.entry(own).or_default().push(served);
+    spans.entry(local_member).or_default().push(served);
     for StageSpan { stage, began, ended, entry } in stages.iter().copied() {
         let place = whole.below();
         let passed = place.span(name(stage), interval(began, ended));
-        spans.entry(own).or_default().push(passed);
+        spans.entry(local_member).or_default().push(passed);
         let Some(index) = entry else { continue };
         for MemberTimes { member, entries } in members {
             let Some(times) = entries.iter().find(|times| times.index == index) else { continue };
@@ -113,7 +113,7 @@ fn served_call(place: Place, call: &Call, time: Interval) -> Span {
     Span { kind, attributes, status, ..place.span(&format!("{service}/{method}"), time) }
 }
 
-/// Whether it is the server's fault, by OpenTelemetry's conventions.
+/// Whether `code` counts as a server error, by OpenTelemetry's conventions.
 fn is_fault(code: Code) -> bool {
     use Code::{DataLoss, DeadlineExceeded, Internal, Unavailable, Unimplemented, Unknown};
     matches!(code, Unknown | DeadlineExceeded | Unimplemented | Internal | Unavailable | DataLoss)
@@ -187,11 +187,11 @@ mod tests {
         MemberTimes { member: name.to_owned(), entries }
     }
 
-    /// The spans by their members, and each with the name of its parent.
+    /// Lists each span as its member, its name, and the name of its parent.
     fn tree(request: ExportTraceServiceRequest) -> Vec<(String, String, Option<String>)> {
         let of_member = |resource: ResourceSpans| {
-            let attributes = resource.resource.expect("of a member").attributes;
-            let member = match attributes.into_iter().nth(1).and_then(|one| one.value?.value) {
+            let attributes = resource.resource.expect("a resource").attributes;
+            let member = match attributes.into_iter().nth(1).and_then(|pair| pair.value?.value) {
                 Some(Value::StringValue(name)) => name,
                 other => panic!("no name: {other:?}"),
             };
@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn stage_spans_cover_the_whole_call() {
-        let began = Instant::now().checked_sub(20 * MS).expect("the machine runs for longer");
+        let began = Instant::now().checked_sub(20 * MS).expect("the uptime exceeds 20 ms");
         let reporter = Reporter { service: String::new(), member: String::new() };
         let mut request = export(&reporter, &[traced(began)], &[]);
         let spans = request.resource_spans.remove(0).scope_spans.remove(0).spans;
