@@ -1,4 +1,4 @@
-//! Executes requests that read or change users and roles. Their permission was checked before.
+//! Executes requests that read or change users and roles. The caller checks permissions first.
 
 use super::super::error::Error;
 use super::requests::{AuthAnswer, AuthRequest, Permission};
@@ -26,7 +26,7 @@ pub(in super::super) fn administer(
             if auth.enabled {
                 auth.enabled = false;
                 auth.secret.clear();
-                auth.changed();
+                auth.bump_revision();
             }
         }
         AuthRequest::Status => return Ok(AuthAnswer::Enabled(auth.enabled)),
@@ -64,7 +64,7 @@ fn change_user(auth: &mut Auth, request: &AuthRequest) -> Result<(), Error> {
                 return Err(Error::UserExists);
             }
             let (password_hash, no_password) = (password_hash.clone(), *no_password);
-            let credential = auth.changed();
+            let credential = auth.bump_revision();
             let user = User { password_hash, no_password, credential, ..User::default() };
             auth.set_user(name, Some(user));
         }
@@ -74,11 +74,12 @@ fn change_user(auth: &mut Auth, request: &AuthRequest) -> Result<(), Error> {
             }
             auth.user(name)?;
             auth.set_user(name, None);
-            auth.changed();
+            auth.bump_revision();
         }
         AuthRequest::UserChangePassword { name, password_hash } => {
             let user = auth.user(name)?.clone();
-            let (password_hash, credential) = (password_hash.clone(), auth.changed());
+            let password_hash = password_hash.clone();
+            let credential = auth.bump_revision();
             auth.set_user(name, Some(User { password_hash, credential, ..user }));
         }
         AuthRequest::UserGrantRole { name, role } => {
@@ -88,7 +89,7 @@ fn change_user(auth: &mut Auth, request: &AuthRequest) -> Result<(), Error> {
             }
             if user.roles.insert(role.clone()) {
                 auth.set_user(name, Some(user));
-                auth.changed();
+                auth.bump_revision();
             }
         }
         AuthRequest::UserRevokeRole { name, role } => {
@@ -100,7 +101,7 @@ fn change_user(auth: &mut Auth, request: &AuthRequest) -> Result<(), Error> {
                 return Err(Error::RoleNotGranted);
             }
             auth.set_user(name, Some(user));
-            auth.changed();
+            auth.bump_revision();
         }
         other => unreachable!("{other:?} changes no user"),
     }
@@ -151,14 +152,14 @@ fn change_role(auth: &mut Auth, request: &AuthRequest) -> Result<(), Error> {
         }
         other => unreachable!("{other:?} changes no role"),
     }
-    auth.changed();
+    auth.bump_revision();
     Ok(())
 }
 
 impl Auth {
     /// Raises the auth revision after a change, and returns it.
-    fn changed(&mut self) -> u64 {
-        self.revision = self.revision.checked_add(1).expect("revisions do not run out");
+    fn bump_revision(&mut self) -> u64 {
+        self.revision = self.revision.checked_add(1).expect("the auth revision does not overflow");
         self.revision
     }
 
@@ -170,7 +171,8 @@ impl Auth {
         self.roles.get(name).ok_or(Error::RoleNotFound)
     }
 
-    /// The permissions of role `name`. As in etcd 3.6, the role `root` has all.
+    /// The permissions of role `name`. As in etcd 3.6, the role `root` is reported with read and
+    /// write access to all keys.
     fn permissions(&self, name: &str) -> Result<AuthAnswer, Error> {
         let role = self.role(name)?;
         if name == ROOT {

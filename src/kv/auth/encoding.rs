@@ -1,5 +1,5 @@
-//! The encoding of requests about users and roles in the log. Each kind of request is a kind of
-//! command.
+//! The log encoding of requests about users and roles. Each type of request has its own command
+//! kind byte.
 
 use bytes::Bytes;
 
@@ -74,8 +74,8 @@ pub(in super::super) fn read_request(
     reader: &mut Reader<'_>,
 ) -> Result<AuthRequest, DecodeError> {
     let bytes = |reader: &mut Reader<'_>, what| -> Result<Bytes, DecodeError> {
-        // Copied, since these short values may be kept for long: a slice would keep the whole entry
-        // in memory.
+        // Copy the bytes. These short values may live long, and a slice would keep the whole log
+        // entry in memory.
         reader.slice(what).map(Bytes::copy_from_slice)
     };
     Ok(match kind {

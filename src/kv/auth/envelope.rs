@@ -1,8 +1,10 @@
 //! The envelope of a command in the log: the command, and on whose behalf it was proposed.
 //!
-//! The first byte is the version of the format, and distinguishes three principals: no user, which
-//! is every client while authentication is off; a user, followed by its name and auth revision; and
-//! a member that acts for the cluster. No request of a client has the third principal.
+//! The first byte is the format version, and also identifies the kind of principal:
+//!
+//! 1. no user, which applies to every client while authentication is off;
+//! 2. a user, followed by the user's name and auth revision;
+//! 3. a member that acts for the cluster. A client's request never has this principal.
 
 use std::sync::Arc;
 
@@ -12,7 +14,7 @@ use crate::kv::command::codec::{DecodeError, Reader, put_bytes, put_u64};
 
 use super::super::command::Command;
 
-/// The versions of the format, one for each principal.
+/// The values of the format version byte, one for each kind of principal.
 const OF_NOBODY: u8 = 1;
 const OF_USER: u8 = 2;
 const OF_MEMBER: u8 = 3;
@@ -22,7 +24,7 @@ const OF_MEMBER: u8 = 3;
 pub struct Identity {
     /// The name of the user. Empty if there is none.
     pub user: Arc<str>,
-    /// The auth revision at which the user was identified, or 0 if there is none.
+    /// The auth revision at which the user was identified, or 0 if there is no user.
     pub revision: u64,
 }
 
@@ -41,10 +43,10 @@ impl Default for Principal {
     }
 }
 
-/// A command as the log contains it.
+/// A command with its principal, as stored in the log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Envelope {
-    /// On whose behalf it was proposed.
+    /// On whose behalf the command was proposed.
     pub origin: Principal,
     /// The command.
     pub command: Command,
@@ -78,7 +80,7 @@ impl Envelope {
         out.into()
     }
 
-    /// Decodes a command, which then shares `bytes`; see [`Command::decode`].
+    /// Decodes a command. The result refers to `bytes` without copying; see [`Command::decode`].
     ///
     /// # Errors
     ///

@@ -44,7 +44,7 @@ pub const ROOT: &str = "root";
 /// The estimated size in memory of a user, a role or a permission, without names and keys.
 const ENTRY_BYTES: usize = 256;
 
-/// The memory for one role of one user, besides the role's name.
+/// The memory for granting one role to one user, excluding the role's name.
 const GRANT_BYTES: u64 = 64;
 
 /// The auth revision before the first change, as in etcd.
@@ -60,7 +60,7 @@ pub struct Auth {
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, Role>,
     bytes: u64,
-    /// The number of roles of all users together.
+    /// The total number of role grants, over all users.
     grants: u64,
 }
 
@@ -84,12 +84,12 @@ type Permissions = BTreeMap<(Bytes, Bytes), PermissionKind>;
 #[derive(Debug)]
 struct Role {
     permissions: Permissions,
-    /// Computed when it is first needed. A union for each user would take memory for each pair of
-    /// a user and a permission.
+    /// The merged ranges of `permissions`, computed on first use. They are cached per role, because
+    /// a cache per user would need memory for every pair of user and permission.
     allowed: OnceLock<Allowed>,
 }
 
-/// The unions of a role's permissions.
+/// The merged key ranges that a role may read and write.
 #[derive(Debug)]
 struct Allowed {
     reads: Ranges,
@@ -111,7 +111,7 @@ impl Role {
 
 #[derive(Clone, Debug, Default)]
 struct User {
-    /// The hash in bcrypt's format. Empty if no password matches.
+    /// The bcrypt hash of the password. An empty hash matches no password.
     password_hash: Bytes,
     /// Whether the user can only authenticate with its certificate.
     no_password: bool,
@@ -133,12 +133,12 @@ fn permissions(role: &Role) -> Vec<Permission> {
 /// The data for verifying a user's passwords and tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Credential {
-    /// The hash in bcrypt's format. Empty if no password matches.
+    /// The bcrypt hash of the password. An empty hash matches no password.
     pub password_hash: Bytes,
     /// Whether the user has no password and can only authenticate with its certificate.
     pub no_password: bool,
-    /// Identifies the password. It changes with each new password, and if the user is deleted and
-    /// added again.
+    /// The auth revision at which the password was set. It changes with each new password, and if
+    /// the user is deleted and added again.
     pub revision: u64,
 }
 
@@ -182,13 +182,13 @@ impl Auth {
         self.bytes
     }
 
-    /// The memory that the size leaves out. The size cannot change, because members of all releases
-    /// compare it with their quotas.
+    /// The memory of role grants, which `size_bytes` omits. The formula of `size_bytes` must not
+    /// change, because members of all releases compare its result with their quotas.
     pub(super) fn uncounted_bytes(&self) -> u64 {
         self.grants * GRANT_BYTES
     }
 
-    /// Replaces user `name`, or removes it.
+    /// Inserts or replaces user `name`. `None` removes the user.
     fn set_user(&mut self, name: &str, user: Option<User>) {
         let weight = |user: &User| {
             let roles: usize = user.roles.iter().map(String::len).sum();
@@ -205,7 +205,7 @@ impl Auth {
         self.grants -= before.as_ref().map_or(0, grants);
     }
 
-    /// Replaces role `name`, or removes it.
+    /// Inserts or replaces role `name`. `None` removes the role.
     fn set_role(&mut self, name: &str, permissions: Option<Permissions>) {
         let weight = |role: &Role| {
             let ranges = role.permissions.keys();
@@ -222,14 +222,14 @@ impl Auth {
     }
 }
 
-/// Whether requests need an identity, readable without the store's lock. Clones share the state.
+/// Shows whether authentication is on, without taking the store's lock. Clones share the state.
 #[derive(Clone, Debug, Default)]
 pub struct AuthSwitch(Arc<AtomicU64>);
 
 impl AuthSwitch {
     /// The auth revision while authentication is on, and none while it is off.
     pub fn revision(&self) -> Option<u64> {
-        // Set before the response to the change is sent.
+        // `follow` stores the new value before the response to an auth change is sent.
         let revision = self.0.load(Ordering::Acquire);
         (revision > 0).then_some(revision)
     }

@@ -13,20 +13,20 @@ use super::requests::AuthRequest;
 use super::{Allowed, Auth, ROOT, User};
 use crate::testpoints::mutate;
 
-/// An access that is not a command.
+/// An operation that needs a permission check but does not go through the log.
 #[derive(Clone, Copy, Debug)]
 pub enum Access<'a> {
     /// Reads a range.
     Range(&'a RangeRequest),
-    /// Executes a read-only transaction. Both branches count.
+    /// Executes a read-only transaction. Needs the permissions for both branches.
     Txn(&'a TxnRequest),
     /// Watches keys.
     Watch(&'a KeySet),
     /// Lists the keys of a lease.
     LeaseKeys(LeaseId),
-    /// Lists several leases, as if with their keys.
+    /// Lists several leases. Needs read permission on the keys of each lease.
     LeasesKeys(&'a [LeaseId]),
-    /// Keeps a lease alive, and so its keys.
+    /// Keeps a lease alive. Needs write permission on its keys, since they stay alive too.
     LeaseRenewal(LeaseId),
     /// Requires an identity, but no permission.
     Anything,
@@ -34,13 +34,13 @@ pub enum Access<'a> {
     Administration,
 }
 
-/// The permissions that apply to a request: all, or those of a user.
+/// The permissions that apply to a request: unrestricted for root, otherwise the user's.
 enum Rights<'a> {
     Root,
     User(&'a User),
 }
 
-/// Selects the permissions to read or those to write.
+/// Selects either the readable or the writable ranges of a role.
 type Kind = fn(&Allowed) -> &Ranges;
 
 const READ: Kind = |allowed| &allowed.reads;
@@ -54,12 +54,14 @@ impl Store {
             return Ok(());
         }
         match access {
-            Access::Range(request) => self.may(identity, READ, &request.key, &request.range_end),
+            Access::Range(request) => {
+                self.permits_range(identity, READ, &request.key, &request.range_end)
+            }
             Access::Txn(request) => self.permits_txn(identity, request),
-            Access::Watch(KeySet::One(key)) => self.may(identity, READ, key, b""),
+            Access::Watch(KeySet::One(key)) => self.permits_range(identity, READ, key, b""),
             Access::Watch(KeySet::Range(range)) => {
                 let end = range.end.as_ref().map_or(&b"\0"[..], |end| &end[..]);
-                self.may(identity, READ, &range.start, end)
+                self.permits_range(identity, READ, &range.start, end)
             }
             Access::LeaseKeys(lease) => self.permits_lease(identity, READ, lease),
             Access::LeasesKeys(leases) => {
@@ -74,10 +76,11 @@ impl Store {
         }
     }
 
-    /// Raises the auth revision of a client to the current one, if `command` needs no permission
-    /// for keys: as in etcd, a token from before the last change is enough then. The member that
-    /// proposes the command calls this. When it is applied, every member still compares the
-    /// revisions. That comparison must stay, because members of earlier releases make it.
+    /// Raises the client's auth revision to the current one if `command` needs no key permissions.
+    /// As in etcd, such a command is accepted with a token from before the last auth change.
+    ///
+    /// The proposing member calls this. Apply cannot skip its revision check instead, because
+    /// members of earlier releases make that check.
     pub fn renew_identity(&self, principal: &mut Principal, command: &Command) {
         let Principal::Client(identity) = principal else { return };
         let needs_no_keys = match command {
@@ -92,8 +95,8 @@ impl Store {
         }
     }
 
-    /// Checks that a command may be applied. This check is decisive: permissions may have changed
-    /// since the command was proposed.
+    /// Checks that `principal` may execute `command`. The check at apply time is authoritative,
+    /// because permissions may have changed since the command was proposed.
     pub fn permits_command(&self, principal: &Principal, command: &Command) -> Result<(), Error> {
         if !self.auth.enabled {
             return Ok(());
@@ -110,7 +113,7 @@ impl Store {
             }
             Command::Alarm(request) if request.automatic => Ok(()),
             Command::Compact(_) | Command::Alarm(_) => self.auth.permits_administration(identity),
-            // Only members propose these.
+            // These commands need no permission, because only members propose them.
             Command::LeaseRevoke(_)
             | Command::LeaseCheckpoint(_)
             | Command::HashCheck(_)
@@ -120,10 +123,10 @@ impl Store {
     }
 
     fn permits_put(&self, identity: &Identity, request: &PutRequest) -> Result<(), Error> {
-        self.may(identity, WRITE, &request.key, b"")?;
-        // Revoking the lease deletes its keys.
+        self.permits_range(identity, WRITE, &request.key, b"")?;
+        // Using a lease needs write permission on all its keys, since revoking it deletes them.
         self.permits_lease(identity, WRITE, LeaseId(request.lease))?;
-        if request.prev_kv { self.may(identity, READ, &request.key, b"") } else { Ok(()) }
+        if request.prev_kv { self.permits_range(identity, READ, &request.key, b"") } else { Ok(()) }
     }
 
     fn permits_deletion(
@@ -132,20 +135,22 @@ impl Store {
         request: &DeleteRangeRequest,
     ) -> Result<(), Error> {
         let DeleteRangeRequest { key, range_end, prev_kv } = request;
-        self.may(identity, WRITE, key, range_end)?;
-        if *prev_kv { self.may(identity, READ, key, range_end) } else { Ok(()) }
+        self.permits_range(identity, WRITE, key, range_end)?;
+        if *prev_kv { self.permits_range(identity, READ, key, range_end) } else { Ok(()) }
     }
 
-    /// The response reveals the compared keys, and which branch was executed. So the permission for
-    /// all operations is needed, in both branches and at every depth.
+    /// Checks the permissions for all comparisons and operations, in both branches and at every
+    /// depth. The response reveals information about the compared keys, and which branch ran.
     fn permits_txn(&self, identity: &Identity, request: &TxnRequest) -> Result<(), Error> {
         let compares = request.compare.as_slice();
         mutate!(CompareUnguarded => let compares = &[]);
         for compare in compares {
-            self.may(identity, READ, &compare.key, &compare.range_end)?;
+            self.permits_range(identity, READ, &compare.key, &compare.range_end)?;
         }
         request.success.iter().chain(&request.failure).try_for_each(|op| match op {
-            RequestOp::Range(request) => self.may(identity, READ, &request.key, &request.range_end),
+            RequestOp::Range(request) => {
+                self.permits_range(identity, READ, &request.key, &request.range_end)
+            }
             RequestOp::Put(request) => self.permits_put(identity, request),
             RequestOp::DeleteRange(request) => self.permits_deletion(identity, request),
             RequestOp::Txn(inner) => self.permits_txn(identity, inner),
@@ -156,7 +161,7 @@ impl Store {
         let Some(keys) = self.leases.keys(lease).filter(|keys| !keys.is_empty()) else {
             return Ok(());
         };
-        // As in etcd, the auth revision does not matter here either.
+        // As in etcd, an administrator is permitted even with a stale auth revision.
         if self.auth.permits_administration(identity).is_ok() {
             return Ok(());
         }
@@ -168,7 +173,7 @@ impl Store {
         }
     }
 
-    fn may(
+    fn permits_range(
         &self,
         identity: &Identity,
         kind: Kind,
@@ -185,8 +190,7 @@ impl Store {
 }
 
 impl Auth {
-    /// Checks that the user exists. As in etcd, it may have been identified at an older auth
-    /// revision.
+    /// Checks that the user exists. As in etcd, a stale auth revision is accepted.
     fn identified(&self, identity: &Identity) -> Result<(), Error> {
         if identity.revision == 0 {
             return Err(Error::UserEmpty);
@@ -215,8 +219,8 @@ impl Auth {
         Union(self.roles_of(user).map(move |role| kind(role.allowed())))
     }
 
-    /// Unlike for keys, the auth revision does not matter: as in etcd, an administrator with an old
-    /// one may continue.
+    /// Checks that the user has the role `root`. As in etcd, a stale auth revision is accepted
+    /// here, unlike in the checks for keys.
     fn permits_administration(&self, identity: &Identity) -> Result<(), Error> {
         if identity.user.is_empty() {
             return Err(Error::UserEmpty);
@@ -225,7 +229,8 @@ impl Auth {
         if is_root(user) { Ok(()) } else { Err(Error::PermissionDenied) }
     }
 
-    /// Users may read their own entry and the roles that they have.
+    /// Checks the permission for an auth request. Any user may read the auth status, their own user
+    /// entry and their own roles. All other requests need an administrator.
     fn permits_request(&self, identity: &Identity, request: &AuthRequest) -> Result<(), Error> {
         let holds = |role: &str| {
             self.users.get(&*identity.user).is_some_and(|user| user.roles.contains(role))

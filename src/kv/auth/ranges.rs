@@ -30,13 +30,13 @@ impl Ranges {
             Range { start, end }
         };
         let mut ranges: Vec<Range> = ranges.map(range).collect();
-        ranges.sort_unstable_by(|one, other| one.start.cmp(&other.start));
+        ranges.sort_unstable_by(|left, right| left.start.cmp(&right.start));
         let mut union: Vec<Range> = Vec::new();
         for range in ranges {
             match union.last_mut() {
                 Some(last) if last.end.as_ref().is_none_or(|end| *end >= range.start) => {
                     last.end = match (last.end.take(), range.end) {
-                        (Some(one), Some(other)) => Some(one.max(other)),
+                        (Some(left), Some(right)) => Some(left.max(right)),
                         (None, _) | (_, None) => None,
                     };
                 }
@@ -63,7 +63,8 @@ impl<'a, I: Iterator<Item = &'a Ranges> + Clone> Union<I> {
         self.0.clone().find_map(|ranges| ranges.around(key))
     }
 
-    /// Whether the union has no gap from `start` to an end that `is_enough`, or to no end at all.
+    /// Whether the union is contiguous from `start` up to a key that satisfies `is_enough`, or up
+    /// to the end of the key space.
     fn reaches(&self, start: &[u8], is_enough: impl Fn(&[u8]) -> bool) -> bool {
         let mut found = self.around(start);
         while let Some(range) = found {
@@ -112,14 +113,16 @@ mod tests {
     }
 
     proptest! {
-        /// Members of earlier releases merge the roles, and all members must decide alike.
+        /// Earlier releases merge the ranges of all roles. Checking the roles separately must give
+        /// the same result, because all members must agree on a permission.
         #[test]
-        fn separate_roles_cover_what_their_merged_ranges_cover(
+        fn union_of_roles_covers_the_same_keys_as_their_merged_ranges(
             roles in vec(vec((key(), key()), 0..4), 0..4),
             requests in vec((key(), key()), 32),
         ) {
             let merged = Ranges::new(roles.iter().flatten().cloned());
-            let roles: Vec<_> = roles.into_iter().map(|one| Ranges::new(one.into_iter())).collect();
+            let roles: Vec<_> =
+                roles.into_iter().map(|role| Ranges::new(role.into_iter())).collect();
             for (key, end) in requests {
                 let expected = merged.around(&key).is_some_and(|range| match &end[..] {
                     [] => true,

@@ -1,5 +1,5 @@
-//! Requests that read users and roles, with the type of their answer. In the log they are
-//! [`AuthRequest`]s like any other.
+//! Typed requests that read users and roles: each has its own response type. In the log they are
+//! ordinary [`AuthRequest`]s.
 
 use std::marker::PhantomData;
 
@@ -65,7 +65,7 @@ impl<A: TryFrom<AuthAnswer, Error = AuthAnswer>> WriteRequest for AuthRead<A> {
 
     fn from_response(response: Response<Found>) -> AuthResponse<A> {
         let AuthResponse { revision, auth_revision, answer } = AuthRequest::from_response(response);
-        let answer = A::try_from(answer).expect("a read has an answer of its type");
+        let answer = A::try_from(answer).expect("the answer's type matches the request");
         AuthResponse { revision, auth_revision, answer }
     }
 }
@@ -103,7 +103,7 @@ mod tests {
         let at = LogPosition { term: 1, index: machine.applied() + 1 };
         let command: Command = request.into();
         let answer = machine.apply_and_answer(at, command).expect("authentication is off");
-        let Answer::Ready(response) = answer else { panic!("it reads no keys") };
+        let Answer::Ready(response) = answer else { panic!("expected a complete response") };
         R::from_response(response)
     }
 

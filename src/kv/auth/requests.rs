@@ -9,7 +9,7 @@ pub enum PermissionKind {
     Read,
     /// Writing and deleting.
     Write,
-    /// Both.
+    /// Reading, writing and deleting.
     ReadWrite,
 }
 
@@ -39,9 +39,8 @@ pub struct Permission {
 pub enum AuthRequest {
     /// Turns authentication on. From then on, requests need an identity.
     Enable {
-        /// The secret with which members sign tokens. Ignored if there is one already. While
-        /// authentication is on there may be none, if the cluster was restored from the data of
-        /// another one.
+        /// The secret with which members sign tokens. Ignored if the store already has a secret. A
+        /// cluster restored from another cluster's data may have authentication on but no secret.
         secret: Bytes,
     },
     /// Turns authentication off.
@@ -50,11 +49,11 @@ pub enum AuthRequest {
     Status,
     /// Adds a user.
     UserAdd {
-        /// Its name.
+        /// The name of the user.
         name: String,
-        /// The hash of its password in bcrypt's format. Empty if no password matches.
+        /// The bcrypt hash of the password. An empty hash matches no password.
         password_hash: Bytes,
-        /// Whether it can only authenticate with its certificate.
+        /// Whether the user can only authenticate with a certificate.
         no_password: bool,
     },
     /// Returns the roles of a user.
@@ -73,7 +72,7 @@ pub enum AuthRequest {
     UserChangePassword {
         /// The user.
         name: String,
-        /// As in [`Self::UserAdd`].
+        /// The bcrypt hash of the new password. An empty hash matches no password.
         password_hash: Bytes,
     },
     /// Grants a role to a user.
@@ -92,7 +91,7 @@ pub enum AuthRequest {
     },
     /// Adds a role without permissions.
     RoleAdd {
-        /// Its name.
+        /// The name of the role.
         name: String,
     },
     /// Returns the permissions of a role.
@@ -102,7 +101,7 @@ pub enum AuthRequest {
     },
     /// Returns all roles.
     RoleList,
-    /// Removes a role, also from all users.
+    /// Removes a role, and revokes it from all users.
     RoleDelete {
         /// The role.
         name: String,
@@ -126,7 +125,7 @@ pub enum AuthRequest {
 }
 
 impl AuthRequest {
-    /// The size that the request may add to the data.
+    /// The number of bytes that the request may add to the store.
     pub(in super::super) fn cost_bytes(&self) -> u64 {
         let bytes = match self {
             Self::UserAdd { name, password_hash, .. } => name.len() + password_hash.len(),
@@ -168,10 +167,11 @@ pub enum AuthAnswer {
 }
 
 impl AuthAnswer {
-    /// The memory of the list.
+    /// The memory that the names or permissions in this answer occupy.
     pub(crate) fn held_bytes(&self) -> u64 {
-        let of_permission =
-            |one: &Permission| size_of::<Permission>() + one.key.len() + one.range_end.len();
+        let of_permission = |permission: &Permission| {
+            size_of::<Permission>() + permission.key.len() + permission.range_end.len()
+        };
         let bytes: usize = match self {
             Self::Done | Self::Enabled(_) => 0,
             Self::Names(names) => names.iter().map(|name| size_of::<String>() + name.len()).sum(),

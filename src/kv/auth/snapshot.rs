@@ -1,4 +1,5 @@
-//! Users and roles in a snapshot: three tables. A table without content has no rows.
+//! Encodes users and roles in a snapshot, as three tables: settings, roles and users. An unused
+//! table has no rows.
 
 use bytes::Bytes;
 
@@ -7,31 +8,32 @@ use crate::kv::snapshot::error::SnapshotError;
 
 use super::{Auth, FIRST_REVISION, Permission, PermissionKind, Permissions, User, permissions};
 
-/// A user, for exchange with other formats.
+/// A user, in the form used to import from and export to other snapshot formats.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserRecord {
-    /// Its name.
+    /// The name of the user.
     pub name: String,
-    /// The hash of its password in bcrypt's format. Empty if no password matches.
+    /// The bcrypt hash of the password. An empty hash matches no password.
     pub password_hash: Bytes,
-    /// Whether it can only authenticate with its certificate.
+    /// Whether the user can only authenticate with a certificate.
     pub no_password: bool,
-    /// Its roles, in order.
+    /// The user's roles, in order.
     pub roles: Vec<String>,
 }
 
 /// The tables, in the order in which they are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in super::super) enum AuthTable {
-    /// One row with everything apart from users and roles.
+    /// A single row: whether authentication is on, the auth revision and the token secret.
     Settings,
     Roles,
     Users,
 }
 
 impl Auth {
-    /// The users and roles of another cluster. If authentication is on, the members have no secret
-    /// yet; see [`AuthRequest::Enable`](super::AuthRequest::Enable).
+    /// Builds the auth state from another cluster's users and roles. The result has no token
+    /// secret, even if authentication is on; see
+    /// [`AuthRequest::Enable`](super::AuthRequest::Enable).
     pub fn of_another_cluster(
         enabled: bool,
         revision: u64,
@@ -40,7 +42,8 @@ impl Auth {
     ) -> Self {
         let mut auth = Self::default();
         for (name, permissions) in roles {
-            let range = |one: Permission| ((one.key, one.range_end), one.kind);
+            let range =
+                |permission: Permission| ((permission.key, permission.range_end), permission.kind);
             auth.set_role(&name, Some(permissions.into_iter().map(range).collect()));
         }
         let revision = revision.max(FIRST_REVISION + 1);
@@ -51,7 +54,8 @@ impl Auth {
             auth.set_user(&name, Some(User { credential: revision, ..user }));
         }
         if enabled || !auth.users.is_empty() || !auth.roles.is_empty() {
-            (auth.enabled, auth.revision) = (enabled, revision);
+            auth.enabled = enabled;
+            auth.revision = revision;
         }
         auth
     }
@@ -71,7 +75,7 @@ impl Auth {
         self.roles.iter().map(|(name, role)| (name.clone(), permissions(role)))
     }
 
-    /// Calls `row` with each row. `row` has to clear the buffer.
+    /// Encodes each row into a buffer and passes it to `row`, which must clear the buffer.
     pub(in super::super) fn write(&self, mut row: impl FnMut(AuthTable, &mut Vec<u8>)) {
         let mut out = Vec::new();
         if self.revision > FIRST_REVISION {
@@ -109,52 +113,56 @@ impl Auth {
         table: AuthTable,
         reader: &mut Reader<'_>,
     ) -> Result<(), SnapshotError> {
-        let sound = match table {
+        let is_valid = match table {
             AuthTable::Settings => self.read_settings(reader)?,
             AuthTable::Roles => self.read_role(reader)?,
             AuthTable::Users => self.read_user(reader)?,
         };
-        if sound { Ok(()) } else { Err(SnapshotError::Invalid("invalid users or roles")) }
+        if is_valid { Ok(()) } else { Err(SnapshotError::Invalid("invalid users or roles")) }
     }
 
     fn read_settings(&mut self, reader: &mut Reader<'_>) -> Result<bool, SnapshotError> {
-        let (enabled, revision) = (reader.u8("enabled")?, reader.u64("auth revision")?);
+        let enabled = reader.u8("enabled")?;
+        let revision = reader.u64("auth revision")?;
         let secret = Bytes::copy_from_slice(reader.slice("secret")?);
-        let sound = enabled <= 1 && self.revision == FIRST_REVISION && revision > FIRST_REVISION;
-        (self.enabled, self.revision, self.secret) = (enabled == 1, revision, secret);
-        Ok(sound)
+        let is_valid = enabled <= 1 && self.revision == FIRST_REVISION && revision > FIRST_REVISION;
+        self.enabled = enabled == 1;
+        self.revision = revision;
+        self.secret = secret;
+        Ok(is_valid)
     }
 
     fn read_role(&mut self, reader: &mut Reader<'_>) -> Result<bool, SnapshotError> {
         let name = reader.text("role")?;
         let mut role = Permissions::new();
-        let mut sound = self.roles.last_key_value().is_none_or(|(last, _)| *last < name);
+        let mut is_valid = self.roles.last_key_value().is_none_or(|(last, _)| *last < name);
         for _ in 0..reader.u64("permissions")? {
             let key = Bytes::copy_from_slice(reader.slice("key")?);
             let range_end = Bytes::copy_from_slice(reader.slice("range end")?);
             let kind = PermissionKind::numbered(reader.u8("permission")?)?;
             let range = (key, range_end);
-            sound &= role.last_key_value().is_none_or(|(last, _)| *last < range);
+            is_valid &= role.last_key_value().is_none_or(|(last, _)| *last < range);
             role.insert(range, kind);
         }
         self.set_role(&name, Some(role));
-        Ok(sound)
+        Ok(is_valid)
     }
 
     fn read_user(&mut self, reader: &mut Reader<'_>) -> Result<bool, SnapshotError> {
         let name = reader.text("user")?;
         let password_hash = Bytes::copy_from_slice(reader.slice("password")?);
-        let (no_password, credential) = (reader.u8("no password")?, reader.u64("credential")?);
+        let no_password = reader.u8("no password")?;
+        let credential = reader.u64("credential")?;
         let mut user =
             User { password_hash, no_password: no_password == 1, credential, ..User::default() };
         let in_order = self.users.last_key_value().is_none_or(|(last, _)| *last < name);
-        let mut sound = in_order && no_password <= 1 && credential <= self.revision;
+        let mut is_valid = in_order && no_password <= 1 && credential <= self.revision;
         for _ in 0..reader.u64("roles")? {
             let role = reader.text("role")?;
-            sound &= user.roles.last().is_none_or(|last| *last < role);
+            is_valid &= user.roles.last().is_none_or(|last| *last < role);
             user.roles.insert(role);
         }
         self.set_user(&name, Some(user));
-        Ok(sound)
+        Ok(is_valid)
     }
 }
