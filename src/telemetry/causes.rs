@@ -1,6 +1,6 @@
-//! Errors as one line of the log.
+//! Formats an error and its causes as one log line.
 
-/// An error with its causes: tonic's own texts say only "transport error".
+/// Formats `error` with its chain of causes. On its own, a tonic error says only "transport error".
 pub fn describe(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

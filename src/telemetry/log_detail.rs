@@ -1,4 +1,4 @@
-//! The level of events that programs read and people skip: single votes, roles and connections.
+//! Chooses the log level of detailed events, such as single votes, role changes and connections.
 //!
 //! A text log is for people, and has these details at `debug`. A JSON log feeds queries and alerts
 //! that select events by their message and fields, so it has them at `info`.
@@ -16,7 +16,7 @@ pub(crate) fn is_at_info() -> bool {
     AT_INFO.load(Ordering::Relaxed)
 }
 
-/// Logs a detail. Takes the arguments of `tracing::info!`.
+/// Logs at `info` in a JSON log, and at `debug` otherwise. Takes the arguments of `tracing::info!`.
 macro_rules! detail {
     ($($argument:tt)*) => {
         if $crate::telemetry::log_detail::is_at_info() {

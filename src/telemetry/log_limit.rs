@@ -1,10 +1,11 @@
 //! Limits how often the same event is logged. The next line of that event contains the number of
 //! lines that were left out.
 //!
-//! A peer or a broken network can cause the same event many times a second. A log line for each
-//! would hide the others, and cost time. The caller passes the time. Memory is bounded: when there
-//! is no room for another key in the current period, events with new keys are not logged, so a peer
-//! cannot avoid the limit by varying what it sends.
+//! A peer or a broken network can cause the same event many times a second. Logging each occurrence
+//! would cost time and bury other lines.
+//!
+//! The number of tracked keys is bounded. While the table is full, events with new keys are not
+//! logged, so a peer cannot evade the limit by varying what it sends.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use std::time::{Duration, Instant};
 /// Maximum number of distinct events tracked at a time.
 const KEYS_MAX: usize = 64;
 
-/// Lets each kind of event, told apart by `K`, be logged `burst` times in a period.
+/// A rate limiter that allows `burst` log lines per period for each key `K`.
 #[derive(Debug)]
 pub struct LogLimit<K> {
     burst: u32,
@@ -20,7 +21,7 @@ pub struct LogLimit<K> {
     seen: BTreeMap<K, Seen>,
 }
 
-/// The period of one kind of event.
+/// The counts of one key in its current period.
 #[derive(Debug)]
 struct Seen {
     since: Instant,
@@ -34,14 +35,15 @@ impl<K: Ord> LogLimit<K> {
         Self { burst, period, seen: BTreeMap::new() }
     }
 
-    /// `Some` if this event is to be logged, with the number of its kind suppressed since the last
-    /// line.
+    /// Decides whether to log an event at time `now`. If so, returns how many events with this
+    /// `key` were suppressed since its last line.
     pub fn admit(&mut self, key: K, now: Instant) -> Option<u64> {
         let period = self.period;
         let is_over = |seen: &Seen| now.saturating_duration_since(seen.since) >= period;
         if let Some(seen) = self.seen.get_mut(&key) {
             if is_over(seen) {
-                (seen.since, seen.logged) = (now, 0);
+                seen.since = now;
+                seen.logged = 0;
             }
             if seen.logged == self.burst {
                 seen.suppressed += 1;
@@ -73,8 +75,8 @@ mod tests {
         let start = Instant::now();
         let admitted: Vec<_> = (0..5).map(|_| limit.admit("one", start)).collect();
         assert_eq!(admitted, [Some(0), Some(0), None, None, None]);
-        assert_eq!(limit.admit("other", start), Some(0), "kinds do not count for each other");
-        assert_eq!(limit.admit("one", start + PERIOD), Some(3), "the count goes with the next");
+        assert_eq!(limit.admit("other", start), Some(0), "each key has its own limit");
+        assert_eq!(limit.admit("one", start + PERIOD), Some(3), "three lines were suppressed");
         assert_eq!(limit.admit("one", start + PERIOD), Some(0));
         assert_eq!(limit.admit("one", start + PERIOD), None);
     }
@@ -85,7 +87,7 @@ mod tests {
         let start = Instant::now();
         let admitted = (0..10_000).filter(|key| limit.admit(*key, start).is_some()).count();
         assert_eq!((admitted, limit.seen.len()), (KEYS_MAX, KEYS_MAX));
-        assert_eq!(limit.admit(20_000, start + PERIOD), Some(0), "room comes back with time");
+        assert_eq!(limit.admit(20_000, start + PERIOD), Some(0), "expired keys are evicted");
         assert_eq!(limit.seen.len(), 1);
     }
 }

@@ -1,12 +1,11 @@
 //! Measures how long a request spends in each stage, for the log of slow requests and for traces.
 //!
 //! The layers between the client port and the state machine call [`enter`] when a request reaches
-//! its next stage. The record belongs to the task of the request, like a span of `tracing`. So no
-//! layer has to pass it on, and requests that fail or are cancelled have one, too. In any other
-//! task, [`enter`] has no effect.
+//! its next stage. The measurements are task-local, so no layer has to pass them on, and failed or
+//! cancelled requests are measured too. Outside a request's task, [`enter`] has no effect.
 //!
-//! Every request pays for this, so a stage costs one clock reading and no allocation. For a traced
-//! request, the order and times of its stages are kept as well ([`Path`]).
+//! Every request is measured, so a stage change is kept cheap: one clock reading and no allocation.
+//! For a traced request, the order and times of its stages are kept as well ([`Path`]).
 
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
@@ -24,7 +23,7 @@ pub enum Stage {
     Commit,
     /// The state machine is applying the request's batch.
     Apply,
-    /// Anything else: a password's hash, the store, memory for a large response, encoding.
+    /// Anything else: hashing a password, reading the store, waiting for response memory, encoding.
     Other,
 }
 
@@ -36,7 +35,7 @@ const SPANS_MAX: usize = 64;
 
 tokio::task_local! {
     static CURRENT: Cell<Stages>;
-    /// Set only if `Stages::is_traced`.
+    /// The stage spans of this task's request. Set only if the request is traced.
     static PATH: RefCell<Path>;
 }
 
@@ -74,10 +73,11 @@ impl Stages {
         Self { stage, since: self.since.max(at), ..self }
     }
 
-    /// Enters a stage in the request's own task, which may also record its path.
+    /// Like [`Self::entering`], but also records a span if the request is traced. Must be called in
+    /// the request's task.
     fn passing(self, stage: Stage, at: Instant) -> Self {
         if self.is_traced {
-            note(|path| path.enter(stage, at));
+            update_path(|path| path.enter(stage, at));
         }
         self.entering(stage, at)
     }
@@ -87,18 +87,18 @@ impl Stages {
         Duration::from_micros(self.spent_us[stage as usize].into())
     }
 
-    /// The received bytes of its body.
+    /// The bytes of the request body that have been received.
     pub fn received_bytes(&self) -> u32 {
         self.received_bytes
     }
 }
 
-/// A request in one of its stages.
+/// The time span that a request spent in one stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StageSpan {
     /// The stage.
     pub stage: Stage,
-    /// When it began.
+    /// When the stage began.
     pub began: Instant,
     /// When the next stage began, or the request ended.
     pub ended: Instant,
@@ -148,7 +148,7 @@ impl Path {
     }
 }
 
-/// The request of this task passes to `stage` now.
+/// Records that this task's request enters `stage` now.
 pub fn enter(stage: Stage) {
     change(|stages| stages.passing(stage, Instant::now()));
 }
@@ -162,7 +162,7 @@ pub fn enter_at(stage: Stage, at: Instant) {
 pub fn committed_at(index: u64) {
     change(|stages| {
         if stages.is_traced {
-            note(|path| {
+            update_path(|path| {
                 if let Some(last) = path.0.last_mut() {
                     last.entry = Some(index);
                 }
@@ -187,8 +187,8 @@ fn change(by: impl FnOnce(Stages) -> Stages) {
 }
 
 #[cold]
-fn note(by: impl FnOnce(&mut Path)) {
-    // There is a path, as the caller has checked.
+fn update_path(by: impl FnOnce(&mut Path)) {
+    // This cannot fail: callers have checked `is_traced`, so `PATH` is set.
     let _ = PATH.try_with(|path| by(&mut path.borrow_mut()));
 }
 
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_traced_request_has_a_path() {
+    fn traced_request_records_a_span_for_each_stage() {
         let start = Instant::now();
         let (mut stages, mut path) = (Stages::begin(start), Path::begin(start));
         path.during(&mut stages, || enter_at(Stage::Commit, start + 2 * MS));

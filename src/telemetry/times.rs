@@ -14,11 +14,11 @@ pub struct Interval {
 /// The write and apply times of one entry, if they are known and still kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryTime {
-    /// Its log index.
+    /// The log index of the entry.
     pub index: u64,
-    /// From the append until the entry was durable.
+    /// The interval from appending the entry until it was durable.
     pub written: Option<Interval>,
-    /// From the known commit until the entry was applied.
+    /// The interval from learning of the entry's commit until it was applied.
     pub applied: Option<Interval>,
 }
 
@@ -37,7 +37,7 @@ impl UnixClock {
         Self { read_at: Instant::now(), unix_ns: since_epoch.as_nanos() as u64 }
     }
 
-    /// `at` in nanoseconds since 1970. No result is later than the reading of the clocks.
+    /// Converts `at` to Unix nanoseconds, capped at the time when the clocks were read.
     pub fn unix_ns(self, at: Instant) -> u64 {
         let ago = self.read_at.saturating_duration_since(at);
         self.unix_ns.saturating_sub(ago.as_nanos() as u64)
