@@ -7,15 +7,15 @@ use bytes::{BufMut, Bytes};
 /// Why bytes are not a valid command or snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// They were written by a later version.
+    /// The format version is unknown, so a later release wrote the bytes.
     #[error("format version {0} is unknown")]
     Version(u8),
-    /// They contain a kind of item that this version does not know.
+    /// The bytes contain a kind of item that this release does not know.
     #[error("{what} of kind {kind} is unknown")]
     Kind {
-        /// What the item should be.
+        /// The item that was being decoded, such as "command".
         what: &'static str,
-        /// The number of its kind.
+        /// The unknown kind byte.
         kind: u8,
     },
     /// The bytes end too soon.
@@ -24,7 +24,7 @@ pub enum DecodeError {
     /// Bytes follow after the end.
     #[error("{0} trailing bytes")]
     Trailing(usize),
-    /// A value is invalid, or not in its only encoding.
+    /// A value is invalid, or its encoding is not canonical.
     #[error("malformed {0}")]
     Malformed(&'static str),
     /// Transactions are nested beyond the limit.
@@ -52,25 +52,25 @@ pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.put_slice(bytes);
 }
 
-/// Reads encoded values from the front.
+/// Decodes values sequentially from a buffer.
 #[derive(Debug)]
 pub(crate) struct Reader<'a> {
     bytes: &'a Bytes,
-    place: usize,
+    position: usize,
 }
 
 impl<'a> Reader<'a> {
     pub(crate) fn new(bytes: &'a Bytes) -> Self {
-        Self { bytes, place: 0 }
+        Self { bytes, position: 0 }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.place == self.bytes.len()
+        self.position == self.bytes.len()
     }
 
     pub(crate) fn u8(&mut self, what: &'static str) -> Result<u8, DecodeError> {
-        let byte = self.bytes.get(self.place).ok_or(DecodeError::Truncated(what))?;
-        self.place += 1;
+        let byte = self.bytes.get(self.position).ok_or(DecodeError::Truncated(what))?;
+        self.position += 1;
         Ok(*byte)
     }
 
@@ -84,7 +84,7 @@ impl<'a> Reader<'a> {
             }
             value |= bits << shift;
             if byte & 0x80 == 0 {
-                // A last byte of zero would be a second encoding of the same number.
+                // Reject a trailing zero byte: only the shortest encoding of a number is valid.
                 let shortest = byte != 0 || shift == 0;
                 return if shortest { Ok(value) } else { Err(DecodeError::Malformed(what)) };
             }
@@ -101,16 +101,16 @@ impl<'a> Reader<'a> {
         Ok((folded >> 1).cast_signed() ^ -(folded & 1).cast_signed())
     }
 
-    /// A byte string that shares the buffer.
+    /// Reads a byte string without copying it; the result shares the buffer.
     pub(crate) fn bytes(&mut self, what: &'static str) -> Result<Bytes, DecodeError> {
         let begin = self.skip(what)?;
-        Ok(self.bytes.slice(begin..self.place))
+        Ok(self.bytes.slice(begin..self.position))
     }
 
     /// A byte string, borrowed from the buffer.
     pub(crate) fn slice(&mut self, what: &'static str) -> Result<&'a [u8], DecodeError> {
         let begin = self.skip(what)?;
-        Ok(&self.bytes[begin..self.place])
+        Ok(&self.bytes[begin..self.position])
     }
 
     /// A string in UTF-8.
@@ -122,17 +122,17 @@ impl<'a> Reader<'a> {
     /// Skips a byte string with its length, and returns where the string begins.
     fn skip(&mut self, what: &'static str) -> Result<usize, DecodeError> {
         let length = self.u32(what)? as usize;
-        let begin = self.place;
+        let begin = self.position;
         if length > self.bytes.len() - begin {
             return Err(DecodeError::Truncated(what));
         }
-        self.place += length;
+        self.position += length;
         Ok(begin)
     }
 
-    /// Checks that nothing follows.
+    /// Checks that no bytes are left.
     pub(crate) fn end(self) -> Result<(), DecodeError> {
-        match self.bytes.len() - self.place {
+        match self.bytes.len() - self.position {
             0 => Ok(()),
             left => Err(DecodeError::Trailing(left)),
         }

@@ -23,7 +23,7 @@ use super::types::{
 use codec::{DecodeError, Reader, put_bytes, put_i64, put_u64};
 use validate::{TXN_DEPTH_MAX, TXN_OPS_MAX};
 
-/// The size that a lease counts for the quota, as in etcd.
+/// The bytes that a lease counts toward the quota, as in etcd.
 const LEASE_COST_BYTES: u64 = 64;
 
 /// A change of the replicated state.
@@ -132,7 +132,7 @@ impl Command {
         })
     }
 
-    /// The size that the command may add to the data, as etcd counts it for the quota. For a
+    /// The bytes that the command may add to the store, as etcd counts them for the quota. For a
     /// transaction, the larger branch counts.
     pub fn cost_bytes(&self) -> u64 {
         match self {
@@ -167,8 +167,8 @@ impl Command {
         }
     }
 
-    /// Whether the command names each key that it reads or changes, so that the time to apply it is
-    /// proportional to its size. Ranges, compactions and the end of a lease can take time
+    /// Whether the command lists every key that it reads or changes, so that its apply time is
+    /// proportional to its size. Ranges, compactions and lease revocations can take time
     /// proportional to the size of the store.
     pub fn names_its_keys(&self) -> bool {
         match self {
@@ -180,7 +180,7 @@ impl Command {
             | Self::HashReport(_) => true,
             Self::DeleteRange(request) => request.range_end.is_empty(),
             Self::Txn(request) => txn_names_its_keys(request),
-            // A role may have any number of users, and a list any length.
+            // Auth requests are unbounded too: they may update or list any number of users.
             Self::Compact(_) | Self::LeaseRevoke(_) | Self::Auth(_) => false,
         }
     }
@@ -200,8 +200,9 @@ impl Command {
     }
 }
 
-/// A transaction beyond the default limit has a kind of its own. Release 0.1.0 would reject it when
-/// it applies it, and diverge; an unknown kind makes it halt instead.
+/// The kind byte of a transaction: 3, or 13 if it exceeds the default operation limit. Release
+/// 0.1.0 would reject such a transaction at apply time and diverge from the other members. An
+/// unknown kind makes that release halt instead.
 fn txn_kind(request: &TxnRequest) -> u8 {
     if txn_ops(request) <= TXN_OPS_MAX { 3 } else { 13 }
 }
@@ -212,8 +213,8 @@ fn txn_ops(request: &TxnRequest) -> usize {
         RequestOp::Txn(inner) => txn_ops(inner),
         RequestOp::Range(_) | RequestOp::Put(_) | RequestOp::DeleteRange(_) => 0,
     });
-    let own = request.compare.len().max(request.success.len()).max(request.failure.len());
-    own + inner.max().unwrap_or(0)
+    let outer = request.compare.len().max(request.success.len()).max(request.failure.len());
+    outer + inner.max().unwrap_or(0)
 }
 
 /// [`Command::size_hint`] for a transaction. It avoids a reallocation after a large value, which
@@ -307,7 +308,7 @@ fn read_alarm(reader: &mut Reader<'_>) -> Result<AlarmRequest, DecodeError> {
     Ok(AlarmRequest { action, alarm: Alarm { member: reader.u64("member")?, kind }, automatic })
 }
 
-/// The number of a kind of alarm in the log and in snapshots. It is etcd's.
+/// The number that encodes `kind` in the log and in snapshots. etcd uses the same numbers.
 pub(super) fn alarm_kind_number(kind: AlarmKind) -> u8 {
     match kind {
         AlarmKind::NoSpace => 1,

@@ -10,16 +10,16 @@ use std::ops::Bound;
 use crate::kv::error::Error;
 use crate::kv::types::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 
-/// The maximum number of comparisons, and of operations in a branch, of a transaction. Those of the
-/// outer transaction also count for a nested one.
+/// The maximum number of comparisons in a transaction, and of operations in each branch. A nested
+/// transaction may use only the part of the limit that its enclosing transactions leave.
 pub const TXN_OPS_MAX: usize = 128;
 
-/// The highest limit that an operator may set instead of [`TXN_OPS_MAX`]. Apply checks only this
-/// one, since members with different settings must agree.
+/// The highest limit that an operator may set instead of [`TXN_OPS_MAX`]. Apply enforces only this
+/// ceiling, because members with different settings must reach the same result.
 pub(crate) const TXN_OPS_CEILING: usize = 32 << 10;
 
-/// The maximum depth of nested transactions that the log may contain, including the outermost. It
-/// is low enough for recursion. The gRPC decoder has a lower limit for those of clients.
+/// The maximum nesting depth of a transaction in the log, counting the outermost. It is low enough
+/// that recursion cannot overflow the stack. The gRPC decoder limits clients further.
 pub const TXN_DEPTH_MAX: usize = 64;
 
 impl RangeRequest {
@@ -70,7 +70,7 @@ impl TxnRequest {
     /// Like [`validate`](Self::validate), with another limit of operations.
     pub(crate) fn validate_within(&self, ops_max: usize) -> Result<(), Error> {
         check_txn(self, ops_max, TXN_DEPTH_MAX)?;
-        // After `check_txn`, whose limits keep this cheap.
+        // Check for duplicate keys last: the limits of `check_txn` keep that check cheap.
         check_keys(&self.success)?;
         check_keys(&self.failure)?;
         Ok(())
@@ -100,8 +100,8 @@ fn check_txn(txn: &TxnRequest, ops_max: usize, depth_max: usize) -> Result<(), E
     Ok(())
 }
 
-/// The keys that a list of operations may write, whichever branches are executed. A request of the
-/// largest size contains some hundred thousand keys, so sets are joined by moving the smaller one.
+/// The keys that a list of operations may write, whichever branches are executed. A request can
+/// contain several hundred thousand keys, so a merge moves the smaller set into the larger.
 #[derive(Default)]
 struct Writes<'a> {
     puts: BTreeSet<&'a [u8]>,
@@ -143,7 +143,7 @@ fn check_inner<'a>(writes: &mut Writes<'a>, inner: &'a TxnRequest) -> Result<(),
     // Each branch is compared with the operations before it, but not with the other branch: only
     // one of them is executed.
     for branch in &branches {
-        if meet(&writes.puts, &branch.puts) || writes.deletes.cover_any(&branch.puts) {
+        if intersect(&writes.puts, &branch.puts) || writes.deletes.cover_any(&branch.puts) {
             return Err(Error::DuplicateKey);
         }
     }
@@ -157,7 +157,7 @@ fn check_inner<'a>(writes: &mut Writes<'a>, inner: &'a TxnRequest) -> Result<(),
     Ok(())
 }
 
-fn meet(a: &BTreeSet<&[u8]>, b: &BTreeSet<&[u8]>) -> bool {
+fn intersect(a: &BTreeSet<&[u8]>, b: &BTreeSet<&[u8]>) -> bool {
     let (small, large) = if a.len() < b.len() { (a, b) } else { (b, a) };
     small.iter().any(|key| large.contains(key))
 }
@@ -166,7 +166,7 @@ fn meet(a: &BTreeSet<&[u8]>, b: &BTreeSet<&[u8]>) -> bool {
 #[derive(Default)]
 struct Deletes<'a> {
     keys: BTreeSet<&'a [u8]>,
-    /// The end of each range by its beginning. None if it has no end.
+    /// Maps the start of each range to its end. `None` means unbounded.
     ranges: BTreeMap<&'a [u8], Option<&'a [u8]>>,
 }
 
@@ -184,8 +184,7 @@ impl<'a> Deletes<'a> {
 
     fn insert_range(&mut self, begin: &'a [u8], end: Option<&'a [u8]>) {
         let (mut begin, mut end) = (begin, end);
-        // Merges ranges that overlap or touch, beginning with the last that does not begin after
-        // the end.
+        // Merge every existing range that overlaps or touches the new range, from right to left.
         loop {
             let last = match end {
                 Some(end) => self.ranges.range(..=end).next_back(),
@@ -231,6 +230,7 @@ impl<'a> Deletes<'a> {
         let mut ranges = self.ranges.iter().map(|(begin, end)| {
             (Bound::Included(*begin), end.map_or(Bound::Unbounded, Bound::Excluded))
         });
-        meet(&self.keys, keys) || ranges.any(|range| keys.range::<[u8], _>(range).next().is_some())
+        intersect(&self.keys, keys)
+            || ranges.any(|range| keys.range::<[u8], _>(range).next().is_some())
     }
 }

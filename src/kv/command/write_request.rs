@@ -1,5 +1,5 @@
-//! Requests that are a command of their own, each with the type of its response. So a caller that
-//! proposes a request gets the response to it, and not to any command.
+//! Pairs each request type that converts to a [`Command`] with its response type. A caller that
+//! proposes a request thus gets a typed response instead of the [`Response`] enum.
 
 use crate::kv::auth::{AuthRequest, AuthResponse};
 use crate::kv::read::found::Found;
@@ -13,7 +13,7 @@ use crate::kv::types::{
 
 use super::Command;
 
-/// A request that is a command of its own, with the type of its response.
+/// A request that can be proposed as a [`Command`] and has a typed response.
 pub trait WriteRequest: Into<Command> {
     /// The type of the response.
     type Response;
@@ -39,7 +39,7 @@ macro_rules! write_requests {
                 fn from_response(response: Response<Found>) -> $response {
                     match response {
                         Response::$variant(response) => response,
-                        other => panic!("a command has a response of its kind, not {other:?}"),
+                        other => panic!("the response does not match the command: {other:?}"),
                     }
                 }
             }
