@@ -1,9 +1,9 @@
 //! The answer to a command: its outcome, and the keys that it read or deleted. The keys are
 //! collected afterwards, and only on the member whose client waits for them.
 //!
-//! So a command blocks the store only while it makes its changes. Later commands do not change the
-//! answer: every change has its place in the history ([`Revision`]), and an answer pins the history
-//! that it has not read yet. So long answers are read in steps, like other reads.
+//! A command thus locks the store only while it makes its changes, and a long answer is read in
+//! steps like any other read. Later commands cannot change the answer, because it reads at a fixed
+//! [`Revision`] and pins the history that it still needs.
 //!
 //! [`Revision`]: crate::kv::store::revision::Revision
 
@@ -18,8 +18,8 @@ use super::found::Found;
 use super::outline::{Notes, Outline};
 use super::range::RangeScan;
 
-/// The number of keys that are read while the command is applied. Shorter answers are complete at
-/// once.
+/// The maximum number of keys that are read while the command is applied. An answer with more keys
+/// is completed later, in steps.
 pub(crate) const AT_ONCE_KEYS: usize = 128;
 
 /// The answer to an applied command.
@@ -32,7 +32,7 @@ pub enum Answer {
 }
 
 impl Answer {
-    /// The answer that consists of `outline` and `notes`. Reads up to `keys_max` keys now.
+    /// Builds the answer from `outline` and `notes`. Reads up to `keys_max` keys now.
     pub(crate) fn begin(outline: Outline, notes: Notes, store: &Store, keys_max: usize) -> Self {
         let mut ranges = Ranges::unpinned(notes.scans);
         if !ranges.step(store, keys_max) {
@@ -48,7 +48,7 @@ impl Answer {
             Self::Ready(response) => Ok(response.listed()),
             Self::Pending(mut scan) => {
                 let done = scan.step(store, usize::MAX)?;
-                assert!(done, "a step without bound ends the scan");
+                assert!(done, "an unlimited step finishes the scan");
                 Ok(scan.collect().listed())
             }
         }
@@ -106,8 +106,7 @@ pub struct Estimate {
 }
 
 impl Estimate {
-    /// Whether an operation of `command` may find more than one key. Otherwise nothing needs to be
-    /// measured.
+    /// Whether `command` needs an estimate: one of its operations may return more than one key.
     pub fn is_due(command: &Command) -> bool {
         match command {
             Command::Put(_)
@@ -161,8 +160,7 @@ impl Estimate {
         self.ranges.held_bytes()
     }
 
-    /// The largest size that the response has in memory while it is collected, before it is sorted
-    /// and truncated.
+    /// The peak memory of the response while it is collected, before it is sorted and truncated.
     pub fn peak_bytes(&self) -> u64 {
         self.ranges.scans.iter().map(RangeScan::peak_bytes).sum()
     }
@@ -225,7 +223,8 @@ impl Ranges {
         ranges
     }
 
-    /// Without a pin. The ranges have to be read to the end, or pinned, before the store changes.
+    /// Creates the ranges without a pin. The caller must finish or pin them before the store
+    /// changes.
     fn unpinned(scans: Vec<RangeScan>) -> Self {
         Self { pin: None, scans, done: 0, done_bytes: 0 }
     }
@@ -239,7 +238,8 @@ impl Ranges {
         self.pin = floor.map(|floor| store.pins.pin(floor));
     }
 
-    /// Whether `store` contains everything that has yet to be read.
+    /// Whether the remaining ranges can still be read from `store`: none is left, or the pin is
+    /// still valid there.
     pub(super) fn are_of(&self, store: &Store) -> bool {
         self.done == self.scans.len() || self.pin.as_ref().is_some_and(|pin| pin.is_of(&store.pins))
     }
@@ -267,7 +267,7 @@ impl Ranges {
 
     /// The finished scans, in order. Releases the pin.
     pub(crate) fn finish(self) -> impl Iterator<Item = RangeScan> {
-        assert!(self.done == self.scans.len(), "ranges are finished when the last step is done");
+        assert!(self.done == self.scans.len(), "`finish` was called before the last step");
         self.scans.into_iter()
     }
 }
@@ -277,6 +277,6 @@ fn respond(outline: Outline, ranges: Ranges) -> Response<Found> {
         ResponseOp::Put(put) => Response::Put(put),
         ResponseOp::DeleteRange(deletion) => Response::DeleteRange(deletion),
         ResponseOp::Txn(txn) => Response::Txn(txn),
-        ResponseOp::Range(_) => unreachable!("a read is no command"),
+        ResponseOp::Range(_) => unreachable!("a range is never a top-level command"),
     }
 }

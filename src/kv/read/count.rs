@@ -1,9 +1,9 @@
-//! The count of a range whose scan has reached its limit, in steps.
+//! Counts the remaining keys of a range, in steps, after its scan has reached the limit.
 //!
-//! A leaf of the index is counted as a whole, unless keys were created or deleted in it since the
-//! revision that is read. The first page of a list counts the rest of the range in that way. A
-//! later one counts only the keys since the page before it, so its cost does not depend on the
-//! length of the list, nor on the writes meanwhile.
+//! Each leaf of the index stores its number of keys. That number is used unless a key of the leaf
+//! was created or deleted after the requested revision. The first page of a paginated read counts
+//! the rest of the range in that way. A later page counts only the keys since the previous page, so
+//! its cost depends neither on the length of the range nor on concurrent writes.
 
 use std::ops::Bound;
 
@@ -12,7 +12,8 @@ use crate::kv::store::key::Key;
 use crate::kv::store::key_map::Bounds;
 use crate::kv::store::revision::Revision;
 
-/// A count in progress: `total`, plus or minus the keys from `begin` to `end`.
+/// A count in progress. The result is `total` plus `sign` times the number of keys from `begin` to
+/// `end`.
 #[derive(Debug)]
 pub(super) struct Count {
     total: i64,
@@ -22,19 +23,20 @@ pub(super) struct Count {
 }
 
 impl Count {
-    /// `found` keys and those in `rest`.
+    /// Starts a count that adds the keys in `rest` to the `found` keys.
     pub(super) fn sum(found: i64, rest: Bounds<'_>) -> Self {
         Self { total: found, sign: 1, begin: rest.0.map(Key::new), end: rest.1.map(Key::new) }
     }
 
-    /// The `count` of an earlier page that began at `earlier`, without the keys before `key`.
+    /// Starts from the `count` of a previous page that began at `earlier`, and subtracts the keys
+    /// from `earlier` up to `key`.
     pub(super) fn difference(count: i64, earlier: Key, key: &[u8]) -> Self {
         let (begin, end) = (Bound::Included(earlier), Bound::Excluded(Key::new(key)));
         Self { total: count, sign: -1, begin, end }
     }
 
-    /// Counts on, and returns the result once it is complete. A whole leaf costs one of `left`, and
-    /// so does each key whose history is read.
+    /// Continues the count, and returns the result once it is complete. `left` is the work budget:
+    /// a leaf counted as a whole costs 1, and so does each key whose history has to be read.
     pub(super) fn step(&mut self, store: &Store, as_of: Revision, left: &mut usize) -> Option<i64> {
         let bounds = (self.begin.as_ref().map(Key::as_slice), self.end.as_ref().map(Key::as_slice));
         for span in store.index.spans(bounds) {
@@ -51,7 +53,7 @@ impl Count {
                 let live = entries.filter_map(|(_, slot)| store.index.record(*slot).live_at(as_of));
                 (cost, live.count())
             };
-            self.total += self.sign * i64::try_from(count).expect("a leaf is short");
+            self.total += self.sign * i64::try_from(count).expect("a leaf's count fits in i64");
             *left = left.saturating_sub(cost);
         }
         Some(self.total)

@@ -51,7 +51,7 @@ impl Found {
         self.pieces
     }
 
-    /// Copies all keys to a list. For short lists.
+    /// Copies all keys into a `Vec`. Use it only for short results.
     pub fn to_list(&self) -> Vec<KeyValue> {
         let mut list = Vec::with_capacity(self.len());
         for piece in &self.pieces {
@@ -76,7 +76,7 @@ impl Piece {
         self.0.is_empty()
     }
 
-    /// The key at `place`.
+    /// The key at index `place`.
     pub fn get(&self, place: usize) -> Option<KeyValueRef<'_>> {
         self.0.get(place).map(|version| KeyValueRef {
             key: version.key(),
@@ -88,7 +88,7 @@ impl Piece {
         })
     }
 
-    /// The value at `place`, which shares the store's bytes.
+    /// The value at index `place`. It shares the store's bytes instead of copying them.
     pub fn value(&self, place: usize) -> Option<Bytes> {
         self.0.get(place).map(|version| version.to_key_value().value)
     }
@@ -138,7 +138,7 @@ impl KeyValue {
 }
 
 impl RangeResponse<Found> {
-    /// Copies the keys.
+    /// Converts to a response that holds copies of the keys.
     pub fn listed(self) -> RangeResponse {
         let Self { revision, kvs, more, count } = self;
         RangeResponse { revision, kvs: kvs.to_list(), more, count }
@@ -152,7 +152,7 @@ impl PutResponse {
 }
 
 impl DeleteRangeResponse<Found> {
-    /// Copies the keys.
+    /// Converts to a response that holds copies of the keys.
     pub fn listed(self) -> DeleteRangeResponse {
         let Self { revision, deleted, prev_kvs } = self;
         DeleteRangeResponse { revision, deleted, prev_kvs: prev_kvs.to_list() }
@@ -185,7 +185,7 @@ impl TxnResponse<Found> {
         self.responses.iter().map(ResponseOp::held_bytes).sum()
     }
 
-    /// Copies the keys.
+    /// Converts to a response that holds copies of the keys.
     pub fn listed(self) -> TxnResponse {
         let Self { revision, succeeded, responses } = self;
         let responses = responses.into_iter().map(ResponseOp::listed).collect();
@@ -211,7 +211,7 @@ impl Response<Found> {
         }
     }
 
-    /// Copies the keys.
+    /// Converts to a response that holds copies of the keys.
     pub fn listed(self) -> Response {
         match self {
             Self::Put(put) => Response::Put(put),

@@ -64,21 +64,22 @@ impl Hasher {
     }
 }
 
-/// A step ends after this many bytes, regardless of the number of keys. It takes about a
-/// millisecond.
+/// A step ends after hashing this many bytes (about a millisecond), regardless of the number of
+/// keys.
 const STEP_BYTES: usize = 4 << 20;
 
-/// The fixed cost of hashing a version, expressed in bytes. Most versions are short.
+/// The fixed cost that each version counts toward `STEP_BYTES`. It matters because most versions
+/// are short.
 const VERSION_OVERHEAD_BYTES: usize = 256;
 
 /// Computes a hash in steps, like a [`RangeScan`](crate::kv::RangeScan).
 #[derive(Debug)]
 pub struct HashScan {
-    asked: i64,
+    requested_revision: i64,
     result: StoreHash,
     pin: Pin,
-    /// The key at which the next step begins, and its last version that was hashed already. A key
-    /// may have millions of versions.
+    /// Where the next step resumes: a key, and its last version that is already hashed. A step can
+    /// end within a key, because a key may have millions of versions.
     next: Option<(Key, Option<Revision>)>,
     hasher: Hasher,
     done: bool,
@@ -95,10 +96,11 @@ impl HashScan {
         };
         let pin = store.pins.pin(store.compacted);
         let hasher = Hasher::default();
-        Ok(Self { asked: revision, result, pin, next: None, hasher, done: false })
+        Ok(Self { requested_revision: revision, result, pin, next: None, hasher, done: false })
     }
 
-    /// Whether `store` is the one that is being hashed, and not one that has replaced it.
+    /// Whether the scan's pin is still valid in `store`. It is not if a snapshot has replaced the
+    /// store.
     pub fn is_of(&self, store: &Store) -> bool {
         self.pin.is_of(&store.pins)
     }
@@ -110,7 +112,7 @@ impl HashScan {
             return Ok(true);
         }
         if !self.pin.is_of(&store.pins) {
-            *self = Self::new(self.asked, store)?;
+            *self = Self::new(self.requested_revision, store)?;
         }
         self.next = self.walk(store, keys_max.max(1));
         self.done = self.next.is_none();
@@ -119,7 +121,7 @@ impl HashScan {
 
     /// The hash, once [`Self::step`] has returned true.
     pub fn finish(self) -> StoreHash {
-        assert!(self.done, "a scan is finished when its last step is done");
+        assert!(self.done, "`finish` was called before the last step");
         StoreHash { hash: self.hasher.finish(), ..self.result }
     }
 

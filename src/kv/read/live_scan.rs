@@ -1,9 +1,10 @@
-//! The keys that exist at one revision, in the order of their last changes, as etcd's database file
-//! contains them.
+//! Scans the keys that exist at one revision, ordered by their last change. That is the order of
+//! etcd's database file.
 //!
-//! The index is ordered by key, and sorting all keys at once would need memory for all of them. So
-//! each pass over the index collects a share of the changes, the oldest that are left. The scan
-//! keeps the order, in four bytes for each key, so that a second reading sorts nothing.
+//! The index is ordered by key, and sorting all keys at once would take too much memory. So the
+//! scan makes several passes over the index, and each pass collects the oldest changes not yet
+//! visited. The scan records the resulting order (four bytes per key), so it need not sort again
+//! after a rewind.
 //!
 //! Like every scan it runs in steps, and pins its revision.
 
@@ -19,10 +20,11 @@ use crate::kv::store::pins::Pin;
 use crate::kv::store::revision::Revision;
 use crate::kv::types::KeyValue;
 
-/// A pass may always collect this many changes. Each takes 24 bytes.
+/// The minimum capacity of a pass, in changes. Each collected change takes 24 bytes.
 const GATHERED_MIN: usize = 1 << 20;
 
-/// A pass over a larger store collects more, so that the time stays linear in the number of keys.
+/// The maximum number of passes over the index. A larger store collects more changes per pass, so
+/// that the time stays linear in the number of keys.
 const PASSES_MAX: usize = 8;
 
 /// A step ends after this many bytes, regardless of the number of keys, since the caller copies
@@ -53,17 +55,18 @@ enum Stage {
         /// The key at which the pass continues.
         next: Option<Key>,
         least: BinaryHeap<Located>,
-        /// Whether more changes were found than fit.
+        /// Whether more than `gathered_max` changes were found, so that another pass is needed.
         more: bool,
     },
     /// Visits the collected changes.
     Visit {
-        /// A heap, because sorting at once would hold the store's lock for too long.
+        /// The changes not yet visited. They are in a heap, because sorting them at once would hold
+        /// the store's lock for too long.
         left: BinaryHeap<Reverse<Located>>,
         more: bool,
         last: Option<Revision>,
     },
-    /// Visits the records again, from this position in the order.
+    /// Visits the records again after a rewind. `next` is an index into `order`.
     Repeat {
         next: usize,
     },
@@ -90,26 +93,30 @@ impl LiveScan {
 
     /// Like [`new`](Self::new), but collects up to `gathered_max` keys in one pass.
     pub(crate) fn within(store: &Store, gathered_max: usize) -> Self {
-        let (revision, pin) = (store.revision, store.pins.pin(store.revision));
-        let (order, stage) = (Vec::new(), Stage::gather(None));
+        let revision = store.revision;
+        let pin = store.pins.pin(revision);
+        let order = Vec::new();
+        let stage = Stage::gather(None);
         Self { revision, pin, gathered_max, has_deletions: false, order, stage }
     }
 
-    /// Like [`new`](Self::new), and also visits the keys that the last revision deleted, with
-    /// version 0. A watch may resume at that revision.
+    /// Like [`new`](Self::new), but also visits the keys that the last revision deleted (as version
+    /// 0), because a watch may resume at that revision.
     pub(crate) fn with_last_deletions(store: &Store) -> Self {
         Self { has_deletions: store.placeholder(store.revision).is_none(), ..Self::new(store) }
     }
 
-    /// Like [`with_last_deletions`](Self::with_last_deletions), at the oldest readable revision.
-    /// With [`changes`](Self::changes) of each later revision, that is the whole history.
+    /// Like [`with_last_deletions`](Self::with_last_deletions), but at the oldest readable
+    /// revision. This scan and the [`changes`](Self::changes) of all later revisions together yield
+    /// the whole history.
     pub(crate) fn oldest(store: &Store) -> Self {
         let revision = store.compacted.max(Revision::EMPTY_MAIN);
         let has_deletions = store.placeholder(revision).is_none();
         Self { revision, pin: store.pins.pin(revision), has_deletions, ..Self::new(store) }
     }
 
-    /// The changes of a revision after the scan's, in order. A deletion has version 0.
+    /// The changes of revision `main`, which is later than the scan's revision, in order. A
+    /// deletion has version 0.
     pub(crate) fn changes<'a>(
         &self,
         store: &'a Store,
@@ -135,8 +142,8 @@ impl LiveScan {
         };
     }
 
-    /// Reads up to `keys_max` more keys, and calls `visit` with those that are next in order, each
-    /// with the position of its last change within its revision. True if none are left.
+    /// Examines up to `keys_max` more keys, and passes the next keys in order to `visit`, each with
+    /// the sub-revision of its last change. Returns true when the scan is complete.
     ///
     /// # Errors
     ///
@@ -150,11 +157,11 @@ impl LiveScan {
         self.pin.check(&store.pins)?;
         let (main, has_deletions) = (self.revision, self.has_deletions);
         let mut bytes = 0;
-        // Returns whether the step has room for more.
+        // The closure returns whether this step is still below `STEP_BYTES`.
         let mut visit_record = |number: u32, expected: Option<Revision>| {
             let record = store.index.numbered(number);
             let version = record.and_then(|record| visible(record, main, has_deletions));
-            let version = version.expect("what lives at a pinned revision stays");
+            let version = version.expect("a version at a pinned revision is never freed");
             let is_expected = expected.is_none_or(|at| at == version.revision());
             assert!(is_expected, "a record keeps its number");
             visit(version.sub, version.to_key_value());

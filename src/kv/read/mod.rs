@@ -1,4 +1,4 @@
-//! Reads of the store. One of unknown length is a scan in steps, at a pinned revision.
+//! Reads of the store. A read of unknown length runs as a scan in steps, at a pinned revision.
 
 pub(crate) mod answer;
 mod count;

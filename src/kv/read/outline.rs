@@ -1,5 +1,5 @@
-//! The answer to a command before its keys are collected. Applying the command produces it (see
-//! `answer`).
+//! The outline of a response: everything except the keys. Applying a command produces the outline,
+//! and `answer` collects the keys later.
 
 use crate::kv::auth::AuthAnswer;
 use crate::kv::store::Store;
@@ -12,12 +12,12 @@ use crate::kv::types::{
 use super::found::Found;
 use super::range::RangeScan;
 
-/// The outcome of a command, without the keys that belong to it.
+/// The response to a command, without the keys that it read or deleted.
 #[derive(Debug)]
 pub(crate) enum Outline {
     Put(PutResponse),
     Range,
-    /// `listed` says whether the response contains the deleted keys.
+    /// A deletion. `listed` is true if the response contains the deleted keys.
     Delete {
         revision: i64,
         deleted: i64,
@@ -31,7 +31,8 @@ pub(crate) enum Outline {
 }
 
 impl Outline {
-    /// Adds the keys that `scans` found. Takes as many scans as there are ranges.
+    /// Completes the response with the keys that `scans` found. Consumes one scan for each read and
+    /// each deletion that returns its keys.
     pub(crate) fn fill(self, scans: &mut impl Iterator<Item = RangeScan>) -> ResponseOp<Found> {
         let mut next = || scans.next().expect("every range of the outline has a scan").collect();
         match self {
@@ -55,17 +56,17 @@ impl Outline {
 /// The data recorded while a command is executed, if a client waits for its answer.
 #[derive(Debug, Default)]
 pub(crate) struct Notes {
-    /// The scans for its reads and its deleted keys, in order.
+    /// The scans for the keys that the command read or deleted, in order.
     pub(crate) scans: Vec<RangeScan>,
-    /// The alarms that it raised or cleared.
+    /// The alarms that the command raised or cleared.
     pub(crate) alarms: Vec<Alarm>,
     /// The answer to a request about users and roles.
     pub(crate) auth: AuthAnswer,
 }
 
 impl Notes {
-    /// Adds a scan for the keys that `request` will delete. `so_far` is the last change before
-    /// that.
+    /// Adds a scan for the keys that `request` will delete. `so_far` is the last change before the
+    /// deletion.
     pub(crate) fn deletion(
         &mut self,
         request: &DeleteRangeRequest,

@@ -30,15 +30,15 @@ pub struct RangeScan {
     as_of: Revision,
     /// The revision of the store when the scan began, for the response.
     header: i64,
-    /// None if the caller keeps the history.
+    /// Protects the revision from physical compaction. `None` if the caller ensures that.
     pub(crate) pin: Option<Pin>,
     /// The first key that was not read yet. None at the beginning of the range.
     next: Option<Key>,
     kept: Kept,
     count: i64,
-    /// None until the limit is reached.
+    /// The count of the keys beyond the limit. `None` until the limit is reached.
     counting: Option<Box<Count>>,
-    /// The scan ends after the limit, so `count` does not include further keys.
+    /// Whether the scan stops at the limit, without adding the remaining keys to `count`.
     ends_at_limit: bool,
     done: bool,
 }
@@ -57,7 +57,7 @@ impl RangeScan {
         Self::within_write(request, store, Revision::end_of(store.revision))
     }
 
-    /// Begins to read within a write, whose last change so far is `so_far`.
+    /// Begins a read inside a write transaction. `so_far` is the transaction's latest change.
     pub(crate) fn within_write(
         request: RangeRequest,
         store: &Store,
@@ -89,13 +89,16 @@ impl RangeScan {
     /// for requests without a sort order and filters.
     #[must_use]
     pub fn ending_at_limit(mut self) -> Self {
-        assert!(!is_sorted(&self.request) && !self.request.has_filters(), "in the keys' order");
+        assert!(
+            !needs_sorting(&self.request) && !self.request.has_filters(),
+            "only an unfiltered scan in key order can end at its limit"
+        );
         self.ends_at_limit = true;
         self
     }
 
-    /// A scan that continues from here and only measures the result of both. It ends when no more
-    /// keys can be found, without counting the rest of the range.
+    /// A copy of this scan that only measures the size of the result, including the keys found so
+    /// far. The copy stops at the limit and does not count the rest of the range.
     pub(super) fn measuring(&self) -> Self {
         let Kept { len, bytes, .. } = self.kept;
         let kept = Kept { len, bytes, measured_only: true, ..Kept::default() };
@@ -103,7 +106,8 @@ impl RangeScan {
         Self { request, pin: None, next, kept, counting: None, ends_at_limit: true, ..*self }
     }
 
-    /// The revision that has to be pinned for this scan. Within a write it is the one before it.
+    /// The revision to pin for this scan. For a read inside a write transaction, it is the revision
+    /// before the transaction.
     pub(crate) fn floor(&self) -> i64 {
         self.as_of.floor()
     }
@@ -141,17 +145,17 @@ impl RangeScan {
     pub fn held_bytes(&self) -> u64 {
         let Kept { len, bytes, measured_only, .. } = self.kept;
         match limit(&self.request) {
-            // More keys than the limit were found and have to be sorted. The average size is
-            // assumed for those that will remain.
+            // Sorting will keep only `limit` of the found keys. Assume that they have the average
+            // size.
             Some(limit) if measured_only && len > limit => bytes / len as u64 * limit as u64,
             Some(_) | None => bytes,
         }
     }
 
-    /// The peak memory that a scan which keeps its keys needs for this result.
+    /// The peak memory needed to collect this result, even if this scan only measures it.
     pub(crate) fn peak_bytes(&self) -> u64 {
         let Kept { len, bytes, .. } = self.kept;
-        match sort_at(&self.request) {
+        match prune_threshold(&self.request) {
             Some(kept_max) if len > kept_max => bytes / len as u64 * kept_max as u64,
             Some(_) | None => bytes,
         }
@@ -159,7 +163,7 @@ impl RangeScan {
 
     /// Whether [`Self::collect`] takes long, since it has to sort many keys.
     pub fn is_long_to_sort(&self) -> bool {
-        is_sorted(&self.request) && self.kept.len > PIECE_KEYS
+        needs_sorting(&self.request) && self.kept.len > PIECE_KEYS
     }
 
     /// The response, once [`Self::step`] has returned true. Needs neither store nor lock.
@@ -169,7 +173,7 @@ impl RangeScan {
 
     /// Like [`finish`](Self::finish), without copying keys and values.
     pub fn collect(self) -> RangeResponse<Found> {
-        assert!(self.done, "a scan is finished when its last step is done");
+        assert!(self.done, "`collect` was called before the last step");
         let limit = limit(&self.request);
         let more = limit.is_some_and(|limit| self.kept.len > limit);
         let kvs = self.kept.finish(&self.request, limit.unwrap_or(usize::MAX));
@@ -188,10 +192,11 @@ impl RangeScan {
 
     /// Reads up to `left` keys, until `fetch_max` are kept. Returns the key at which to continue.
     fn fetch_rest(&mut self, store: &Store, fetch_max: usize, left: &mut usize) -> Option<Key> {
-        if sort_at(&self.request).is_none() {
+        if prune_threshold(&self.request).is_none() {
             self.kept.set_aside();
         }
-        let (rest, floor) = (self.rest()?, self.floor());
+        let rest = self.rest()?;
+        let floor = self.floor();
         if self.request.range_end.is_empty() {
             self.fetch(store.index.entry(&self.request.key).into_iter(), store, fetch_max, left)
         } else if is_backward(&self.request) {
@@ -209,28 +214,29 @@ impl RangeScan {
         fetch_max: usize,
         left: &mut usize,
     ) -> Option<Key> {
-        // Whether a key currently exists is stored in the tree itself.
-        let now = self.as_of == Revision::end_of(store.revision);
+        // At the current revision, the tree shows deleted keys without a look at their records.
+        let is_current = self.as_of == Revision::end_of(store.revision);
         for (key, slot) in entries {
             if *left == 0 || self.kept.len >= fetch_max {
                 return Some(key.clone());
             }
             *left -= 1;
-            if now && slot.is_deleted() {
+            if is_current && slot.is_deleted() {
                 continue;
             }
             let Some(version) = store.index.record(*slot).live_at(self.as_of) else {
                 continue;
             };
             self.count += 1;
-            if passes(&self.request, version) {
+            if passes_filters(&self.request, version) {
                 self.kept.keep(&self.request, version);
             }
         }
         None
     }
 
-    /// Counts the keys beyond the limit, for the cost of `left`. True if none are left.
+    /// Counts the keys beyond the limit, within the work budget `left`. Returns true when the count
+    /// is complete.
     fn count_rest(&mut self, store: &Store, left: &mut usize) -> bool {
         let Some(mut counting) = self.counting.take().or_else(|| self.begin_count(store)) else {
             return true;
@@ -244,7 +250,8 @@ impl RangeScan {
         true
     }
 
-    /// None if the range is empty.
+    /// Starts counting the rest of the range, from the cached count of an earlier page if there is
+    /// one. Returns `None` if the range is empty.
     fn begin_count(&self, store: &Store) -> Option<Box<Count>> {
         let rest = self.rest()?;
         Some(Box::new(match store.page_counts.take(&self.request, self.as_of) {
@@ -258,11 +265,12 @@ impl RangeScan {
 #[derive(Debug, Default)]
 struct Kept {
     found: Vec<Version>,
-    /// Full lists from earlier steps. They stay separate, so that no step has to move all keys.
+    /// The full pieces from earlier steps. They stay separate, so that no step has to move all
+    /// keys.
     earlier: Vec<Vec<Version>>,
     /// The number of keys.
     len: usize,
-    /// Their size in memory.
+    /// The size of the keys in memory.
     bytes: u64,
     /// Only `len` and `bytes` are counted, and no keys are kept.
     measured_only: bool,
@@ -272,17 +280,17 @@ impl Kept {
     fn keep(&mut self, request: &RangeRequest, version: &Version) {
         self.len += 1;
         // If the result is sorted by value, values are needed until the end.
-        let bare = request.keys_only && request.sort_target != SortTarget::Value;
+        let omits_value = request.keys_only && request.sort_target != SortTarget::Value;
         if self.measured_only {
-            let left_out = if bare { version.value().len() } else { 0 };
+            let left_out = if omits_value { version.value().len() } else { 0 };
             self.bytes += version.held_bytes() - left_out as u64;
             return;
         }
-        let version = if bare { version.without_value() } else { version.clone() };
+        let version = if omits_value { version.without_value() } else { version.clone() };
         self.bytes += version.held_bytes();
         self.found.push(version);
-        if sort_at(request).is_some_and(|sort_at| self.found.len() >= sort_at) {
-            shorten(request, &mut self.found);
+        if prune_threshold(request).is_some_and(|threshold| self.found.len() >= threshold) {
+            prune(request, &mut self.found);
             self.len = self.found.len();
             self.bytes = held_bytes(&self.found);
         }
@@ -296,28 +304,28 @@ impl Kept {
 
     /// The result, sorted as `request` specifies and truncated to `limit`.
     fn finish(self, request: &RangeRequest, limit: usize) -> Found {
-        assert!(!self.measured_only, "what is only measured was not kept");
+        assert!(!self.measured_only, "a measuring scan has no keys to return");
         let mut pieces = self.earlier;
         pieces.push(self.found);
-        let cut = self.len > limit;
-        let bare = request.keys_only && request.sort_target == SortTarget::Value;
-        if is_sorted(request) {
+        let exceeds_limit = self.len > limit;
+        let omits_value = request.keys_only && request.sort_target == SortTarget::Value;
+        if needs_sorting(request) {
             let mut all = match <[_; 1]>::try_from(pieces) {
                 Ok([all]) => all,
                 Err(pieces) => pieces.into_iter().flatten().collect(),
             };
             sort(request, &mut all);
             all.truncate(limit);
-            if bare {
+            if omits_value {
                 for version in &mut all {
                     *version = version.without_value();
                 }
             }
             pieces = in_pieces(all);
-        } else if cut {
+        } else if exceeds_limit {
             truncate(&mut pieces, limit);
         }
-        let bytes = if cut || bare {
+        let bytes = if exceeds_limit || omits_value {
             pieces.iter().map(|piece| held_bytes(piece)).sum()
         } else {
             self.bytes
@@ -343,7 +351,7 @@ fn in_pieces(all: Vec<Version>) -> Vec<Vec<Version>> {
     pieces
 }
 
-/// Truncates a list in pieces to its first `limit` keys.
+/// Truncates `pieces` to the first `limit` keys in total.
 fn truncate(pieces: &mut Vec<Vec<Version>>, limit: usize) {
     let mut left = limit;
     for piece in pieces.iter_mut() {
@@ -358,15 +366,15 @@ fn fetch_max(request: &RangeRequest) -> usize {
     let is_cut_first = request.sort_order == SortOrder::None && !request.has_filters();
     match limit(request) {
         _ if request.count_only => 0,
-        Some(limit) if is_cut_first || !is_sorted(request) => limit.saturating_add(1),
+        Some(limit) if is_cut_first || !needs_sorting(request) => limit.saturating_add(1),
         Some(_) | None => usize::MAX,
     }
 }
 
-/// A sorted read with a limit regularly drops keys that cannot be in its result. This is the number
-/// of found keys at which it does so. None if it does not, or if the limit is so large that each
-/// sort would take long.
-fn sort_at(request: &RangeRequest) -> Option<usize> {
+/// The number of found keys at which a sorted read with a limit prunes the keys that cannot be in
+/// its result. `None` if the read needs no pruning, or if its limit is so large that each sort
+/// would be slow.
+fn prune_threshold(request: &RangeRequest) -> Option<usize> {
     let all = fetch_max(request) == usize::MAX;
     limit(request).filter(|limit| all && *limit <= 1024).map(|limit| 2 * limit + 1024)
 }
@@ -375,7 +383,7 @@ fn limit(request: &RangeRequest) -> Option<usize> {
     usize::try_from(request.limit).ok().filter(|limit| *limit > 0 && !request.count_only)
 }
 
-fn passes(request: &RangeRequest, version: &Version) -> bool {
+fn passes_filters(request: &RangeRequest, version: &Version) -> bool {
     let within =
         |value: i64, min: i64, max: i64| (min == 0 || value >= min) && (max == 0 || value <= max);
     within(version.main, request.min_mod_revision, request.max_mod_revision)
@@ -385,7 +393,7 @@ fn passes(request: &RangeRequest, version: &Version) -> bool {
 /// Drops all but the first `limit + 1` sorted keys (one more shows that there are more). The
 /// dropped keys cannot be in the result: equal elements are ordered by key, and keys are found in
 /// that order.
-fn shorten(request: &RangeRequest, found: &mut Vec<Version>) {
+fn prune(request: &RangeRequest, found: &mut Vec<Version>) {
     sort(request, found);
     if let Some(limit) = limit(request) {
         found.truncate(limit.saturating_add(1));
@@ -393,7 +401,7 @@ fn shorten(request: &RangeRequest, found: &mut Vec<Version>) {
 }
 
 /// Whether the keys have to be sorted, since the scan does not find them in the requested order.
-fn is_sorted(request: &RangeRequest) -> bool {
+fn needs_sorting(request: &RangeRequest) -> bool {
     request.sort_target != SortTarget::Key
 }
 
@@ -401,9 +409,9 @@ fn is_backward(request: &RangeRequest) -> bool {
     request.sort_target == SortTarget::Key && request.sort_order == SortOrder::Descend
 }
 
-/// Sorts keys that are in order. Equal elements stay in order of their keys.
+/// Sorts `found`, which is in key order, by the sort target. Ties stay in key order.
 fn sort(request: &RangeRequest, found: &mut [Version]) {
-    if !is_sorted(request) {
+    if !needs_sorting(request) {
         return;
     }
     let compare = |a: &Version, b: &Version| match request.sort_target {
@@ -429,7 +437,7 @@ impl Store {
     pub fn find(&self, request: &RangeRequest) -> Result<RangeResponse<Found>, Error> {
         let mut scan = RangeScan::unpinned(request.clone(), self)?;
         let done = scan.step(self, usize::MAX)?;
-        assert!(done, "a step without bound ends the scan");
+        assert!(done, "an unlimited step finishes the scan");
         Ok(scan.collect())
     }
 }

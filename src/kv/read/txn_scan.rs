@@ -68,7 +68,7 @@ impl TxnScan {
         match self.outline.fill(&mut self.ranges.finish()) {
             ResponseOp::Txn(response) => response,
             ResponseOp::Range(_) | ResponseOp::Put(_) | ResponseOp::DeleteRange(_) => {
-                unreachable!("the outline is of a transaction")
+                unreachable!("a transaction's outline yields a transaction response")
             }
         }
     }
@@ -85,7 +85,7 @@ fn outline(plan: &Plan<'_>, revision: i64, store: &Store, scans: &mut Vec<RangeS
                 Outline::Range
             }
             Step::Op(RequestOp::Put(_) | RequestOp::DeleteRange(_) | RequestOp::Txn(_)) => {
-                unreachable!("the transaction only reads, and inner ones are plans")
+                unreachable!("every operation of a read-only plan is a range")
             }
         });
     }
@@ -93,12 +93,12 @@ fn outline(plan: &Plan<'_>, revision: i64, store: &Store, scans: &mut Vec<RangeS
 }
 
 impl Store {
-    /// Executes a transaction that only reads, in one step. [`TxnScan`] does it in several steps
-    /// and documents the panics.
+    /// Executes a read-only transaction in one step; [`TxnScan`] does it in several. Panics if the
+    /// transaction might write.
     pub fn read_txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
         let mut scan = TxnScan::new(request.clone(), self)?;
         let done = scan.step(self, usize::MAX)?;
-        assert!(done, "a step without bound ends the scan");
+        assert!(done, "an unlimited step finishes the scan");
         Ok(scan.finish())
     }
 }
