@@ -1,5 +1,5 @@
-//! Raises the revision of a cluster that continues with less than it may have acknowledged. Clients
-//! cache by revision and use it as a fencing token, so no revision may get a second meaning.
+//! Raises the revision of a restored or forced cluster, which may have lost acknowledged writes. A
+//! revision must never be reused, because clients cache by revision and use it as a fencing token.
 
 use std::time::Duration;
 
@@ -11,15 +11,16 @@ use super::foreign::{ForeignVersions, Placeholder};
 use super::live::LiveSnapshot;
 use super::sections;
 
-/// A raised revision is this many for each millisecond since [`EPOCH`]. No cluster takes as many
-/// writes on average, and release 0.4.0 added a tenth of it with each force. The result stays below
-/// 10^14, which Lua prints exactly, until 2057.
+/// A raised revision is this factor times the milliseconds since [`EPOCH`]. The factor exceeds the
+/// average write rate of any cluster, and is ten times the factor that release 0.4.0 added with
+/// each forced restart. Until 2057 the result stays below 10^14, so Lua prints it exactly.
 const REVISIONS_PER_MS: i64 = 100;
-/// For a revision that is ahead of the clock: 1000 writes per second for 11 days.
+/// Added to a revision that already exceeds the clock-based value. It covers 1000 writes per second
+/// for 11 days.
 const FALLBACK_BUMP: i64 = 1_000_000_000;
 /// The start of 2026.
 const EPOCH: Duration = Duration::from_hours(490_896);
-/// Against a clock that is far ahead.
+/// Caps the time since [`EPOCH`], in case the clock is far ahead.
 const AGE_MAX: Duration = Duration::from_hours(100 * 365 * 24);
 
 const CHUNK_BYTES: usize = 64 << 10;
@@ -28,14 +29,15 @@ fn age_ms(now: Duration) -> i64 {
     now.saturating_sub(EPOCH).min(AGE_MAX).as_millis() as i64
 }
 
-/// Whether the Unix time `now` gives no revision above `revision`, as with a clock that is behind.
+/// Whether `revision` has already reached the revision derived from the Unix time `now`. This
+/// happens, for example, if the clock is behind.
 pub(crate) fn is_ahead_of_clock(revision: i64, now: Duration) -> bool {
     revision >= REVISIONS_PER_MS * age_ms(now)
 }
 
-/// The revision at which a force or a restore continues from `revision`, at the Unix time `now`.
-/// It depends on the time alone, so it exceeds the revisions of every earlier force and restore,
-/// even of those that left no trace in these data.
+/// The new revision of a forced or restored cluster whose data is at `revision`. Unless the clock
+/// is behind, the result depends only on the Unix time `now`. So it exceeds the revisions of all
+/// earlier forced restarts and restores, even those that this data does not record.
 pub(crate) fn raised_revision(revision: i64, now: Duration) -> i64 {
     if is_ahead_of_clock(revision, now) {
         revision.saturating_add(FALLBACK_BUMP + age_ms(now))
@@ -45,8 +47,8 @@ pub(crate) fn raised_revision(revision: i64, now: Duration) -> i64 {
 }
 
 impl Machine {
-    /// The same keys at a far higher revision, with all earlier revisions compacted. `now` is the
-    /// time since 1970.
+    /// Returns a machine with the same keys at a far higher revision, and with all earlier
+    /// revisions compacted. `now` is the Unix time.
     #[must_use]
     pub fn bumped(self, now: Duration) -> Self {
         mutate!(RevisionsReused => return self);
@@ -93,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn later_bump_of_old_data_exceeds_all_earlier_ones() {
+    fn later_bump_gives_a_higher_revision_even_from_older_data() {
         let at = |seconds| EPOCH + Duration::from_hours(365 * 24) + Duration::from_secs(seconds);
         let forced_twice = raised_revision(raised_revision(7, at(0)) + 5000, at(1)) + 5000;
         let forced_by_0_4 = 7 + 9 * (1_000_000_000 + 10 * age_ms(at(1)));

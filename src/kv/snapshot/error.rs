@@ -14,7 +14,7 @@ pub enum SnapshotError {
     /// The chunks do not form a valid store.
     #[error("snapshot: {0}")]
     Invalid(&'static str),
-    /// The content does not match the tail: something was lost or changed.
+    /// The content does not match the count and hash in the final chunk: data was lost or changed.
     #[error("snapshot has {versions} versions with hash {hash:#010x}, which differs from its tail")]
     Mismatch {
         /// The number of versions.
@@ -22,7 +22,7 @@ pub enum SnapshotError {
         /// The hash of the content.
         hash: u32,
     },
-    /// The member needed the memory of the history that this snapshot kept.
+    /// The member ran short of memory and freed the compacted history that this export had pinned.
     #[error(
         "the snapshot kept more compacted versions than this member has memory for: try again with \
          a faster reader, or when fewer keys are overwritten"

@@ -1,7 +1,7 @@
-//! Sorts the changes in another program's database into the order of a snapshot.
+//! Sorts the key versions from another program's database into snapshot order: by key, then by age.
 //!
-//! Each change is held once, in the form that the store uses, and is freed when it is taken. So a
-//! store that is built meanwhile reuses that memory.
+//! Each version is held once, in the store's own representation, and is freed as the iterator
+//! yields it. A store that is built from the iterator can therefore reuse that memory.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeSet, btree_set};
@@ -13,13 +13,13 @@ use crate::kv::store::key_index::{Fields, Version};
 use crate::kv::store::revision::Revision;
 use crate::kv::types::{KeyValue, LeaseId};
 
-/// Every revision of a store must contain a change. Where the compacted revision has none, the
-/// deletion of a reserved key takes its place. No watch gets that deletion.
+/// A synthetic deletion of a reserved key. Every revision of a store must contain a change, so a
+/// placeholder is added if the compacted revision has none. Watches never receive it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Placeholder {
-    /// The revision may have deleted keys, which the source no longer names.
+    /// The source no longer has the revision's changes. They may have been deletions.
     Lost,
-    /// A bump made the revision, so it changed nothing.
+    /// A revision bump created the revision, so it has no real changes.
     Bump,
 }
 
@@ -33,7 +33,7 @@ impl Placeholder {
 }
 
 impl Store {
-    /// The placeholder in revision `main`, if that has one.
+    /// The placeholder in revision `main`, if any.
     pub(crate) fn placeholder(&self, main: i64) -> Option<Placeholder> {
         if main != self.compacted_revision() || self.changes.count(main) != 1 {
             return None;
@@ -43,7 +43,7 @@ impl Store {
     }
 }
 
-/// Versions of keys. A deletion has version 0.
+/// Key versions from another source, sorted by key and age. A deletion has version 0.
 #[derive(Debug, Default)]
 pub(crate) struct ForeignVersions {
     versions: BTreeSet<ByKeyAndAge>,
@@ -57,7 +57,7 @@ impl ForeignVersions {
         Self { versions: present.cloned().map(ByKeyAndAge).collect(), scratch: Vec::new() }
     }
 
-    /// Adds `kv`, which is change `sub` of its revision.
+    /// Adds `kv` at sub-revision `sub` of its modification revision.
     pub(crate) fn insert(&mut self, sub: u32, kv: &KeyValue) {
         let fields = Fields {
             at: Revision { main: kv.mod_revision, sub },
@@ -69,10 +69,10 @@ impl ForeignVersions {
         self.versions.insert(ByKeyAndAge(version));
     }
 
-    /// Adds the only change of revision `main`.
+    /// Adds a placeholder as the only change of revision `main`.
     pub(crate) fn insert_placeholder(&mut self, main: i64, kind: Placeholder) {
         let mut key = kind.key().to_vec();
-        // A client's key must survive, even if it is the reserved one.
+        // Extend the reserved key until it is unused, so that no client's key is deleted.
         while self.oldest(&key).is_some() {
             key.push(0);
         }
@@ -90,8 +90,8 @@ impl ForeignVersions {
         self.versions.len()
     }
 
-    /// The versions that a compaction at `compacted` leaves. A key whose lease is not in `leases`
-    /// is not attached to any.
+    /// The versions that survive a compaction at `compacted`. A key whose lease is not in `leases`
+    /// is kept without a lease.
     pub(super) fn retained(mut self, compacted: i64, leases: BTreeSet<LeaseId>) -> Retained {
         let is_written = compacted > Revision::EMPTY_MAIN;
         if is_written && !self.versions.iter().any(|version| version.0.main == compacted) {
@@ -127,7 +127,7 @@ impl Iterator for Retained {
             if is_replaced || (version.is_tombstone() && version.main < self.compacted) {
                 continue;
             }
-            // etcd keeps a key whose lease it has lost.
+            // Keep a key whose lease is missing, as etcd does, but detach it from the lease.
             if newer.is_none() && !self.leases.contains(&LeaseId(version.lease)) {
                 version.lease = 0;
             }

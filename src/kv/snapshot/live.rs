@@ -1,4 +1,4 @@
-//! Builds a snapshot of a store from single keys, for data from other sources.
+//! Builds a store snapshot from individual keys, to import data from other sources.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,10 +15,11 @@ use super::error::SnapshotError;
 use super::foreign::{ForeignVersions, Retained};
 use super::sections::{self, Section};
 
-/// The existing keys, each with the position of its last change within its revision.
+/// The existing keys, each with the sub-revision of its last change.
 pub type LiveKeys = BTreeMap<Bytes, (u32, KeyValue)>;
 
-/// Exports such a snapshot in chunks, for [`SnapshotLoader`](crate::kv::SnapshotLoader).
+/// A snapshot built from individual keys. It yields chunks for
+/// [`SnapshotLoader`](crate::kv::SnapshotLoader).
 #[derive(Debug)]
 pub struct LiveSnapshot {
     head: Option<Vec<u8>>,
@@ -31,7 +32,7 @@ pub struct LiveSnapshot {
 
 impl LiveSnapshot {
     /// A snapshot at `revision` with these keys, leases, users and roles. A key whose lease is not
-    /// in `leases` is not attached to any.
+    /// in `leases` is kept without a lease.
     ///
     /// # Errors
     ///

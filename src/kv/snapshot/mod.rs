@@ -65,7 +65,7 @@ pub struct SnapshotCursor {
 #[derive(Debug)]
 enum Stage {
     Head,
-    /// Continue after this version, or at the beginning.
+    /// Exports the versions after the given key and revision, or from the start if `None`.
     Versions(Option<(Key, Revision)>),
     Sections,
     Tail,
@@ -135,8 +135,8 @@ impl SnapshotCursor {
         Ok(None)
     }
 
-    /// Writes versions until `out` has `bytes_max`, and returns the last one. None if no versions
-    /// are left.
+    /// Appends versions until `out` reaches `bytes_max`, and returns the position of the last
+    /// version written. Returns `None` if no versions are left.
     fn fill(
         &mut self,
         store: &Store,
@@ -164,7 +164,7 @@ impl SnapshotCursor {
     }
 }
 
-/// The first chunk.
+/// Encodes the head, which is the first chunk of a snapshot.
 pub(super) fn head(revision: i64, compacted: i64) -> Vec<u8> {
     let mut out = vec![HEAD, FORMAT];
     put_i64(&mut out, revision);
@@ -186,6 +186,7 @@ pub(super) fn put_version(out: &mut Vec<u8>, version: &Version) {
 /// store cause an error.
 #[derive(Debug, Default)]
 pub struct SnapshotLoader {
+    /// The revision and the compacted revision, once the head chunk is read.
     head: Option<(i64, i64)>,
     builder: Builder,
     /// The changes that are not compacted, each with the number of its record.
@@ -200,7 +201,7 @@ pub struct SnapshotLoader {
 }
 
 impl SnapshotLoader {
-    /// A loader before the first chunk.
+    /// Creates an empty loader.
     pub fn new() -> Self {
         Self::default()
     }
@@ -224,7 +225,7 @@ impl SnapshotLoader {
                 Ok(())
             }
             (TAIL, Some(_)) => self.tail(reader),
-            (HEAD, Some(_)) => Err(SnapshotError::Invalid("a second head")),
+            (HEAD, Some(_)) => Err(SnapshotError::Invalid("found a second head chunk")),
             (VERSIONS | TAIL, None) => Err(SnapshotError::Invalid("the head is missing")),
             (kind, None) => Err(DecodeError::Kind { what: "chunk", kind }.into()),
             (kind, Some(_)) => {
@@ -234,13 +235,14 @@ impl SnapshotLoader {
         }
     }
 
-    /// The size of the versions so far, as the quota counts it.
+    /// The size of the versions loaded so far, as the quota counts it.
     pub(crate) fn size_bytes(&self) -> u64 {
         self.size_bytes
     }
 
-    /// Frees the versions so far, except the last, to which the next is compared. The snapshot is
-    /// still validated in full, but the store from [`finish`](Self::finish) must not be used.
+    /// Frees the versions loaded so far, except the last, which is needed to validate the next
+    /// version. The snapshot is still validated in full, but the store from
+    /// [`finish`](Self::finish) must not be used.
     pub(crate) fn discard_versions(&mut self) {
         let built = std::mem::take(&mut self.builder);
         if let Some(last) = built.last().map(KeyVersions::head) {
@@ -253,10 +255,10 @@ impl SnapshotLoader {
     /// The store, after all chunks were added.
     pub fn finish(mut self) -> Result<Store, SnapshotError> {
         let Some((revision, compacted)) = self.head.filter(|_| self.done) else {
-            return Err(SnapshotError::Invalid("it ends before its tail"));
+            return Err(SnapshotError::Invalid("truncated: the final chunk is missing"));
         };
-        // The first revision is the one after the empty store, and history begins with the
-        // compacted revision.
+        // The list of changes starts at the compacted revision, or at revision 2 (the first write)
+        // if that is later.
         let first = compacted.max(Revision::EMPTY_MAIN + 1);
         self.changes.sort_unstable();
         let changes = RevisionLog::restore(first, revision, self.changes.into_iter());
@@ -283,10 +285,10 @@ impl SnapshotLoader {
         }
         let (revision, compacted) = (reader.i64("revision")?, reader.i64("compacted revision")?);
         reader.end()?;
-        let sound = revision >= Revision::EMPTY_MAIN
+        let is_valid = revision >= Revision::EMPTY_MAIN
             && (Revision::NEVER_COMPACTED..=revision).contains(&compacted)
             && revision < i64::MAX;
-        if !sound {
+        if !is_valid {
             return Err(SnapshotError::Invalid("invalid revisions"));
         }
         self.head = Some((revision, compacted));
@@ -303,27 +305,28 @@ impl SnapshotLoader {
         let lease = reader.i64("lease")?;
         let at = Revision { main: reader.i64("revision")?, sub: reader.u32("revision")? };
         let (key, value) = (reader.slice("key")?, reader.slice("value")?);
-        let within = at.main > Revision::EMPTY_MAIN && at.main <= revision && at.sub < u32::MAX;
-        let kind = if version == 0 {
+        let has_valid_revision =
+            at.main > Revision::EMPTY_MAIN && at.main <= revision && at.sub < u32::MAX;
+        let has_valid_fields = if version == 0 {
             create == 0 && lease == 0 && value.is_empty() && at.main >= compacted
         } else {
             version > 0 && create > Revision::EMPTY_MAIN && create <= at.main
         };
-        if key.is_empty() || !within || !kind {
+        if key.is_empty() || !has_valid_revision || !has_valid_fields {
             return Err(SnapshotError::Invalid("invalid version"));
         }
         let fields = Fields { at, create, version, lease };
         let number = self.builder.push(key, value, &fields);
         let number = number.ok_or(SnapshotError::Invalid("versions out of order"))?;
-        let record = self.builder.last().expect("one was just added");
+        let record = self.builder.last().expect("a version was just added");
         // At the compacted revision and before, a key has at most one version.
         if record.retained(compacted, compacted).count() != record.upto(compacted) {
-            return Err(SnapshotError::Invalid("compacted versions"));
+            return Err(SnapshotError::Invalid("contains versions that should be compacted"));
         }
         if at.main >= compacted {
             self.changes.push((at, number));
         }
-        // Only the lease of the newest version counts.
+        // A key is attached only to the lease of its newest version, so drop an older attachment.
         if self.attached.last().is_some_and(|(last, _)| last.as_slice() == key) {
             self.attached.pop();
         }

@@ -1,5 +1,5 @@
-//! The state besides the keys in a snapshot: tables of rows, and each table is a section of its own
-//! kind.
+//! The sections of a snapshot, which hold all state other than keys: leases, alarms, the hash
+//! check, users and roles. Each section is a table of rows and has its own chunk kind.
 //!
 //! Keys have history, so a snapshot can read them while they change. These tables have none, so
 //! they are encoded when the snapshot begins, and divided into chunks later. A new table needs a
@@ -49,8 +49,8 @@ impl Section {
         self.rows.extend(scratch.drain(..));
     }
 
-    /// Moves rows to `out`, which must be empty, until it has `bytes_max`. False if no rows are
-    /// left.
+    /// Moves rows to `out`, which must be empty, until it reaches `bytes_max`. Returns false if
+    /// there were no rows left to move.
     pub(crate) fn take(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> bool {
         if self.lengths.is_empty() {
             return false;
@@ -127,7 +127,7 @@ pub(crate) struct Tables {
 }
 
 impl Tables {
-    /// Whether a chunk was read.
+    /// Whether any section chunk has been read.
     pub(crate) fn begun(&self) -> bool {
         self.last > 0
     }
@@ -172,10 +172,10 @@ impl Tables {
         for _ in 0..reader.u64("reports")? {
             reports.insert(reader.u64("member")?, reader.u32("hash")?);
         }
-        let sound = members.is_sorted_by(|one, next| one < next)
+        let is_valid = members.is_sorted_by(|member, next| member < next)
             && members.len() <= CHECKED_MEMBERS_MAX
             && reports.keys().all(|member| members.contains(member));
-        if !sound || self.hash_check.is_some() {
+        if !is_valid || self.hash_check.is_some() {
             return Err(SnapshotError::Invalid("invalid hash check"));
         }
         self.hash_check = Some(HashCheck { id, members, reports });
@@ -197,11 +197,11 @@ impl Tables {
     fn lease(&mut self, reader: &mut Reader<'_>) -> Result<(), SnapshotError> {
         let id = LeaseId(reader.i64("lease")?);
         let (ttl_s, remaining_s) = (reader.i64("time to live")?, reader.i64("remaining time")?);
-        let sound = id != LeaseId::NONE
+        let is_valid = id != LeaseId::NONE
             && self.last_lease < Some(id)
             && ttl_s >= 1
             && (0..=ttl_s).contains(&remaining_s);
-        if !sound {
+        if !is_valid {
             return Err(SnapshotError::Invalid("invalid lease"));
         }
         self.last_lease = Some(id);
