@@ -11,14 +11,14 @@ use bytes::Bytes;
 use super::key::Key;
 use super::size_class::block_bytes;
 
-/// The reference counts in front of the content of an [`Arc`].
+/// The size of the two reference counts that precede the content of an [`Arc`].
 const COUNTS_BYTES: usize = 16;
 
-/// A larger scratch buffer is not kept.
+/// A scratch buffer that has grown beyond this size is freed after use.
 const SCRATCH_BYTES_MAX: usize = 256 << 10;
 
-/// Clones and responses share the bytes. The owner keeps the length of the key, where it needs no
-/// padding.
+/// The bytes of a key and its value, shared by clones and responses. The key's length is stored in
+/// the owning `Version`, where it causes no padding.
 #[derive(Clone, Debug)]
 pub(super) enum Blob {
     /// The key followed by the value.
@@ -33,7 +33,8 @@ pub(super) struct Parts {
 }
 
 impl Blob {
-    /// `scratch` is a buffer that is reused to save an allocation.
+    /// Copies `key` and `value` into the smaller layout. `scratch` is a buffer that is reused to
+    /// save an allocation.
     pub(super) fn new(key: &[u8], value: &[u8], scratch: &mut Vec<u8>) -> Self {
         if split_bytes(key.len(), value.len()) < joined_bytes(key.len(), value.len()) {
             return Self::Split(Arc::new(Parts { key: Key::new(key), value: value.into() }));
@@ -61,7 +62,7 @@ impl Blob {
         }
     }
 
-    /// The key and the value for a response.
+    /// The key and the value as `Bytes` that share this blob's memory.
     pub(super) fn share(&self, key_bytes: usize) -> (Bytes, Bytes) {
         match self {
             Self::Joined(joined) => {
@@ -76,7 +77,7 @@ impl Blob {
         }
     }
 
-    /// The same bytes in new blocks.
+    /// Copies the bytes into new allocations.
     pub(super) fn copy(&self) -> Self {
         match self {
             Self::Joined(joined) => Self::Joined(Arc::from(&**joined)),
@@ -115,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn smaller_layout_is_chosen_and_keeps_the_bytes() {
+    fn blob_uses_the_smaller_layout_and_preserves_key_and_value() {
         for (key_bytes, value_bytes, is_split, memory_bytes) in [
             (10, 0, false, 32),
             (10, 256, false, 320),

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The counts of one store since it was created. Reads are counted through a shared reference.
+/// The operation counters of a store. They are atomic, because reads hold only a shared reference.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     puts: AtomicU64,
@@ -37,7 +37,7 @@ impl Counts {
         self.ranges.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts a transaction by the number of its operations.
+    /// Counts a transaction, but only if it has more than one operation.
     pub(crate) fn txn(&self, operations: usize) {
         if operations > 1 {
             self.txns.fetch_add(1, Ordering::Relaxed);

@@ -3,19 +3,18 @@
 //!
 //! Versions are allocated in the order of writes. After a compaction, the remaining ones are spread
 //! over all pages, so no page is free. The allocator fills a page before it uses the next one, so
-//! copying all remaining versions frees the old pages. This copies the remaining data once, and
-//! only after compactions have freed at least a quarter as much.
+//! copying all remaining versions frees the old pages. A run copies all remaining data once, so it
+//! starts only after compactions have freed more than a quarter of that amount.
 //!
 //! Like physical compaction it affects nothing but memory, and its progress differs between
 //! members.
 
 use super::key_index::KeyIndex;
 
-/// If compactions have freed less than this, nothing is copied.
+/// Defragmentation starts only after compactions have freed at least this many bytes.
 const FREED_BYTES_MIN: u64 = 4 << 20;
 
-/// The maximum number of bytes copied in one step, apart from its last version. It takes tens of
-/// microseconds.
+/// A step ends once it has copied this many bytes, which takes tens of microseconds.
 const STEP_BYTES: usize = 256 << 10;
 
 /// The progress of defragmentation.
@@ -23,13 +22,13 @@ const STEP_BYTES: usize = 256 << 10;
 pub(crate) struct Defrag {
     /// The bytes that compactions have freed since the last defragmentation.
     freed_bytes: u64,
-    /// The next record to be copied, and the place of the next version in it. None while no
-    /// defragmentation is in progress.
+    /// The next record to copy, and the index of its next version. `None` while no defragmentation
+    /// is in progress.
     next: Option<(u32, usize)>,
 }
 
 impl Defrag {
-    /// Counts what a step of a compaction has freed.
+    /// Records that a compaction step has freed `bytes`.
     pub(crate) fn note_freed(&mut self, bytes: u64) {
         self.freed_bytes += bytes;
     }
@@ -54,7 +53,10 @@ impl Defrag {
             let left_bytes = STEP_BYTES - copied_bytes;
             let (bytes, rest) = index.relocate(next, place, left_bytes);
             copied_bytes += bytes;
-            (next, place) = rest.map_or((next + 1, 0), |place| (next, place));
+            if rest.is_none() {
+                next += 1;
+            }
+            place = rest.unwrap_or(0);
         }
         if next < end {
             self.next = Some((next, place));

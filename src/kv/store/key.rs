@@ -6,7 +6,7 @@ use std::fmt;
 
 use super::size_class::block_bytes;
 
-/// The length up to which a key needs no allocation: 24 bytes without the tag and the length.
+/// The maximum length of an inline key: 24 bytes, minus the enum tag and the length byte.
 const INLINE_BYTES: usize = 22;
 
 /// An owned key, ordered by its bytes.
@@ -23,7 +23,7 @@ pub(crate) enum Key {
     Heap(Box<[u8]>),
 }
 
-const _: () = assert!(size_of::<Key>() == 24, "an index entry is to stay small");
+const _: () = assert!(size_of::<Key>() == 24, "an index entry must stay small");
 
 impl Key {
     /// A copy of `key`.
@@ -74,17 +74,20 @@ impl Ord for Key {
     #[inline]
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         match (self, other) {
-            (Self::Inline { length, bytes }, Self::Inline { length: its_length, bytes: its }) => {
-                (numbers(bytes), length).cmp(&(numbers(its), its_length))
-            }
+            (
+                Self::Inline { length, bytes },
+                Self::Inline { length: other_length, bytes: other_bytes },
+            ) => (numbers(bytes), length).cmp(&(numbers(other_bytes), other_length)),
             (Self::Heap(_), _) | (_, Self::Heap(_)) => self.as_slice().cmp(other.as_slice()),
         }
     }
 }
 
-/// Two numbers that are ordered like `bytes`, and faster to compare. They overlap.
+/// Converts `bytes` to two integers that sort in the same order but compare faster. They hold the
+/// first 16 and the last 8 bytes, and so overlap.
 fn numbers(bytes: &[u8; INLINE_BYTES]) -> (u128, u64) {
-    let (first, last) = bytes.first_chunk().zip(bytes.last_chunk()).expect("the array is longer");
+    let (first, last) =
+        bytes.first_chunk().zip(bytes.last_chunk()).expect("the array has at least 16 bytes");
     (u128::from_be_bytes(*first), u64::from_be_bytes(*last))
 }
 
@@ -118,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn every_byte_and_the_length_count_in_a_comparison() {
+    fn key_comparison_matches_slice_comparison() {
         let mut all = Vec::new();
         for length in 0..INLINE_BYTES + 2 {
             all.push(vec![0; length]);

@@ -36,7 +36,7 @@ pub(crate) struct KeyVersions {
 #[derive(Debug)]
 struct Older(VecDeque<Version>);
 
-const _: () = assert!(size_of::<Option<KeyVersions>>() == 64, "a record is to be one cache line");
+const _: () = assert!(size_of::<Option<KeyVersions>>() == 64, "a record must fill one cache line");
 
 impl KeyVersions {
     fn new(head: Version) -> Self {
@@ -56,7 +56,7 @@ impl KeyVersions {
         &self.head
     }
 
-    /// The version after the change at `as_of`. None if the key did not exist then.
+    /// The version that was current at `as_of`. `None` if the key did not exist then.
     pub(crate) fn live_at(&self, as_of: Revision) -> Option<&Version> {
         let found = if self.head.revision() <= as_of {
             &self.head
@@ -84,10 +84,11 @@ impl KeyVersions {
         older.binary_search_by_key(&at, Version::revision).ok().map(|place| &older[place])
     }
 
-    /// The versions that belong to the history between a compaction at `compacted` and revision
-    /// `upto`, oldest first: the newest one up to `compacted`, unless it is a tombstone below
-    /// `compacted`, and all later ones. This does not depend on what physical compaction has
-    /// removed already.
+    /// The versions up to revision `upto` that survive a compaction at `compacted`, oldest first.
+    ///
+    /// All versions after `compacted` survive. So does the version that was current at `compacted`,
+    /// unless it is a tombstone from an earlier revision. The result does not depend on the
+    /// progress of physical compaction.
     pub(crate) fn retained(&self, compacted: i64, upto: i64) -> impl Iterator<Item = &Version> {
         self.retained_after(None, compacted, upto)
     }
@@ -110,17 +111,17 @@ impl KeyVersions {
         (begin.max(read)..self.upto(upto)).map(|place| self.nth(place))
     }
 
-    /// The versions that began at or after revision `main`, oldest first.
+    /// The versions written at or after revision `main`, oldest first.
     pub(crate) fn since(&self, main: i64) -> impl ExactSizeIterator<Item = &Version> {
         (self.upto(main - 1)..self.upto(i64::MAX)).map(|place| self.nth(place))
     }
 
-    /// The number of versions that began at or before revision `main`.
+    /// The number of versions written at or before revision `main`.
     pub(crate) fn upto(&self, main: i64) -> usize {
         self.upto_revision(Revision::end_of(main))
     }
 
-    /// The number of versions that began at or before `at`.
+    /// The number of versions written at or before `at`.
     fn upto_revision(&self, at: Revision) -> usize {
         let older = self.older.as_ref().map_or(0, |older| older.0.len());
         if self.head.revision() <= at {
@@ -139,15 +140,15 @@ impl KeyVersions {
     /// Removes the versions before `at`, and the tombstone at `at` if `tombstone_too`. Returns
     /// their cost, and whether no version is left.
     fn trim(&mut self, at: Revision, tombstone_too: bool) -> Trimmed {
-        assert!(self.head.revision() >= at, "a change outlives its record: {at:?}");
-        let goes = |version: &Version| {
+        assert!(self.head.revision() >= at, "change {at:?} is newer than its record's head");
+        let is_removed = |version: &Version| {
             mutate!(CompactNewest if version.revision() == at => return true);
             version.revision() < at
                 || (tombstone_too && version.revision() == at && version.is_tombstone())
         };
         let mut cost = Cost::default();
         if let Some(older) = &mut self.older {
-            while older.0.front().is_some_and(goes) {
+            while older.0.front().is_some_and(is_removed) {
                 cost += older.0.pop_front().map(|version| version.cost()).unwrap_or_default();
             }
             if older.0.is_empty() {
@@ -156,7 +157,7 @@ impl KeyVersions {
                 older.0.shrink_to_fit();
             }
         }
-        let empty = self.older.is_none() && goes(&self.head);
+        let empty = self.older.is_none() && is_removed(&self.head);
         if empty {
             cost += self.head.cost();
         }
@@ -176,7 +177,7 @@ impl KeyVersions {
                 copied += version.relocate() + size_of::<Version>();
                 place += 1;
             }
-            // Any allocator gives a longer list pages of its own.
+            // Reallocate only a short list. A long list has its own pages under any allocator.
             if older.0.len() * size_of::<Version>() <= SHARED_BYTES_MAX {
                 let mut versions = VecDeque::with_capacity(older.0.len());
                 versions.append(&mut older.0);
@@ -199,7 +200,7 @@ pub(crate) struct Slot(u32);
 impl Slot {
     const DELETED: u32 = 1 << 31;
 
-    /// All numbers are below this.
+    /// The exclusive upper bound of record numbers.
     const LIMIT: usize = Self::DELETED as usize - 1;
 
     /// The record's number.
@@ -255,7 +256,7 @@ struct Totals {
 }
 
 impl Totals {
-    /// Counts a new `version`, which follows the version `before` of its key.
+    /// Adds a new `version` to the totals. `before` is the previous version of its key.
     fn add(&mut self, version: &Version, before: Option<&Version>) {
         self.cost += version.cost();
         if before.is_none() {
@@ -278,7 +279,7 @@ impl KeyIndex {
         self.entry(key).map(|(_, slot)| self.record(*slot))
     }
 
-    /// The entry of `key` in the tree, also if the key is deleted.
+    /// The entry of `key` in the tree, even if the key is deleted.
     pub(crate) fn entry(&self, key: &[u8]) -> Option<(&Key, &Slot)> {
         self.order.get(key)
     }
@@ -301,7 +302,8 @@ impl KeyIndex {
         self.order.range(bounds)
     }
 
-    /// The keys in `bounds` that exist at `revision` in order, and some that do not.
+    /// The keys in `bounds` that exist at `revision`, in order. The result may also contain keys
+    /// that do not exist then, so the caller has to filter it.
     pub(crate) fn range_at(
         &self,
         bounds: Bounds<'_>,
@@ -333,7 +335,8 @@ impl KeyIndex {
         (self.totals.cost.size_bytes, self.slab.unused_bytes())
     }
 
-    /// The memory that the keys take or reserve beyond their size, without `discarded` versions.
+    /// The memory that the keys use or reserve in excess of their reported size. The `discarded`
+    /// versions are excluded.
     pub(super) fn extra_memory_bytes(&self, discarded: Cost) -> u64 {
         let mut kept = self.totals.cost;
         kept -= discarded;
@@ -352,7 +355,8 @@ impl KeyIndex {
                 let exists = !head.is_tombstone();
                 mutate!(CreationForgotten => let exists = true);
                 if exists {
-                    (fields.create, fields.version) = (head.create, head.version + 1);
+                    fields.create = head.create;
+                    fields.version = head.version + 1;
                 }
                 lease_before = head.lease;
             }
@@ -392,14 +396,14 @@ impl KeyIndex {
         });
     }
 
-    /// The number of every record is below this.
+    /// An exclusive upper bound of the record numbers in use.
     pub(super) fn numbers_end(&self) -> u32 {
         self.slab.end()
     }
 
-    /// Copies the versions of a record, if it exists, from `place` on to new allocations, and stops
-    /// when it has copied `bytes_max`. Returns how many bytes were copied, and where to continue,
-    /// if versions are left.
+    /// Copies the versions of record `number` to new allocations, starting at index `place` and
+    /// stopping after `bytes_max`. Returns the number of bytes copied and, if versions are left,
+    /// the index at which to continue. Does nothing if the record does not exist.
     pub(super) fn relocate(
         &mut self,
         number: u32,
@@ -410,20 +414,20 @@ impl KeyIndex {
         record.map_or((0, None), |record| record.relocate(place, bytes_max))
     }
 
-    /// Removes the versions of a record before `at`. If the version at `at` is a tombstone, also
-    /// removes that if `tombstone_too`. Returns the cost of the removed versions.
+    /// Removes a record's versions before `at`. With `tombstone_too`, also removes a tombstone at
+    /// exactly `at`. Returns the cost of the removed versions.
     pub(crate) fn trim(&mut self, number: u32, at: Revision, tombstone_too: bool) -> Cost {
         let record = self.slab.get_mut(number).expect("a listed change has a record");
         let trimmed = record.trim(at, tombstone_too);
         self.totals.cost -= trimmed.cost;
         if trimmed.empty {
             mark(Mark::TombstoneSwept);
-            let record = self.slab.remove(number).expect("it was there just now");
+            let record = self.slab.remove(number).expect("the record was just trimmed");
             self.totals.cost -= Cost::of_entry(record.head.key());
             let removed = self.order.remove(record.head.key());
             assert!(
                 removed.is_some_and(|slot| slot.is_deleted() && slot.number() == number),
-                "the record of a deleted key is not the one its key names"
+                "the tree entry of a deleted key does not match its record"
             );
         }
         trimmed.cost
@@ -471,7 +475,7 @@ impl Builder {
         self.index.numbered(self.last?)
     }
 
-    /// The index.
+    /// Returns the finished index.
     pub(crate) fn finish(self) -> KeyIndex {
         self.index
     }

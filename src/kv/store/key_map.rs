@@ -7,7 +7,8 @@
 //! Each leaf counts its live entries, and records the last revision that created or deleted one. So
 //! a range is counted by leaves instead of by keys, also at an older revision.
 //!
-//! Deliberately absent: merging leaves. A leaf shrinks with its entries, and goes with the last.
+//! Deliberately absent: merging leaves. A leaf shrinks as entries are removed, and is dropped when
+//! it is empty.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
@@ -31,10 +32,10 @@ pub(crate) trait Liveness {
 /// Values by key, in the order of the keys.
 #[derive(Debug)]
 pub(crate) struct KeyMap<V> {
-    /// The leaves by their limits. The keys of a leaf are at most its limit, and greater than the
-    /// limit before. None of these leaves is empty.
+    /// The leaves, indexed by their limit (an inclusive upper bound of their keys). A leaf's keys
+    /// are greater than the previous leaf's limit. None of these leaves is empty.
     leaves: BTreeMap<Key, Leaf<V>>,
-    /// The keys that are greater than all limits.
+    /// The leaf for the keys that are greater than all limits.
     last: Leaf<V>,
     len: usize,
 }
@@ -52,7 +53,7 @@ impl<V: Liveness> KeyMap<V> {
         self.len
     }
 
-    /// The entry of `key`. That takes half the comparisons of a range of one key.
+    /// The entry of `key`. This needs half as many comparisons as a range query for one key.
     pub(crate) fn get(&self, key: &[u8]) -> Option<(&Key, &V)> {
         let key = Key::new(key);
         let leaf = self.leaves.range::<Key, _>(&key..).next().map_or(&self.last, |(_, leaf)| leaf);
@@ -72,15 +73,15 @@ impl<V: Liveness> KeyMap<V> {
                 self.len += 1;
                 if leaf.keys.len() == LEAF_MAX {
                     let lower = leaf.split();
-                    let limit = lower.keys.last().expect("half of a full leaf").clone();
+                    let limit = lower.keys.last().expect("a split leaf is not empty").clone();
                     self.leaves.insert(limit, lower);
                 }
             }
         }
     }
 
-    /// Removes `key`, and returns its value. That must not be live at any revision that is still
-    /// read.
+    /// Removes `key`, and returns its value. The key must not be live at any revision that can
+    /// still be read.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<V> {
         let key = Key::new(key);
         let found = self.leaves.range_mut::<Key, _>(&key..).next();
@@ -101,7 +102,7 @@ impl<V: Liveness> KeyMap<V> {
         self.range_at(bounds, i64::MIN)
     }
 
-    /// Like [`range`](Self::range), for a reader of the live entries at `revision`: see
+    /// Like [`range`](Self::range), but may skip entries that are not live at `revision`; see
     /// [`Span::entries_at`].
     pub(crate) fn range_at(
         &self,
@@ -181,8 +182,9 @@ impl<'a, V: Liveness> Span<'a, V> {
         self.leaf.keys[self.places.clone()].iter().zip(&self.leaf.values[self.places.clone()])
     }
 
-    /// The entries, but only the first if the whole leaf was deleted by `revision`. So a reader
-    /// skips tombstones by leaves, and still finds keys at which it can pause.
+    /// The entries in order. If all keys of the leaf were already deleted at `revision`, yields
+    /// only the first entry. A scan thus skips whole leaves of tombstones, but still gets a key at
+    /// which it can end its step.
     pub(crate) fn entries_at(
         mut self,
         revision: i64,
@@ -193,7 +195,7 @@ impl<'a, V: Liveness> Span<'a, V> {
         self.entries()
     }
 
-    /// No later revision has written one of the entries.
+    /// An upper bound on the last revision that wrote any of the entries.
     pub(crate) fn last_write(&self) -> i64 {
         self.leaf.written
     }
@@ -219,9 +221,9 @@ struct Leaf<V> {
     values: Vec<V>,
     /// The number of live values.
     live: usize,
-    /// No later revision has created or deleted a key here. Updates of live keys do not count.
+    /// An upper bound on the last revision that created or deleted a key in this leaf.
     changed: i64,
-    /// No later revision has written a key here in any way.
+    /// An upper bound on the last revision that created, updated or deleted a key in this leaf.
     written: i64,
 }
 
@@ -230,7 +232,7 @@ impl<V: Liveness> Leaf<V> {
         self.written = self.written.max(revision);
         if was_live != is_live {
             self.live = self.live + usize::from(is_live) - usize::from(was_live);
-            // A snapshot is loaded in the order of keys, not of revisions.
+            // Take the maximum, because a snapshot is loaded in key order, not in revision order.
             self.changed = self.changed.max(revision);
         }
     }
@@ -267,8 +269,8 @@ impl<V: Liveness> Leaf<V> {
         lower
     }
 
-    /// Moves the first `count` entries to lists of their size. An allocator may keep the whole
-    /// block of a list that only shrinks.
+    /// Moves the first `count` entries to a new leaf with exactly that capacity. Shrinking a list
+    /// in place would not do, because the allocator may keep its whole block.
     fn take(&mut self, count: usize) -> Self {
         let values: Vec<V> = self.values.drain(..count).collect();
         let live = count_live(&values);
@@ -277,11 +279,11 @@ impl<V: Liveness> Leaf<V> {
     }
 }
 
-/// The part of a range that is left when it is read leaf by leaf.
+/// The remaining part of a range that is being read leaf by leaf.
 struct Walk {
-    /// Unbounded after the first leaf.
+    /// The lower bound. It becomes unbounded after the first leaf.
     begin: Bound<Key>,
-    /// None after the leaf in which the range ends.
+    /// The upper bound. It becomes `None` after the leaf in which the range ends.
     end: Option<Bound<Key>>,
 }
 
@@ -290,12 +292,12 @@ impl Walk {
         Self { begin: begin.map(Key::new), end: Some(end.map(Key::new)) }
     }
 
-    /// The limits of the leaves that may have keys of the range.
+    /// The bounds that select, from `KeyMap::leaves`, the leaves that may overlap the range.
     fn limits(&self) -> (Bound<&Key>, Bound<&Key>) {
         (self.begin.as_ref(), Bound::Unbounded)
     }
 
-    /// Which of the `keys` of the next leaf are in the range. None if the range has ended.
+    /// The indexes of the next leaf's `keys` that are in the range. `None` if the range has ended.
     fn places(&mut self, keys: &[Key]) -> Option<Range<usize>> {
         let end = self.end.as_ref()?;
         let from = match std::mem::replace(&mut self.begin, Bound::Unbounded) {
@@ -331,7 +333,7 @@ mod tests {
         }
     }
 
-    /// Every third key is too long to be stored in place.
+    /// The test key for `number`. Every third key is too long to be stored inline.
     fn key(number: u16) -> Vec<u8> {
         let tail: &[u8] = if number.is_multiple_of(3) { &[b'.'; 30] } else { &[] };
         [&number.to_be_bytes(), tail].concat()
@@ -345,12 +347,12 @@ mod tests {
     }
 
     /// The total capacity of the leaves.
-    fn room(map: &KeyMap<u32>) -> usize {
+    fn total_capacity(map: &KeyMap<u32>) -> usize {
         map.leaves.values().chain([&map.last]).map(|leaf| leaf.keys.capacity()).sum()
     }
 
     proptest! {
-        /// Runs of keys come and go, so that leaves fill, split and become empty.
+        /// Inserts and removes runs of keys, so that leaves fill, split and become empty.
         #[test]
         fn key_map_behaves_like_btree_map(
             steps in prop::collection::vec(
@@ -385,21 +387,21 @@ mod tests {
     }
 
     #[test]
-    fn capacity_follows_entry_count_in_any_order() {
+    fn capacity_stays_near_the_entry_count_for_any_insertion_order() {
         const COUNT: usize = 1 << 16;
         let orders: [fn(u16) -> u16; 3] = [|number| number, |number| !number, u16::reverse_bits];
         for order in orders {
             let mut map = KeyMap::default();
             (0..=u16::MAX).for_each(|number| map.update(&key(order(number)), 0, |_| 0));
-            assert!(room(&map) <= COUNT + COUNT / 8, "{}", room(&map));
+            assert!(total_capacity(&map) <= COUNT + COUNT / 8, "{}", total_capacity(&map));
             for number in (0..=u16::MAX).filter(|number| !number.is_multiple_of(4)) {
                 map.remove(&key(number));
             }
-            assert!(room(&map) <= COUNT * 5 / 8, "{}", room(&map));
+            assert!(total_capacity(&map) <= COUNT * 5 / 8, "{}", total_capacity(&map));
             for number in (0..=u16::MAX).step_by(4) {
                 map.remove(&key(number));
             }
-            assert!(map.leaves.is_empty() && room(&map) <= LEAF_GROWTH);
+            assert!(map.leaves.is_empty() && total_capacity(&map) <= LEAF_GROWTH);
         }
     }
 }

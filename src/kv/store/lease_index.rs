@@ -11,11 +11,11 @@ use super::key::Key;
 /// The estimated size of a lease in memory.
 pub(in crate::kv) const LEASE_BYTES: u64 = 128;
 
-/// What a lease takes beyond that: its deadline, its row in every backup and snapshot that is in
-/// progress, and the first node of its set of keys.
+/// The memory of a lease in addition to `LEASE_BYTES`: its deadline, its row in every backup and
+/// snapshot in progress, and the first node of its key set.
 pub(super) const EXTRA_MEMORY_BYTES: u64 = 512;
 
-/// The estimated size of an attachment in memory, without the length of its key.
+/// The estimated memory for attaching one key to a lease, excluding the key's bytes.
 pub(super) const ATTACHMENT_BYTES: u64 = 64;
 
 #[derive(Debug)]
@@ -24,7 +24,7 @@ struct Lease {
     /// The remaining time at the last checkpoint, or 0 if there was none.
     remaining_s: i64,
     keys: BTreeSet<Key>,
-    /// How many leases this member had added before it. Not a part of the replicated state.
+    /// The number of leases that this member added before this lease. It is not replicated.
     ordinal: u64,
 }
 
@@ -69,7 +69,7 @@ impl LeaseIndex {
         self.leases.range((begin, Bound::Unbounded)).map(|(id, lease)| lease.state(*id))
     }
 
-    /// A number that is higher for a lease that was added later.
+    /// The position of lease `id` in the order in which this member added leases.
     pub(crate) fn ordinal(&self, id: LeaseId) -> Option<u64> {
         self.leases.get(&id).map(|lease| lease.ordinal)
     }
@@ -100,7 +100,7 @@ impl LeaseIndex {
         Some(lease.keys)
     }
 
-    /// Records the remaining time of a lease, if that still exists.
+    /// Records the remaining time of a lease, if the lease still exists.
     pub(crate) fn checkpoint(&mut self, checkpoint: LeaseCheckpoint) {
         if let Some(lease) = self.leases.get_mut(&checkpoint.id) {
             lease.remaining_s = checkpoint.remaining_s.clamp(0, lease.ttl_s);
@@ -116,7 +116,7 @@ impl LeaseIndex {
         true
     }
 
-    /// Detaches `key` from a lease, if that still exists.
+    /// Detaches `key` from a lease, if the lease still exists.
     fn detach(&mut self, id: LeaseId, key: &[u8]) {
         let Some(lease) = self.leases.get_mut(&id) else { return };
         if lease.keys.remove(key) {

@@ -3,8 +3,8 @@
 //! Anyone with a shared reference may read. Only [`Machine`](super::Machine) can change the store.
 //! A long read runs in steps, and each step holds the store's lock briefly.
 //!
-//! Reads and commands are in the files of their subjects, such as `range`, `txn` and `compaction`,
-//! which use this one.
+//! Reads and commands are implemented on top of this module, for example in `range`, `txn` and
+//! `compaction`.
 
 mod blob;
 pub(crate) mod counts;
@@ -50,7 +50,7 @@ pub struct Store {
     /// The newest revision, including that of the command being applied.
     pub(super) revision: i64,
     pub(super) compacted: i64,
-    /// The first change of its revision that physical compaction has yet to examine.
+    /// The next change that physical compaction examines within its target revision.
     pub(super) swept: Revision,
     pub(super) discarded: Discarded,
     pub(super) pins: Pins,
@@ -106,14 +106,14 @@ impl Store {
         self.changes.len()
     }
 
-    /// What a version of a key adds to [`Self::size_bytes`].
+    /// The bytes that one version of a key adds to [`Self::size_bytes`].
     pub(crate) fn version_bytes(key: &[u8], value: &[u8], has_lease: bool) -> u64 {
         let attached = if has_lease { lease_index::ATTACHMENT_BYTES + key.len() as u64 } else { 0 };
         version::OVERHEAD_BYTES + (key.len() + value.len()) as u64 + attached
     }
 
-    /// The part of [`Self::size_bytes`] that keys, values, leases and users occupy, with compacted
-    /// history that is still in memory.
+    /// The part of [`Self::size_bytes`] that keys, values, leases and users occupy. It includes
+    /// compacted history that is still in memory.
     pub fn size_in_use_bytes(&self) -> u64 {
         self.index.size_bytes().0 + self.leases.size_bytes() + self.auth.size_bytes()
     }
@@ -145,7 +145,7 @@ impl Store {
         &self.auth
     }
 
-    /// The active alarms by member and kind, each with whether it is automatic.
+    /// The active alarms as `(alarm, is_automatic)`, ordered by member and kind.
     pub fn alarms(&self) -> impl Iterator<Item = (Alarm, bool)> + '_ {
         self.alarms.iter()
     }
@@ -155,7 +155,8 @@ impl Store {
         self.alarms.is_corrupt(member)
     }
 
-    /// The hash on which a majority agrees in the hash check `check`, if that is the latest.
+    /// The hash that a majority reported in hash check `check`. `None` if there is no majority, or
+    /// if `check` is not the latest check.
     pub(crate) fn agreed_hash(&self, check: u64) -> Option<u32> {
         self.hash_check.as_ref().filter(|latest| latest.id == check)?.agreed()
     }
@@ -172,8 +173,9 @@ impl Store {
         self.events_above(self.compacted, main, true, |_| true)
     }
 
-    /// The events of the keys that are `wanted`, with their previous states if `prev_kv`. History
-    /// above `horizon` is pinned and can be read.
+    /// The events of revision `main` whose keys satisfy `wanted`, with the previous states if
+    /// `prev_kv` is set. `horizon` is the oldest readable revision: either the compacted revision,
+    /// or an older one that the caller has pinned.
     pub(super) fn events_above<'a>(
         &'a self,
         horizon: i64,
@@ -204,9 +206,10 @@ impl Store {
         if !wanted(record.head().key()) {
             return None;
         }
-        // The searches take a while where a key has millions of versions, and writes wait.
+        // Search the versions only as far as needed. A key may have millions of them, and writes
+        // are blocked meanwhile.
         let (version, before) = if at.main == horizon {
-            // At exactly the compacted revision, only the last state of a key is history.
+            // At exactly the compacted revision, only a key's last change is retained.
             let last = record.retained(horizon, i64::MAX).next();
             (last.filter(|version| version.revision() == at)?, None)
         } else {
@@ -235,7 +238,8 @@ impl Store {
             .map(|(_, slot)| self.index.record(*slot).head())
     }
 
-    /// The revision to read for the one in a request, where 0 means the current one.
+    /// Resolves a request's revision, where 0 or less means the current one. Fails if the revision
+    /// is compacted or in the future.
     pub(super) fn readable(&self, revision: i64) -> Result<i64, Error> {
         if revision <= 0 {
             return Ok(self.revision);
@@ -254,7 +258,8 @@ impl Store {
     }
 }
 
-/// The changes of one command. They all have one revision, which begins with the first change.
+/// Applies the changes of one command. They all share one new revision, which the first change
+/// creates.
 #[derive(Debug)]
 pub(super) struct Write<'a> {
     pub(super) store: &'a mut Store,
@@ -265,7 +270,7 @@ pub(super) struct Write<'a> {
 impl<'a> Write<'a> {
     pub(super) fn new(store: &'a mut Store) -> Self {
         let begin = store.revision;
-        let main = begin.checked_add(1).expect("revisions do not run out");
+        let main = begin.checked_add(1).expect("the revision does not overflow");
         Self { store, begin, next: Revision { main, sub: 0 } }
     }
 
@@ -288,7 +293,7 @@ impl<'a> Write<'a> {
         let (record, before) = self.store.index.put(key, value, lease, self.next);
         self.store.leases.move_key(key, before, lease);
         self.store.changes.push(self.next, record);
-        self.next.sub = self.next.sub.checked_add(1).expect("a command is of bounded size");
+        self.next.sub = self.next.sub.checked_add(1).expect("a command has under 2^32 changes");
         self.store.revision = self.next.main;
         mutate!(RevisionPerOperation => self.next = Revision { main: self.next.main + 1, sub: 0 });
     }

@@ -1,7 +1,8 @@
-//! A cache of the counts of recent pages, local to a member.
+//! Caches the key counts of recent paginated reads (lists). The cache is local to a member.
 //!
-//! Each page of a list counts the keys from its first one to the end of the list. The count of a
-//! range at one revision never changes, so the next page subtracts the keys in between.
+//! Each page reports the number of keys from its first key to the end of the range. That count
+//! never changes at a fixed revision, so the next page can take the previous page's count and
+//! subtract the keys in between.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -12,13 +13,13 @@ use crate::os::sync::MutexExt;
 use super::key::Key;
 use super::revision::Revision;
 
-/// Maximum number of lists in the cache.
+/// Maximum number of paginated reads in the cache.
 const LISTS_MAX: usize = 64;
 
-/// A page with longer bounds is not cached.
+/// A page is not cached if its `key` and `range_end` together are longer than this.
 const BOUNDS_BYTES_MAX: usize = 4 << 10;
 
-/// A range with fewer keys is quick to count, and would evict the longer ones.
+/// A range with fewer keys is not cached: it is quick to count, and would evict longer ranges.
 const CACHED_KEYS_MIN: i64 = 2048;
 
 /// The number of keys from `key` to `range_end` after the change at `as_of`.
@@ -30,13 +31,13 @@ struct Page {
     count: i64,
 }
 
-/// The last page of each list, least recently used first.
+/// The latest page of each paginated read, least recently used first.
 #[derive(Debug, Default)]
 pub(crate) struct PageCounts(Mutex<VecDeque<Page>>);
 
 impl PageCounts {
-    /// Removes the nearest page of the same list that does not begin after `request`, and returns
-    /// its first key and its count.
+    /// Takes the cached page that starts closest before (or at) `request.key`, and has the same
+    /// revision and range end. Returns that page's first key and its count.
     pub(crate) fn take(&self, request: &RangeRequest, as_of: Revision) -> Option<(Key, i64)> {
         let precedes = |page: &Page| {
             page.as_of == as_of

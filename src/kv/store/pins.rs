@@ -1,4 +1,4 @@
-//! Pins: history that readers still need. Physical compaction keeps it.
+//! A pin marks history that a reader still needs, so that physical compaction does not free it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -6,12 +6,13 @@ use std::sync::{Arc, Mutex};
 use crate::kv::snapshot::error::SnapshotError;
 use crate::os::sync::MutexExt;
 
-/// The revisions that readers need. Clones share them.
+/// The set of pinned revisions. Clones share the set.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pins {
     /// Each revision with the number of its readers.
     held: Arc<Mutex<BTreeMap<i64, usize>>>,
-    /// Pins up to this revision keep nothing. Only the store's own copy knows it.
+    /// Pins up to this revision are revoked and protect no history. Clones do not share this field;
+    /// only the store's instance is up to date.
     revoked: Option<i64>,
 }
 
@@ -27,8 +28,8 @@ impl Pins {
         self.held.locked().keys().copied().find(|floor| Some(*floor) > self.revoked)
     }
 
-    /// To the readers of these pins, the store looks as if a snapshot had replaced it. `floor` must
-    /// be compacted, so that no new reader needs it.
+    /// Revokes all pins up to `floor`. Their readers then restart or fail, as if a snapshot had
+    /// replaced the store. `floor` must be compacted, so that no new reader needs it.
     pub(in crate::kv) fn revoke_upto(&mut self, floor: i64) {
         self.revoked = Some(floor);
     }
@@ -42,13 +43,13 @@ pub(crate) struct Pin {
 }
 
 impl Pin {
-    /// Whether it keeps history in the store of `pins`: it was not revoked, and is not of a store
-    /// that was replaced.
+    /// Whether this pin is valid in the store that owns `pins`: it was taken from that store and
+    /// has not been revoked.
     pub(crate) fn is_of(&self, pins: &Pins) -> bool {
         self.check(pins).is_ok()
     }
 
-    /// [`is_of`](Self::is_of), with the cause.
+    /// Like [`is_of`](Self::is_of), but returns the reason why the pin is invalid.
     pub(crate) fn check(&self, pins: &Pins) -> Result<(), SnapshotError> {
         if !Arc::ptr_eq(&self.pins.held, &pins.held) {
             return Err(SnapshotError::Replaced);

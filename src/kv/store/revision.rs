@@ -18,7 +18,7 @@ impl Revision {
         Self { main, sub: u32::MAX }
     }
 
-    /// The last revision that is complete at this position.
+    /// The newest main revision whose changes are all visible at this position.
     pub(crate) fn floor(self) -> i64 {
         self.main - i64::from(self != Self::end_of(self.main))
     }

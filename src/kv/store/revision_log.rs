@@ -1,5 +1,6 @@
-//! The keys that each revision changed, in order. Watches read history from it, and compaction
-//! finds removable versions by it, so its work is proportional to the changes, not to the keys.
+//! A log of the keys that each revision changed, in order. Watches read history from it. Compaction
+//! uses it to find removable versions, and so takes time proportional to the number of changes
+//! rather than of keys.
 //!
 //! Every revision contains a change, so revisions are consecutive, and a revision is found by its
 //! position in a queue. That takes 4 bytes for a revision and 4 for a change, where a map from
@@ -17,9 +18,9 @@ const NONE: u32 = u32::MAX;
 /// The location of the version that a change created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// In the record with this number, unless it has been compacted.
+    /// The version is in the record with this number, unless it has been compacted.
     Of(u32),
-    /// Nowhere: the snapshot did not contain it.
+    /// The version is gone: the snapshot from which the store was loaded did not contain it.
     Lost,
 }
 
@@ -29,13 +30,13 @@ impl Change {
     }
 }
 
-/// The number of the changed record for each change, by revision.
+/// Maps each change, by revision, to the number of the record that it changed.
 #[derive(Debug)]
 pub(crate) struct RevisionLog {
     /// The changed record for each change.
     records: VecDeque<u32>,
-    /// Where in `records` each revision begins, counted from the first change ever. The count
-    /// wraps, since there are always fewer than 2^32 changes.
+    /// The position of each revision's first change, counted from the first change ever. Positions
+    /// wrap around, which is safe because the log always holds fewer than 2^32 changes.
     begins: VecDeque<u32>,
     /// The number of changes that were removed from the front of `records`, wrapping.
     taken: u32,
@@ -71,28 +72,29 @@ impl RevisionLog {
 
     /// Adds a change. It has to be the next one of its revision, or the first of the next revision.
     pub(crate) fn push(&mut self, at: Revision, record: u32) {
-        assert!(self.records.len() < NONE as usize, "more changes than any memory holds");
+        assert!(self.records.len() < NONE as usize, "too many changes for a u32 position");
         let end = self.end();
         if at.main == self.next() {
-            assert!(at.sub == 0, "a revision begins with its first change: {at:?}");
+            assert!(at.sub == 0, "a new revision must start at sub-revision 0: {at:?}");
             self.begins.push_back(end);
         }
         let begin = self.begins.back().expect("a revision was begun");
         assert!(
             at.main == self.next() - 1 && at.sub == end.wrapping_sub(*begin),
-            "changes come without gaps: {at:?}"
+            "changes must be consecutive: {at:?}"
         );
         self.records.push_back(record);
     }
 
-    /// Builds a log from the changes in a snapshot, which are in order. Of revision `first`, some
-    /// may have been compacted, and their places stay empty. None if any other change is missing.
+    /// Builds a log from the sorted changes of a snapshot. Compaction may have removed some changes
+    /// of revision `first`; they become [`Change::Lost`]. Returns `None` if any other change is
+    /// missing.
     pub(crate) fn restore(
         first: i64,
         upto: i64,
         changes: impl Iterator<Item = (Revision, u32)>,
     ) -> Option<Self> {
-        /// More changes than one command can overwrite within itself.
+        /// Limits a gap in revision `first`. No command overwrites this many of its own changes.
         const GAP_MAX: u32 = 1 << 24;
         let mut restored = Self::new(first);
         for (at, record) in changes {
@@ -216,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn positions_wrap() {
+    fn changes_are_found_after_positions_wrap_around() {
         let mut changes = RevisionLog::new(2);
         changes.taken = u32::MAX - 1;
         for record in 2..8 {

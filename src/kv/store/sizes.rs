@@ -1,4 +1,4 @@
-//! The sizes of a store that the quota and the memory limit look at.
+//! The sizes of a store that are compared with the quota and the memory limit.
 
 use crate::testpoints::mutate;
 
@@ -6,28 +6,29 @@ use super::revision::Revision;
 use super::version::Cost;
 use super::{Store, lease_index};
 
-/// Every backup and snapshot in progress copies the users and roles: at most this many copies.
+/// The maximum number of copies of the users and roles. Each backup or snapshot in progress holds
+/// one.
 const AUTH_COPIES: u64 = 8;
 
 /// The history that a compaction has discarded, and that is still in memory.
 #[derive(Debug, Default)]
 pub(in crate::kv) struct Discarded {
     pub(super) all: Cost,
-    /// The part that only the next compaction frees: the tombstones of the compacted revision.
+    /// The cost of the compacted revision's tombstones, which only the next compaction frees.
     pub(super) tombstones: Cost,
     /// The first change that has not been counted.
     pub(in crate::kv) next: Option<Revision>,
 }
 
 impl Discarded {
-    /// Counts the versions that the change of a key at `at` has made unreadable.
+    /// Adds the cost of the versions that become unreadable when the change at `at` is compacted.
     pub(in crate::kv) fn count(
         &mut self,
         record: &super::KeyVersions,
         at: Revision,
         compacted: i64,
     ) {
-        // A tombstone was counted at its own change.
+        // Skip a preceding tombstone: it was already counted with the deletion that wrote it.
         if let Some(before) = record.before(at).filter(|before| !before.is_tombstone()) {
             self.all += before.cost();
         }
@@ -40,7 +41,7 @@ impl Discarded {
         }
     }
 
-    /// A later compaction lets the remaining tombstones go.
+    /// Resets the tombstone cost at a new compaction, which can free the previous one's tombstones.
     pub(in crate::kv) fn release_tombstones(&mut self) {
         self.tombstones = Cost::default();
     }
@@ -50,23 +51,24 @@ impl Discarded {
     }
 }
 
-/// What a store holds, in bytes.
+/// The memory use of a store, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Sizes {
-    /// What the quota counts: readable keys and history, leases, users and roles. It depends on
-    /// neither readers nor physical compaction, so it is equal on all members.
+    /// The size that counts toward the quota: readable keys and history, leases, users and roles.
+    /// It depends on neither readers nor physical compaction, so it is equal on all members.
     pub(crate) used: u64,
-    /// Compacted history that waits for a reader, or for physical compaction.
+    /// Compacted history that is still in memory, because a reader has pinned it or physical
+    /// compaction has not reached it yet.
     pub(crate) held: u64,
-    /// The memory beyond both: the allocator's rounding, copies of long keys, the tombstones that
-    /// deleting every key would add, and the overhead.
+    /// The memory in addition to `used` and `held`: the allocator's rounding, copies of long keys,
+    /// a reserve for one tombstone per key, and `overhead`.
     pub(crate) extra_memory: u64,
     /// The memory that does not grow with the size of the keys: tables of leases, copies of users,
     /// the tombstones of the compacted revision, and unused slots.
     pub(crate) overhead: u64,
     /// The part of the overhead that the next compaction frees.
     pub(crate) tombstones: u64,
-    /// Whether `used` still includes a part of what the last compaction has discarded.
+    /// Whether `used` will still drop, because the last compaction is not fully accounted for.
     pub(crate) is_shrinking: bool,
 }
 

@@ -1,36 +1,41 @@
-//! Values by number, stored in chunks. Growing never moves existing values, and empty chunks are
-//! freed. No operation takes longer the more values there are, or were.
+//! A slab: values addressed by number and stored in chunks. Growing never moves existing values,
+//! and empty chunks are freed. The cost of an operation does not depend on the number of values.
 
 /// The number of values in a chunk.
 const CHUNK: usize = 1024;
 
-/// Values by number. The numbers of removed values are used again.
+/// A collection of values addressed by number. The numbers of removed values are reused.
 #[derive(Debug)]
 pub(crate) struct Slab<T> {
-    /// Each chunk has `CHUNK` places, or none if it was freed. The last one may still grow.
+    /// Each chunk has `CHUNK` slots, or none if it was freed. The last chunk may still grow.
     chunks: Vec<Vec<Option<T>>>,
-    /// The free places of each chunk.
+    /// The free slots of each chunk.
     free: Vec<Free>,
-    /// All chunks with free places, and some without. The last one is used first.
+    /// A stack of the chunks that have free slots. It may also contain chunks that no longer do.
     open: Vec<usize>,
-    /// The chunks that were freed. They are used when no other has a free place.
+    /// The chunks that were freed. One is reallocated when no other chunk has a free slot.
     freed: Vec<usize>,
-    /// The number of free places.
+    /// The number of free slots.
     unused: usize,
 }
 
-/// The free places of a chunk.
+/// The free slots of a chunk.
 #[derive(Debug, Default)]
 struct Free {
-    places: Vec<u16>,
+    slots: Vec<u16>,
     /// Whether the chunk is in [`Slab::open`].
     is_open: bool,
 }
 
 impl<T> Default for Slab<T> {
     fn default() -> Self {
-        let (chunks, free, open, freed) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-        Self { chunks, free, open, freed, unused: 0 }
+        Self {
+            chunks: Vec::new(),
+            free: Vec::new(),
+            open: Vec::new(),
+            freed: Vec::new(),
+            unused: 0,
+        }
     }
 }
 
@@ -41,74 +46,75 @@ impl<T> Slab<T> {
         self.chunks.get(number / CHUNK)?.get(number % CHUNK)?.as_ref()
     }
 
-    /// The value at `number`, for changing it.
+    /// A mutable reference to the value at `number`.
     pub(crate) fn get_mut(&mut self, number: u32) -> Option<&mut T> {
         let number = number as usize;
         self.chunks.get_mut(number / CHUNK)?.get_mut(number % CHUNK)?.as_mut()
     }
 
     /// Adds a value, and returns its number, which is below `limit`.
-    pub(crate) fn insert(&mut self, thing: T, limit: usize) -> u32 {
-        if let Some((chunk, place)) = self.take_place() {
-            self.chunks[chunk][place] = Some(thing);
-            return (chunk * CHUNK + place) as u32;
+    pub(crate) fn insert(&mut self, value: T, limit: usize) -> u32 {
+        if let Some((chunk, slot)) = self.take_slot() {
+            self.chunks[chunk][slot] = Some(value);
+            return (chunk * CHUNK + slot) as u32;
         }
         if self.chunks.last().is_none_or(|chunk| chunk.len() == CHUNK) {
             self.chunks.push(Vec::with_capacity(CHUNK));
             self.free.push(Free::default());
         }
-        let place = (self.chunks.len() - 1) * CHUNK;
-        let chunk = self.chunks.last_mut().expect("just made");
-        let number = place + chunk.len();
-        assert!(number < limit, "more keys than any memory holds");
-        chunk.push(Some(thing));
+        let slot = (self.chunks.len() - 1) * CHUNK;
+        let chunk = self.chunks.last_mut().expect("there is at least one chunk");
+        let number = slot + chunk.len();
+        assert!(number < limit, "too many keys: the slab is full");
+        chunk.push(Some(value));
         number as u32
     }
 
-    /// Takes a free place, if there is one. Returns its chunk, and where it is there.
-    fn take_place(&mut self) -> Option<(usize, usize)> {
+    /// Takes a free slot, if there is one. Returns its chunk and its index in the chunk.
+    fn take_slot(&mut self) -> Option<(usize, usize)> {
         while let Some(chunk) = self.open.last().copied() {
             let free = &mut self.free[chunk];
-            if let Some(place) = free.places.pop() {
+            if let Some(slot) = free.slots.pop() {
                 self.unused -= 1;
-                return Some((chunk, usize::from(place)));
+                return Some((chunk, usize::from(slot)));
             }
             free.is_open = false;
             self.open.pop();
         }
         let chunk = self.freed.pop()?;
         self.chunks[chunk].resize_with(CHUNK, || None);
-        self.free[chunk] = Free { places: (1..CHUNK as u16).collect(), is_open: true };
+        self.free[chunk] = Free { slots: (1..CHUNK as u16).collect(), is_open: true };
         self.open.push(chunk);
         self.unused += CHUNK - 1;
         Some((chunk, 0))
     }
 
-    /// Removes the value at `number`, and returns it. Frees its chunk if that is empty then, unless
-    /// it is the last.
+    /// Removes and returns the value at `number`. A chunk that becomes empty is freed, unless it is
+    /// the last chunk.
     pub(crate) fn remove(&mut self, number: u32) -> Option<T> {
-        let (chunk, place) = (number as usize / CHUNK, number as usize % CHUNK);
-        let thing = self.chunks.get_mut(chunk)?.get_mut(place)?.take()?;
+        let (chunk, slot) = (number as usize / CHUNK, number as usize % CHUNK);
+        let value = self.chunks.get_mut(chunk)?.get_mut(slot)?.take()?;
         self.unused += 1;
         let free = &mut self.free[chunk];
-        free.places.push(place as u16);
-        if free.places.len() == CHUNK && chunk + 1 < self.chunks.len() {
-            (self.chunks[chunk], free.places) = (Vec::new(), Vec::new());
+        free.slots.push(slot as u16);
+        if free.slots.len() == CHUNK && chunk + 1 < self.chunks.len() {
+            self.chunks[chunk] = Vec::new();
+            free.slots = Vec::new();
             self.freed.push(chunk);
             self.unused -= CHUNK;
         } else if !std::mem::replace(&mut free.is_open, true) {
             self.open.push(chunk);
         }
-        Some(thing)
+        Some(value)
     }
 
-    /// All numbers that were used so far are below this.
+    /// An exclusive upper bound of all numbers used so far.
     pub(crate) fn end(&self) -> u32 {
         let full = self.chunks.len().saturating_sub(1) * CHUNK;
         (full + self.chunks.last().map_or(0, Vec::len)) as u32
     }
 
-    /// The memory of unused places.
+    /// The memory of unused slots.
     pub(super) fn unused_bytes(&self) -> u64 {
         (self.unused * size_of::<Option<T>>()) as u64
     }
@@ -141,16 +147,16 @@ mod tests {
         for number in (0..4 * CHUNK as u32).filter(|number| *number != 1030) {
             slab.remove(number);
         }
-        let place = size_of::<Option<u32>>();
-        // The chunk that holds one, and the last.
-        assert_eq!(slab.unused_bytes(), ((2 * CHUNK - 1) * place) as u64);
+        let slot = size_of::<Option<u32>>();
+        // Two chunks stay allocated: the chunk that holds value 1030, and the last chunk.
+        assert_eq!(slab.unused_bytes(), ((2 * CHUNK - 1) * slot) as u64);
         assert_eq!((slab.remove(5), slab.get(0), slab.get(1030)), (None, None, Some(&1030)));
         for count in 0..2 * CHUNK - 1 {
             slab.insert(count as u32, usize::MAX);
         }
-        assert_eq!(slab.unused_bytes(), 0, "places that are there are used first");
+        assert_eq!(slab.unused_bytes(), 0, "allocated slots are reused first");
         slab.insert(0, usize::MAX);
-        assert_eq!(slab.unused_bytes(), ((CHUNK - 1) * place) as u64);
+        assert_eq!(slab.unused_bytes(), ((CHUNK - 1) * slot) as u64);
         for _ in 0..2 * CHUNK - 1 {
             slab.insert(0, usize::MAX);
         }

@@ -1,4 +1,4 @@
-//! One version of a key, and what it costs.
+//! One version of a key, and the accounting of its size and memory.
 
 use std::num::NonZeroU32;
 use std::ops::{AddAssign, SubAssign};
@@ -10,29 +10,31 @@ use super::key::Key;
 use super::revision::Revision;
 use super::size_class::SHARED_BYTES_MAX;
 
-/// What a version counts in the size of the store, besides its key and value.
+/// The bytes that each version adds to the store's size, in addition to its key and value.
 pub(super) const OVERHEAD_BYTES: u64 = 128;
 
-/// The memory of a version besides its blob: its place in the list of changes, and either a record
-/// with its entry in the tree, or a place in a queue that grows by doubling.
+/// The memory of a version, excluding its blob. It covers the entry in the list of changes, plus
+/// either a record and its tree entry (newest version) or a slot in a queue that grows by doubling
+/// (older versions).
 const PLACE_BYTES: u64 = 108;
 
 /// One version of a key: a value, or a deletion (a tombstone, with `version` 0).
-#[expect(clippy::struct_field_names, reason = "a version's number is its version, to clients")]
+#[expect(clippy::struct_field_names, reason = "the client API calls this field `version`")]
 #[derive(Clone, Debug)]
 pub(crate) struct Version {
     blob: Blob,
     /// The revision that created the key.
     pub(crate) create: i64,
-    /// The number of puts since then. 0 marks a tombstone.
+    /// The number of puts since the key was created. 0 marks a tombstone.
     pub(crate) version: i64,
     /// The lease to which the key is attached, or 0.
     pub(crate) lease: i64,
     /// The revision of this version (`mod_revision`).
     pub(crate) main: i64,
-    /// The position within that revision.
+    /// The sub-revision: the position of the change within revision `main`.
     pub(crate) sub: u32,
-    /// Never 0, so that an `Option` of a record is no larger.
+    /// The key's length plus one. It is nonzero so that an `Option` of a record needs no extra
+    /// space.
     key_bytes_plus_one: NonZeroU32,
 }
 
@@ -40,7 +42,7 @@ impl Version {
     /// A version of `key` with these fields. `scratch` is a buffer that is reused to save an
     /// allocation.
     pub(crate) fn new(key: &[u8], value: &[u8], fields: &Fields, scratch: &mut Vec<u8>) -> Self {
-        let key_bytes = u32::try_from(key.len()).expect("keys are shorter than any request");
+        let key_bytes = u32::try_from(key.len()).expect("a key's length fits in u32");
         Self {
             blob: Blob::new(key, value, scratch),
             create: fields.create,
@@ -62,8 +64,9 @@ impl Version {
         if self.is_tombstone() { &[] } else { self.blob.key_and_value(self.key_bytes()).1 }
     }
 
-    /// Lets a tombstone use the key of the version `before` it, unless that would keep a larger
-    /// value in memory. Otherwise deleting long keys would add half to their memory.
+    /// Makes a tombstone share the blob of the previous version `before`, unless that would keep
+    /// alive a value longer than the key. Without sharing, deleting long keys would increase their
+    /// memory by half.
     pub(super) fn share_key_with(&mut self, before: &Self) {
         if self.is_tombstone() && before.value().len() <= before.key_bytes() {
             self.blob = before.blob.clone();
@@ -79,12 +82,12 @@ impl Version {
         self.key_bytes() + self.value().len()
     }
 
-    /// Whether the key was deleted here.
+    /// Whether this version is a deletion.
     pub(crate) fn is_tombstone(&self) -> bool {
         self.version == 0
     }
 
-    /// The position in the history at which this version began.
+    /// The revision at which this version was written.
     pub(crate) fn revision(&self) -> Revision {
         Revision { main: self.main, sub: self.sub }
     }
@@ -110,7 +113,7 @@ impl Version {
         Self { blob: Blob::Joined(self.key().into()), ..*self }
     }
 
-    /// The memory that a copy of this version keeps in use if the store drops its own.
+    /// The memory that a clone of this version keeps alive after the store has dropped it.
     pub(crate) fn held_bytes(&self) -> u64 {
         (size_of::<Self>() + self.content_bytes()) as u64
     }
@@ -142,12 +145,12 @@ pub(crate) struct Fields {
     pub(crate) lease: i64,
 }
 
-/// What a part of the store counts, and what it takes.
+/// The reported size and the actual memory of a part of the store.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Cost {
-    /// Its part of the size that clients see.
+    /// The contribution to the store size that clients see.
     pub(super) size_bytes: u64,
-    /// The memory that it takes or reserves.
+    /// The memory used or reserved.
     pub(super) memory_bytes: u64,
 }
 
@@ -159,12 +162,13 @@ impl Cost {
         }
     }
 
-    /// The copy of `key` in the tree.
+    /// The cost of the tree's copy of `key`.
     pub(super) fn of_entry(key: &[u8]) -> Self {
         Self { size_bytes: 0, memory_bytes: Key::heap_bytes(key.len()) }
     }
 
-    /// What an existing key reserves for its tombstone, since no quota refuses a deletion.
+    /// The memory reserved for the future tombstone of an existing key. It is reserved in advance
+    /// because the quota never rejects a deletion.
     pub(super) fn of_deletion(key: &[u8]) -> Self {
         Self { size_bytes: 0, ..Self::of_version(key.len(), 0) }
     }
