@@ -1,6 +1,6 @@
-//! A simple model of the store, written after etcd's documentation. The random tests of this module
-//! compare the store with it, and the checkers of clients' histories
-//! (`tests/harness/checkers`) compare responses with it.
+//! A simple reference model of the store, based on etcd's documentation. The randomized tests of
+//! `kv` compare the store with the model. The history checkers (`tests/harness/checkers`) compare
+//! the responses that clients received with it.
 //!
 //! It shares the types of requests, responses and errors with the store, but no code.
 

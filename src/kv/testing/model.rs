@@ -1,12 +1,12 @@
-//! A model of the keys: every key with all its versions, and the execution of one request at any
-//! revision.
+//! A reference model of the keys. It stores every version of every key, and can execute a request
+//! at any revision.
 //!
-//! A checker of histories executes requests at many revisions, and undoes the last one if it was
-//! wrong. So a new revision copies nothing. Keys are never compacted: the compacted revision is an
-//! argument, like the leases that exist.
+//! A history checker executes requests at many revisions and backtracks, so adding a revision
+//! copies no state and can be undone. The model never discards history: the compacted revision and
+//! the existing leases are arguments of each execution.
 //!
-//! Deliberately absent, since only one of the users needs it: permissions (the checkers of
-//! histories), and the state of leases and alarms (the random tests of the store).
+//! Deliberately absent: permissions, which only the history checkers need, and the state of leases
+//! and alarms, which only the store's randomized tests need.
 
 use std::collections::BTreeMap;
 
@@ -29,9 +29,9 @@ pub type Leases = BTreeMap<LeaseId, LeaseState>;
 /// Every key at every revision.
 #[derive(Clone, Debug)]
 pub struct Model {
-    /// The first revision, at which there is no key.
+    /// The initial revision, at which the store is empty.
     base: i64,
-    /// For each key its state after each revision that changed it, oldest first.
+    /// The history of each key as `(revision, state)`, oldest first. `None` is a deletion.
     keys: BTreeMap<Bytes, Vec<(i64, Option<KeyValue>)>>,
     /// The changes of each revision after `base`, in order.
     changes: Vec<Vec<Change>>,
@@ -50,11 +50,11 @@ impl Model {
 
     /// Adds a revision with these changes.
     pub fn push(&mut self, changes: Vec<Change>) {
-        assert!(!changes.is_empty(), "a revision changes something");
+        assert!(!changes.is_empty(), "a revision needs at least one change");
         let revision = self.revision() + 1;
         for (key, now) in &changes {
             let states = self.keys.entry(key.clone()).or_default();
-            // Of several changes at one revision, the last one counts.
+            // If a key changes several times in one revision, keep only its last state.
             states.pop_if(|(since, _)| *since == revision);
             states.push((revision, now.clone()));
         }
@@ -73,7 +73,7 @@ impl Model {
         }
     }
 
-    /// The changes of a revision, in order. None if there is no such revision.
+    /// The changes of a revision, in order. Empty if there is no such revision.
     pub fn changes(&self, revision: i64) -> &[Change] {
         let place = usize::try_from(revision - self.base - 1).ok();
         place.and_then(|place| self.changes.get(place)).map(Vec::as_slice).unwrap_or_default()
@@ -109,7 +109,7 @@ impl Model {
     }
 }
 
-/// A request that is being executed. The requests have to be valid.
+/// The execution of one request against the model. The caller must validate the request first.
 ///
 /// If a method returns an error, it has changed nothing.
 #[derive(Debug)]
@@ -119,7 +119,7 @@ pub struct Execution<'a> {
     before: i64,
     compacted: i64,
     leases: &'a Leases,
-    /// The changes so far. They hide the state before the request.
+    /// The request's changes so far. They override the state before the request.
     changes: Vec<Change>,
 }
 
@@ -129,19 +129,19 @@ impl Execution<'_> {
         self.before + i64::from(!self.changes.is_empty())
     }
 
-    /// The changes, in order. They are those of the next revision, if there are any.
+    /// The request's changes, in order. If there are any, they form the next revision.
     pub fn into_changes(self) -> Vec<Change> {
         self.changes
     }
 
-    /// A put outside of a transaction.
+    /// Executes a put outside of a transaction.
     pub fn put(&mut self, put: &PutRequest) -> Result<PutResponse, Error> {
         self.check_lease(put)?;
         self.check_previous(put)?;
         Ok(self.do_put(put))
     }
 
-    /// A deletion.
+    /// Executes a deletion.
     pub fn delete_range(&mut self, delete: &DeleteRangeRequest) -> DeleteRangeResponse {
         let deleted = self.range_now(&delete.key, &delete.range_end);
         self.changes.extend(deleted.iter().map(|kv| (kv.key.clone(), None)));
@@ -152,15 +152,14 @@ impl Execution<'_> {
         }
     }
 
-    /// A read outside of a transaction, where any revision that is not positive means the current
-    /// one.
+    /// Executes a read outside of a transaction. A revision of 0 or less means the current one.
     pub fn range(&self, range: &RangeRequest) -> Result<RangeResponse, Error> {
         let range = RangeRequest { revision: range.revision.max(0), ..range.clone() };
         self.check_revision(&range)?;
         Ok(self.do_range(&range))
     }
 
-    /// A transaction.
+    /// Executes a transaction.
     pub fn txn(&mut self, txn: &TxnRequest) -> Result<TxnResponse, Error> {
         self.check_puts(txn)?;
         self.check_ranges(txn)?;
@@ -169,7 +168,7 @@ impl Execution<'_> {
         Ok(response)
     }
 
-    /// A compaction. The caller keeps the compacted revision.
+    /// Validates a compaction and returns its response. The caller records the compacted revision.
     pub fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse, Error> {
         if request.revision <= self.compacted {
             return Err(Error::Compacted);
@@ -211,7 +210,7 @@ impl Execution<'_> {
         if exists { Ok(()) } else { Err(Error::LeaseNotFound) }
     }
 
-    /// A value or a lease that is to be kept must exist.
+    /// Checks that the key exists if the put sets `ignore_value` or `ignore_lease`.
     fn check_previous(&self, put: &PutRequest) -> Result<(), Error> {
         let keeps = put.ignore_value || put.ignore_lease;
         let missing = keeps && self.now(&put.key).is_none();
@@ -228,7 +227,7 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// Checks every put that will be executed, on the state before all of them.
+    /// Checks every put that will be executed against the state before the transaction.
     fn check_puts(&self, txn: &TxnRequest) -> Result<(), Error> {
         for op in self.branch(txn).1 {
             match op {
@@ -300,7 +299,7 @@ impl Execution<'_> {
         let limit = limit.unwrap_or(usize::MAX);
         let filtered = filter(range, &mut kvs);
         if range.sort_order == SortOrder::None && !filtered {
-            // etcd fetches no more than that, and sorts only what it has fetched.
+            // Like etcd, fetch only `limit + 1` keys and sort only those.
             kvs.truncate(limit.saturating_add(1));
         }
         sort(range, &mut kvs);
@@ -330,8 +329,8 @@ impl Execution<'_> {
         TxnResponse { revision: 0, succeeded, responses }
     }
 
-    /// Whether the comparisons hold, and the operations to execute. Comparisons are evaluated on
-    /// the state before the whole request, also those of nested transactions.
+    /// Returns whether the comparisons hold, and the operations to execute. All comparisons,
+    /// including nested ones, see the state before the whole request.
     fn branch<'t>(&self, txn: &'t TxnRequest) -> (bool, &'t [RequestOp]) {
         let succeeded = txn.compare.iter().all(|compare| self.holds(compare));
         (succeeded, if succeeded { &txn.success } else { &txn.failure })
@@ -363,7 +362,7 @@ fn holds_for(compare: &Compare, kv: &KeyValue) -> bool {
     }
 }
 
-/// Removes the keys that the request's bounds exclude. Returns whether it has any bounds.
+/// Applies the request's revision filters to `kvs`. Returns whether the request has any filter.
 fn filter(range: &RangeRequest, kvs: &mut Vec<KeyValue>) -> bool {
     let above = |value: i64, min: i64| min == 0 || value >= min;
     let below = |value: i64, max: i64| max == 0 || value <= max;
@@ -378,7 +377,7 @@ fn filter(range: &RangeRequest, kvs: &mut Vec<KeyValue>) -> bool {
     mod_bounds.into_iter().chain(create_bounds).any(|bound| bound != 0)
 }
 
-/// Sorts. Equal elements stay in the order of their keys.
+/// Sorts `kvs` as `range` requests. Ties stay in key order.
 fn sort(range: &RangeRequest, kvs: &mut [KeyValue]) {
     let by = |a: &KeyValue, b: &KeyValue| match range.sort_target {
         SortTarget::Key => a.key.cmp(&b.key),

@@ -1,5 +1,5 @@
-//! Errors that do not depend on the state, in etcd's order: empty keys, contradictions in a put,
-//! too many operations, keys written twice. Quadratic, for simplicity.
+//! The model's stateless validation of requests, in etcd's order: empty keys, contradictory put
+//! options, too many operations, keys written twice. It takes quadratic time, to stay simple.
 
 use bytes::Bytes;
 
