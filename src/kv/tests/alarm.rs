@@ -1,4 +1,4 @@
-//! Which commands an alarm forbids, and who can clear it.
+//! Tests which commands an alarm forbids, and who can clear an alarm.
 
 use super::*;
 use crate::kv::{
@@ -11,14 +11,14 @@ fn request(action: AlarmAction, member: u64, kind: AlarmKind, automatic: bool) -
 }
 
 fn raise(node: &mut Node, member: u64, kind: AlarmKind, automatic: bool) -> Vec<Alarm> {
-    concerned(node.apply(request(AlarmAction::Raise, member, kind, automatic)))
+    affected_alarms(node.apply(request(AlarmAction::Raise, member, kind, automatic)))
 }
 
 fn clear(node: &mut Node, member: u64, kind: AlarmKind, automatic: bool) -> Vec<Alarm> {
-    concerned(node.apply(request(AlarmAction::Clear, member, kind, automatic)))
+    affected_alarms(node.apply(request(AlarmAction::Clear, member, kind, automatic)))
 }
 
-fn concerned(response: Result<Response, Error>) -> Vec<Alarm> {
+fn affected_alarms(response: Result<Response, Error>) -> Vec<Alarm> {
     let Ok(Response::Alarm(response)) = response else { panic!("{response:?}") };
     response.alarms
 }
@@ -66,11 +66,12 @@ fn corrupt_alarm_blocks_changes_until_disarmed() {
         clear(&mut node, member, AlarmKind::Corrupt, false);
     }
     raise(&mut node, 2, AlarmKind::Corrupt, true);
-    node.put("k", "the member that differs stops, the others go on");
+    // An automatic alarm that names a member stops only that member, so writes continue.
+    node.put("k", "v");
 }
 
 #[test]
-fn member_disarms_only_alarms_that_it_raised() {
+fn member_cannot_clear_an_alarm_that_a_client_raised() {
     let mut node = Node::new();
     let alarm = Alarm { member: 1, kind: AlarmKind::NoSpace };
     raise(&mut node, 1, AlarmKind::NoSpace, true);

@@ -1,5 +1,4 @@
-//! Answers whose keys are read after the command was applied must equal those that are read with
-//! it.
+//! Tests that a response is the same whether its keys are read during apply or in later steps.
 
 use super::*;
 use crate::kv::{
@@ -61,7 +60,7 @@ fn pending(node: &mut Node, command: &Command) -> AnswerScan {
     match node.machine.apply_and_answer_within(at(node.index), &command.clone().into(), 1).unwrap()
     {
         Answer::Pending(scan) => *scan,
-        Answer::Ready(response) => panic!("it was read at once: {response:?}"),
+        Answer::Ready(response) => panic!("expected a pending answer, got {response:?}"),
     }
 }
 
@@ -71,7 +70,7 @@ fn finish(mut scan: AnswerScan, node: &Node) -> Response {
 }
 
 #[test]
-fn answer_read_late_shows_its_own_revision() {
+fn pending_answer_ignores_later_writes_and_compactions() {
     let (mut late, mut prompt) = (thirty_keys(), thirty_keys());
     let expected = prompt.apply(busy_txn()).unwrap();
     let mut scan = pending(&mut late, &busy_txn());
@@ -93,7 +92,9 @@ fn delete_returns_the_previous_pairs() {
     let mut node = thirty_keys();
     let scan = pending(&mut node, &Command::DeleteRange(delete_listed("k", "l")));
     node.put("k03", "new");
-    let Response::DeleteRange(response) = finish(scan, &node) else { panic!("another kind") };
+    let Response::DeleteRange(response) = finish(scan, &node) else {
+        panic!("expected the response to a deletion")
+    };
     assert_eq!((response.deleted, response.prev_kvs.len()), (30, 30));
     assert!(response.prev_kvs.iter().all(|kv| kv.value == "old"));
 }
@@ -105,26 +106,26 @@ fn answer_pins_history_until_it_is_read() {
     let revision = node.revision();
     node.compact(revision).unwrap();
     node.machine.compact_step(usize::MAX);
-    assert!(node.machine.store().compaction_pending(), "the answer needs what came before");
+    assert!(node.machine.store().compaction_pending(), "the unread answer pins older history");
     drop(scan);
     node.sweep();
     assert!(!node.machine.store().compaction_pending());
 }
 
 #[test]
-fn command_without_a_caller_pins_no_history() {
-    let (mut told, mut silent) = (thirty_keys(), thirty_keys());
-    told.apply(busy_txn()).unwrap();
-    silent.index += 1;
-    let revision = silent.machine.apply(at(silent.index), busy_txn()).unwrap();
-    assert_eq!((revision, silent.hash()), (told.revision(), told.hash()));
-    silent.compact(revision).unwrap();
-    silent.sweep();
-    assert!(!silent.machine.store().compaction_pending());
+fn apply_without_an_answer_pins_no_history() {
+    let (mut with_answer, mut without_answer) = (thirty_keys(), thirty_keys());
+    with_answer.apply(busy_txn()).unwrap();
+    without_answer.index += 1;
+    let revision = without_answer.machine.apply(at(without_answer.index), busy_txn()).unwrap();
+    assert_eq!((revision, without_answer.hash()), (with_answer.revision(), with_answer.hash()));
+    without_answer.compact(revision).unwrap();
+    without_answer.sweep();
+    assert!(!without_answer.machine.store().compaction_pending());
 }
 
 #[test]
-fn errors_are_the_same_with_and_without_a_caller() {
+fn apply_returns_the_same_errors_with_and_without_an_answer() {
     let refused = [
         Command::Put(PutRequest { ignore_value: true, ..put("missing", "") }),
         Command::Put(PutRequest { lease: 7, ..put("a", "") }),
@@ -139,10 +140,13 @@ fn errors_are_the_same_with_and_without_a_caller() {
         Command::Compact(CompactionRequest { revision: 99 }),
     ];
     for command in refused {
-        let (mut told, mut silent) = (thirty_keys(), thirty_keys());
-        let error = told.apply(command.clone()).expect_err("refused");
-        assert_eq!(silent.machine.apply(at(99), command), Err(error));
-        assert_eq!((told.hash(), told.revision()), (silent.hash(), silent.revision()));
+        let (mut with_answer, mut without_answer) = (thirty_keys(), thirty_keys());
+        let error = with_answer.apply(command.clone()).expect_err("refused");
+        assert_eq!(without_answer.machine.apply(at(99), command), Err(error));
+        assert_eq!(
+            (with_answer.hash(), with_answer.revision()),
+            (without_answer.hash(), without_answer.revision())
+        );
     }
 }
 
@@ -175,7 +179,8 @@ fn estimate_matches_the_answer_size() {
         Command::DeleteRange(delete_listed("k", "l")),
     ] {
         assert!(Estimate::is_due(&command));
-        let mut estimate = Estimate::new(&command, node.machine.store()).expect("it reads");
+        let mut estimate =
+            Estimate::new(&command, node.machine.store()).expect("the command reads a range");
         while !estimate.step(node.machine.store(), 7) {}
         let mut scan = pending(&mut node, &command);
         let mut rest = scan.estimate();
@@ -187,7 +192,7 @@ fn estimate_matches_the_answer_size() {
 }
 
 #[test]
-fn read_size_is_known_in_advance() {
+fn estimate_bounds_the_peak_memory_of_a_read() {
     let mut node = Node::new();
     for number in 0..3000 {
         node.put(&format!("{number:04}"), &"v".repeat(number * 7919 % 100));
@@ -212,7 +217,8 @@ fn read_size_is_known_in_advance() {
         }
         peak_bytes = scan.held_bytes().max(peak_bytes);
         assert!(peak_bytes <= estimate.peak_bytes(), "{request:?}");
-        // A sorted read with a limit never holds all keys at once.
+        // The estimate is inexact for a sorted read with a limit, which never holds all keys at
+        // once.
         let is_exact = request.sort_order == SortOrder::None;
         assert!(!is_exact || peak_bytes == estimate.peak_bytes(), "{request:?}");
     }
@@ -226,7 +232,7 @@ fn read_estimate_stops_growing_at_the_limit() {
     }
     let request = RangeRequest { limit: 500, ..everything() };
     let mut scan = RangeScan::new(request, node.machine.store()).unwrap();
-    assert_eq!(scan.step(node.machine.store(), 512), Ok(false), "it has to count the others");
+    assert_eq!(scan.step(node.machine.store(), 512), Ok(false), "the count is not finished");
     let mut estimate = scan.estimate();
     assert!(estimate.step(node.machine.store(), 1), "nothing is left to be measured");
     assert_eq!(estimate.peak_bytes(), scan.held_bytes());

@@ -8,8 +8,8 @@ use crate::kv::{
 };
 
 impl Node {
-    /// A node with authentication on and a user for each of `roles`, with that permission on that
-    /// range.
+    /// A node with authentication on. Each `(user, kind, key, range_end)` in `roles` grants that
+    /// permission to that user, through a role of the same name.
     fn with_users(roles: &[(&str, PermissionKind, &str, &str)]) -> Self {
         let mut node = Self::new();
         node.administer(add_user("root")).unwrap();
@@ -35,7 +35,7 @@ impl Node {
         let decoded = Envelope::decode(&envelope.encode()).expect("just encoded");
         assert_eq!(decoded, envelope);
         let answer = self.machine.apply_and_answer(at(self.index), envelope)?;
-        Ok(answer.read(self.machine.store()).expect("the store is still the same"))
+        Ok(answer.read(self.machine.store()).expect("the store was not replaced"))
     }
 
     fn administer(&mut self, request: AuthRequest) -> Result<AuthAnswer, Error> {
@@ -53,7 +53,7 @@ impl Node {
         Identity { user: user.into(), revision: self.auth_revision() }
     }
 
-    /// The error with which a command of `user` is rejected, if it is.
+    /// Applies `command` as `user`, and returns the error, if any.
     fn refusal(&mut self, user: &str, command: impl Into<Command>) -> Option<Error> {
         let principal = Principal::Client(self.identity(user));
         self.apply_as(principal, command).err()
@@ -89,13 +89,13 @@ fn request_is_checked_against_the_union_of_roles() {
         node.machine.store().permits(&identity, Access::Range(&between(key, end))).err()
     };
     assert_eq!(read(&node, "ann", "a", "c"), None);
-    assert_eq!(read(&node, "ann", "a", "c\0"), None, "ranges that touch are one");
+    assert_eq!(read(&node, "ann", "a", "c\0"), None, "adjacent ranges are merged");
     assert_eq!(read(&node, "ann", "a", "d"), DENIED);
     assert_eq!(read(&node, "ann", "a", "\0"), DENIED);
     assert_eq!(read(&node, "bob", "m", "\0"), None);
     assert_eq!(read(&node, "bob", "x", "z"), None);
     assert_eq!(read(&node, "bob", "l", ""), DENIED);
-    assert_eq!(node.refusal("ann", put("b", "")), DENIED, "it may only be read");
+    assert_eq!(node.refusal("ann", put("b", "")), DENIED, "key b is read-only for ann");
     assert_eq!(node.refusal("ann", put("d", "")), None);
     assert_eq!(node.refusal("ann", delete("c", "e")), None);
     assert_eq!(node.refusal("ann", delete("c", "f")), DENIED);
@@ -103,7 +103,7 @@ fn request_is_checked_against_the_union_of_roles() {
     assert_eq!(node.refusal("root", put("a", "")), None);
 }
 
-/// CVE-2026-44283.
+/// Guards against CVE-2026-44283.
 #[test]
 fn revealing_a_key_needs_read_permission() {
     let mut node = Node::with_users(&[("ann", PermissionKind::Write, "a", "b")]);
@@ -117,10 +117,10 @@ fn revealing_a_key_needs_read_permission() {
     let txn = TxnRequest { success: vec![inner], ..TxnRequest::default() };
     assert_eq!(node.refusal("ann", txn), DENIED);
     let keeping = PutRequest { ignore_value: true, ..put("a", "") };
-    assert_eq!(node.refusal("ann", keeping), None, "as in etcd");
+    assert_eq!(node.refusal("ann", keeping), None, "as in etcd, ignore_value is not a read");
 }
 
-/// CVE-2026-33343 and CVE-2026-44283.
+/// Guards against CVE-2026-33343 and CVE-2026-44283.
 #[test]
 fn txn_needs_permission_for_both_branches_at_any_depth() {
     let mut node = Node::with_users(&[("ann", PermissionKind::ReadWrite, "a", "b")]);
@@ -145,9 +145,9 @@ fn txn_needs_permission_for_both_branches_at_any_depth() {
     let target = CompareTarget::Version(0);
     let compared = vec![compare("x", CompareResult::Equal, target)];
     let request = TxnRequest { compare: compared, ..txn(vec![RequestOp::Put(put("a", ""))]) };
-    assert_eq!(node.refusal("ann", request), DENIED, "the branch taken tells of x");
+    assert_eq!(node.refusal("ann", request), DENIED, "comparing key x needs read permission");
     let nothing = node.apply_as(Principal::default(), TxnRequest::default());
-    assert!(nothing.is_ok(), "as in etcd, nothing needs no identity");
+    assert!(nothing.is_ok(), "as in etcd, an empty transaction needs no identity");
 }
 
 #[test]
@@ -164,13 +164,13 @@ fn revoke_needs_write_permission_for_attached_keys() {
     assert_eq!(node.refusal("ann", inner), DENIED);
     let revoke = LeaseRevokeRequest { id: LeaseId(7), expired_in: None };
     assert_eq!(node.refusal("ann", revoke), DENIED);
-    let look = |access| node.machine.store().permits(&node.identity("ann"), access).err();
-    assert_eq!(look(Access::LeaseRenewal(LeaseId(7))), DENIED);
-    assert_eq!(look(Access::LeaseKeys(LeaseId(7))), DENIED);
-    assert_eq!(look(Access::LeasesKeys(&[LeaseId(3), LeaseId(7)])), DENIED);
-    assert_eq!(look(Access::LeaseKeys(LeaseId(3))), None, "there is no such lease");
+    let access_error = |access| node.machine.store().permits(&node.identity("ann"), access).err();
+    assert_eq!(access_error(Access::LeaseRenewal(LeaseId(7))), DENIED);
+    assert_eq!(access_error(Access::LeaseKeys(LeaseId(7))), DENIED);
+    assert_eq!(access_error(Access::LeasesKeys(&[LeaseId(3), LeaseId(7)])), DENIED);
+    assert_eq!(access_error(Access::LeaseKeys(LeaseId(3))), None, "there is no such lease");
     let expired = LeaseRevokeRequest { id: LeaseId(7), expired_in: Some(1) };
-    assert!(node.apply_as(Principal::default(), expired).is_ok(), "the leader found it over");
+    assert!(node.apply_as(Principal::default(), expired).is_ok(), "expiry needs no permission");
 }
 
 #[test]
@@ -182,7 +182,7 @@ fn request_with_an_old_auth_revision_is_refused() {
     assert_eq!(late, Err(Error::OldAuthRevision));
     let compact = CompactionRequest { revision: 1 };
     let old_root = Principal::Client(Identity { user: "root".into(), ..before });
-    assert!(node.apply_as(old_root, compact).is_ok(), "administration minds no revision");
+    assert!(node.apply_as(old_root, compact).is_ok(), "root may compact with an old auth revision");
     assert_eq!(node.refusal("ann", compact), DENIED);
     assert_eq!(node.apply_as(Principal::default(), compact), Err(Error::UserEmpty));
     assert_eq!(node.refusal("gone", compact), Some(Error::UserNotFound));
@@ -200,16 +200,17 @@ fn old_auth_revision_suffices_where_no_key_is_accessed() {
     node.administer(add_user("carl")).unwrap();
     let (old, range) = (Some(Error::OldAuthRevision), get("a"));
     let store = node.machine.store();
-    let look = |identity: &Identity, access| store.permits(identity, access).err();
-    assert_eq!(look(&ann, Access::Anything), None);
-    assert_eq!(look(&ann, Access::LeaseRenewal(empty)), None);
-    assert_eq!(look(&ann, Access::LeaseRenewal(attached)), old);
-    assert_eq!(look(&ann, Access::LeaseKeys(attached)), old);
-    assert_eq!(look(&root, Access::LeaseRenewal(attached)), None);
-    assert_eq!(look(&root, Access::Range(&range)), old);
-    assert_eq!(look(&Identity::default(), Access::Anything), Some(Error::UserEmpty));
+    let access_error = |identity: &Identity, access| store.permits(identity, access).err();
+    assert_eq!(access_error(&ann, Access::Anything), None);
+    assert_eq!(access_error(&ann, Access::LeaseRenewal(empty)), None);
+    assert_eq!(access_error(&ann, Access::LeaseRenewal(attached)), old);
+    assert_eq!(access_error(&ann, Access::LeaseKeys(attached)), old);
+    assert_eq!(access_error(&root, Access::LeaseRenewal(attached)), None);
+    assert_eq!(access_error(&root, Access::Range(&range)), old);
+    assert_eq!(access_error(&Identity::default(), Access::Anything), Some(Error::UserEmpty));
 
-    // Only the proposing member renews the revision. At apply, every release refuses the command.
+    // Apply rejects an old auth revision in every release. So a command succeeds only if the
+    // proposing member has renewed the revision first.
     let revoke = |id| Command::LeaseRevoke(LeaseRevokeRequest { id, expired_in: None });
     let grant = Command::LeaseGrant(LeaseGrantRequest { id: LeaseId(9), ttl_s: 9 });
     for (identity, command, renewed) in [
@@ -227,7 +228,7 @@ fn old_auth_revision_suffices_where_no_key_is_accessed() {
     }
 }
 
-/// GHSA-xg4h-6gfc-h4m8.
+/// Guards against security advisory GHSA-xg4h-6gfc-h4m8.
 #[test]
 fn open_ended_watch_needs_an_open_ended_permission() {
     let node = Node::with_users(&[
@@ -278,10 +279,10 @@ fn auth_admin_errors_match_etcd() {
     ] {
         assert_eq!(node.administer(request.clone()), Err(error), "{request:?}");
     }
-    assert_eq!(revision(&node), before, "what is refused changes nothing");
+    assert_eq!(revision(&node), before, "rejected requests keep the auth revision");
     node.administer(grant_role("root", "root")).unwrap();
     node.administer(enable()).unwrap();
-    assert_eq!(revision(&node), before, "nor does what is so already, or turning it on");
+    assert_eq!(revision(&node), before, "a repeated grant and Enable keep the auth revision");
     for request in [
         AuthRequest::UserDelete { name: name("root") },
         AuthRequest::UserRevokeRole { name: name("root"), role: name("root") },
@@ -309,7 +310,7 @@ fn users_may_read_their_own_user_and_roles() {
     assert_eq!(node.refusal("ann", AuthRequest::RoleGet { name: name("bob") }), DENIED);
     assert_eq!(node.refusal("ann", AuthRequest::UserList), DENIED);
     let change = AuthRequest::UserChangePassword { name: name("ann"), password_hash: bytes("") };
-    assert_eq!(node.refusal("ann", change), DENIED, "as in etcd, not even their own password");
+    assert_eq!(node.refusal("ann", change), DENIED, "as in etcd, only root changes passwords");
     assert!(node.apply_as(Principal::default(), AuthRequest::Status).is_ok());
 }
 
@@ -343,7 +344,7 @@ fn users_and_roles_survive_in_a_snapshot() {
     let empty_switch = empty.auth_switch();
     assert_eq!(empty_switch.revision(), None);
     drop(empty.replace(again.machine));
-    assert_eq!(empty_switch.revision(), switch.revision(), "who followed it follows it on");
+    assert_eq!(empty_switch.revision(), switch.revision(), "the switch tracks the new store");
 }
 
 fn names(names: &[&str]) -> AuthAnswer {
@@ -358,9 +359,9 @@ fn anonymous_command_keeps_its_pre_auth_encoding() {
     let principal = Principal::Client(identity);
     let of_ann = Envelope { origin: principal, command: command.clone() }.encode();
     assert_eq!(&of_ann[..], b"\x02\x03ann\x09\x01\x00\x01k\x02vw\x00");
-    assert!(Command::decode(&of_ann).is_err(), "it is not passed off as nobody's");
+    assert!(Command::decode(&of_ann).is_err(), "a user's command must not decode as anonymous");
     let of_a_member = Envelope { origin: Principal::Member, command }.encode();
     assert_eq!(&of_a_member[..], b"\x03\x01\x00\x01k\x02vw\x00");
     let nobody = Bytes::from_static(b"\x02\x00\x00\x01\x00\x01k\x02vw\x00");
-    assert!(Envelope::decode(&nobody).is_err(), "nobody has one form");
+    assert!(Envelope::decode(&nobody).is_err(), "an anonymous command has only one encoding");
 }

@@ -17,7 +17,7 @@ fn decode(bytes: &[u8]) -> Result<Command, DecodeError> {
 
 #[test]
 fn command_encoding_is_stable() {
-    // Logs outlive releases: these bytes may only change together with the version.
+    // These bytes may change only with a new format version, because later releases read old logs.
     let put = PutRequest { lease: -1, prev_kv: true, ..put("k", "vw") };
     assert_eq!(&Command::Put(put).encode()[..], b"\x01\x01\x01\x01k\x02vw\x01");
     let delete = Command::DeleteRange(delete("a", "\0"));
@@ -64,7 +64,7 @@ fn a_large_value_is_encoded_into_a_buffer_of_its_size() {
     let identity = Identity { user: "a user with a rather long name".into(), revision: 7 };
     for command in [Command::Put(large()), Command::Txn(txn)] {
         let envelope = Envelope { origin: Principal::Client(identity.clone()), command };
-        let buffer = envelope.encode().try_into_mut().expect("nothing else refers to it");
+        let buffer = envelope.encode().try_into_mut().expect("the buffer is not shared");
         assert!(buffer.capacity() < buffer.len() * 5 / 4);
     }
 }
@@ -78,8 +78,8 @@ fn an_unknown_version_or_kind_is_an_error() {
     }
 }
 
-/// The byte values that the decoder understands after `start`, at the position of a version, a kind
-/// or flags.
+/// The byte values that the decoder accepts after the prefix `start`. That next byte is a version,
+/// a kind or a set of flags.
 fn understood(start: &[u8]) -> Vec<u8> {
     let is_understood = |next: &u8| {
         let command = Bytes::from([start, &[*next]].concat());
@@ -92,11 +92,11 @@ fn understood(start: &[u8]) -> Vec<u8> {
     (0..=u8::MAX).filter(is_understood).collect()
 }
 
-/// Members of the first release halt at any other command. A release that adds one must not write
-/// it before all members understand it: see docs/adr/0024-the-version-of-a-cluster.md.
+/// Members of the first release halt at any command that is not listed here. A new command must not
+/// be written until all members understand it: see docs/adr/0024-the-version-of-a-cluster.md.
 #[test]
 fn the_first_release_understands_every_command() {
-    // The exception is written only where an operator has raised the limit of operations.
+    // Kind 13 is the only exception. It is written only if an operator raises the operation limit.
     const LARGE_TXN: u8 = 13;
     let kinds: Vec<u8> = (1..=7).chain(10..=12).chain([LARGE_TXN]).chain(20..=37).collect();
     assert_eq!(understood(b"\x01"), kinds);
@@ -138,7 +138,7 @@ fn truncated_or_trailing_bytes_are_rejected() {
 }
 
 #[test]
-fn extreme_numbers_survive() {
+fn extreme_revisions_round_trip() {
     for revision in [i64::MIN, -1, 0, 1, i64::MAX] {
         let command = Command::Compact(CompactionRequest { revision });
         assert_eq!(Command::decode(&command.encode()), Ok(command));
@@ -153,7 +153,7 @@ fn nesting_is_decoded_to_its_limit_and_no_deeper() {
     }
     let command = Command::Txn(request);
     assert_eq!(Command::decode(&command.encode()), Ok(command));
-    // Level after level: no comparison, one operation, a transaction.
+    // Each `[0, 1, 3]` nests one level deeper: no comparisons, and one operation of kind txn.
     let bomb = [b"\x01\x03".as_slice(), &[0, 1, 3].repeat(100_000)].concat();
     assert_eq!(decode(&bomb), Err(DecodeError::TooDeep));
 }
@@ -169,15 +169,15 @@ fn command_cost_matches_etcd() {
     assert_eq!(Command::Put(put("key", "value")).cost_bytes(), 256 + 3 + 5);
     assert_eq!(Command::DeleteRange(delete("key", "")).cost_bytes(), 0);
     assert_eq!(Command::LeaseGrant(LeaseGrantRequest::default()).cost_bytes(), 64);
-    let two = || vec![RequestOp::Put(put("a", "1")), RequestOp::Put(put("b", "22"))];
-    let one = || vec![RequestOp::Put(put("c", "1"))];
-    let inner = TxnRequest { success: two(), failure: one(), ..TxnRequest::default() };
+    let two_puts = || vec![RequestOp::Put(put("a", "1")), RequestOp::Put(put("b", "22"))];
+    let one_put = || vec![RequestOp::Put(put("c", "1"))];
+    let inner = TxnRequest { success: two_puts(), failure: one_put(), ..TxnRequest::default() };
     let txn = TxnRequest {
-        success: one(),
+        success: one_put(),
         failure: vec![RequestOp::Txn(inner)],
         ..TxnRequest::default()
     };
-    assert_eq!(Command::Txn(txn).cost_bytes(), 2 * 256 + 5, "the dearer branch");
+    assert_eq!(Command::Txn(txn).cost_bytes(), 2 * 256 + 5, "the larger branch counts");
 }
 
 proptest! {
@@ -200,7 +200,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_command_is_rejected_or_canonical(
+    fn damaged_command_is_rejected_or_reencodes_to_the_same_bytes(
         command in super::strategy::command(),
         place: prop::sample::Index,
         byte: u8,
@@ -210,7 +210,7 @@ proptest! {
         let bytes = Bytes::from(bytes);
         if let Ok(command) = Command::decode(&bytes) {
             prop_assert_eq!(command.encode(), bytes);
-            // No command that decodes may panic a machine.
+            // Applying a successfully decoded command must never panic.
             let mut node = Node::with(&["a", "b"]);
             let _ = node.apply(command);
         }

@@ -25,7 +25,7 @@ fn compaction_rejects_past_future_and_repeated_revisions() {
     assert_eq!(node.compact(2), Err(Error::Compacted));
     node.compact(4).unwrap();
     assert_eq!(node.machine.store().compacted_revision(), 4);
-    assert_eq!(node.revision(), 4, "a compaction is no revision");
+    assert_eq!(node.revision(), 4, "a compaction does not raise the revision");
 }
 
 #[test]
@@ -51,13 +51,13 @@ fn physical_compaction_frees_unreadable_versions() {
     node.put("b", "");
     let full = node.machine.store().size_in_use_bytes();
     node.compact(node.revision()).unwrap();
-    assert_eq!(node.machine.store().size_in_use_bytes(), full, "not before the steps");
+    assert_eq!(node.machine.store().size_in_use_bytes(), full, "logical compaction frees nothing");
     assert!(node.machine.store().compaction_pending());
     let mut steps = 0;
     while !node.machine.compact_step(10) {
         steps += 1;
     }
-    assert_eq!(steps, 10, "some at a time");
+    assert_eq!(steps, 10, "each step stays within its budget");
     assert!(!node.machine.store().compaction_pending());
     assert_eq!(node.machine.store().keys(), 2);
     assert!(node.machine.store().size_in_use_bytes() < full / 50);
@@ -66,7 +66,7 @@ fn physical_compaction_frees_unreadable_versions() {
 }
 
 #[test]
-fn a_tombstone_of_the_compacted_revision_stays_until_the_next() {
+fn tombstone_at_the_compacted_revision_survives_until_the_next_compaction() {
     // etcd #19179: a watcher from the compacted revision must receive the deletion.
     let mut node = Node::with(&["a", "b"]);
     node.delete("a", "");
@@ -74,7 +74,7 @@ fn a_tombstone_of_the_compacted_revision_stays_until_the_next() {
     node.sweep();
     let events: Vec<_> = node.machine.store().events(4).collect();
     assert_eq!((events.len(), events[0].kind), (1, EventKind::Delete));
-    assert_eq!(events[0].prev_kv, None, "what was before is compacted");
+    assert_eq!(events[0].prev_kv, None, "the previous value is compacted");
     node.put("b", "");
     node.compact(5).unwrap();
     node.sweep();
@@ -102,7 +102,7 @@ fn reader_pins_only_the_history_that_it_reads() {
     node.compact(6).unwrap();
     node.sweep();
     assert!(node.machine.store().compaction_pending());
-    assert_eq!(node.get_at("a", 4), Err(Error::Compacted), "new readers find it compacted");
+    assert_eq!(node.get_at("a", 4), Err(Error::Compacted), "new reads fail despite the pin");
     assert_eq!(scan.step(node.machine.store(), 1), Ok(true));
     assert_eq!(scan.finish().kvs[0].mod_revision, 4);
     node.sweep();
@@ -137,19 +137,19 @@ fn slots_of_compacted_keys_are_reused() {
         node.sweep();
     }
     assert_eq!(node.machine.store().keys(), 1);
-    let room = node.machine.store().size_bytes() - node.machine.store().size_in_use_bytes();
-    assert!(room < 110 * 64 * 2, "{room}");
+    let unused_bytes = node.machine.store().size_bytes() - node.machine.store().size_in_use_bytes();
+    assert!(unused_bytes < 110 * 64 * 2, "{unused_bytes}");
 }
 
 #[test]
-fn hash_ignores_only_physical_compaction() {
+fn hash_reflects_writes_but_not_physical_compaction() {
     let mut node = Node::with(&["a", "b", "a"]);
     node.delete("b", "");
     let hash_at = |node: &Node, revision| node.machine.store().hash(revision);
     let old = hash_at(&node, 4).unwrap();
     assert_eq!((old.revision, old.hash_revision, old.compact_revision), (5, 4, -1));
     node.put("c", "");
-    assert_eq!(hash_at(&node, 4).unwrap().hash, old.hash, "the past does not change");
+    assert_eq!(hash_at(&node, 4).unwrap().hash, old.hash, "a past revision keeps its hash");
     assert_ne!(hash_at(&node, 5).unwrap().hash, old.hash);
     node.compact(5).unwrap();
     let compacted = hash_at(&node, 0).unwrap();
@@ -202,11 +202,11 @@ fn hash_restarts_when_the_store_is_replaced() {
 }
 
 /// The address in memory of the current value of each key.
-fn places(node: &Node, keys: usize) -> Vec<*const u8> {
+fn addresses(node: &Node, keys: usize) -> Vec<*const u8> {
     let store = node.machine.store();
-    let place =
+    let address =
         |key: usize| store.current(format!("{key:06}").as_bytes()).unwrap().value().as_ptr();
-    (0..keys).map(place).collect()
+    (0..keys).map(address).collect()
 }
 
 #[test]
@@ -220,15 +220,15 @@ fn defrag_after_a_large_compaction_preserves_reads() {
     }
     let revision = node.revision() - 1000;
     node.compact(revision).unwrap();
-    let (hash, before) = (node.hash(), places(&node, KEYS));
+    let (hash, before) = (node.hash(), addresses(&node, KEYS));
     let (mut steps, mut halfway) = (0, None);
     while !node.machine.compact_step(500) {
         steps += 1;
         halfway.get_or_insert_with(|| node.hash());
     }
-    assert!(steps > 4, "some at a time");
-    let after = places(&node, KEYS);
-    assert!(before.iter().zip(&after).all(|(before, after)| before != after), "each has moved");
+    assert!(steps > 4, "the work is split into steps");
+    let after = addresses(&node, KEYS);
+    assert!(before.iter().zip(&after).all(|(before, after)| before != after), "all values moved");
     assert_eq!((halfway, node.hash()), (Some(hash), hash));
     let last = format!("{:0500}", 9);
     for key in 0..KEYS {
@@ -236,11 +236,11 @@ fn defrag_after_a_large_compaction_preserves_reads() {
     }
     node.compact(node.revision()).unwrap();
     node.sweep();
-    assert_eq!(places(&node, KEYS), after, "what frees little moves nothing");
+    assert_eq!(addresses(&node, KEYS), after, "a small compaction triggers no defragmentation");
 }
 
 #[test]
-fn the_long_history_of_one_key_is_moved_in_steps() {
+fn long_history_of_one_key_is_defragmented_in_steps() {
     let mut node = Node::new();
     for _ in 0..30_000 {
         node.put("a", &"x".repeat(300));
@@ -277,7 +277,7 @@ fn records_of_deleted_keys_are_eventually_freed() {
 }
 
 #[test]
-fn keys_reserve_the_memory_of_their_deletion() {
+fn keys_reserve_memory_for_their_tombstones() {
     let memory_bytes = |node: &Node| {
         let store = node.machine.store();
         let sizes = store.sizes();
@@ -285,7 +285,7 @@ fn keys_reserve_the_memory_of_their_deletion() {
     };
     let mut node = Node::new();
     node.put(&"k".repeat(1000), "");
-    // The key is in its version, in the tree, and in the tombstone to come.
+    // The key is counted three times: in its version, in the tree, and for its future tombstone.
     let expected = 3 * 1024 + 2 * 108;
     assert_eq!((node.machine.store().size_bytes(), memory_bytes(&node)), (1128, expected));
     node.delete("k", "l");
@@ -297,7 +297,7 @@ fn keys_reserve_the_memory_of_their_deletion() {
 }
 
 #[test]
-fn only_the_reader_at_which_compaction_waits_is_ended() {
+fn only_the_pin_that_blocks_compaction_is_revoked() {
     let mut node = Node::with(&["a", "a"]);
     let mut old = LiveScan::new(node.machine.store());
     node.put("a", "");
@@ -305,7 +305,7 @@ fn only_the_reader_at_which_compaction_waits_is_ended() {
     assert!(!node.machine.revoke_oldest_pins(), "nothing is compacted");
     let revision = node.put("a", "");
     node.compact(revision).unwrap();
-    assert!(!node.machine.revoke_oldest_pins(), "the sweep has other work first");
+    assert!(!node.machine.revoke_oldest_pins(), "compaction has not reached the pin yet");
     assert!(node.machine.compact_step(100));
     assert!(node.machine.revoke_oldest_pins());
     let store = node.machine.store();

@@ -1,4 +1,4 @@
-//! The outcome of comparisons of the members' data.
+//! Tests of hash checks, which compare the members' data and raise `CORRUPT` alarms.
 
 use super::*;
 use crate::kv::{
@@ -41,7 +41,10 @@ fn no_member_is_flagged_without_a_majority() {
     let mut node = Node::with(&["k"]);
     let check = begin(&mut node, &[1, 2, 3]);
     assert!(report(&mut node, check, 1, 7).is_empty());
-    assert!(report(&mut node, check, 2, 8).is_empty(), "the third may agree with either");
+    assert!(
+        report(&mut node, check, 2, 8).is_empty(),
+        "the third report may still make a majority"
+    );
     assert_eq!(report(&mut node, check, 3, 9), [0]);
     let refused = node.apply(Command::Put(put("k", "v")));
     assert_eq!(refused, Err(Error::Corrupt));
@@ -56,7 +59,7 @@ fn unrelated_hash_reports_are_ignored() {
     for (of, member, hash) in [(old, 2, 8), (old, 3, 8), (check, 1, 8), (check, 4, 7)] {
         assert!(report(&mut node, of, member, hash).is_empty());
     }
-    assert!(report(&mut node, check, 1, 7).is_empty(), "it has reported");
+    assert!(report(&mut node, check, 1, 7).is_empty(), "a member's second report is ignored");
     assert!(report(&mut node, check, 2, 8).is_empty());
     assert_eq!(report(&mut node, check, 3, 7), [3]);
 }
@@ -71,7 +74,7 @@ fn check_hash_ignores_later_writes() {
     node.apply(Command::Compact(CompactionRequest { revision })).unwrap();
     while !node.machine.compact_step(usize::MAX) {}
     let mut scan = node.machine.take_hash_check().expect("a check is under way").scan;
-    assert!(node.machine.take_hash_check().is_none(), "it is taken once");
+    assert!(node.machine.take_hash_check().is_none(), "the scan can be taken only once");
     while !scan.step(node.machine.store(), 1).unwrap() {}
     assert_eq!(scan.finish().hash, expected);
 }

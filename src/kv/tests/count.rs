@@ -58,7 +58,7 @@ fn page_takes_one_step_in_either_order_and_at_an_old_revision() {
 }
 
 #[test]
-fn later_pages_cost_the_page_although_every_leaf_has_changed() {
+fn later_pages_take_one_step_even_if_every_leaf_has_changed() {
     let mut node = numbered(20_000);
     let revision = node.revision();
     for number in (0..20_000).step_by(40) {
@@ -71,13 +71,13 @@ fn later_pages_cost_the_page_although_every_leaf_has_changed() {
         ..between(&name(first), end)
     };
     assert!(steps(&node, page(0, "a", revision)).0 > 30, "the first page reads the history");
-    // A client that balances its requests sends only some pages to this member.
+    // Skip every other page, like a client that balances its requests across members.
     for first in (200..17_000).step_by(200) {
         let (steps, response) = steps(&node, page(first, "a", revision));
         assert_eq!((steps, response.count), (1, i64::from(20_000 - first)), "from {first}");
         node.delete(&name(first + 2), "");
     }
-    // Another end, another revision and an earlier page are other lists.
+    // The cached count must not be used for another range end, another revision or an earlier page.
     assert_eq!(node.range(&page(16_900, &name(19_500), revision)).unwrap().count, 2600);
     assert_eq!(node.range(&page(16_900, "a", revision - 5)).unwrap().count, 3095);
     assert_eq!(node.range(&page(1, "a", revision)).unwrap().count, 19_999);
@@ -95,7 +95,7 @@ fn filtered_page_stops_at_its_limit() {
 }
 
 #[test]
-fn page_skips_deleted_keys_by_leaves() {
+fn page_skips_whole_leaves_of_deleted_keys() {
     let mut node = numbered(20_000);
     let before = node.revision();
     node.delete(&name(1), &name(19_999));
@@ -131,8 +131,8 @@ fn count_in_a_txn_sees_only_earlier_operations() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
-    /// Runs of keys are put and deleted. A scan of an earlier revision takes a few steps after each
-    /// run, while the store is compacted and at times restored from a snapshot.
+    /// Each round puts or deletes a run of keys, and advances the open scans of earlier revisions.
+    /// Some rounds also compact the store or restore it from a snapshot.
     #[test]
     fn pages_match_a_model_at_any_revision(
         rounds in prop::collection::vec(

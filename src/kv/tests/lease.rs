@@ -27,7 +27,7 @@ fn attached(node: &Node, id: i64) -> Vec<Bytes> {
     node.machine.store().lease_keys_above(LeaseId(id), b"").collect()
 }
 
-fn again(store: &Store) -> Store {
+fn reloaded(store: &Store) -> Store {
     let mut cursor = SnapshotCursor::new(store);
     let mut loader = SnapshotLoader::new();
     while let Some(chunk) = cursor.next_chunk(store, 30).unwrap() {
@@ -53,12 +53,12 @@ fn a_revocation_deletes_all_keys_at_one_revision_in_their_order() {
     assert!(events.iter().map(|event| &event.kv.key[..]).eq([b"a", b"b", b"c"]));
     assert_eq!(keys(&node.range(&everything()).unwrap()), ["other"]);
     assert_eq!(revoke(&mut node, 7, None), Err(Error::LeaseNotFound));
-    grant(&mut node, 7, 10).expect("the name is free again");
+    grant(&mut node, 7, 10).expect("the id of a revoked lease can be reused");
     assert!(attached(&node, 7).is_empty());
 }
 
 #[test]
-fn a_lease_without_keys_ends_without_a_revision() {
+fn revoking_a_lease_without_keys_keeps_the_revision() {
     let mut node = Node::with(&["a"]);
     grant(&mut node, 1, 10).unwrap();
     let revision = node.revision();
@@ -75,7 +75,7 @@ fn grant_responses_match_etcd() {
     assert_eq!(grant(&mut node, 0, 100), Err(Error::LeaseNotFound));
     assert_eq!(grant(&mut node, 1, 9_000_000_001), Err(Error::TtlTooLarge));
     grant(&mut node, 1, 9_000_000_000).unwrap();
-    // The TTL is at least one second, whatever the log says.
+    // The granted TTL is at least one second, even if the command requests less.
     let Ok(Response::LeaseGrant(granted)) = grant(&mut node, 2, i64::MIN) else { panic!() };
     assert_eq!(granted.ttl_s, 1);
     let ids: Vec<_> = node.machine.store().leases().map(|lease| lease.id.0).collect();
@@ -106,7 +106,7 @@ fn put_attaches_the_key_to_its_lease_or_detaches_it() {
         success: vec![RequestOp::Put(PutRequest { lease: 1, ..put("d", "") })],
         failure: vec![],
     };
-    assert_eq!(node.txn(txn), Err(Error::LeaseNotFound), "refused as a whole");
+    assert_eq!(node.txn(txn), Err(Error::LeaseNotFound), "a missing lease fails the whole txn");
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn an_expiry_and_a_checkpoint_of_another_term_have_no_effect() {
     let mut node = Node::new();
     grant(&mut node, 1, 100).unwrap();
     put_under(&mut node, "a", 1);
-    // The log of these tests is of term 1.
+    // These tests apply every command in term 1.
     for term in [0, 2] {
         assert_eq!(revoke(&mut node, 1, Some(term)), Err(Error::LeaderChanged));
         assert_eq!(checkpoint(&mut node, term, 1, 50), Err(Error::LeaderChanged));
@@ -126,7 +126,7 @@ fn an_expiry_and_a_checkpoint_of_another_term_have_no_effect() {
     assert_eq!(node.machine.store().lease(LeaseId(1)), Some(shorter));
     checkpoint(&mut node, 1, 1, i64::MAX).unwrap();
     assert_eq!(node.machine.store().lease(LeaseId(1)).unwrap().remaining_s, 100);
-    checkpoint(&mut node, 1, 8, 5).expect("one that is gone is passed over");
+    checkpoint(&mut node, 1, 8, 5).expect("a checkpoint ignores a missing lease");
     revoke(&mut node, 1, Some(1)).unwrap();
     assert_eq!(node.get("a"), None);
 }
@@ -143,7 +143,7 @@ fn snapshot_holds_leases_as_of_its_index() {
     put_under(&mut node, "gone", 3);
     node.delete("gone", "");
     checkpoint(&mut node, 1, 3, 7).unwrap();
-    let restored = again(node.machine.store());
+    let restored = reloaded(node.machine.store());
     assert!(restored.leases().eq(node.machine.store().leases()));
     assert_eq!(restored.size_in_use_bytes(), node.machine.store().size_in_use_bytes());
     let mut restored = Node { machine: Machine::restore(restored, node.index), index: node.index };
@@ -169,8 +169,8 @@ fn lease_memory_is_counted_and_released() {
     let mut node = Node::new();
     let empty = node.machine.store().size_bytes();
     grant(&mut node, 1, 10).unwrap();
-    let one = node.machine.store().size_bytes();
-    assert!(one > empty);
+    let with_lease = node.machine.store().size_bytes();
+    assert!(with_lease > empty);
     put_under(&mut node, "a", 1);
     put_under(&mut node, "a", 1);
     revoke(&mut node, 1, None).unwrap();

@@ -43,9 +43,9 @@ fn live_keys_are_visited_once_in_mod_revision_order() {
             let mut keys: Vec<KeyValue> = found.iter().map(|(_, kv)| kv.clone()).collect();
             keys.sort_by_key(|kv| (kv.mod_revision, kv.key.clone()));
             expected.sort_by_key(|kv| (kv.mod_revision, kv.key.clone()));
-            assert_eq!(keys, expected, "{gathered_max} at a time, {keys_max} a step");
+            assert_eq!(keys, expected, "{gathered_max} keys per pass, {keys_max} per step");
             scan.rewind();
-            assert_eq!(scanned(&node, &mut scan, keys_max), found, "again");
+            assert_eq!(scanned(&node, &mut scan, keys_max), found, "after a rewind");
         }
     }
 }

@@ -49,7 +49,7 @@ impl Node {
     fn apply(&mut self, command: Command) -> Result<Response, Error> {
         self.index += 1;
         let answer = self.machine.apply_and_answer(at(self.index), command)?;
-        Ok(answer.read(self.machine.store()).expect("the store is still the same"))
+        Ok(answer.read(self.machine.store()).expect("the store was not replaced"))
     }
 
     fn put(&mut self, key: &str, value: &str) -> i64 {
@@ -103,7 +103,7 @@ impl Node {
     }
 }
 
-/// The position `index` in the log of term 1.
+/// The log position with `index` and term 1.
 fn at(index: u64) -> LogPosition {
     LogPosition { term: 1, index }
 }

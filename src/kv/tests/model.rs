@@ -13,7 +13,7 @@ use crate::kv::{
     RangeResponse, RequestOp, Response, TxnRequest, TxnResponse,
 };
 
-/// The term of the log in these tests.
+/// The Raft term in which these tests apply every command.
 const TERM: u64 = 1;
 
 #[derive(Clone)]
@@ -62,7 +62,7 @@ impl Model {
             Command::LeaseCheckpoint(request) => return self.checkpoint(request),
             Command::Alarm(request) => return Ok(self.alarm(*request)),
             Command::HashCheck(_) | Command::HashReport(_) | Command::Auth(_) => {
-                panic!("neither comparisons nor users are modelled: {command:?}")
+                panic!("the model supports neither hash checks nor auth: {command:?}")
             }
         };
         let changes = execution.into_changes();
@@ -176,8 +176,8 @@ impl Model {
         let changes = self.keys.changes(revision);
         let mut events = Vec::new();
         for (place, (key, now)) in changes.iter().enumerate() {
-            // At the compacted revision itself, only the last event of each key is history, without
-            // its previous state.
+            // At the compacted revision, only the last event of each key is retained, and it has no
+            // `prev_kv`.
             if is_compacted && changes[place + 1..].iter().any(|(later, _)| later == key) {
                 continue;
             }

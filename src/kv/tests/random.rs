@@ -25,7 +25,7 @@ enum Step {
     BeginHash,
     BeginSnapshot,
     /// Advances every scan and export that is in progress.
-    GoOn(usize),
+    Advance(usize),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -38,7 +38,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => strategy::read_txn().prop_map(Step::BeginTxnScan),
         1 => Just(Step::BeginHash),
         1 => Just(Step::BeginSnapshot),
-        6 => (1..4_usize).prop_map(Step::GoOn),
+        6 => (1..4_usize).prop_map(Step::Advance),
     ]
 }
 
@@ -58,8 +58,8 @@ struct Export {
 struct Stores {
     model: Model,
     machine: Machine,
-    /// Applies the same commands, but never compacts physically.
-    hoarder: Machine,
+    /// A machine that applies the same commands, but does not compact physically until the end.
+    unswept: Machine,
     index: u64,
     scans: Vec<(RangeScan, RangeResponse)>,
     txns: Vec<(TxnScan, TxnResponse)>,
@@ -75,7 +75,7 @@ impl Stores {
         Self {
             model: Model::new(),
             machine: Machine::new(),
-            hoarder: Machine::new(),
+            unswept: Machine::new(),
             index: 0,
             scans: Vec::new(),
             txns: Vec::new(),
@@ -122,17 +122,17 @@ impl Stores {
             }
             Step::BeginHash => {
                 let scan = HashScan::new(0, self.machine.store()).unwrap();
-                self.hashes.push((scan, self.hoarder.store().hash(0).unwrap()));
+                self.hashes.push((scan, self.unswept.store().hash(0).unwrap()));
             }
             Step::BeginSnapshot => self.exports.push(Export {
                 cursor: SnapshotCursor::new(self.machine.store()),
                 loader: SnapshotLoader::new(),
                 model: self.model.clone(),
-                hash: self.hoarder.store().hash(0).unwrap(),
+                hash: self.unswept.store().hash(0).unwrap(),
                 since: Vec::new(),
                 index: self.index,
             }),
-            Step::GoOn(budget) => self.go_on(budget),
+            Step::Advance(budget) => self.advance(budget),
         }
     }
 
@@ -148,15 +148,15 @@ impl Stores {
             Ok(Answer::Pending(scan)) => self.answers.push((scan, expected.clone().unwrap())),
             Err(error) => assert_eq!(Err(error), expected, "{command:?}"),
         }
-        // Without an answer, the effect must be the same.
-        let outcome = self.hoarder.apply(at(self.index), decoded.clone());
+        // `apply`, which builds no answer, must have the same effect.
+        let outcome = self.unswept.apply(at(self.index), decoded.clone());
         assert_eq!(outcome.err(), expected.as_ref().err().copied(), "{command:?}");
         for machine in &mut self.restored {
             let answer = machine.apply_and_answer(at(self.index), decoded.clone());
             let response = answer.map(|answer| answer.read(machine.store()).unwrap());
             assert_eq!(response, expected, "{command:?}");
         }
-        let machines = [&self.machine, &self.hoarder];
+        let machines = [&self.machine, &self.unswept];
         for machine in machines.into_iter().chain(&self.restored) {
             assert_eq!(machine.store().revision(), self.model.revision());
             assert_eq!(machine.store().compacted_revision(), self.model.compacted);
@@ -166,7 +166,7 @@ impl Stores {
         }
     }
 
-    fn go_on(&mut self, budget: usize) {
+    fn advance(&mut self, budget: usize) {
         let store = self.machine.store();
         for (mut scan, expected) in std::mem::take(&mut self.scans) {
             if scan.step(store, budget).unwrap() {
@@ -208,9 +208,10 @@ impl Stores {
     }
 
     fn end(mut self) {
-        // Readers are still at work, and the hoarder has freed nothing yet.
+        // The size for the quota must be equal on all machines, although readers still pin history
+        // and `unswept` has freed nothing so far.
         let expected = readable_bytes(self.machine.store());
-        let machines = [&mut self.machine, &mut self.hoarder];
+        let machines = [&mut self.machine, &mut self.unswept];
         for machine in machines.into_iter().chain(&mut self.restored) {
             assert!(machine.compact_step(usize::MAX));
             let sizes = machine.store().sizes();
@@ -222,10 +223,10 @@ impl Stores {
             && self.hashes.is_empty()
             && self.exports.is_empty())
         {
-            self.go_on(2);
+            self.advance(2);
         }
-        let hash = self.hoarder.store().hash(0).unwrap();
-        let machines = [&mut self.machine, &mut self.hoarder];
+        let hash = self.unswept.store().hash(0).unwrap();
+        let machines = [&mut self.machine, &mut self.unswept];
         for machine in machines.into_iter().chain(&mut self.restored) {
             compare(machine, &self.model);
             assert!(machine.compact_step(usize::MAX));
@@ -235,20 +236,21 @@ impl Stores {
         }
         let sizes =
             |machine: &Machine| (machine.store().keys(), machine.store().size_in_use_bytes());
-        let expected = sizes(&self.hoarder);
-        assert_eq!(sizes(&self.machine), expected, "all that can be freed is freed");
+        let expected = sizes(&self.unswept);
+        assert_eq!(sizes(&self.machine), expected, "all compacted history is freed");
         assert!(self.restored.iter().all(|machine| sizes(machine) == expected));
         assert_eq!(self.machine.store().sizes().held, 0);
     }
 }
 
-/// What the quota counts, from the keys alone.
+/// The size that counts toward the quota, recomputed from the stored versions.
 fn readable_bytes(store: &Store) -> u64 {
     let all = store.index.range((Bound::Unbounded, Bound::Unbounded));
     let versions =
         all.flat_map(|(_, slot)| store.index.record(*slot).retained(store.compacted, i64::MAX));
-    let readable = versions.filter(|one| !one.is_tombstone() || one.main > store.compacted);
-    let bytes = readable.map(|one| Store::version_bytes(one.key(), one.value(), false));
+    let readable =
+        versions.filter(|version| !version.is_tombstone() || version.main > store.compacted);
+    let bytes = readable.map(|version| Store::version_bytes(version.key(), version.value(), false));
     bytes.sum::<u64>() + store.leases.size_bytes() + store.auth.size_bytes()
 }
 

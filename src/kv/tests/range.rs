@@ -86,7 +86,7 @@ fn more_is_set_when_the_limit_truncates() {
         let request = RangeRequest { limit, ..everything() };
         assert_eq!(node().range(&request).unwrap().more, more, "limit {limit}");
     }
-    // After the filters: two keys pass.
+    // The limit applies after the filter, which two keys pass.
     let request = RangeRequest { limit: 2, min_mod_revision: 7, ..everything() };
     assert!(!node().range(&request).unwrap().more);
     let request = RangeRequest { limit: 1, ..request };
@@ -154,14 +154,14 @@ fn limit_applies_after_sorting() {
 
 #[test]
 fn sort_target_without_order_sorts_after_the_limit() {
-    // etcd fetches one key past the limit, a, b and c, and sorts those by revision.
+    // etcd fetches one key more than the limit (a, b and c), and sorts only those by revision.
     let request = RangeRequest { sort_target: SortTarget::Mod, limit: 2, ..everything() };
     let response = node().range(&request).unwrap();
     assert_eq!((keys(&response), response.more), (vec!["b", "a"], true));
 }
 
 #[test]
-fn filters_bound_modification_and_creation_inclusively() {
+fn mod_and_create_revision_filters_are_inclusive() {
     let filtered = |request: RangeRequest| keys(&node().range(&request).unwrap()).concat();
     assert_eq!(filtered(RangeRequest { min_mod_revision: 6, ..everything() }), "acd");
     assert_eq!(filtered(RangeRequest { max_mod_revision: 6, ..everything() }), "bde");
@@ -204,7 +204,7 @@ fn sorted_range_sets_more_after_early_truncation() {
             ..everything()
         };
         let response = node.range(&request).unwrap();
-        assert!(response.more && response.kvs.len() == 3, "of {count}");
+        assert!(response.more && response.kvs.len() == 3, "with {count} keys");
     }
 }
 
@@ -243,7 +243,7 @@ fn stepwise_range_reads_one_revision() {
     assert_eq!(steps, 14);
     assert_eq!(scan.finish(), expected);
     node.sweep();
-    assert!(!node.machine.store().compaction_pending(), "the scan has let its revision go");
+    assert!(!node.machine.store().compaction_pending(), "the finished scan released its pin");
 }
 
 #[test]

@@ -8,7 +8,8 @@ fn export(store: &Store, bytes_max: usize) -> Vec<Bytes> {
     std::iter::from_fn(|| cursor.next_chunk(store, bytes_max).unwrap()).collect()
 }
 
-/// Also asserts that a loader that discards its versions comes to the same verdict.
+/// Loads a store from `chunks`. Also asserts that calling `discard_versions` during the load does
+/// not change whether, or with which error, the load fails.
 fn load(chunks: &[Bytes]) -> Result<Store, SnapshotError> {
     let [kept, discarded] = [false, true].map(|discards| {
         let mut loader = SnapshotLoader::new();
@@ -39,7 +40,7 @@ fn node() -> Node {
 }
 
 #[test]
-fn a_restored_store_is_equal() {
+fn restored_store_equals_the_original() {
     let node = node();
     let restored = load(&export(node.machine.store(), 1000)).unwrap();
     let store = node.machine.store();
@@ -54,7 +55,7 @@ fn a_restored_store_is_equal() {
 }
 
 #[test]
-fn an_empty_store_has_a_snapshot_too() {
+fn snapshot_of_an_empty_store_round_trips() {
     for compacted in [None, Some(0), Some(1)] {
         let mut node = Node::new();
         if let Some(revision) = compacted {
@@ -69,8 +70,9 @@ fn an_empty_store_has_a_snapshot_too() {
     }
 }
 
-/// Members of the first release refuse every other one. A release that adds to the format must not
-/// write that before all members understand it: see docs/adr/0024-the-version-of-a-cluster.md.
+/// Members of the first release reject any chunk kind or format version that is not listed here. A
+/// new one must not be written until all members understand it: see
+/// docs/adr/0024-the-version-of-a-cluster.md.
 #[test]
 fn the_first_release_understands_every_snapshot() {
     let head = export(Node::new().machine.store(), 10)[0].clone();
@@ -103,7 +105,7 @@ fn snapshot_ignores_concurrent_writes() {
     assert_eq!(cursor.revision(), load(&chunks).unwrap().revision());
     drop(cursor);
     node.sweep();
-    assert!(!node.machine.store().compaction_pending(), "the history is let go");
+    assert!(!node.machine.store().compaction_pending(), "the dropped cursor released its pin");
 }
 
 #[test]
@@ -196,7 +198,8 @@ fn every_flipped_bit_is_detected() {
             let mut damaged = chunks.clone();
             damaged[place] = flipped.into();
             if let Ok(store) = load(&damaged) {
-                // Only the file's checksum covers the head.
+                // Only damage to the head chunk may load, because the snapshot's hash does not
+                // cover it. The file's checksum does.
                 assert_eq!(place, 0);
                 assert_ne!(store.hash(0), node.machine.store().hash(0));
             }

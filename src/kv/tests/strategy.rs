@@ -11,7 +11,7 @@ use crate::kv::{
     SortTarget, TxnRequest,
 };
 
-/// Keys with all kinds of common prefixes, and one that is too long for the tree.
+/// Keys that share prefixes in various ways, including one that is too long to be stored inline.
 const KEYS: [&[u8]; 8] =
     [b"a", b"a\0", b"b", b"bb", b"c", b"a key that is longer than most are", b"\0", b"\xff\xff"];
 
@@ -38,7 +38,7 @@ fn value() -> impl Strategy<Value = Bytes> {
     ]
 }
 
-/// A revision, which often exists.
+/// Generates a revision, biased toward those that exist.
 fn revision() -> impl Strategy<Value = i64> {
     prop_oneof![6 => 1..40_i64, 1 => -2..=1_i64, 1 => Just(i64::MAX), 1 => Just(i64::MIN)]
 }
@@ -91,7 +91,7 @@ prop_compose! {
     }
 }
 
-/// A lease, which often exists.
+/// Generates a lease id from a small set, so that the lease often exists.
 fn lease() -> impl Strategy<Value = LeaseId> {
     prop_oneof![8 => Just(LeaseId(1)), 8 => Just(LeaseId(2)), 1 => Just(LeaseId(-3))]
 }
@@ -111,8 +111,9 @@ fn revoke() -> impl Strategy<Value = LeaseRevokeRequest> {
 }
 
 fn checkpoint() -> impl Strategy<Value = LeaseCheckpointRequest> {
-    let one = (lease(), ttl_s()).prop_map(|(id, remaining_s)| LeaseCheckpoint { id, remaining_s });
-    (1..3_u64, vec(one, 0..3)).prop_map(|(term, leases)| LeaseCheckpointRequest { term, leases })
+    let entry =
+        (lease(), ttl_s()).prop_map(|(id, remaining_s)| LeaseCheckpoint { id, remaining_s });
+    (1..3_u64, vec(entry, 0..3)).prop_map(|(term, leases)| LeaseCheckpointRequest { term, leases })
 }
 
 prop_compose! {
@@ -181,7 +182,7 @@ pub(super) fn command() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// A transaction of reads.
+/// Generates a read-only transaction.
 pub(super) fn read_txn() -> impl Strategy<Value = TxnRequest> {
     let op = || prop_oneof![range().prop_map(RequestOp::Range)];
     let inner = (vec(compare(), 0..2), vec(op(), 0..3), vec(op(), 0..3))

@@ -54,7 +54,7 @@ fn txn_without_changes_keeps_the_revision() {
 }
 
 #[test]
-fn the_branch_follows_the_comparisons() {
+fn comparisons_select_the_branch() {
     let mut node = Node::with(&["a"]);
     let request = TxnRequest {
         compare: vec![compare("a", CompareResult::Equal, CompareTarget::Version(2))],
@@ -100,7 +100,7 @@ fn every_compare_target_supports_every_operator() {
 }
 
 #[test]
-fn a_missing_key_compares_as_zeros_and_never_by_value() {
+fn missing_key_compares_as_zero_and_fails_every_value_comparison() {
     let mut node = Node::with(&["gone"]);
     node.delete("gone", "");
     for key in ["gone", "never"] {
@@ -131,8 +131,9 @@ fn a_range_comparison_must_hold_for_every_key() {
     };
     assert!(holds(&mut node, on("a", "c", CompareTarget::Version(1))));
     assert!(!holds(&mut node, on("a", "\0", CompareTarget::Version(1))));
-    assert!(holds(&mut node, on("x", "z", CompareTarget::Version(0))), "none: a missing key");
-    assert!(holds(&mut node, on("z", "x", CompareTarget::Version(0))), "none: upside down");
+    // An empty or inverted range compares like a missing key.
+    assert!(holds(&mut node, on("x", "z", CompareTarget::Version(0))), "empty range");
+    assert!(holds(&mut node, on("z", "x", CompareTarget::Version(0))), "inverted range");
     assert!(!holds(&mut node, on("x", "z", CompareTarget::Value(Bytes::new()))));
 }
 
@@ -171,7 +172,7 @@ fn txn_operation_sees_earlier_operations() {
 }
 
 #[test]
-fn inner_headers_are_empty_and_the_rest_have_the_revision() {
+fn only_nested_txn_responses_have_revision_zero() {
     let mut node = Node::new();
     let ops = vec![op_put("a", ""), op_txn(vec![op_put("b", "")], vec![]), op_delete("x", "")];
     let response = node.txn(txn(ops)).unwrap();
@@ -242,7 +243,7 @@ fn nested_txns_share_the_operation_limit() {
     assert_eq!(failure.validate(), Err(Error::TooManyOps));
     let compares = TxnRequest { compare: vec![never(); 129], ..TxnRequest::default() };
     assert_eq!(compares.validate(), Err(Error::TooManyOps));
-    // The outer level uses 10, on whichever list is the longest.
+    // The outer transaction's longest list (10 comparisons) counts, which leaves 118 of 128.
     let outer = |inner: usize| TxnRequest {
         compare: vec![never(); 10],
         success: vec![op_txn(gets(inner), vec![])],
@@ -253,7 +254,7 @@ fn nested_txns_share_the_operation_limit() {
 }
 
 #[test]
-fn txn_beyond_the_default_limit_is_applied_and_has_its_own_kind() {
+fn txn_over_the_default_limit_is_applied_and_encoded_with_its_own_kind_byte() {
     let gets = |count| txn(vec![op_get("a"); count]);
     assert_eq!(gets(200).validate_within(200), Ok(()));
     assert_eq!(gets(201).validate_within(200), Err(Error::TooManyOps));
@@ -340,7 +341,7 @@ fn non_overlapping_writes_are_allowed() {
 
 #[test]
 fn an_inner_deletion_may_follow_an_earlier_inner_put() {
-    // etcd allows this one: two changes of one key at one revision.
+    // etcd allows this transaction, although it changes one key twice in the same revision.
     let mut node = Node::with(&["b"]);
     let ops = vec![
         op_txn(vec![op_put("a", "1"), op_put("c", "1")], vec![]),
@@ -351,7 +352,7 @@ fn an_inner_deletion_may_follow_an_earlier_inner_put() {
     assert_eq!(node.machine.store().events(3).count(), 3);
     node.compact(3).unwrap();
     node.sweep();
-    assert_eq!(node.machine.store().events(3).count(), 2, "of a key only its last state");
+    assert_eq!(node.machine.store().events(3).count(), 2, "only each key's last event remains");
     node.put("c", "2");
     node.compact(4).unwrap();
     node.sweep();
@@ -422,7 +423,7 @@ fn stepwise_read_only_txn_reads_one_revision() {
     assert!(steps > 5, "{steps}");
     assert_eq!(scan.finish(), expected);
     node.sweep();
-    assert!(!node.machine.store().compaction_pending(), "the history is let go");
+    assert!(!node.machine.store().compaction_pending(), "the finished scan released its pin");
     let other = Node::with(&["b"]);
     let mut scan = TxnScan::new(txn(vec![op_get("a")]), node.machine.store()).unwrap();
     assert_eq!(scan.step(other.machine.store(), 9), Ok(true));

@@ -13,7 +13,7 @@ fn an_empty_store_is_at_revision_1_and_the_first_write_makes_2() {
 }
 
 #[test]
-fn create_revision_stays_and_version_counts_until_the_key_is_deleted() {
+fn create_revision_and_version_reset_only_after_a_deletion() {
     let mut node = Node::with(&["a", "a", "a"]);
     let kv = node.get("a").unwrap();
     assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (2, 4, 3));
@@ -58,7 +58,7 @@ fn ignore_value_needs_an_existing_key_and_no_value() {
 }
 
 #[test]
-fn a_put_attaches_to_a_lease_that_exists_or_to_none() {
+fn put_with_a_missing_lease_or_invalid_ignore_lease_is_rejected() {
     let mut node = Node::with(&["a"]);
     let put = |request| Command::Put(request);
     let leased = PutRequest { lease: 1, ..super::put("a", "x") };
@@ -67,7 +67,7 @@ fn a_put_attaches_to_a_lease_that_exists_or_to_none() {
     assert_eq!(node.apply(put(kept)), Err(Error::KeyNotFound));
     let both = PutRequest { ignore_lease: true, ..leased.clone() };
     assert_eq!(node.apply(put(both)), Err(Error::LeaseProvided));
-    // etcd looks for the lease first.
+    // If both the lease and the key are missing, etcd reports the missing lease.
     let missing = PutRequest { ignore_value: true, key: bytes("b"), value: Bytes::new(), ..leased };
     assert_eq!(node.apply(put(missing)), Err(Error::LeaseNotFound));
     assert_eq!(node.revision(), 2);
@@ -87,7 +87,7 @@ fn empty_delete_keeps_the_revision() {
     let mut node = Node::with(&["b"]);
     assert_eq!(node.delete("a", ""), (0, 2));
     assert_eq!(node.delete("c", "z"), (0, 2));
-    assert_eq!(node.delete("z", "a"), (0, 2), "an upside-down range is empty");
+    assert_eq!(node.delete("z", "a"), (0, 2), "an inverted range is empty");
     assert_eq!(node.revision(), 2);
 }
 
@@ -138,8 +138,8 @@ fn stored_values_do_not_retain_the_request_buffer() {
 }
 
 #[test]
-#[should_panic(expected = "applied 5 already")]
-fn a_command_is_applied_once() {
+#[should_panic(expected = "already applied 5")]
+fn applying_an_index_twice_panics() {
     let mut machine = Machine::new();
     let command = || Command::Put(put("a", "b"));
     machine.apply(at(5), command()).unwrap();
@@ -193,11 +193,12 @@ fn operation_counts_include_txn_operations() {
     let mut node = Node::with(&["a", "b"]);
     node.range(&get("a")).unwrap();
     node.apply(Command::DeleteRange(delete("a", ""))).unwrap();
-    let one = TxnRequest { success: vec![RequestOp::Put(put("c", "v"))], ..TxnRequest::default() };
+    let one_op =
+        TxnRequest { success: vec![RequestOp::Put(put("c", "v"))], ..TxnRequest::default() };
     let read = RequestOp::Range(get("b"));
     let gone = RequestOp::DeleteRange(delete("c", ""));
-    let two = TxnRequest { success: vec![read, gone], ..TxnRequest::default() };
-    for txn in [one, two] {
+    let two_ops = TxnRequest { success: vec![read, gone], ..TxnRequest::default() };
+    for txn in [one_op, two_ops] {
         node.apply(Command::Txn(txn)).unwrap();
     }
     let OperationCounts { puts, deletes, ranges, txns } = node.machine.store().operations();
