@@ -4,15 +4,16 @@ use super::{Usage, folder_end};
 
 const KEPT_MAX: usize = 100;
 
-/// Bounds the memory of a request, and its response.
+/// The maximum total length of the kept paths. It bounds a request's memory and its response.
 const PATHS_BYTES_MAX: usize = 2 << 20;
 
 /// How keys are grouped and ranked.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Grouping {
-    /// The length of the prefix after which a slash ends a folder. None lists every key.
+    /// The length of the parent prefix. Keys are grouped into folders by the first slash after it.
+    /// `None` lists every key separately.
     pub(crate) prefix_bytes: Option<usize>,
-    /// Ranks all children that exist above the deleted ones.
+    /// Whether children with existing keys rank above those whose keys are all deleted.
     pub(crate) live_first: bool,
 }
 
@@ -23,15 +24,16 @@ pub(crate) struct Child {
     pub(crate) usage: Usage,
 }
 
-/// Sums versions that arrive in the order of their keys.
+/// Sums the usage of each key or folder below a prefix, and keeps the largest. Versions must be
+/// added in key order.
 #[derive(Debug)]
 pub(crate) struct Children {
     grouping: Grouping,
     current: Child,
-    /// In descending rank.
+    /// The highest-ranked children, in descending order.
     pub(crate) largest: Vec<Child>,
     paths_bytes: usize,
-    /// The number of children, kept or not.
+    /// The number of all children, including those that are not in `largest`.
     pub(crate) count: u64,
     pub(crate) total: Usage,
 }
@@ -53,7 +55,7 @@ impl Children {
         self.current.usage += usage;
     }
 
-    /// Completes the child that was added last.
+    /// Finishes the current child: ranks it and adds it to the totals.
     pub(crate) fn flush(&mut self) {
         if self.current.path.is_empty() {
             return;

@@ -1,4 +1,5 @@
-//! What fills the store: the sizes of keys and of their history, as the quota counts them.
+//! Reports which keys use the store's space: the sizes of keys and their history, as the quota
+//! counts them.
 
 mod children;
 mod prefixes;
@@ -18,13 +19,13 @@ use super::store::revision::Revision;
 pub(crate) use children::{Children, Grouping};
 pub(crate) use prefixes::Prefixes;
 
-/// The share of some keys in the store.
+/// The space that a set of keys uses in the store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
-    /// The number of those that exist.
+    /// The number of keys that exist (are not deleted).
     pub(crate) keys: u64,
     pub(crate) live_bytes: u64,
-    /// Earlier versions and deletions, which a compaction frees.
+    /// The size of older versions and tombstones, which a compaction frees.
     pub(crate) history_bytes: u64,
     /// The revision of the last change.
     pub(crate) modified: i64,
@@ -58,7 +59,8 @@ impl AddAssign for Usage {
 pub(crate) struct UsageScan {
     /// The key at which the scan continues.
     key: Bytes,
-    /// The last version of that key that was visited: a key may have millions.
+    /// The last visited version of `key`. A step can end within a key, which may have millions of
+    /// versions.
     visited: Option<Revision>,
     range_end: Bytes,
     revision: i64,
@@ -67,7 +69,7 @@ pub(crate) struct UsageScan {
 }
 
 impl UsageScan {
-    /// `key` and `range_end` are as in a range request.
+    /// Begins a scan from `key` to `range_end`, which have the same meaning as in a range request.
     pub(crate) fn new(store: &Store, key: Bytes, range_end: Bytes) -> Self {
         let (revision, compacted) = (store.revision, store.compacted);
         Self { key, visited: None, range_end, revision, compacted, pin: store.pins.pin(compacted) }
@@ -110,17 +112,17 @@ impl UsageScan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct KeyChange {
     pub(crate) revision: i64,
-    /// 0 for a deletion.
+    /// The key's version after the change, or 0 for a deletion.
     pub(crate) version: i64,
 }
 
 impl Store {
-    /// The last `limit` changes of `key` that are not compacted, the newest first. Unlike reads at
-    /// earlier revisions, this finds the versions before a deletion.
+    /// The last `limit` uncompacted changes of `key`, newest first. The list continues past
+    /// deletions, which stepping back with reads at earlier revisions cannot do.
     pub(crate) fn changes_of(&self, key: &[u8], limit: usize) -> Vec<KeyChange> {
         let Some(record) = self.index.get(key) else { return Vec::new() };
         let skipped = record.upto(self.revision).saturating_sub(limit);
-        // Bisects for the last revision whose changes are all skipped.
+        // Binary search for the last revision that precedes the newest `limit` changes.
         let (mut low, mut high) = (0, self.revision);
         while high - low > 1 {
             let middle = low + (high - low) / 2;
@@ -132,15 +134,17 @@ impl Store {
         }
         let versions =
             record.retained_after(Some(Revision::end_of(low)), self.compacted, self.revision);
-        let mut changes: Vec<_> =
-            versions.map(|one| KeyChange { revision: one.main, version: one.version }).collect();
+        let mut changes: Vec<_> = versions
+            .map(|change| KeyChange { revision: change.main, version: change.version })
+            .collect();
         changes.reverse();
         changes.truncate(limit);
         changes
     }
 }
 
-/// The end of the first folder in `key` after `start`. A slash that begins a key ends no folder.
+/// The index just past the first slash at or after `start`, where a folder name ends. A leading
+/// slash does not count.
 fn folder_end(key: &[u8], start: usize) -> Option<usize> {
     let start = start.max(1);
     Some(start + key.get(start..)?.iter().position(|byte| *byte == b'/')? + 1)

@@ -1,16 +1,17 @@
-//! The few prefixes that explain the size of a store, from keys in any order.
+//! Finds the few key prefixes that account for most of a store's size. Keys may be added in any
+//! order.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::folder_end;
 
-/// Keys in folders beyond these bounds count for the parent folder.
+/// Limits on the tracked folders. Keys in a folder beyond these limits count toward its parent.
 const DEPTH_MAX: usize = 3;
 const PREFIX_BYTES_MAX: usize = 128;
 const FOLDERS_PER_LEVEL_MAX: usize = 16 << 10;
 
-/// A folder is replaced by its subfolders if this many of them hold most of it.
+/// A folder is reported as its subfolders if at most this many of them hold over half its bytes.
 const DOMINANT_MAX: usize = 3;
 
 /// The bytes in each folder.
@@ -52,7 +53,8 @@ impl Prefixes {
                 let inner = self.below(prefix, depth);
                 let dominant: u64 = inner.iter().take(DOMINANT_MAX).map(|(_, bytes)| bytes).sum();
                 let direct = bytes - inner.iter().map(|(_, bytes)| bytes).sum::<u64>();
-                // The keys directly in the folder would go unnamed.
+                // Split a folder only if its direct keys are a small share, because no subfolder
+                // would account for them.
                 if dominant > bytes / 2 && direct <= bytes / 10 {
                     folders.extend(inner);
                 } else {

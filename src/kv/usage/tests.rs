@@ -1,4 +1,4 @@
-//! Sizes by prefix, and the changes of a key.
+//! Tests of the usage by prefix, and of the change history of a key.
 
 use crate::kv::{Command, CompactionRequest, DeleteRangeRequest, LogPosition, Machine, PutRequest};
 
@@ -47,7 +47,7 @@ fn scan_sums_one_revision_despite_writes_and_compactions() {
         let found: Vec<_> = children
             .largest
             .iter()
-            .map(|one| (&one.path[..], one.usage.keys, one.usage.history_bytes / unit))
+            .map(|child| (&child.path[..], child.usage.keys, child.usage.history_bytes / unit))
             .collect();
         assert_eq!(found, [(&b"/a/"[..], 2, 2), (b"/b/", 0, 2), (b"/top", 1, 0)]);
         assert_eq!((children.total.bytes(), children.total.modified), (size_bytes, 8));
@@ -71,7 +71,7 @@ fn only_the_largest_children_are_kept() {
 }
 
 #[test]
-fn largest_prefixes_are_as_deep_as_the_data_is_concentrated() {
+fn largest_prefixes_descend_only_into_dominant_subfolders() {
     let mut prefixes = Prefixes::default();
     for number in 0..20_000 {
         prefixes.add(format!("/registry/events/shop/{number}").as_bytes(), 9);
@@ -84,7 +84,7 @@ fn largest_prefixes_are_as_deep_as_the_data_is_concentrated() {
 }
 
 #[test]
-fn changes_of_a_key_span_its_deletions_until_a_compaction() {
+fn key_history_includes_versions_before_a_deletion_until_compacted() {
     let mut machine = Machine::new();
     write(&mut machine, &["k", "k", "other", "-k", "k"]);
     let changes = |machine: &Machine, limit| -> Vec<_> {
@@ -92,7 +92,7 @@ fn changes_of_a_key_span_its_deletions_until_a_compaction() {
             .store()
             .changes_of(b"k", limit)
             .iter()
-            .map(|one| (one.revision, one.version))
+            .map(|change| (change.revision, change.version))
             .collect()
     };
     let all = [(6, 1), (5, 0), (3, 2), (2, 1)];
