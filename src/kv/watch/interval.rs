@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::owners::Owners;
 
-/// All keys from `start` to before `end`, or all keys from `start` on.
+/// The keys from `start` (inclusive) to `end` (exclusive, or unbounded).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Interval {
     /// The first key.
@@ -39,17 +39,17 @@ fn ends_after(end: Option<&Arc<[u8]>>, key: &[u8]) -> bool {
     end.is_none_or(|end| **end > *key)
 }
 
-/// An open end is greater than every other.
-fn compare_ends(one: Option<&Arc<[u8]>>, other: Option<&Arc<[u8]>>) -> Ordering {
-    match (one, other) {
-        (Some(one), Some(other)) => one.cmp(other),
+/// Compares the ends of two intervals. An unbounded end (`None`) is the greatest.
+fn compare_ends(left: Option<&Arc<[u8]>>, right: Option<&Arc<[u8]>>) -> Ordering {
+    match (left, right) {
+        (Some(left), Some(right)) => left.cmp(right),
         (None, None) => Ordering::Equal,
         (None, Some(_)) => Ordering::Greater,
         (Some(_), None) => Ordering::Less,
     }
 }
 
-/// An index from keys to the owners of intervals.
+/// An interval tree that maps a key to the owners (watches) of the intervals that contain it.
 #[derive(Debug)]
 pub(super) struct IntervalTree<T> {
     root: Tree<T>,
@@ -77,14 +77,14 @@ impl<T> Default for IntervalTree<T> {
 }
 
 impl<T: Clone + Ord> IntervalTree<T> {
-    pub(super) fn insert(&mut self, interval: &Interval, who: T) {
+    pub(super) fn insert(&mut self, interval: &Interval, owner: T) {
         self.inserted += 1;
         let priority = scrambled(self.inserted);
-        self.root = Some(insert(self.root.take(), interval, who, priority));
+        self.root = Some(insert(self.root.take(), interval, owner, priority));
     }
 
-    pub(super) fn remove(&mut self, interval: &Interval, who: &T) {
-        self.root = remove(self.root.take(), interval, who);
+    pub(super) fn remove(&mut self, interval: &Interval, owner: &T) {
+        self.root = remove(self.root.take(), interval, owner);
     }
 
     /// The owners of exactly this interval.
@@ -103,13 +103,15 @@ impl<T: Clone + Ord> IntervalTree<T> {
     /// Visits the owners of all intervals that contain `key`.
     pub(super) fn visit<'a>(&'a self, key: &[u8], visit: &mut impl FnMut(&'a T)) {
         let mut visit_all = |owners: &'a Owners<T>| owners.iter().for_each(&mut *visit);
-        below(self.root.as_deref(), key, &mut visit_all);
+        visit_containing(self.root.as_deref(), key, &mut visit_all);
     }
 
     /// The number of owners of all intervals that contain `key`.
     pub(super) fn count(&self, key: &[u8]) -> usize {
         let mut count = 0;
-        below(self.root.as_deref(), key, &mut |owners: &Owners<T>| count += owners.len());
+        visit_containing(self.root.as_deref(), key, &mut |owners: &Owners<T>| {
+            count += owners.len();
+        });
         count
     }
 
@@ -118,27 +120,34 @@ impl<T: Clone + Ord> IntervalTree<T> {
         &'a self,
         visit: &mut impl FnMut(&'a Interval, &'a Owners<T>),
     ) {
-        all(self.root.as_deref(), visit);
+        visit_in_order(self.root.as_deref(), visit);
     }
 }
 
-fn all<'a, T>(tree: Option<&'a Node<T>>, visit: &mut impl FnMut(&'a Interval, &'a Owners<T>)) {
+fn visit_in_order<'a, T>(
+    tree: Option<&'a Node<T>>,
+    visit: &mut impl FnMut(&'a Interval, &'a Owners<T>),
+) {
     let Some(node) = tree else { return };
-    all(node.left.as_deref(), visit);
+    visit_in_order(node.left.as_deref(), visit);
     visit(&node.interval, &node.owners);
-    all(node.right.as_deref(), visit);
+    visit_in_order(node.right.as_deref(), visit);
 }
 
-fn below<'a, T>(tree: Option<&'a Node<T>>, key: &[u8], visit: &mut impl FnMut(&'a Owners<T>)) {
+fn visit_containing<'a, T>(
+    tree: Option<&'a Node<T>>,
+    key: &[u8],
+    visit: &mut impl FnMut(&'a Owners<T>),
+) {
     let Some(node) = tree.filter(|node| ends_after(node.furthest.as_ref(), key)) else { return };
-    below(node.left.as_deref(), key, visit);
+    visit_containing(node.left.as_deref(), key, visit);
     if *node.interval.start > *key {
         return;
     }
     if ends_after(node.interval.end.as_ref(), key) {
         visit(&node.owners);
     }
-    below(node.right.as_deref(), key, visit);
+    visit_containing(node.right.as_deref(), key, visit);
 }
 
 impl<T> Node<T> {
@@ -150,22 +159,22 @@ impl<T> Node<T> {
     }
 }
 
-#[expect(clippy::unnecessary_box_returns, reason = "the node that is above keeps it boxed")]
+#[expect(clippy::unnecessary_box_returns, reason = "the parent node stores the result boxed")]
 fn insert<T: Clone + Ord>(
     tree: Tree<T>,
     interval: &Interval,
-    who: T,
+    owner: T,
     priority: u64,
 ) -> Box<Node<T>> {
     let Some(mut node) = tree else {
         let (interval, furthest) = (interval.clone(), interval.end.clone());
-        let owners = Owners::One(who);
+        let owners = Owners::One(owner);
         return Box::new(Node { interval, owners, priority, furthest, left: None, right: None });
     };
     match interval.order(&node.interval) {
-        Ordering::Equal => node.owners.insert(who),
+        Ordering::Equal => node.owners.insert(owner),
         Ordering::Less => {
-            let mut child = insert(node.left.take(), interval, who, priority);
+            let mut child = insert(node.left.take(), interval, owner, priority);
             if child.priority > node.priority {
                 node.left = child.right.take();
                 node.update();
@@ -176,7 +185,7 @@ fn insert<T: Clone + Ord>(
             node.left = Some(child);
         }
         Ordering::Greater => {
-            let mut child = insert(node.right.take(), interval, who, priority);
+            let mut child = insert(node.right.take(), interval, owner, priority);
             if child.priority > node.priority {
                 node.right = child.left.take();
                 node.update();
@@ -191,13 +200,13 @@ fn insert<T: Clone + Ord>(
     node
 }
 
-fn remove<T: Clone + Ord>(tree: Tree<T>, interval: &Interval, who: &T) -> Tree<T> {
+fn remove<T: Clone + Ord>(tree: Tree<T>, interval: &Interval, owner: &T) -> Tree<T> {
     let mut node = tree?;
     match interval.order(&node.interval) {
-        Ordering::Less => node.left = remove(node.left.take(), interval, who),
-        Ordering::Greater => node.right = remove(node.right.take(), interval, who),
+        Ordering::Less => node.left = remove(node.left.take(), interval, owner),
+        Ordering::Greater => node.right = remove(node.right.take(), interval, owner),
         Ordering::Equal => {
-            if node.owners.remove(who) {
+            if node.owners.remove(owner) {
                 return merge(node.left.take(), node.right.take());
             }
         }

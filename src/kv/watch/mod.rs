@@ -33,13 +33,13 @@ use super::types::Event;
 
 pub(crate) use sparse::SparseChanges;
 
-/// The keys of a watch, as etcd defines them: one key, a range, or all keys from one on. Clones
-/// share the bytes.
+/// The keys of a watch, as etcd defines them: a single key, a bounded range or an open-ended range.
+/// Clones share the bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeySet {
     /// One key.
     One(Arc<[u8]>),
-    /// All keys from the start to before the end.
+    /// A range of keys. The end is exclusive.
     Range(Interval),
 }
 
@@ -48,7 +48,7 @@ impl KeySet {
     pub fn new(key: Bytes, range_end: Bytes) -> Option<Self> {
         // As in etcd, an empty key means the first possible key.
         let key = if key.is_empty() { Bytes::from_static(b"\0") } else { key };
-        // Copied, since a slice would retain the whole request.
+        // Copy the bytes, because a slice would keep the whole request in memory.
         let owned = |bytes: Bytes| Arc::<[u8]>::from(&bytes[..]);
         match &range_end[..] {
             [] => Some(Self::One(owned(key))),
@@ -61,7 +61,7 @@ impl KeySet {
     /// Whether the set contains `key`.
     pub fn contains(&self, key: &[u8]) -> bool {
         match self {
-            Self::One(one) => **one == *key,
+            Self::One(watched) => **watched == *key,
             Self::Range(interval) => interval.contains(key),
         }
     }
@@ -91,46 +91,46 @@ impl<T> Default for KeySetIndex<T> {
 }
 
 impl<T: Clone + Ord> KeySetIndex<T> {
-    /// Adds watch `who` of `keys`.
-    pub fn insert(&mut self, keys: &KeySet, who: T) {
+    /// Registers `watch` for `keys`.
+    pub fn insert(&mut self, keys: &KeySet, watch: T) {
         match keys {
             KeySet::One(key) => match self.keys.entry(Arc::clone(key)) {
-                Entry::Occupied(mut entry) => entry.get_mut().insert(who),
+                Entry::Occupied(mut entry) => entry.get_mut().insert(watch),
                 Entry::Vacant(entry) => {
-                    entry.insert(Owners::One(who));
+                    entry.insert(Owners::One(watch));
                 }
             },
-            KeySet::Range(interval) => self.ranges.insert(interval, who),
+            KeySet::Range(interval) => self.ranges.insert(interval, watch),
         }
     }
 
-    /// Removes watch `who` of `keys`. False if it was not there.
-    pub fn remove(&mut self, keys: &KeySet, who: &T) -> bool {
-        if !self.contains(keys, who) {
+    /// Unregisters `watch` from `keys`. Returns false if it was not registered.
+    pub fn remove(&mut self, keys: &KeySet, watch: &T) -> bool {
+        if !self.contains(keys, watch) {
             return false;
         }
         match keys {
             KeySet::One(key) => {
-                if self.keys.get_mut(key).is_some_and(|owners| owners.remove(who)) {
+                if self.keys.get_mut(key).is_some_and(|owners| owners.remove(watch)) {
                     self.keys.remove(key);
                 }
             }
-            KeySet::Range(interval) => self.ranges.remove(interval, who),
+            KeySet::Range(interval) => self.ranges.remove(interval, watch),
         }
         true
     }
 
-    /// Whether watch `who` of `keys` was added.
-    pub fn contains(&self, keys: &KeySet, who: &T) -> bool {
+    /// Whether `watch` is registered for exactly `keys`.
+    pub fn contains(&self, keys: &KeySet, watch: &T) -> bool {
         let owners = match keys {
             KeySet::One(key) => self.keys.get(key),
             KeySet::Range(interval) => self.ranges.owners(interval),
         };
-        owners.is_some_and(|owners| owners.contains(who))
+        owners.is_some_and(|owners| owners.contains(watch))
     }
 
-    /// Visits all watches of `key`. One that was added with several sets may be visited several
-    /// times.
+    /// Visits all watches of `key`. A watch that is registered for several key sets may be visited
+    /// several times.
     pub fn visit<'a>(&'a self, key: &[u8], mut visit: impl FnMut(&'a T)) {
         self.keys.get(key).into_iter().flat_map(Owners::iter).for_each(&mut visit);
         self.ranges.visit(key, &mut visit);
@@ -149,22 +149,25 @@ impl<T: Clone + Ord> KeySetIndex<T> {
         self.keys.get(key).map_or(0, Owners::len) + self.ranges.count(key)
     }
 
-    /// Finds the watches of ranges that contain more than `keys_max` of `keys`, which have to be in
-    /// order. Returns them, and those of `keys` that any other watch contains. Many watches of one
-    /// range take little more time than one.
+    /// Splits the watches by how many of the sorted `keys` they match. Returns:
+    ///
+    /// 1. the range watches that match more than `keys_max` keys;
+    /// 2. the keys that any other watch matches.
+    ///
+    /// Each distinct range is examined once, however many watches share it.
     pub fn divide<'a>(&self, keys: &[&'a [u8]], keys_max: usize) -> (Vec<T>, BTreeSet<&'a [u8]>) {
-        let mut overrun = Vec::new();
+        let mut over_limit = Vec::new();
         let mut wanted: BTreeSet<&[u8]> =
             keys.iter().copied().filter(|key| self.keys.contains_key(*key)).collect();
         self.ranges.visit_intervals(&mut |interval: &Interval, owners: &Owners<T>| {
             let contained = interval.part_of(keys);
             if contained.len() > keys_max {
-                overrun.extend(owners.iter().cloned());
+                over_limit.extend(owners.iter().cloned());
             } else {
                 wanted.extend(contained.iter().copied());
             }
         });
-        (overrun, wanted)
+        (over_limit, wanted)
     }
 }
 
@@ -183,13 +186,13 @@ pub struct ChangeReader {
 }
 
 impl ChangeReader {
-    /// Begins with the next revision of `store`.
+    /// Creates a reader that starts after the current revision of `store`.
     pub fn begin(store: &Store) -> Self {
         Self { read: store.revision(), pin: store.pins.pin(store.revision()) }
     }
 
-    /// Begins with revision `next`, or with the next revision of `store` if that is lower. None if
-    /// the history is compacted.
+    /// Creates a reader that starts at revision `next`, or after the store's current revision if
+    /// `next` is beyond that. Returns `None` if the needed history is compacted.
     pub fn begin_at(store: &Store, next: i64) -> Option<Self> {
         let read = store.revision().min(next - 1);
         (read >= store.compacted_revision()).then(|| Self { read, pin: store.pins.pin(read) })
@@ -200,9 +203,9 @@ impl ChangeReader {
         self.read
     }
 
-    /// A reader of the events of `keys` in revision `main`, which this one has not read yet. They
-    /// contain the previous state of the key if `prev_kv`. It pins them, even if the revision is
-    /// compacted.
+    /// Creates a [`RevisionReader`] for the events of `keys` in revision `main`, which `self` must
+    /// not have read yet. This works even if the revision is compacted, because `self` pins it.
+    /// With `prev_kv`, the events include the previous state of the key.
     ///
     /// # Errors
     ///
@@ -226,7 +229,7 @@ impl ChangeReader {
         store.changes.count(self.read + 1)
     }
 
-    /// The key of each change of the next revision, in the order of the keys.
+    /// The keys that the next revision changes, sorted, with one entry per change.
     pub fn next_keys<'a>(&self, store: &'a Store) -> Vec<&'a [u8]> {
         let main = self.read + 1;
         let changes = (0..u32::MAX).map_while(|sub| store.changes.get(Revision { main, sub }));
@@ -273,7 +276,7 @@ impl ChangeReader {
     }
 }
 
-/// Events from history. Each revision is complete.
+/// A batch of past events. It contains only whole revisions.
 #[derive(Debug)]
 pub struct History {
     /// The events in order.
@@ -287,10 +290,12 @@ pub struct History {
 }
 
 impl Store {
-    /// Reads the events of `keys` from revision `from` on. They contain the previous state of the
-    /// key if `prev_kv`. Stops after the revision that reaches `changes_max` changes or `bytes_max`
-    /// bytes of events, and before a revision that exceeds either by itself. A single event may
-    /// have any size.
+    /// Reads the events of `keys` from revision `from` on. With `prev_kv`, they include the
+    /// previous state of the key.
+    ///
+    /// Reading stops once the batch reaches `changes_max` changes or `bytes_max` bytes. It also
+    /// stops before a revision that alone exceeds either limit, except that a revision with a
+    /// single event may exceed `bytes_max`.
     ///
     /// # Errors
     ///
@@ -306,8 +311,9 @@ impl Store {
         self.history_among(None, keys, from, prev_kv, changes_max, bytes_max)
     }
 
-    /// Like [`history`](Self::history). If the [`sparse_changes`](Self::sparse_changes) of
-    /// `keys` are given, all others are skipped, and do not count for `changes_max`.
+    /// Like [`history`](Self::history). If `sparse` is given (see
+    /// [`sparse_changes`](Self::sparse_changes)), only those changes are read and count toward
+    /// `changes_max`.
     pub(crate) fn history_among(
         &self,
         sparse: Option<&SparseChanges>,
@@ -334,7 +340,9 @@ impl Store {
             Some(sparse) => sparse.first_from(from).unwrap_or(self.revision() + 1),
             None => from,
         };
-        let (mut events, mut next, mut next_is_large) = (Vec::new(), first_from(from), false);
+        let mut events = Vec::new();
+        let mut next = first_from(from);
+        let mut next_is_large = false;
         let (mut changes, mut bytes) = (0, 0);
         while next <= self.revision() && changes < changes_max && bytes < bytes_max {
             let listed = sparse.map(|sparse| sparse.of(next));
@@ -356,7 +364,7 @@ impl Store {
                 break;
             }
             bytes += next_bytes;
-            // A revision counts even if all its changes are compacted.
+            // Add 1, so that a revision counts toward the limit even if its changes are compacted.
             changes += next_changes + 1;
             next = first_from(next + 1);
         }
@@ -364,8 +372,8 @@ impl Store {
     }
 }
 
-/// Reads the events of one revision in steps. The result does not depend on what is compacted
-/// between them: a step fails if that would change it.
+/// Reads the events of one revision in steps. A compaction between steps never changes the events:
+/// if it would, the next step fails instead.
 #[derive(Clone, Debug)]
 pub struct RevisionReader {
     keys: KeySet,
@@ -373,9 +381,9 @@ pub struct RevisionReader {
     prev_kv: bool,
     /// The next change to be read.
     next: Revision,
-    /// See [`horizon`].
+    /// The oldest revision that these events need; see [`horizon`].
     horizon: i64,
-    /// Keeps the history that the other steps need. None once it is released.
+    /// Pins the history that the remaining steps need. `None` after `release`.
     pin: Option<Pin>,
     ended: bool,
 }
@@ -396,13 +404,13 @@ impl RevisionReader {
         Self { keys, prev_kv, next: Revision { main, sub: 0 }, horizon, pin, ended: false }
     }
 
-    /// A reader of the same events that begins again.
+    /// A copy of this reader that starts again at the first event.
     #[must_use]
     pub fn restarted(&self) -> Self {
         Self { next: Revision { sub: 0, ..self.next }, ended: false, ..self.clone() }
     }
 
-    /// The revision.
+    /// The revision that is being read.
     pub fn revision(&self) -> i64 {
         self.next.main
     }
@@ -412,7 +420,7 @@ impl RevisionReader {
         self.ended
     }
 
-    /// Releases the history. The next step fails if it was compacted by then.
+    /// Releases the pin. A later step fails if the needed history has been compacted meanwhile.
     pub fn release(&mut self) {
         self.pin = None;
     }
@@ -452,8 +460,9 @@ impl RevisionReader {
     }
 }
 
-/// The lowest revision whose history the events of revision `main` need. That is the preceding
-/// revision, which has the previous values. If it is compacted, the events omit them.
+/// The oldest revision needed to build the events of revision `main`. Normally that is `main - 1`,
+/// which holds the previous values. If that revision is compacted, it is `main`, and the events
+/// have no previous values.
 fn horizon(store: &Store, main: i64) -> Result<i64, Compacted> {
     let revision = store.compacted_revision();
     if main < revision { Err(Compacted { revision }) } else { Ok(revision.max(main - 1)) }

@@ -1,48 +1,50 @@
-//! The owners of one key or interval. Nearly all have one, which needs no allocation.
+//! The set of owners (watches) of one key or interval. The common case of a single owner needs no
+//! allocation.
 
 use std::collections::BTreeSet;
 
-/// The owners. There is at least one, until [`Owners::remove`] says otherwise.
+/// A non-empty set of owners. It must be dropped once [`Owners::remove`] returns true.
 #[derive(Debug)]
 pub(super) enum Owners<T> {
     /// One owner.
     One(T),
-    /// Several owners, or one that remains of them.
+    /// Several owners. The variant stays in use if removals leave only one.
     Several(Box<Several<T>>),
 }
 
-/// Boxed, so that a single owner takes two words.
+/// The set in [`Owners::Several`]. It is boxed there, so that `Owners` takes only two words.
 #[derive(Debug)]
 pub(super) struct Several<T>(BTreeSet<T>);
 
 impl<T: Clone + Ord> Owners<T> {
-    pub(super) fn insert(&mut self, who: T) {
+    pub(super) fn insert(&mut self, owner: T) {
         match self {
-            Self::One(one) => {
-                let several = BTreeSet::from([one.clone(), who]);
+            Self::One(single) => {
+                let several = BTreeSet::from([single.clone(), owner]);
                 *self = Self::Several(Box::new(Several(several)));
             }
             Self::Several(several) => {
-                several.0.insert(who);
+                several.0.insert(owner);
             }
         }
     }
 
-    /// Removes an owner. True if none is left: then the key or interval has to be removed, too.
-    pub(super) fn remove(&mut self, who: &T) -> bool {
+    /// Removes an owner. Returns true if none is left; the caller must then remove the key or
+    /// interval.
+    pub(super) fn remove(&mut self, owner: &T) -> bool {
         match self {
-            Self::One(one) => one == who,
+            Self::One(single) => single == owner,
             Self::Several(several) => {
-                several.0.remove(who);
+                several.0.remove(owner);
                 several.0.is_empty()
             }
         }
     }
 
-    pub(super) fn contains(&self, who: &T) -> bool {
+    pub(super) fn contains(&self, owner: &T) -> bool {
         match self {
-            Self::One(one) => one == who,
-            Self::Several(several) => several.0.contains(who),
+            Self::One(single) => single == owner,
+            Self::Several(several) => several.0.contains(owner),
         }
     }
 
@@ -55,10 +57,10 @@ impl<T: Clone + Ord> Owners<T> {
 
     /// The owners in order.
     pub(super) fn iter(&self) -> impl Iterator<Item = &T> {
-        let (one, several) = match self {
-            Self::One(one) => (Some(one), None),
+        let (single, several) = match self {
+            Self::One(single) => (Some(single), None),
             Self::Several(several) => (None, Some(&several.0)),
         };
-        one.into_iter().chain(several.into_iter().flatten())
+        single.into_iter().chain(several.into_iter().flatten())
     }
 }

@@ -1,8 +1,8 @@
 //! Finds the few changes of a set of keys in a long history, without reading that history.
 //!
-//! After the restart of a member, thousands of watches resume at once, and most have missed little
-//! or nothing. Each key lists its versions, and each leaf of the index has its last write. So the
-//! index names the changes that such a watch has to read.
+//! After a member restarts, thousands of watches resume at once, and most have missed few or no
+//! events. The index finds those events directly, because each key lists its versions and each leaf
+//! records the revision of its last write.
 
 use std::ops::Bound;
 
@@ -10,8 +10,8 @@ use crate::kv::store::key_index::Version;
 
 use super::{KeySet, Revision, Store};
 
-/// The changes of a set of keys are sparse if they are at most this fraction of all changes. A scan
-/// finds denser ones faster.
+/// A key set's changes count as sparse if they are at most one in this many of all changes. For
+/// denser changes, scanning the history is faster.
 const SPARSE_PART: usize = 16;
 
 /// All changes of a set of keys from some revision on, in order.
@@ -19,12 +19,12 @@ const SPARSE_PART: usize = 16;
 pub(crate) struct SparseChanges(pub(super) Vec<Revision>);
 
 impl SparseChanges {
-    /// The first revision from `from` on that has one of these changes.
+    /// The first revision at or after `from` that contains one of these changes.
     pub(super) fn first_from(&self, from: i64) -> Option<i64> {
         self.0.get(self.count_before(from)).map(|at| at.main)
     }
 
-    /// Those of revision `main`.
+    /// The changes that belong to revision `main`.
     pub(super) fn of(&self, main: i64) -> &[Revision] {
         &self.0[self.count_before(main)..self.count_before(main + 1)]
     }

@@ -1,4 +1,5 @@
-//! The interval tree against a linear search, and the reader of changes against what was written.
+//! Compares the interval tree with a linear search, and the events of the change readers with the
+//! applied writes.
 
 use proptest::prelude::*;
 
@@ -24,24 +25,25 @@ fn put(machine: &mut Machine, key: &str, value: &str) {
         value: value.to_owned().into(),
         ..PutRequest::default()
     };
-    machine.apply(next(machine), Command::Put(put)).expect("it is valid");
+    machine.apply(next(machine), Command::Put(put)).expect("the command is valid");
 }
 
 fn put_together(machine: &mut Machine, keys: impl Iterator<Item = String>) {
     let put = |key: String| RequestOp::Put(PutRequest { key: key.into(), ..PutRequest::default() });
     let txn = TxnRequest { success: keys.map(put).collect(), ..TxnRequest::default() };
-    machine.apply(next(machine), Command::Txn(txn)).expect("it is valid");
+    machine.apply(next(machine), Command::Txn(txn)).expect("the command is valid");
 }
 
 fn compact(machine: &mut Machine, revision: i64) {
     let compact = Command::Compact(CompactionRequest { revision });
-    machine.apply(next(machine), compact).expect("it is valid");
+    machine.apply(next(machine), compact).expect("the command is valid");
     while !machine.compact_step(10) {}
 }
 
 fn read(reader: &mut ChangeReader, machine: &Machine) -> Vec<(i64, Vec<Event>)> {
     let mut all = Vec::new();
-    while let Some(read) = reader.next(machine.store(), true, |_| true).expect("it is pinned") {
+    while let Some(read) = reader.next(machine.store(), true, |_| true).expect("history is pinned")
+    {
         all.push(read);
     }
     all
@@ -55,7 +57,7 @@ fn key_sets_match_etcd() {
     assert!(!keys(b"a", b"c").unwrap().contains(b"c"));
     assert!(keys(b"b", b"\0").unwrap().contains(b"zz"));
     assert!(!keys(b"b", b"\0").unwrap().contains(b"a"));
-    assert!(keys(b"", b"\0").unwrap().contains(b"\0"), "no key means the first of all");
+    assert!(keys(b"", b"\0").unwrap().contains(b"\0"), "an empty key means the lowest key");
     assert_eq!(keys(b"b", b"b"), None);
     assert_eq!(keys(b"b", b"a"), None);
 }
@@ -73,45 +75,46 @@ proptest! {
     ) {
         let mut index = KeySetIndex::default();
         let mut all: Vec<Option<KeySet>> = Vec::new();
-        for (who, (key, end)) in sets.iter().enumerate() {
+        for (watch, (key, end)) in sets.iter().enumerate() {
             let keys = keys(key, end);
             if let Some(keys) = &keys {
-                index.insert(keys, who);
+                index.insert(keys, watch);
             }
             all.push(keys);
         }
-        for one in gone {
-            let who = one.index(all.len());
-            if let Some(keys) = all[who].take() {
-                assert!(index.remove(&keys, &who) && !index.remove(&keys, &who));
+        for choice in gone {
+            let watch = choice.index(all.len());
+            if let Some(keys) = all[watch].take() {
+                assert!(index.remove(&keys, &watch) && !index.remove(&keys, &watch));
             }
         }
         let mut left = Vec::new();
-        index.visit_all(|who| left.push(*who));
+        index.visit_all(|watch| left.push(*watch));
         left.sort_unstable();
-        let expected: Vec<usize> = (0..all.len()).filter(|who| all[*who].is_some()).collect();
+        let expected: Vec<usize> = (0..all.len()).filter(|watch| all[*watch].is_some()).collect();
         prop_assert_eq!(left, expected);
         let has = |keys: &Option<KeySet>, key: &[u8]| {
             keys.as_ref().is_some_and(|keys| keys.contains(key))
         };
         let mut changed: Vec<&[u8]> = wanted.iter().map(|key| &key[..]).collect();
         changed.sort_unstable();
-        let (overrun, few) = index.divide(&changed, 3);
-        for (who, keys) in all.iter().enumerate() {
+        let (over_limit, few) = index.divide(&changed, 3);
+        for (watch, keys) in all.iter().enumerate() {
             let contained = changed.iter().filter(|key| has(keys, key)).count();
             let is_range = matches!(keys, Some(KeySet::Range(_)));
-            prop_assert_eq!(overrun.contains(&who), is_range && contained > 3);
+            prop_assert_eq!(over_limit.contains(&watch), is_range && contained > 3);
         }
         for key in changed {
-            let mut others = (0..all.len()).filter(|who| !overrun.contains(who));
-            let is_wanted = others.any(|who| has(&all[who], key));
+            let mut others = (0..all.len()).filter(|watch| !over_limit.contains(watch));
+            let is_wanted = others.any(|watch| has(&all[watch], key));
             prop_assert_eq!(few.contains(key), is_wanted);
         }
         for key in &wanted {
             let mut found = Vec::new();
-            index.visit(key, |who| found.push(*who));
+            index.visit(key, |watch| found.push(*watch));
             found.sort_unstable();
-            let expected: Vec<usize> = (0..all.len()).filter(|who| has(&all[*who], key)).collect();
+            let expected: Vec<usize> =
+                (0..all.len()).filter(|watch| has(&all[*watch], key)).collect();
             prop_assert_eq!(index.count(key), expected.len());
             prop_assert_eq!(found, expected);
         }
@@ -133,7 +136,7 @@ fn change_reader_sees_every_prev_kv_despite_compaction() {
         .iter()
         .flat_map(|(revision, events)| events.iter().map(move |event| (*revision, event)))
         .map(|(revision, event)| {
-            let before = event.prev_kv.as_ref().expect("it was pinned");
+            let before = event.prev_kv.as_ref().expect("the previous value was pinned");
             assert_eq!((event.kind, event.kv.mod_revision), (EventKind::Put, revision));
             (revision, before.value.clone(), event.kv.value.clone())
         })
@@ -143,7 +146,7 @@ fn change_reader_sees_every_prev_kv_despite_compaction() {
     assert_eq!(seen, expected);
     assert!(read(&mut reader, &machine).is_empty());
     while !machine.compact_step(10) {}
-    assert!(!machine.store().compaction_pending(), "nothing is held any more");
+    assert!(!machine.store().compaction_pending(), "the reader no longer pins old history");
 }
 
 #[test]
@@ -167,7 +170,7 @@ fn change_reader_resumes_or_reports_compaction_after_restore() {
     let later = restored(9, Some(7));
     let mut reader = begin();
     let missed = reader.next(later.store(), true, |_| true);
-    assert_eq!(missed.expect_err("5 and 6 are gone"), Compacted { revision: 7 });
+    assert_eq!(missed.expect_err("revisions 5 and 6 are compacted"), Compacted { revision: 7 });
     assert_eq!(reader.revision(), 9);
 }
 
@@ -178,22 +181,26 @@ fn history_is_read_in_whole_revisions_and_not_below_a_compaction() {
         put(&mut machine, ["a", "b"][number % 2], &number.to_string());
     }
     let delete = DeleteRangeRequest { key: "a".into(), ..DeleteRangeRequest::default() };
-    machine.apply(next(&machine), Command::DeleteRange(delete)).expect("it is valid");
-    let one = keys(b"a", b"").unwrap();
+    machine.apply(next(&machine), Command::DeleteRange(delete)).expect("the command is valid");
+    let single_key = keys(b"a", b"").unwrap();
     let store = machine.store();
-    let part = store.history(&one, 2, true, 4, usize::MAX).expect("nothing is compacted");
+    let part = store.history(&single_key, 2, true, 4, usize::MAX).expect("nothing is compacted");
     assert!(part.next > 2 && part.next < 8 && part.revision == 8, "{part:?}");
-    let whole = store.history(&one, 2, true, usize::MAX, usize::MAX).expect("nothing is compacted");
+    let whole =
+        store.history(&single_key, 2, true, usize::MAX, usize::MAX).expect("nothing is compacted");
     let revisions: Vec<i64> = whole.events.iter().map(|event| event.kv.mod_revision).collect();
     assert_eq!((revisions, whole.next), (vec![2, 4, 6, 8], 9));
-    let bare = store.history(&one, 2, false, usize::MAX, usize::MAX).expect("it is the same");
+    let bare =
+        store.history(&single_key, 2, false, usize::MAX, usize::MAX).expect("nothing is compacted");
     let without = whole.events.into_iter().map(|event| Event { prev_kv: None, ..event });
     assert_eq!(bare.events, without.collect::<Vec<_>>());
     compact(&mut machine, 8);
     let store = machine.store();
-    let gone = store.history(&one, 7, true, usize::MAX, usize::MAX);
-    assert_eq!(gone.expect_err("it is compacted"), Compacted { revision: 8 });
-    let last = store.history(&one, 8, true, usize::MAX, usize::MAX).expect("that is kept");
+    let gone = store.history(&single_key, 7, true, usize::MAX, usize::MAX);
+    assert_eq!(gone.expect_err("the revision is compacted"), Compacted { revision: 8 });
+    let last = store
+        .history(&single_key, 8, true, usize::MAX, usize::MAX)
+        .expect("revision 8 is readable");
     assert_eq!(last.events.len(), 1, "the tombstone at the compacted revision");
 }
 
@@ -205,7 +212,7 @@ fn large_revision_stays_readable_until_released() {
     }
     let (key, range_end) = ("k".into(), "l".into());
     let delete = DeleteRangeRequest { key, range_end, ..DeleteRangeRequest::default() };
-    machine.apply(next(&machine), Command::DeleteRange(delete)).expect("it is valid");
+    machine.apply(next(&machine), Command::DeleteRange(delete)).expect("the command is valid");
     let (wanted, main) = (keys(b"k", b"l").unwrap(), machine.store().revision());
     let whole: Vec<Event> = machine.store().events(main).collect();
     let history = machine.store().history(&wanted, main, true, 9, usize::MAX).unwrap();
@@ -223,8 +230,8 @@ fn large_revision_stays_readable_until_released() {
     compact(&mut machine, main + 1);
     let store = machine.store();
     let gone = released.step(store, 3, usize::MAX);
-    assert_eq!(gone.expect_err("it is compacted"), Compacted { revision: main + 1 });
-    assert_eq!(pinned.step(store, 10, 1).unwrap(), whole[3..4], "a step ends with its bytes");
+    assert_eq!(gone.expect_err("the revision is compacted"), Compacted { revision: main + 1 });
+    assert_eq!(pinned.step(store, 10, 1).unwrap(), whole[3..4], "a step stops at its byte limit");
     let mut again = pinned.restarted();
     assert_eq!(again.step(store, 10, usize::MAX).unwrap(), whole);
     assert!(again.has_ended() && !pinned.has_ended());
@@ -254,7 +261,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(harness::sweep::size(32) as u32))]
 
     #[test]
-    fn search_finds_the_events_of_a_scan(
+    fn sparse_search_finds_the_same_events_as_a_full_scan(
         writes in prop::collection::vec((0..600, prop::bool::weighted(0.2)), 1000..1500),
         compacted in 1..500_i64,
         watches in prop::collection::vec((0..600, 0..30, 0..1000_i64), 20),
@@ -301,12 +308,12 @@ fn search_skips_unwritten_leaves_and_gives_up_on_dense_changes() {
 }
 
 #[test]
-fn narrow_watch_reads_only_its_own_changes_of_transactions() {
+fn single_key_watch_skips_the_other_changes_of_large_transactions() {
     let mut machine = Machine::new();
     (0..10).for_each(|_| put_together(&mut machine, (0..100).map(|key| format!("{key:02}"))));
-    let (store, one) = (machine.store(), keys(b"42", b"").unwrap());
-    let sparse = store.sparse_changes(&one, 1, usize::MAX).expect("one change in a hundred");
-    let step = store.history_among(Some(&sparse), &one, 1, false, 20, usize::MAX).unwrap();
+    let (store, single_key) = (machine.store(), keys(b"42", b"").unwrap());
+    let sparse = store.sparse_changes(&single_key, 1, usize::MAX).expect("one change in a hundred");
+    let step = store.history_among(Some(&sparse), &single_key, 1, false, 20, usize::MAX).unwrap();
     assert_eq!((step.events.len(), step.next), (10, store.revision() + 1));
     assert_eq!(store.sparse_changes(&keys(b"0", b"5").unwrap(), 1, usize::MAX), None);
 }
