@@ -1,4 +1,4 @@
-//! Alarms: faults of a member that the log reports to all members (etcd: `alarms`).
+//! Alarms: faults of a member, replicated to all members through the log (etcd: `alarms`).
 //!
 //! While an alarm is active, every member rejects the affected commands when it applies them. So a
 //! member that does not know of the alarm yet cannot accept such a command either. The caller
@@ -24,10 +24,10 @@ pub(super) struct Alarms {
 }
 
 impl Alarms {
-    /// Adds an alarm, or finds it active already. False if there are too many.
+    /// Activates an alarm. Returns false if the alarm is new and [`ALARMS_MAX`] is reached.
     pub(super) fn insert(&mut self, alarm: Alarm, automatic: bool) -> bool {
-        if let Some(standing) = self.raised.get_mut(&alarm) {
-            *standing &= automatic;
+        if let Some(is_automatic) = self.raised.get_mut(&alarm) {
+            *is_automatic &= automatic;
             return true;
         }
         if self.raised.len() >= ALARMS_MAX {
@@ -39,9 +39,9 @@ impl Alarms {
 
     /// The reason why the alarms forbid `command`. None if they allow it.
     ///
-    /// While there is no space, commands may not add data. While it is unknown which members have
-    /// correct data, nothing may change it. If it is known which member differs, that member stops
-    /// and the others continue.
+    /// `NOSPACE` forbids commands that add data. `CORRUPT` forbids all changes of data while it is
+    /// unknown which members have correct data. If a hash check has identified the corrupt member,
+    /// only that member stops, and no command is forbidden.
     pub(super) fn refusal(&self, command: &Command) -> Option<Error> {
         if self.raised.is_empty() {
             return None;
@@ -60,8 +60,9 @@ impl Alarms {
             AlarmAction::Raise if self.insert(alarm, automatic) => Ok(vec![alarm]),
             AlarmAction::Raise => Err(Error::TooManyAlarms),
             AlarmAction::Clear => {
-                let standing = self.raised.get(&alarm).copied();
-                if standing.is_none_or(|standing| automatic && !standing) {
+                // An automatic request cannot clear an alarm that a client raised.
+                let active = self.raised.get(&alarm).copied();
+                if active.is_none_or(|was_automatic| automatic && !was_automatic) {
                     return Ok(Vec::new());
                 }
                 self.raised.remove(&alarm);
@@ -70,7 +71,7 @@ impl Alarms {
         }
     }
 
-    /// The active alarms by member and kind, each with whether it is automatic.
+    /// The active alarms as `(alarm, is_automatic)`, ordered by member and kind.
     pub(super) fn iter(&self) -> impl Iterator<Item = (Alarm, bool)> + '_ {
         self.raised.iter().map(|(alarm, automatic)| (*alarm, *automatic))
     }
@@ -82,7 +83,8 @@ impl Alarms {
     }
 }
 
-/// Whether the alarm leaves it unknown which members have correct data.
+/// Whether the alarm forbids all changes of data: a `CORRUPT` alarm that a client raised, or that
+/// names no member. In both cases it is unknown which members have correct data.
 fn stops_changes((alarm, automatic): (&Alarm, &bool)) -> bool {
     alarm.kind == AlarmKind::Corrupt && (!*automatic || alarm.member == 0)
 }

@@ -1,12 +1,13 @@
-//! What a command will store and answer with. Both can be far more than the command carries.
+//! Estimates how many bytes a command will store and return. Both can far exceed the size of the
+//! command itself.
 //!
-//! | command | stores | answers with |
+//! | command | stores | returns |
 //! |---|---|---|
-//! | a put with `ignore_value` | the present value again | |
+//! | a put with `ignore_value` | a copy of the current value | |
 //! | a put with a lease | its key a second time | |
 //! | `prev_kv`, a read in a transaction | | the values; [`Estimate`](super::Estimate) measures ranges |
 //! | a read of users or roles | | at most all of them |
-//! | a deletion, the end of a lease | a tombstone for each key, which its [surcharge](super::Sizes) has reserved | |
+//! | a deletion or lease revocation | tombstones, reserved as [extra memory](super::Sizes) | |
 
 use super::auth::AuthRequest;
 use super::command::{Command, put_cost};
@@ -17,8 +18,9 @@ use super::txn::{self, Plan, Step};
 use super::types::{PutRequest, RequestOp, TxnRequest};
 
 impl Command {
-    /// The most that the command adds to the size of the store, without tombstones. `kept_bytes`
-    /// gives the length of a value that a put keeps. For a transaction, the larger branch counts.
+    /// An upper bound on the bytes that the command adds to the store, excluding tombstones.
+    /// `kept_bytes` returns the length of a key's current value, which a put with `ignore_value`
+    /// stores again. For a transaction, the larger branch counts.
     pub(crate) fn charge_bytes(&self, kept_bytes: impl Fn(&[u8]) -> u64) -> u64 {
         let of_put = |put: &PutRequest| {
             let attached = if put.lease != 0 || put.ignore_lease { put.key.len() } else { 0 };
@@ -34,7 +36,7 @@ impl Command {
         }
     }
 
-    /// Whether a put has `ignore_value`.
+    /// Whether the command contains a put with `ignore_value`.
     pub(crate) fn keeps_values(&self) -> bool {
         match self {
             Self::Put(put) => put.ignore_value,
@@ -43,8 +45,8 @@ impl Command {
         }
     }
 
-    /// Whether the answer may contain the value of a key that the command names, or a list of
-    /// users, roles or permissions.
+    /// Whether the response may contain the value of a single key (as opposed to a range), or a
+    /// list of users, roles or permissions.
     pub(crate) fn shows_values(&self) -> bool {
         fn shows(txn: &TxnRequest) -> bool {
             txn.success.iter().chain(&txn.failure).any(|op| match op {
@@ -79,13 +81,15 @@ fn larger_branch(txn: &TxnRequest, of_put: &impl Fn(&PutRequest) -> u64) -> u64 
     branch(&txn.success).max(branch(&txn.failure))
 }
 
-/// The single key whose value the answer to `op` contains.
+/// The key of `op`, if `op` addresses a single key and returns its value.
 fn shown_key(op: &RequestOp) -> Option<&[u8]> {
     let (key, is_shown) = match op {
         RequestOp::Put(put) => (&put.key, put.prev_kv),
-        RequestOp::DeleteRange(one) => (&one.key, one.prev_kv && one.range_end.is_empty()),
-        RequestOp::Range(one) => {
-            (&one.key, one.range_end.is_empty() && !one.count_only && !one.keys_only)
+        RequestOp::DeleteRange(deletion) => {
+            (&deletion.key, deletion.prev_kv && deletion.range_end.is_empty())
+        }
+        RequestOp::Range(range) => {
+            (&range.key, range.range_end.is_empty() && !range.count_only && !range.keys_only)
         }
         RequestOp::Txn(_) => return None,
     };
@@ -93,13 +97,14 @@ fn shown_key(op: &RequestOp) -> Option<&[u8]> {
 }
 
 impl Store {
-    /// The length of the present value of `key`, or 0.
+    /// The length of the current value of `key`, or 0 if the key does not exist.
     pub(crate) fn value_bytes(&self, key: &[u8]) -> u64 {
         self.current(key).map_or(0, |version| version.value().len() as u64)
     }
 
-    /// The memory of the single keys or the list in the answer to `command`, which
-    /// [shows values](Command::shows_values), if it were applied now.
+    /// Estimates the memory of the response to `command` if it were applied now. Counts single keys
+    /// and lists of users, roles or permissions, but not key ranges. Call it only if
+    /// [`Command::shows_values`] is true.
     pub(crate) fn shown_bytes(&self, command: &Command) -> u64 {
         match command {
             Command::Put(put) => self.held_bytes(&put.key),
@@ -110,7 +115,8 @@ impl Store {
         }
     }
 
-    /// A read may find what the transaction has `written` before it.
+    /// The memory of the single keys that `plan` returns. `written` sums the bytes that earlier
+    /// puts of the transaction write, because a later read may return them.
     fn shown_by(&self, plan: &Plan<'_>, written: &mut u64) -> u64 {
         let of_step = |step: &Step<'_>| match step {
             Step::Inner(inner) => self.shown_by(inner, written),

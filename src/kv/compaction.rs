@@ -9,9 +9,9 @@
 //! A step iterates over the list of changes, not over the keys. Each change up to the target has
 //! replaced the previous version of its key, so that version can be discarded.
 //!
-//! A second cursor runs ahead over the same list, waits for no reader, and only counts what is
-//! discarded. The quota ignores those bytes, so neither a slow reader nor the remaining tombstones
-//! keep a store full.
+//! A second cursor runs ahead over the same list, ignores pins, and only counts the discarded
+//! bytes. The quota excludes those bytes, so neither a slow reader nor the remaining tombstones
+//! keep a store over its quota.
 
 use crate::testpoints::{Mark, mark, mutate};
 
@@ -21,7 +21,8 @@ use super::store::revision::Revision;
 use super::store::revision_log::Change;
 
 impl Store {
-    /// The logical part. As in etcd, compacting to the same revision twice is an error.
+    /// Logical compaction: makes the revisions below `revision` unreadable. As in etcd, compacting
+    /// to the same revision twice is an error.
     pub(super) fn compact(&mut self, revision: i64) -> Result<(), Error> {
         if revision <= self.compacted {
             return Err(Error::Compacted);
@@ -40,7 +41,7 @@ impl Store {
             || self.changes.get(self.next_at(self.compacted)).is_some()
     }
 
-    /// Revokes the pins at which physical compaction waits. False if there are none.
+    /// Revokes the pins that block physical compaction. Returns false if there are none.
     pub(super) fn revoke_oldest_pins(&mut self) -> bool {
         let is_reached = |pin: &i64| *pin < self.compacted && *pin <= self.changes.first();
         self.pins.lowest().filter(is_reached).map(|pin| self.pins.revoke_upto(pin)).is_some()
@@ -52,7 +53,8 @@ impl Store {
         self.changes.get(at).filter(|_| at.main <= self.compacted).map(|change| (at, change))
     }
 
-    /// Counts up to `budget` changes. It stays ahead of a sweep with the same budget.
+    /// Counts the bytes that up to `budget` compacted changes discard. Returns true when all are
+    /// counted. Given the same budget, the count stays ahead of `sweep_step`.
     fn count_step(&mut self, budget: usize) -> bool {
         for _ in 0..budget {
             let Some((at, change)) = self.next_uncounted() else { return true };
@@ -68,9 +70,9 @@ impl Store {
         false
     }
 
-    /// The physical part: examines up to `budget` changes, or else defragments the remaining
-    /// versions. True if nothing is left to do now. Readers may still need some history, which is
-    /// freed later.
+    /// One step of physical compaction: examines up to `budget` changes and, once all are done,
+    /// defragments the remaining versions. Returns true if nothing is left to do now. History that
+    /// readers have pinned is freed later.
     pub(super) fn compact_step(&mut self, budget: usize) -> bool {
         let before_bytes = self.size_in_use_bytes();
         let is_counted = self.count_step(budget);
@@ -98,8 +100,8 @@ impl Store {
                 }
                 Some(_) | None => {}
             }
-            // The changes of the target itself stay in the list: a watch may begin there, and its
-            // tombstones are removed by the next compaction.
+            // Keep the changes of the target revision in the list, because a watch may start there.
+            // The next compaction removes that revision's tombstones.
             let tombstone_too = false;
             mutate!(TombstoneCompacted => let tombstone_too = true);
             let at = self.next_at(target);

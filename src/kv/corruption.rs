@@ -1,9 +1,10 @@
 //! Comparison of the members' data (etcd: `corrupt.go`). A check is an entry in the log: every
 //! member hashes its store as of that entry, and writes the hash to the log.
 //!
-//! So no member contacts another, all compare the same state whatever is compacted meanwhile, and
-//! all reach the same result. A member that differs from a majority gets the alarm CORRUPT. If all
-//! have reported and there is no majority, the alarm names no member.
+//! With this design no member contacts another, and all hash the same state, even if a compaction
+//! happens meanwhile. All members reach the same verdict: a member whose hash differs from the
+//! majority's gets the `CORRUPT` alarm. If all have reported and there is no majority, the alarm
+//! names no member.
 //!
 //! The hash itself is computed by a [`HashScan`](super::HashScan), which the
 //! [`Machine`](super::Machine) begins.
@@ -19,7 +20,7 @@ pub(super) const CHECKED_MEMBERS_MAX: usize = 128;
 /// A check in progress, and its reports.
 #[derive(Debug)]
 pub(super) struct HashCheck {
-    /// The log index of the command that began it.
+    /// The log index of the command that started the check.
     pub(super) id: u64,
     /// The members that have to report.
     pub(super) members: Vec<u64>,
@@ -28,7 +29,7 @@ pub(super) struct HashCheck {
 }
 
 impl HashCheck {
-    /// The check that `request` at log index `index` begins.
+    /// Starts a check for `request`, which is at log index `index`.
     pub(super) fn new(request: &HashCheckRequest, index: u64) -> Self {
         let mut members = request.members.clone();
         members.sort_unstable();
@@ -44,8 +45,8 @@ impl HashCheck {
             return;
         }
         self.reports.entry(request.member).or_insert(request.hash);
-        for member in self.odd() {
-            // This fails only if there are too many alarms, which then include these.
+        for member in self.diverged() {
+            // Ignore the result: the insertion fails only if `ALARMS_MAX` alarms are active.
             alarms.insert(Alarm { member, kind: AlarmKind::Corrupt }, true);
         }
     }
@@ -60,13 +61,13 @@ impl HashCheck {
         votes.into_iter().find(|(_, count)| *count >= quorum).map(|(hash, _)| hash)
     }
 
-    /// The members that differ from a majority. Contains 0 if all have reported and there is no
-    /// majority.
-    fn odd(&self) -> Vec<u64> {
+    /// The members whose hash differs from the majority's. Returns `[0]` (unknown member) if all
+    /// have reported and there is no majority.
+    fn diverged(&self) -> Vec<u64> {
         match self.agreed() {
             Some(agreed) => {
-                let odd = self.reports.iter().filter(|(_, hash)| **hash != agreed);
-                odd.map(|(member, _)| *member).collect()
+                let diverged = self.reports.iter().filter(|(_, hash)| **hash != agreed);
+                diverged.map(|(member, _)| *member).collect()
             }
             None if self.reports.len() == self.members.len() => vec![0],
             None => Vec::new(),

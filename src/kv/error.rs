@@ -1,22 +1,22 @@
-//! Why a command or a read is rejected. These are outcomes, equal on every member: a rejected
-//! command has no effect.
+//! The reasons for rejecting a command or a read. Every member rejects a command with the same
+//! error, and a rejected command has no effect.
 //!
 //! The texts are etcd's without the prefix `etcdserver: `, which the API adds. Clients identify
 //! errors by the exact text, so it contains no details.
 
-/// Why a request is rejected, in etcd's words.
+/// Why a request is rejected. The messages are etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Error {
     /// A request names no key.
     #[error("key is not provided")]
     EmptyKey,
-    /// A put is to keep the value or the lease of a key that does not exist.
+    /// A put sets `ignore_value` or `ignore_lease`, but the key does not exist.
     #[error("key not found")]
     KeyNotFound,
-    /// A put has a value and is to keep the old one.
+    /// A put sets both a value and `ignore_value`.
     #[error("value is provided")]
     ValueProvided,
-    /// A put has a lease and is to keep the old one.
+    /// A put sets both a lease and `ignore_lease`.
     #[error("lease is provided")]
     LeaseProvided,
     /// A request names a lease that does not exist.
@@ -28,7 +28,7 @@ pub enum Error {
     /// The time to live of a lease exceeds [`LEASE_TTL_MAX_S`](super::LEASE_TTL_MAX_S).
     #[error("too large lease TTL")]
     TtlTooLarge,
-    /// A leader decided this by its clock, and its term has ended.
+    /// A lease expiry or checkpoint is stale: the term of the leader that proposed it has ended.
     #[error("leader changed")]
     LeaderChanged,
     /// A transaction has too many operations, or is nested too deeply.
@@ -70,7 +70,7 @@ pub enum Error {
     /// The role does not have the permission that is to be revoked.
     #[error("permission is not granted to the role")]
     PermissionNotGranted,
-    /// A request to grant a permission contains none.
+    /// A grant request does not contain a permission.
     #[error("permission not given")]
     PermissionMissing,
     /// Authentication cannot be turned on without the user `root`.

@@ -1,4 +1,4 @@
-//! What other threads know of a store without its lock.
+//! Statistics of the store that other threads can read without taking the store's lock.
 
 use std::sync::{Arc, Mutex};
 
@@ -22,7 +22,7 @@ struct Figures {
     is_unused: bool,
 }
 
-/// The counts of a store, all of one moment.
+/// The store's counters, all taken at the same moment.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct StoreSummary {
     /// The log index of the last command.
@@ -33,7 +33,7 @@ pub(crate) struct StoreSummary {
     pub(crate) sizes: Sizes,
     pub(crate) live_keys: usize,
     pub(crate) leases: usize,
-    /// Lacks the reads since the last write.
+    /// The operation counts. Reads since the last write are not included yet.
     pub(crate) operations: OperationCounts,
 }
 

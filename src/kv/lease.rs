@@ -1,5 +1,5 @@
-//! Leases as the log defines them, and the keys attached to each (etcd's `lease` package without
-//! its clock).
+//! The replicated state of leases and their attached keys (etcd's `lease` package without the
+//! timers).
 //!
 //! A lease is granted with a time to live, puts attach keys to it, and revoking it deletes all of
 //! them at one revision, in the order of their keys. The leader decides by its own clock when a
@@ -22,7 +22,7 @@ use super::types::{
     LeaseState,
 };
 
-/// The longest time to live, in seconds; as in etcd.
+/// The maximum time to live of a lease, in seconds. The value is etcd's.
 pub const LEASE_TTL_MAX_S: i64 = 9_000_000_000;
 
 impl LeaseGrantRequest {
@@ -44,7 +44,7 @@ impl LeaseGrantRequest {
     }
 }
 
-/// A change of leases, for the component that keeps their deadlines.
+/// A change to the leases, reported to the component that tracks their deadlines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaseChange {
     /// A lease was granted.
@@ -55,7 +55,7 @@ pub enum LeaseChange {
     Revoked(LeaseId),
     /// An alarm prevented the revocation of a lease.
     NotRevoked(LeaseId),
-    /// A snapshot has replaced the store. These are all leases.
+    /// A snapshot has replaced the store. Contains all leases of the new store.
     Replaced(Vec<LeaseState>),
 }
 
@@ -82,7 +82,7 @@ impl LeaseChange {
         }
     }
 
-    /// The change to report instead if an alarm prevents this one.
+    /// The change to report in place of `self` if an alarm has rejected the command.
     pub fn forbidden(self) -> Option<Self> {
         match self {
             Self::Revoked(id) => Some(Self::NotRevoked(id)),
@@ -110,7 +110,7 @@ pub(super) fn revoke(
     request: &LeaseRevokeRequest,
     term: u64,
 ) -> Result<(), Error> {
-    decided_in(request.expired_in, term)?;
+    reject_stale_term(request.expired_in, term)?;
     let keys = store.leases.remove(request.id).ok_or(Error::LeaseNotFound)?;
     let mut write = Write::new(store);
     for key in &keys {
@@ -127,16 +127,16 @@ pub(super) fn checkpoint(
     request: &LeaseCheckpointRequest,
     term: u64,
 ) -> Result<(), Error> {
-    decided_in(Some(request.term), term)?;
+    reject_stale_term(Some(request.term), term)?;
     for checkpoint in &request.leases {
         store.leases.checkpoint(*checkpoint);
     }
     Ok(())
 }
 
-/// Rejects a decision that a leader made by its clock in an earlier term: only the current leader's
-/// clock is valid.
-fn decided_in(decided: Option<u64>, term: u64) -> Result<(), Error> {
+/// Rejects a lease expiry or checkpoint that was decided in a term other than `term`. Only the
+/// current leader's clock may determine when a lease expires.
+fn reject_stale_term(decided: Option<u64>, term: u64) -> Result<(), Error> {
     let is_stale = decided.is_some_and(|decided| decided != term);
     mutate!(StaleExpiryTaken => let is_stale = false);
     if is_stale { Err(Error::LeaderChanged) } else { Ok(()) }
@@ -148,13 +148,13 @@ impl Store {
         self.leases_above(None)
     }
 
-    /// The leases with ids above `after`, in order of id. For reading in steps.
+    /// The leases with ids above `after`, in order of id. Lets a caller read them in batches.
     pub fn leases_above(&self, after: Option<LeaseId>) -> impl Iterator<Item = LeaseState> + '_ {
         self.leases.above(after)
     }
 
-    /// A number that is higher for a lease that was granted later. It differs between members: the
-    /// leases of a snapshot count as granted in the order of their ids.
+    /// The position of lease `id` in the order of grants. It differs between members, because
+    /// leases loaded from a snapshot are numbered in the order of their ids.
     pub(crate) fn lease_ordinal(&self, id: LeaseId) -> Option<u64> {
         self.leases.ordinal(id)
     }
@@ -169,8 +169,8 @@ impl Store {
         self.leases.get(id)
     }
 
-    /// The keys of lease `id` that are greater than `after`, in order. For reading in steps. There
-    /// are none if the lease does not exist.
+    /// The keys of lease `id` that are greater than `after`, in order. Lets a caller read them in
+    /// batches. Empty if the lease does not exist.
     pub fn lease_keys_above(&self, id: LeaseId, after: &[u8]) -> impl Iterator<Item = Bytes> + '_ {
         let above: Bounds<'_> = (Bound::Excluded(after), Bound::Unbounded);
         let keys = self.leases.keys(id).map(|keys| keys.range::<[u8], _>(above));

@@ -25,9 +25,9 @@ use super::{lease, txn};
 /// The position of a command in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogPosition {
-    /// The term of the leader that appended it.
+    /// The term of the log entry.
     pub term: u64,
-    /// Its index.
+    /// The index of the log entry.
     pub index: u64,
 }
 
@@ -41,8 +41,8 @@ pub struct Machine {
     applied: u64,
     auth: AuthSwitch,
     figures: StoreFigures,
-    /// The scan for the check in progress, until it is taken. There is none after a snapshot was
-    /// loaded.
+    /// The scan for the hash check in progress. `None` after `take_hash_check`, and after a
+    /// snapshot was loaded.
     hash_check: Mutex<Option<HashCheckScan>>,
 }
 
@@ -79,26 +79,26 @@ impl Machine {
         replaced
     }
 
-    /// Frees the store ahead of [`replace`](Self::replace). Nobody may read it in between. The
-    /// [`AuthSwitch`] and the [`StoreFigures`] keep their values.
+    /// Frees the store before a call to [`replace`](Self::replace). The store must not be read
+    /// between the two calls. The [`AuthSwitch`] and the [`StoreFigures`] keep their values.
     pub(crate) fn free_store(&mut self) {
         self.store = Store::new();
     }
 
-    /// Whether requests need an identity. The switch can be read without the lock of this machine.
+    /// A handle that shows whether authentication is on, without locking this machine.
     pub fn auth_switch(&self) -> AuthSwitch {
         self.auth.clone()
     }
 
-    /// The figures of the store as of the last [`compact_step`](Self::compact_step), which follows
-    /// each slice of commands.
+    /// A handle to the store's statistics. They are refreshed now and by each
+    /// [`compact_step`](Self::compact_step), which runs after every batch of commands.
     pub fn figures(&self) -> StoreFigures {
         self.figures.follow(&self.store, self.applied);
         self.figures.clone()
     }
 
-    /// Applies the command at position `at` of the log, for which no client waits here. Returns the
-    /// revision of the store afterwards. An error is an outcome like any other: it is the same on
+    /// Applies the command at log position `at` without building a response, for when no client of
+    /// this member waits for one. Returns the store's revision afterwards. An error is the same on
     /// every member and leaves the store unchanged.
     ///
     /// Panics if `at` is not above the last applied index, since a command is applied once.
@@ -107,8 +107,8 @@ impl Machine {
         Ok(self.store.revision())
     }
 
-    /// Applies a command like [`apply`](Self::apply), and returns the answer to it. Keys that
-    /// belong to a long answer have yet to be read.
+    /// Like [`apply`](Self::apply), but also returns the response. If the response has many keys,
+    /// the result is [`Answer::Pending`], and the caller reads the keys in steps.
     pub fn apply_and_answer(
         &mut self,
         at: LogPosition,
@@ -133,8 +133,9 @@ impl Machine {
         Ok(Answer::begin(outline, notes, &self.store, keys_max))
     }
 
-    /// Executes a command. Records its outcome in `notes`, if there are any. Returns the outline of
-    /// the answer to a write, and none for a command whose answer [`response_without_keys`] makes.
+    /// Executes a command. If `notes` is given, records there the data needed for the response, and
+    /// returns the response's outline for a put, deletion or transaction. Other commands return
+    /// `None`; [`response_without_keys`] builds their response.
     fn execute(
         &mut self,
         at: LogPosition,
@@ -143,7 +144,7 @@ impl Machine {
     ) -> Result<Option<Outline>, Error> {
         let command = &envelope.command;
         let applied = self.applied;
-        assert!(at.index > applied, "applied {applied} already, not again {}", at.index);
+        assert!(at.index > applied, "cannot apply index {}: already applied {applied}", at.index);
         self.applied = at.index;
         if let Some(refusal) = self.store.refusal(command) {
             return Err(refusal);
@@ -201,14 +202,15 @@ impl Machine {
         is_done
     }
 
-    /// Ends the readers for which physical compaction waits. False if there are none.
+    /// Revokes the pins of the readers that block physical compaction. Returns false if there are
+    /// none.
     pub(crate) fn revoke_oldest_pins(&mut self) -> bool {
         self.store.revoke_oldest_pins()
     }
 
-    /// The scan with which this member computes its hash for the check in progress. None if it was
-    /// taken already, or if the check began before a snapshot was loaded: then this member does not
-    /// report.
+    /// Takes the scan that computes this member's hash for the check in progress. Returns `None` if
+    /// the scan was already taken, or if a snapshot was loaded after the check began. In the latter
+    /// case this member reports no hash.
     pub fn take_hash_check(&self) -> Option<HashCheckScan> {
         self.hash_check.locked().take()
     }
@@ -246,7 +248,7 @@ fn response_without_keys(command: &Command, store: &Store, notes: Notes) -> Resp
             Response::Auth(AuthResponse { revision, auth_revision, answer: notes.auth })
         }
         Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) => {
-            unreachable!("the outcome of a write is noted")
+            unreachable!("the response to a write is built from its outline")
         }
     }
 }

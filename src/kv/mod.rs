@@ -1,4 +1,5 @@
-//! The replicated state machine: a multi-version key-value store with etcd's semantics. Pure.
+//! The replicated state machine: a multi-version key-value store with etcd's semantics. It does no
+//! I/O.
 //!
 //! # Revisions
 //!
@@ -14,16 +15,16 @@
 //! depend on the state and the command alone: no clock, no randomness, no unordered iteration. So
 //! members that apply the same log hold equal stores, which [`Store::hash`] verifies. A rejection
 //! ([`Error`]) is an outcome like any other and has no effect. Requests are validated again here,
-//! so no log entry can make a member panic or stop half-way. Bytes that are not a command
-//! ([`DecodeError`]) do not get here: the caller halts first.
+//! so no log entry can make a member panic or stop half-way. An entry that cannot be decoded
+//! ([`DecodeError`]) is never applied: the caller halts first.
 //!
 //! # Locking
 //!
 //! The applier writes under a lock that readers share. A read of unknown length is a scan in steps
 //! ([`RangeScan`], [`TxnScan`], [`AnswerScan`], [`HashScan`], [`SnapshotCursor`]), and each step
 //! holds the lock briefly. A scan pins its revision, so physical compaction keeps what it has not
-//! read yet. If a snapshot from the leader replaces the store, reads start again; the answer to a
-//! write, and a snapshot being made, end with an error. Physical compaction
+//! read yet. If a snapshot from the leader replaces the store, reads restart, but a scan that
+//! collects the response to a write or exports a snapshot fails. Physical compaction
 //! ([`Machine::compact_step`]) also runs in steps, between commands.
 //!
 //! # Memory
@@ -117,6 +118,6 @@ pub use types::{
 pub(crate) use watch::SparseChanges;
 pub use watch::{ChangeReader, Compacted, History, KeySet, KeySetIndex, RevisionReader};
 
-// The names of release 0.1.0.
+// Aliases that keep the names of release 0.1.0 working.
 #[doc(hidden)]
 pub use self::{auth::Principal as Origin, snapshot::SnapshotLoader as SnapshotImport};

@@ -1,4 +1,4 @@
-//! Transactions: comparisons, and then one of two branches, at one revision.
+//! Transactions: evaluate the comparisons, then execute one of two branches, all at one revision.
 //!
 //! The order is etcd's. First all comparisons are evaluated on the state before the transaction,
 //! including those of nested transactions; they determine the path. Then every operation on the
@@ -91,8 +91,8 @@ pub(super) fn choose<'a>(store: &Store, request: &'a TxnRequest) -> Plan<'a> {
     Plan { succeeded, steps: ops.iter().map(step).collect() }
 }
 
-/// As in etcd, errors of puts are reported before errors of ranges, whatever the order of the
-/// operations.
+/// Checks that every operation of `plan` can succeed. As in etcd, errors of puts are reported
+/// before errors of ranges, whatever the order of the operations.
 fn check(store: &Store, plan: &Plan<'_>) -> Result<(), Error> {
     check_each(plan, &|op| match op {
         RequestOp::Put(request) => {
@@ -120,7 +120,8 @@ fn check_each(
     Ok(())
 }
 
-/// Unlike a range outside of a transaction, one within it accepts only 0 for the current revision.
+/// Checks that the requested revision is readable. Inside a transaction only 0 means the current
+/// revision; outside, negative numbers do too.
 fn check_range(store: &Store, request: &RangeRequest) -> Result<(), Error> {
     if request.revision == 0 {
         return Ok(());
@@ -134,7 +135,7 @@ fn check_range(store: &Store, request: &RangeRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// A value or a lease that is to be kept must exist.
+/// Checks that the key exists if the put sets `ignore_value` or `ignore_lease`.
 fn check_previous(store: &Store, request: &PutRequest) -> Result<(), Error> {
     let keeps = request.ignore_value || request.ignore_lease;
     if keeps && store.current(&request.key).is_none() {
@@ -143,14 +144,14 @@ fn check_previous(store: &Store, request: &PutRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// The lease of a put must exist, unless there is none.
+/// Checks that the put's lease exists, if the put has a lease.
 fn check_lease(store: &Store, request: &PutRequest) -> Result<(), Error> {
     let id = LeaseId(request.lease);
     if id == LeaseId::NONE || store.leases.exists(id) { Ok(()) } else { Err(Error::LeaseNotFound) }
 }
 
-/// Executes the operations. Records their reads and deleted keys in `notes`, if there are any, and
-/// then returns their outcomes. Neither affects the state.
+/// Executes the operations of `plan`. If `notes` is given, records the reads and deleted keys there
+/// and returns the outline of the response. The resulting state is the same either way.
 fn execute(
     plan: &Plan<'_>,
     write: &mut Write<'_>,
@@ -166,7 +167,7 @@ fn execute(
             }
             Step::Op(RequestOp::Put(request)) => do_put(write, request, notes),
             Step::Op(RequestOp::DeleteRange(request)) => do_delete(write, request, notes),
-            Step::Op(RequestOp::Txn(_)) => unreachable!("inner transactions are plans"),
+            Step::Op(RequestOp::Txn(_)) => unreachable!("a nested transaction is a `Step::Inner`"),
         });
     }
     notes.map(|_| Outline::Txn { revision: 0, succeeded: plan.succeeded, ops })
@@ -189,7 +190,7 @@ fn do_put(
     let current = if keeps || shows { write.store.current(&request.key) } else { None };
     let before = current.map(Version::to_key_value);
     let kept = before.as_ref().filter(|_| keeps);
-    assert!(kept.is_some() == keeps, "what is to be kept was checked to be there");
+    assert!(kept.is_some() == keeps, "`check_previous` has verified that the key exists");
     let value = kept.filter(|_| request.ignore_value).map_or(&request.value, |kv| &kv.value);
     let lease = kept.filter(|_| request.ignore_lease).map_or(request.lease, |kv| kv.lease);
     write.put(&request.key, value, lease);
@@ -236,8 +237,8 @@ fn holds_for(compare: &Compare, found: Option<&Version>) -> bool {
         CompareTarget::Mod(given) => number(|version| version.main, *given),
         CompareTarget::Lease(given) => number(|version| version.lease, *given),
         CompareTarget::Value(given) => match found {
-            // Not even `NotEqual` holds: requests cannot express the difference between a missing
-            // and an empty value.
+            // Every value comparison fails for a missing key, even `NotEqual`, because a request
+            // cannot distinguish a missing value from an empty one.
             None => return false,
             Some(version) => version.value().cmp(given),
         },

@@ -1,5 +1,5 @@
-//! Requests and responses with etcd's names, independent of protobuf. Revisions and leases are
-//! plain `i64`, as for clients.
+//! Requests and responses with etcd's names, independent of protobuf. Revisions and lease ids are
+//! plain `i64`, as in the client API.
 //!
 //! A response contains its revision; the API adds cluster, member and term.
 
@@ -27,7 +27,7 @@ pub struct KeyValue {
 /// The order in which a range is sorted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum SortOrder {
-    /// Unsorted: ascending by key. For another target than the key, the same as `Ascend`.
+    /// No order was requested. The result is in ascending order of the sort target.
     #[default]
     None,
     /// Ascending.
@@ -83,8 +83,8 @@ pub struct RangeRequest {
     pub max_create_revision: i64,
 }
 
-/// The response to a [`RangeRequest`]. `L` is a list of copies, or the keys as references to the
-/// store.
+/// The response to a [`RangeRequest`]. `L` holds the keys: either copies in a `Vec`, or references
+/// into the store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RangeResponse<L = Vec<KeyValue>> {
     /// The current revision of the store, even if an older one was read.
@@ -167,7 +167,7 @@ pub enum CompareTarget {
     Create(i64),
     /// The modification revision. A missing key has 0.
     Mod(i64),
-    /// The value. For a missing key, no comparison of values holds.
+    /// The value. Every value comparison fails for a missing key.
     Value(Bytes),
     /// The lease. A missing key has 0.
     Lease(i64),
@@ -206,7 +206,7 @@ pub struct TxnRequest {
     pub compare: Vec<Compare>,
     /// The operations if all comparisons hold.
     pub success: Vec<RequestOp>,
-    /// The operations otherwise.
+    /// The operations if any comparison fails.
     pub failure: Vec<RequestOp>,
 }
 
@@ -224,13 +224,14 @@ impl TxnRequest {
 /// The response to an operation of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ResponseOp<L = Vec<KeyValue>> {
-    /// To a read.
+    /// The response to a read.
     Range(RangeResponse<L>),
-    /// To a put.
+    /// The response to a put.
     Put(PutResponse),
-    /// To a deletion.
+    /// The response to a deletion.
     DeleteRange(DeleteRangeResponse<L>),
-    /// To a nested transaction. Its `revision` is 0, since etcd leaves this header empty.
+    /// The response to a nested transaction. Its `revision` is 0, since etcd leaves this header
+    /// empty.
     Txn(TxnResponse<L>),
 }
 
@@ -271,9 +272,9 @@ impl LeaseId {
 /// A lease in the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LeaseState {
-    /// Its id.
+    /// The id of the lease.
     pub id: LeaseId,
-    /// Its time to live in seconds.
+    /// The time to live in seconds.
     pub ttl_s: i64,
     /// The remaining time at the last checkpoint, or 0 if there was none.
     pub remaining_s: i64,
@@ -284,7 +285,7 @@ pub struct LeaseState {
 pub struct LeaseGrantRequest {
     /// The id of the new lease.
     pub id: LeaseId,
-    /// The time after which it expires, unless it is kept alive.
+    /// The seconds after which the lease expires, unless it is kept alive.
     pub ttl_s: i64,
 }
 
@@ -295,7 +296,7 @@ pub struct LeaseGrantResponse {
     pub revision: i64,
     /// The lease.
     pub id: LeaseId,
-    /// Its time to live in seconds.
+    /// The granted time to live in seconds.
     pub ttl_s: i64,
 }
 
@@ -371,11 +372,11 @@ pub enum AlarmAction {
 /// Raises or clears an alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct AlarmRequest {
-    /// Whether to raise or to clear it.
+    /// Whether to raise or to clear the alarm.
     pub action: AlarmAction,
     /// The alarm.
     pub alarm: Alarm,
-    /// Whether a member requests this itself, and not a client. Such a request cannot clear an
+    /// Whether the request comes from a member rather than a client. Such a request cannot clear an
     /// alarm that a client raised.
     pub automatic: bool,
 }
@@ -389,7 +390,7 @@ pub struct AlarmResponse {
     pub alarms: Vec<Alarm>,
 }
 
-/// Begins a comparison of the members' data at this position of the log.
+/// Starts a hash check, which compares the members' data at this position of the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HashCheckRequest {
     /// The ids of all members.
@@ -399,11 +400,11 @@ pub struct HashCheckRequest {
 /// The response to a [`HashCheckRequest`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HashCheckResponse {
-    /// The revision of the store, which a comparison does not change.
+    /// The revision of the store, which a hash check does not change.
     pub revision: i64,
 }
 
-/// Reports the hash of a member's data for a comparison.
+/// Reports the hash of a member's data for a hash check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HashReportRequest {
     /// The log index of the [`HashCheckRequest`].
@@ -424,27 +425,27 @@ pub struct HashReportResponse {
 /// The response to a [`Command`](super::Command).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Response<L = Vec<KeyValue>> {
-    /// To a put.
+    /// The response to a put.
     Put(PutResponse),
-    /// To a deletion.
+    /// The response to a deletion.
     DeleteRange(DeleteRangeResponse<L>),
-    /// To a transaction.
+    /// The response to a transaction.
     Txn(TxnResponse<L>),
-    /// To a compaction.
+    /// The response to a compaction.
     Compact(CompactionResponse),
-    /// To the grant of a lease.
+    /// The response to a lease grant.
     LeaseGrant(LeaseGrantResponse),
-    /// To the revocation of a lease.
+    /// The response to a lease revocation.
     LeaseRevoke(LeaseRevokeResponse),
-    /// To a checkpoint of leases.
+    /// The response to a lease checkpoint.
     LeaseCheckpoint(LeaseCheckpointResponse),
-    /// To an alarm.
+    /// The response to raising or clearing an alarm.
     Alarm(AlarmResponse),
-    /// To the beginning of a comparison.
+    /// The response to starting a hash check.
     HashCheck(HashCheckResponse),
-    /// To a report for a comparison.
+    /// The response to a member's hash report.
     HashReport(HashReportResponse),
-    /// To a request about users and roles.
+    /// The response to a request about users and roles.
     Auth(AuthResponse),
 }
 
