@@ -1,5 +1,5 @@
-//! Scheduled backups: each member writes its own, a new cluster or etcd starts with one, and an
-//! unusable directory harms no member.
+//! Scheduled backups: each member writes its own, raft-node and etcd can restore them, and an
+//! unusable backup directory does not disturb the member.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -45,7 +45,7 @@ fn backups_of(dir: &Path, id: u64) -> Vec<PathBuf> {
 async fn backed_up(dir: &Path, id: u64, revision: i64) -> PathBuf {
     eventually(&format!("a backup of member {id} at revision {revision}"), async || {
         let latest = backups_of(dir, id).pop().ok_or("none is there")?;
-        // It may have been removed since.
+        // Rotation may have deleted the file meanwhile, so a failed inspection only causes a retry.
         let (_, found) = inspected(&latest.display().to_string());
         let there = found["revision"].as_i64().unwrap_or_default();
         if there >= revision { Ok(latest) } else { Err(format!("{}: {found}", latest.display())) }
@@ -64,7 +64,7 @@ async fn members_keep_latest_backups_and_a_cluster_restores_one() {
     for id in cluster.ids() {
         backed_up(&dir, id, revision).await;
     }
-    within(Duration::from_secs(20), "old ones to be removed", async || {
+    within(Duration::from_secs(20), "old backups to be removed", async || {
         let counts: Vec<usize> = (1..=3).map(|id| backups_of(&dir, id).len()).collect();
         if counts == [KEEP; 3] { Ok(()) } else { Err(format!("{counts:?}")) }
     })
@@ -86,7 +86,7 @@ async fn members_keep_latest_backups_and_a_cluster_restores_one() {
     let mut again = Cluster::start(Options::default().env("RAFT_RESTORE", restore)).await;
     assert_all_there(&again, 3).await;
 
-    // A disk is emptied with the variable set, and later another one without it.
+    // An emptied member must be rebuilt both with and without `RAFT_RESTORE` still set.
     for (id, is_set) in [(3, true), (2, false)] {
         again.kill(id);
         fs::remove_dir_all(&again.member(id).data_dir).expect("remove the data");
@@ -124,7 +124,8 @@ async fn empty_start_keeps_earlier_backups_and_warns() {
     assert_eq!(inspected(&precious.display().to_string()).1["revision"], revision);
 }
 
-/// A branch page holds 123 leaves, and each large value fills a leaf.
+/// Tests the sizes at which a bbolt branch page overflows. Such a page holds 123 leaves, and each
+/// large value fills one leaf.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
 async fn etcd_restores_and_compacts_backups_of_borderline_sizes() {
@@ -173,7 +174,7 @@ async fn unusable_backup_directory_is_retried_without_harm() {
     backed_up(&dir, 1, 1).await;
     let before = gauge(&addr, "raft_node_backup_failures_total").await;
     let parent = dir.parent().expect("a parent");
-    // A running member could create the directory again before the file takes its parent's place.
+    // Freeze the member, so that it cannot recreate the directory while a file replaces the parent.
     cluster.member(1).freeze();
     fs::remove_dir_all(parent).expect("remove");
     fs::write(parent, "no directory").expect("write");

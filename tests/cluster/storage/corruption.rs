@@ -9,7 +9,7 @@ use crate::storage::versions::{Directory, killed};
 
 const DISK: i32 = 74;
 
-/// Three killed members, of which member 2 has another value of the key `before`.
+/// Returns a killed cluster of three in which member 2 has a different value for the key `before`.
 pub(crate) async fn diverged() -> Cluster {
     let (mut cluster, cluster_id) = killed(Options::default().patient()).await;
     alter(&mut cluster, cluster_id);
@@ -24,13 +24,13 @@ pub(crate) fn restart_with_hash_checks(cluster: &mut Cluster) {
     }
 }
 
-/// Changes the key `before` in the directory of member 2, which must not run.
+/// Changes the key `before` in the data directory of member 2, which must be stopped.
 fn alter(cluster: &mut Cluster, cluster_id: u64) {
     let put = PutRequest { key: "before".into(), value: "other".into(), ..PutRequest::default() };
     Directory::open(&cluster.member(2).data_dir, cluster_id, 2).save_altered(Command::Put(put));
 }
 
-/// The others continue without the diverged member, and report why.
+/// The other members keep serving, and list a `CORRUPT` alarm for the diverged member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn diverged_member_exits_and_majority_continues() {
     let mut cluster = diverged().await;
@@ -48,8 +48,8 @@ async fn diverged_member_exits_and_majority_continues() {
         response.alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm())).collect();
     assert_eq!(alarms, [(2, AlarmType::Corrupt)]);
     let addr = cluster.member(lead.id).client_addr.clone();
-    assert_eq!(harness::http::get(&addr, "/readyz").await.status, 200, "it is to be used");
-    // It exits again at each start, and serves nothing.
+    assert_eq!(harness::http::get(&addr, "/readyz").await.status, 200, "the leader must be ready");
+    // After a restart, the diverged member exits again without serving any read.
     cluster.restart(2);
     let reader = cluster.new_client(2);
     let reads = async {
@@ -74,7 +74,7 @@ async fn diverged_member_exits_and_majority_continues() {
     .await;
 }
 
-/// If the learner counted, the two members that agree would be no majority.
+/// The hash check must not count the learner: two matching members out of four are no majority.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn divergence_is_detected_while_a_learner_is_down() {
     let mut cluster = diverged().await;
@@ -94,7 +94,8 @@ async fn divergence_is_detected_while_a_learner_is_down() {
     assert_eq!(end.code(), Some(DISK), "{}", cluster.member(2).log());
 }
 
-/// A sole voter is its own majority: the replica that agrees goes on, and the other raises nothing.
+/// A single voter is a majority, so its hash decides. The matching replica keeps serving, and the
+/// diverged replica exits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn diverged_replica_exits_without_an_alarm() {
     let mut cluster = Cluster::start(Options::single()).await;

@@ -16,16 +16,16 @@ const DISK: i32 = 74;
 const DISK_FULL: i32 = 75;
 const CONFIGURATION: i32 = 78;
 
-fn told(output: &Output) -> String {
+fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// The output of a process that must refuse to start.
+/// Runs a member that is expected to refuse to start, and returns its output.
 fn refused(member: &Member) -> Output {
     member.command().output().expect("start raft-node")
 }
 
-/// A one-member cluster that has written something and was stopped.
+/// Starts a single-member cluster and writes 200 keys.
 async fn written() -> Cluster {
     let cluster = Cluster::start(Options::single()).await;
     for count in 0..200 {
@@ -49,9 +49,9 @@ async fn directory_of_another_member_or_cluster_is_refused() {
         member.set(variable, value);
         let output = refused(member);
         assert_eq!(output.status.code(), Some(DISK), "{output:?}");
-        let told = told(&output);
+        let stderr = stderr(&output);
         let directory = member.data_dir.display().to_string();
-        assert!(told.contains(&directory) && told.contains("belongs to node 1"), "{told}");
+        assert!(stderr.contains(&directory) && stderr.contains("belongs to node 1"), "{stderr}");
         assert_eq!(fingerprint(&cluster.member(1).data_dir), before, "nothing was touched");
     }
 }
@@ -67,11 +67,11 @@ async fn a_second_process_on_the_same_directory_is_refused() {
     second.set("RAFT_CLIENT_LISTEN", &format!("127.0.0.1:{client}"));
     let output = refused(&second);
     assert_eq!(output.status.code(), Some(DISK), "{output:?}");
-    assert!(told(&output).contains("in use by another process"), "{output:?}");
+    assert!(stderr(&output).contains("in use by another process"), "{output:?}");
     cluster.client(1).surely_put("k", "v").await;
 }
 
-/// The damaged bytes were durable: starting without them would lose acknowledged writes.
+/// The member must not skip the damaged bytes, because they hold acknowledged writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_damaged_in_the_middle_is_refused() {
     let mut cluster = written().await;
@@ -80,13 +80,13 @@ async fn a_log_damaged_in_the_middle_is_refused() {
     flip(&file, offset + 20);
     let output = refused(cluster.member(1));
     assert_eq!(output.status.code(), Some(DISK), "{output:?}");
-    let told = told(&output);
-    let line = told.lines().find(|line| line.contains(&file.display().to_string()));
-    let line = line.unwrap_or_else(|| panic!("{} is not in {told}", file.display()));
+    let stderr = stderr(&output);
+    let line = stderr.lines().find(|line| line.contains(&file.display().to_string()));
+    let line = line.unwrap_or_else(|| panic!("{} is not in {stderr}", file.display()));
     let at = line.split("damaged at byte ").nth(1).and_then(|rest| rest.split(':').next());
     let at: u64 = at.and_then(|at| at.parse().ok()).unwrap_or_else(|| panic!("no offset: {line}"));
     assert!(at <= offset + 20 && offset < at + 4096, "{offset} is not near {at}: {line}");
-    assert!(line.contains("RAFT_RESTORE"), "the way out is not named: {line}");
+    assert!(line.contains("RAFT_RESTORE"), "the error must name the remedy: {line}");
     // Once repaired, the log works again: the refusal itself changed nothing.
     flip(&file, offset + 20);
     cluster.restart(1);
@@ -101,7 +101,7 @@ async fn a_log_damaged_in_the_middle_is_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleted_newest_segment_is_refused() {
     let mut cluster = Cluster::start(Options::single()).await;
-    // More than the first segment holds.
+    // Write more than the first segment holds, so that the log has two segments.
     cluster.client(1).surely_put("large", vec![7; 1 << 20]).await;
     cluster.kill(1);
     let member = cluster.member(1);
@@ -133,7 +133,8 @@ async fn directory_of_etcd_is_refused_and_not_changed() {
         assert!(log.contains("RAFT_RESTORE") && log.contains(&named), "{log}");
         assert_eq!(fingerprint(&volume), before);
     }
-    // The migration may use the same volume, and later starts need no variable.
+    // A restore from etcd's database may use the same volume. The second start needs no
+    // `RAFT_RESTORE`.
     member.set("RAFT_RESTORE", &database.display().to_string());
     for _ in 0..2 {
         cluster.restart(1);
@@ -146,7 +147,7 @@ async fn directory_of_etcd_is_refused_and_not_changed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root, to mount a tmpfs"]
-async fn file_system_without_sizes_takes_writes_and_backups() {
+async fn file_system_that_reports_no_size_accepts_writes_and_backups() {
     let mut cluster = Cluster::prepare(Options::single()).await;
     let mount = Mount::tmpfs(cluster.root().join("disk"), "0");
     let member = cluster.member(1);
@@ -168,7 +169,7 @@ async fn a_directory_that_cannot_be_written_is_refused() {
         cluster.member(1).set("RAFT_DATA_DIR", &place.display().to_string());
         let output = refused(cluster.member(1));
         assert_eq!(output.status.code(), Some(DISK), "{output:?}");
-        assert!(told(&output).contains(&place.display().to_string()), "{output:?}");
+        assert!(stderr(&output).contains(&place.display().to_string()), "{output:?}");
     }
 }
 
@@ -180,9 +181,9 @@ async fn a_read_only_file_system_is_refused() {
     cluster.member(1).set("RAFT_DATA_DIR", &mount.path.display().to_string());
     let output = refused(cluster.member(1));
     assert_eq!(output.status.code(), Some(DISK), "{output:?}");
-    let told = told(&output);
-    assert!(told.contains(&mount.path.display().to_string()), "{told}");
-    assert!(told.contains("Read-only file system"), "{told}");
+    let stderr = stderr(&output);
+    assert!(stderr.contains(&mount.path.display().to_string()), "{stderr}");
+    assert!(stderr.contains("Read-only file system"), "{stderr}");
 }
 
 /// A member with a full disk waits for space; the others continue.
@@ -201,14 +202,14 @@ async fn full_disk_pauses_one_member_and_loses_nothing() {
     let addr = cluster.member(2).client_addr.clone();
     let writer = cluster.client(1).clone();
     let filling = tokio::spawn(async move {
-        // More than a segment, but less than the disk holds once space is freed: however slow the
-        // machine is, a snapshot of the data fits.
+        // Write more than a segment, but bound the total: a snapshot of the data must fit on the
+        // disk once space is freed, however slow the machine is.
         for count in 0..1000 {
             let key = format!("fill/{}", count % 8);
             drop(writer.put(&key, vec![7; 256 << 10]).await);
         }
     });
-    // Once its log is blocked it is not ready, but still live: a restart would not help.
+    // A member whose log is blocked is not ready. It stays live, because a restart would not help.
     within(Duration::from_mins(2), "member 2 to wait for room", async || {
         let is_ready = harness::http::get(&addr, "/readyz").await.status == 200;
         if is_ready { Err("it is ready".to_owned()) } else { Ok(()) }
@@ -220,14 +221,14 @@ async fn full_disk_pauses_one_member_and_loses_nothing() {
     cluster.settled_among(&[1, 3]).await;
     cluster.client(1).surely_put("after", "v").await;
     cluster.member(2).assert_runs();
-    // With free space again it works like the other members.
+    // Member 2 catches up once its disk has free space again.
     mount.make_room();
     let lead = cluster.settled().await;
     cluster.caught_up(2, lead.id).await;
     assert_eq!(cluster.client(2).sure_value("after").await, Some(b"v".to_vec()));
     let log = cluster.member(2).log();
-    let told = log.lines().filter(|line| line.contains("the disk is full")).count();
-    assert!((1..4).contains(&told), "{told} lines: {log}");
+    let reports = log.lines().filter(|line| line.contains("the disk is full")).count();
+    assert!((1..4).contains(&reports), "{reports} lines: {log}");
     cluster.member(2).assert_runs();
 }
 
@@ -273,7 +274,7 @@ async fn full_disk_accepts_deletions_and_compactions_then_writes_again() {
     assert_eq!(client.sure_value("fill/0000").await, None);
 }
 
-/// A later start may succeed, so the code differs from that of a broken disk.
+/// A full disk has a different exit code than a broken disk, because a later start may succeed.
 #[tokio::test]
 #[ignore = "needs root, to mount a tmpfs"]
 async fn start_on_full_disk_has_its_own_exit_code() {
@@ -304,13 +305,14 @@ fn files(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     found
 }
 
-/// Names and a checksum of all bytes.
+/// The path and the checksum of every file below `directory`.
 fn fingerprint(directory: &Path) -> Vec<(PathBuf, u32)> {
     files(directory).into_iter().map(|(path, bytes)| (path, crc32fast::hash(&bytes))).collect()
 }
 
-/// The file that contains `bytes`, and their offset. They should occur in several values: the log
-/// stores a few values masked (docs/internals/wal.md), and those are not found.
+/// Returns the first file that contains `bytes`, and their offset. Choose bytes that occur in
+/// several values, because the log masks a few values (docs/internals/wal.md), which hides them
+/// from this search.
 pub fn place_of(directory: &Path, bytes: &[u8]) -> (PathBuf, u64) {
     let found = files(directory).into_iter().find_map(|(path, content)| {
         let offset = content.windows(bytes.len()).position(|window| window == bytes)?;

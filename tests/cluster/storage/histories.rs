@@ -1,5 +1,6 @@
-//! Starts on empty, rolled-back and cloned data directories, and on slow disks. The simulator has
-//! the rules in every order (`tests/sim/starts`); these tests show that the binary follows them.
+//! Members that start on empty, rolled-back or cloned data directories, or on slow disks. The
+//! simulator tests the rules in every order of events (`tests/sim/starts`); these tests show that
+//! the binary follows them.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,7 +22,7 @@ pub fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// A snapshot of the volume of a running member.
+/// Copies the data directory of a running member, like a volume snapshot. Returns the copy's path.
 pub fn snapshot(cluster: &mut Cluster, id: u64) -> PathBuf {
     let to = cluster.root().join(format!("volume {id}"));
     let member = cluster.member(id);
@@ -63,7 +64,7 @@ pub async fn write(cluster: &Cluster, id: u64, prefix: &str) {
     }
 }
 
-/// Waits until the member has exited because it is fenced, and logged `why`.
+/// Waits for the member to exit, and asserts that it was fenced, logged `why` and kept its data.
 pub async fn assert_fenced(member: &mut Member, why: &str) {
     let (code, log) = (member.exit(TIMEOUT).await.code(), member.log());
     assert!(code == Some(DISK) && log.contains(why), "{code:?}: {log}");
@@ -100,7 +101,8 @@ async fn an_emptied_initial_member_of_a_grown_cluster_is_rebuilt() {
     cluster.join(3, &[1], &[]);
     cluster.voters(&[1, 2, 3], 1).await;
     let all = [1, 2, 3].map(|id| cluster.member(id).peer_addr.clone()).join(",");
-    // In the first round it knows no address, and the others dial it.
+    // In the first round `RAFT_JOIN` is empty, so member 1 depends on the other members dialling
+    // it.
     for join in ["", &all] {
         cluster.lead_with(2, &[1, 2, 3]).await;
         cluster.kill(1);
@@ -134,7 +136,7 @@ async fn an_emptied_majority_stops_until_the_operator_chooses() {
     }
     let inspected = cluster.member(1).command().arg("inspect").output().expect("run inspect");
     assert!(String::from_utf8_lossy(&inspected.stdout).contains("fenced         superseded"));
-    // The newer history is chosen, as the log says.
+    // Choose the newer history by deleting its fences, as the logged message advises.
     for id in [1, 2] {
         fs::remove_file(cluster.member(id).data_dir.join("fence")).expect("remove the fence");
         cluster.restart(id);
@@ -146,7 +148,7 @@ async fn an_emptied_majority_stops_until_the_operator_chooses() {
     assert_eq!(cluster.client(3).sure_value("new").await, Some(b"data".to_vec()));
 }
 
-/// Like pods whose DNS resolves the third member last.
+/// This order of starts occurs in Kubernetes if DNS resolves the pod with the data last.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unused_cluster_waits_for_the_member_with_the_data_even_after_restarts() {
     let mut cluster = emptied_without_the_third(Options::default()).await;
@@ -168,7 +170,7 @@ async fn an_unused_cluster_waits_for_the_member_with_the_data_even_after_restart
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restore_setting_left_from_the_beginning_yields_to_later_data() {
+async fn cluster_restored_again_by_a_leftover_setting_is_fenced_by_later_data() {
     let source = Cluster::start(Options::single()).await;
     source.client(1).surely_put("base", "v").await;
     let options = Options::default().env("RAFT_RESTORE", backup(&source).await);
@@ -197,7 +199,10 @@ async fn with_bootstrap_all_an_emptied_majority_forms_nothing_and_serves_no_data
         client.maintenance().hash_kv(pb::HashKvRequest::default()).await.map(drop),
         open(&client, everything(0)).await.map(drop),
     ];
-    assert_eq!(refusals.map(|one| one.map_err(|why| why.code())), [Err(Code::Unavailable); 4]);
+    assert_eq!(
+        refusals.map(|result| result.map_err(|why| why.code())),
+        [Err(Code::Unavailable); 4]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -264,7 +269,7 @@ async fn rolled_back_member_of_two_serves_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn member_with_contradicted_commits_keeps_its_data() {
+async fn member_whose_committed_entries_conflict_is_fenced_and_keeps_its_data() {
     let mut cluster = Cluster::start(Options::default()).await;
     let volume = snapshot(&mut cluster, 2);
     cluster.kill(3);
@@ -293,7 +298,8 @@ async fn member_with_contradicted_commits_keeps_its_data() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clone_is_refused_and_both_sides_log_it() {
     let mut cluster = Cluster::start(Options::default()).await;
-    let (volume, root) = (snapshot(&mut cluster, 2), tempfile::tempdir().expect("a directory"));
+    let volume = snapshot(&mut cluster, 2);
+    let root = tempfile::tempdir().expect("a directory");
     let mut clone = Member::new(2, root.path(), Vec::new());
     let peers = [1, 2, 3].map(|id| format!("{id}={}", cluster.member(id).peer_addr));
     clone.set("RAFT_PEERS", &peers.join(","));
@@ -305,8 +311,8 @@ async fn clone_is_refused_and_both_sides_log_it() {
     cluster.client(2).surely_put("k", "v").await;
 }
 
-/// A library for `LD_PRELOAD`, and the file whose existence makes it delay each sync by 900 ms.
-/// The C compiler that builds the allocator builds this too.
+/// Builds an `LD_PRELOAD` library that delays each sync by 900 ms while a flag file exists. Returns
+/// the paths of both. Uses the C compiler, which the allocator's build needs anyway.
 pub fn slow_syncs(root: &Path) -> (String, PathBuf) {
     let [source, library, flag] = ["slow.c", "slow.so", "slow"].map(|name| root.join(name));
     let text = format!(

@@ -16,8 +16,8 @@ async fn inspect_reads_running_member_without_disturbing_it() {
     for _ in 0..20 {
         traffic.acknowledged(20).await;
         let before = last;
-        // The other two may be a quorum without it for a while.
-        last = eventually("more of the log", async || {
+        // Retry, because the other two members can commit without member 1 for a while.
+        last = eventually("the log to grow", async || {
             let (code, found) = inspected(&path);
             assert_eq!(code, Some(0), "{found:#}");
             let index = found["log"]["last"]["index"].as_u64().expect("a log");

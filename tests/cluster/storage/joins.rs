@@ -1,5 +1,5 @@
-//! An empty member joins only its own cluster, and says what it waits for. The rule has a table in
-//! `start::decision`, and stories in `tests/sim/starts`.
+//! An empty member joins only its own cluster, and reports what it is waiting for. The tests of
+//! `start::decision` and `tests/sim/starts` cover the detailed rules.
 
 use std::fs;
 use std::process::Command;
@@ -21,7 +21,8 @@ async fn cluster_with_token(token: &str) -> Cluster {
 async fn cluster_with_another_token_gets_no_join_request() {
     let (mut blue, mut green) =
         tokio::join!(cluster_with_token("blue"), cluster_with_token("green"));
-    // The default token says nothing, so this member joins, and cannot vouch for green's token.
+    // A member with the default token may join green. Its own settings then do not show green's
+    // token, yet a blue member must not join through it.
     green.join(2, &[1], &[("RAFT_CLUSTER_TOKEN", "raft")]);
     green.voters(&[1, 2], 1).await;
     let mistyped = green.member(2).peer_addr.clone();
@@ -37,13 +38,13 @@ async fn cluster_with_another_token_gets_no_join_request() {
     assert_eq!(blue.client(4).sure_value("color").await, Some(b"blue".to_vec()));
     green.voters(&[1, 2], 1).await;
 
-    // The same way in is open with the right token.
+    // With green's token, a join through the same member succeeds.
     green.join(3, &[2], &[]);
     green.voters(&[1, 2, 3], 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn emptied_member_answers_while_it_waits_for_a_quorum() {
+async fn emptied_member_answers_probes_while_it_waits_for_a_quorum() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.client(1).surely_put("k", "v").await;
     for id in [2, 3] {
@@ -82,8 +83,8 @@ async fn emptied_member_answers_while_it_waits_for_a_quorum() {
     doctor_says(cluster.member(3), 0, "sees nothing that needs attention").await;
 }
 
-/// Each directory begins with an origin of its own, and learns the earliest one from a survey. A
-/// directory that is moved away sooner has no evidence that it belongs to the same history.
+/// Waits until all members have the same `origin` file, which shows that they share a history. Each
+/// new directory has its own origin until it adopts the earliest origin from a survey.
 async fn origins_agree(cluster: &mut Cluster) {
     eventually("one origin", async || {
         let origins = [1, 2, 3].map(|id| fs::read(cluster.member(id).data_dir.join("origin")).ok());
@@ -94,7 +95,7 @@ async fn origins_agree(cluster: &mut Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn directory_from_before_a_rotation_of_all_disks_is_called_outdated() {
+async fn directory_from_before_all_disks_were_replaced_is_fenced_as_outdated() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.client(1).surely_put("early", "v").await;
     origins_agree(&mut cluster).await;
@@ -116,15 +117,15 @@ async fn directory_from_before_a_rotation_of_all_disks_is_called_outdated() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn member_that_reads_its_directory_answers_probes_and_no_grpc() {
+async fn member_answers_probes_but_no_grpc_while_it_reads_its_directory() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.kill(1);
-    // Opening a named pipe waits like a hung disk.
+    // Simulate a hung disk with a named pipe, which blocks the member when it opens the file.
     let pipe = cluster.member(1).data_dir.join("restarts");
     fs::remove_file(&pipe).expect("every start reads this file");
     assert!(Command::new("mkfifo").arg(&pipe).status().expect("mkfifo runs").success());
     cluster.restart(1);
     doctor_says(cluster.member(1), 1, "node1 reads its data directory").await;
     assert_eq!(http::get(&cluster.member(1).client_addr, "/livez").await.status, 200);
-    cluster.new_client(1).status().await.expect_err("gRPC clients keep to the other members");
+    cluster.new_client(1).status().await.expect_err("gRPC is not served yet");
 }

@@ -1,5 +1,5 @@
-//! Members whose data directory is emptied or damaged. Each returns under its own id, with all data
-//! and its vote, without an operator.
+//! Members whose data directory is emptied or damaged. Each is rebuilt automatically, under its old
+//! id, with all data and as a voter.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -17,7 +17,8 @@ use tokio::net::TcpStream;
 
 use crate::membership::two_replaced;
 
-/// It starts while the others are down, so it has clients by the time that they refuse it.
+/// The emptied member starts while its peers are down, so it already has client connections when
+/// they refuse it and it must restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn emptied_member_restarts_without_waiting_for_open_connections() {
     let mut cluster = Cluster::start(Options::default()).await;
@@ -32,7 +33,7 @@ async fn emptied_member_restarts_without_waiting_for_open_connections() {
         client.status().await.map_err(|status| status.to_string())
     })
     .await;
-    // A request that is never completed.
+    // Keep a connection busy with a request whose body never arrives.
     let addr = cluster.member(id).client_addr.clone();
     let mut request = TcpStream::connect(&addr).await.expect("connect");
     let head = format!("POST /v3/kv/range HTTP/1.1\r\nHost: {addr}\r\nContent-Length: 9\r\n\r\n");
@@ -44,13 +45,14 @@ async fn emptied_member_restarts_without_waiting_for_open_connections() {
     let mut answer = Vec::new();
     // An error also counts as a close.
     let read = tokio::time::timeout(TIMEOUT, request.read_to_end(&mut answer)).await;
-    assert!(read.is_ok() && answer.is_empty(), "it was waited for: {}", answer.escape_ascii());
+    assert!(read.is_ok() && answer.is_empty(), "not closed at once: {}", answer.escape_ascii());
 }
 
-/// It joined the cluster, so only the log names the other members, and its new log is empty.
+/// A member that joined knows the member list only from its log, which is empty after a disk loss.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn joined_member_rejoins_despite_restart_during_rejoin() {
-    // For some seconds, the others refuse it: they have just heard from the lost directory.
+    // Long timeouts leave time for the restart: the peers refuse the emptied member for some
+    // seconds after their last contact with its old directory.
     let mut cluster = Cluster::start(Options::default().patient()).await;
     cluster.join(4, &[1, 2, 3], &[]);
     cluster.voters(&[1, 2, 3, 4], 1).await;
@@ -64,8 +66,8 @@ async fn joined_member_rejoins_despite_restart_during_rejoin() {
     is_voter_again(&mut cluster, 4).await;
 }
 
-/// The cluster has accepted it again, and it was killed before it had any data. Its environment
-/// still names the first members, which were replaced.
+/// Returns a cluster whose member 1 was readmitted after a disk loss, but is down and has no data
+/// yet. Its `RAFT_PEERS` still lists the initial members 2 and 3, which were replaced.
 async fn readmitted_without_data() -> Cluster {
     let mut cluster = two_replaced().await;
     cluster.client(4).surely_put("k", "v").await;
@@ -106,7 +108,8 @@ async fn readmitted_empty_member_finds_current_members() {
     assert_eq!(cluster.client(1).sure_value("k").await, Some(b"v".to_vec()));
 }
 
-/// A member that was down knows only the lost directories, and the log that it needs names them.
+/// A member that was down during a rebuild knows only the peer's old directory id. It must still
+/// accept that peer as its leader in order to catch up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_that_missed_a_rebuild_accepts_the_rebuilt_peer() {
     let mut cluster = Cluster::start(Options { members: 5, ..Options::default() }).await;
@@ -131,7 +134,8 @@ async fn a_directory_damaged_at_any_byte_is_rebuilt() {
     let mut cluster = Cluster::start(Options::default()).await;
     let traffic = Load::start(cluster.clients());
     let mut rebuilt = 0;
-    // Damage to a file that is only a hint needs no rebuild, and the number of files varies.
+    // Run extra rounds until there were four rebuilds: damage to a file that is only a hint causes
+    // none, and the number of files varies.
     for round in 0..36 {
         if round >= 12 && rebuilt >= 4 {
             break;
@@ -153,13 +157,14 @@ async fn a_directory_damaged_at_any_byte_is_rebuilt() {
     traffic.stop().await.judge(&mut cluster).await;
 }
 
-/// Found while the member runs, and covered by a snapshot before a start would need those bytes.
+/// The scrub finds the damage, and the member takes a snapshot, so that the next start does not
+/// need the damaged segment.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_old_segment_is_covered_by_snapshot_while_running() {
     let options = Options::single().env("RAFT_SCRUB_INTERVAL_MS", "500");
     let mut cluster = Cluster::start(options).await;
     let client = cluster.client(1).clone();
-    // The first segment has 1 MiB.
+    // Write more than the first segment holds (1 MiB).
     for count in 0..6 {
         client.surely_put(&format!("large {count}"), vec![b'x'; 256 << 10]).await;
     }
@@ -172,16 +177,16 @@ async fn damaged_old_segment_is_covered_by_snapshot_while_running() {
     assert_eq!(client.sure_value("large 0").await, Some(vec![b'x'; 256 << 10]));
 }
 
-/// As when a volume is emptied: the directory itself stays. The member runs on with its open files,
-/// so it must report that its next start depends on the others.
+/// The member keeps running on its open files after they are deleted. It must report that its next
+/// start depends on the other members.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_emptied_under_a_running_member_is_reported_and_rebuilt_at_its_next_start() {
+async fn directory_emptied_under_a_running_member_is_reported_and_rebuilt_at_restart() {
     let options = Options::default().env("RAFT_SCRUB_INTERVAL_MS", "500");
     let mut cluster = Cluster::start(options).await;
     let lead = cluster.settled().await;
     let id = cluster.others(lead.id)[0];
     for file in fs::read_dir(&cluster.member(id).data_dir).expect("a directory") {
-        // A file that is being written may have another name by now.
+        // Ignore errors: the member may have renamed a temporary file meanwhile.
         let _ = fs::remove_file(file.expect("a file").path());
     }
     cluster.member(id).logged("the data directory was emptied").await;
@@ -193,14 +198,14 @@ async fn a_directory_emptied_under_a_running_member_is_reported_and_rebuilt_at_i
     is_voter_again(&mut cluster, id).await;
 }
 
-/// Waits until members without data have asked to be readmitted, and were refused.
-pub async fn ask_in_vain(cluster: &mut Cluster, ids: &[u64]) {
+/// Waits until the empty members `ids` have asked for readmission and were refused.
+pub async fn wait_until_readmission_refused(cluster: &mut Cluster, ids: &[u64]) {
     for id in ids {
         cluster.member(*id).logged("not accepted yet").await;
     }
 }
 
-/// With two disks lost, nobody knows what the third one lacks.
+/// A rebuild from the one remaining disk is unsafe, because that disk may lack committed writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_majority_of_lost_disks_is_not_rebuilt() {
     let mut cluster = Cluster::start(Options::default()).await;
@@ -213,13 +218,13 @@ async fn a_majority_of_lost_disks_is_not_rebuilt() {
         fs::remove_dir_all(&cluster.member(id).data_dir).expect("remove the data");
         cluster.restart(id);
     }
-    ask_in_vain(&mut cluster, &[2, 3]).await;
+    wait_until_readmission_refused(&mut cluster, &[2, 3]).await;
     let status = cluster.client(1).put("k", "w").await.expect_err("there is no quorum");
     assert_eq!(status.code(), tonic::Code::Unavailable, "{status}");
 }
 
-/// Members 1 and 2 lose their disks while member 3 is down. They form an empty cluster, since
-/// neither has met a lost directory, and a client writes to it.
+/// Members 1 and 2 lose their disks while member 3 is down. With no record of the old directories,
+/// they form a new cluster, and a client writes to it.
 async fn created_again_without_the_third() -> Cluster {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.client(3).surely_put("only", "here").await;
@@ -235,7 +240,8 @@ async fn created_again_without_the_third() -> Cluster {
     cluster
 }
 
-/// The id of the cluster is the same, and the others are a quorum.
+/// The damaged member must not be rebuilt from its peers, although they are a quorum with the same
+/// cluster id.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_member_keeps_its_data_if_peers_restarted_empty() {
     let mut cluster = created_again_without_the_third().await;
@@ -244,14 +250,14 @@ async fn damaged_member_keeps_its_data_if_peers_restarted_empty() {
     cluster.restart(3);
     cluster.member(3).logged("have lost their data since this node met").await;
     assert!(segment.exists(), "nothing is removed");
-    // As the log says.
+    // Empty the directory, as the logged message advises.
     cluster.kill(3);
     fs::remove_dir_all(&cluster.member(3).data_dir).expect("remove the data");
     cluster.restart(3);
     cluster.settled().await;
 }
 
-/// A machine that was given the id of a healthy member by mistake.
+/// A second machine is given the id of a healthy member by mistake.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reachable_member_is_not_replaced_by_machine_with_its_id() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
@@ -268,11 +274,11 @@ async fn reachable_member_is_not_replaced_by_machine_with_its_id() {
     cluster.client(id).surely_put("k", "v").await;
 }
 
-/// The position of some written byte, in a different kind of file each round.
+/// Picks a file and an offset within its written part. Each `round` picks the next file.
 fn written_place(directory: &Path, round: u64) -> (PathBuf, u64) {
     let mut files: Vec<PathBuf> = fs::read_dir(directory)
         .expect("a directory")
-        .map(|one| one.expect("a file").path())
+        .map(|entry| entry.expect("a file").path())
         .collect();
     files.sort();
     let used = |path: &PathBuf| {

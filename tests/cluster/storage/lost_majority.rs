@@ -6,14 +6,15 @@ use std::time::Duration;
 
 use harness::{Cluster, Options, eventually};
 
-use crate::storage::lost_disks::ask_in_vain;
+use crate::storage::lost_disks::wait_until_readmission_refused;
 
 const VARIABLE: &str = "RAFT_FORCE_NEW_CLUSTER";
 const CONFIGURATION: i32 = 78;
 const DISK: i32 = 74;
 const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The confirmation value that makes the member continue alone, as the member prints it.
+/// Starts member `id` with `RAFT_FORCE_NEW_CLUSTER=true`, and returns the confirmation value that
+/// it prints before it exits.
 pub async fn confirmation(cluster: &mut Cluster, id: u64) -> String {
     let member = cluster.member(id);
     member.clear_log();
@@ -46,7 +47,7 @@ async fn sole_survivor_keeps_acknowledged_writes_and_regrows() {
     }
     let confirmed = confirmation(&mut cluster, 1).await;
     cluster.member(1).set(VARIABLE, &confirmed);
-    // Set at every start, as in a template that nobody reverts: it takes effect only once.
+    // The variable takes effect only once, even if it stays set for later starts.
     for _ in 0..2 {
         cluster.restart(1);
         cluster.settled_among(&[1]).await;
@@ -58,7 +59,7 @@ async fn sole_survivor_keeps_acknowledged_writes_and_regrows() {
     cluster.settled_among(&[1]).await;
     cluster.member(1).logged("RAFT_FORCE_NEW_CLUSTER has no effect").await;
 
-    // Others take the places of the lost ones, though their environment has the variable too.
+    // New members replace the lost members, even if they have the variable set too.
     for (id, lost) in [(4, "2"), (5, "3")] {
         cluster.join(id, &[1], &[(VARIABLE, &confirmed), ("RAFT_REPLACES", lost)]);
     }
@@ -69,7 +70,7 @@ async fn sole_survivor_keeps_acknowledged_writes_and_regrows() {
     cluster.voters(&[1, 4, 5], 1).await;
     assert_all_there(&cluster, 4, 200).await;
 
-    // The old members form a quorum of the old cluster, and exit when they meet the one that left.
+    // The old members 2 and 3 are a quorum of the old cluster, but exit once they reach member 1.
     for id in [2, 3] {
         cluster.member(id).clear_log();
         cluster.restart(id);
@@ -78,12 +79,12 @@ async fn sole_survivor_keeps_acknowledged_writes_and_regrows() {
         let status = cluster.member(id).exit(EXIT_TIMEOUT).await;
         let log = cluster.member(id).log();
         assert_eq!(status.code(), Some(DISK), "{log}");
-        assert!(log.contains("continues alone as a new cluster"), "it says why: {log}");
-        assert!(log.contains("To join the other cluster, move"), "it says what to do: {log}");
+        assert!(log.contains("continues alone as a new cluster"), "the reason is missing: {log}");
+        assert!(log.contains("To join the other cluster, move"), "the remedy is missing: {log}");
     }
     cluster.settled_among(&[1, 4, 5]).await;
 
-    // Its disk fails, and the others rebuild it: it is a member like them.
+    // The survivor is now an ordinary member: after disk damage, its peers rebuild it.
     cluster.kill(1);
     damage(&mut cluster, 1);
     let asked = cluster.member(4).peer_addr.clone();
@@ -93,7 +94,7 @@ async fn sole_survivor_keeps_acknowledged_writes_and_regrows() {
     cluster.settled_among(&[1, 4, 5]).await;
     assert_all_there(&cluster, 1, 200).await;
 
-    // A second recovery, much later, needs a different value.
+    // A second recovery needs a new confirmation value.
     for id in [5, 1, 4] {
         cluster.kill(id);
     }
@@ -104,8 +105,8 @@ async fn sole_survivor_keeps_acknowledged_writes_and_regrows() {
     assert_all_there(&cluster, 4, 200).await;
 }
 
-/// The damaged member has the only copy of the data. The members that it left return meanwhile, and
-/// know nothing of that.
+/// The damaged member has the only copy of the forced cluster's data. Its former peers restart
+/// without knowing of that cluster, and must not rebuild the member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn abandoned_cluster_does_not_readmit_damaged_member() {
     let mut cluster = Cluster::start(Options::default()).await;
@@ -150,15 +151,16 @@ async fn forced_new_cluster_is_refused_while_quorum_exists() {
     assert_eq!(status.code(), Some(CONFIGURATION), "{log}");
     assert!(log.contains("the majority is not lost"), "{log}");
 
-    // With an empty directory it is readmitted, and does not leave the cluster either.
+    // With an empty directory, the member is readmitted and the variable still has no effect.
     fs::remove_dir_all(&cluster.member(1).data_dir).expect("remove the data");
     cluster.restart(1);
     cluster.settled().await;
     assert_eq!(cluster.client(1).sure_value("k").await, Some(b"v".to_vec()));
 }
 
-/// As when a supervisor restarts the member while the others are briefly down. The value without a
-/// state is that of release 0.1.0.
+/// A refused confirmation must stay invalid, or a supervisor's restart could force a new cluster
+/// while the peers are briefly down. `short` is the format of release 0.1.0, without the state
+/// suffix.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn refused_confirmation_expires_and_a_new_one_works() {
     let mut cluster = Cluster::start(Options::default()).await;
@@ -172,9 +174,9 @@ async fn refused_confirmation_expires_and_a_new_one_works() {
     for id in [2, 3] {
         cluster.kill(id);
     }
-    for void in [short, &confirmed] {
+    for expired in [short, &confirmed] {
         cluster.member(1).clear_log();
-        cluster.member(1).set(VARIABLE, void);
+        cluster.member(1).set(VARIABLE, expired);
         cluster.restart(1);
         cluster.member(1).logged("has no effect: it was refused").await;
         cluster.kill(1);
@@ -197,12 +199,12 @@ async fn forced_new_cluster_is_refused_without_data() {
         let log = member.log();
         assert_eq!(status.code(), Some(CONFIGURATION), "{log}");
         assert!(log.contains("there is no member's data in"), "{log}");
-        assert!(!member.data_dir.join("identity").exists(), "nothing was formed");
+        assert!(!member.data_dir.join("identity").exists(), "no identity may be written");
     }
 }
 
-/// All have the same variables, as the pods of a `StatefulSet` do. Those without data start first,
-/// and are a majority.
+/// All members have the same variables, as the pods of a `StatefulSet` do. The emptied members are
+/// a majority and start first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn emptied_members_wait_for_survivor_and_keep_their_ids() {
     let mut cluster = Cluster::start(Options::default()).await;
@@ -218,7 +220,7 @@ async fn emptied_members_wait_for_survivor_and_keep_their_ids() {
         fs::remove_dir_all(&member.data_dir).expect("remove the data");
         member.start();
     }
-    ask_in_vain(&mut cluster, &[2, 3]).await;
+    wait_until_readmission_refused(&mut cluster, &[2, 3]).await;
     cluster.restart(1);
     cluster.voters(&[1, 2, 3], 1).await;
     cluster.settled().await;
@@ -226,8 +228,8 @@ async fn emptied_members_wait_for_survivor_and_keep_their_ids() {
         assert_eq!(cluster.client(id).sure_value("k").await, Some(b"v".to_vec()));
     }
 
-    // Then the first member loses its disk, and the others are a majority. That must wait for the
-    // end of the joint configuration, which may need the first. The variable is still set.
+    // Next, member 1 loses its disk with the variable still set, and its peers rebuild it. First
+    // wait for the end of the joint configuration, whose quorum may need member 1.
     for id in [2, 3] {
         eventually("the joint configuration to be left", async || {
             let log = cluster.member(id).log();
@@ -246,14 +248,14 @@ async fn emptied_members_wait_for_survivor_and_keep_their_ids() {
     assert_eq!(cluster.client(1).sure_value("k").await, Some(b"without the first".to_vec()));
 }
 
-/// A cluster of two, of which member 1 continues alone.
+/// Starts two members, kills both, and forces member 1 to continue alone.
 async fn one_of_two() -> Cluster {
     let mut cluster = Cluster::start(Options { members: 2, ..Options::default() }).await;
     for id in [2, 1] {
         cluster.kill(id);
     }
     let confirmed = confirmation(&mut cluster, 1).await;
-    // The value without a state, as release 0.1.0 printed it.
+    // Use the confirmation format of release 0.1.0, which has no state suffix.
     cluster.member(1).set(VARIABLE, confirmed.split_once('-').expect("a state").0);
     cluster.restart(1);
     cluster.settled_among(&[1]).await;
@@ -287,7 +289,7 @@ async fn old_member_rejoins_with_join_setting() {
     cluster.settled().await;
 }
 
-/// The decision is on disk, but not yet in the log.
+/// Simulates a crash after the `new-cluster` file was written, but before the log was changed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn interrupted_recovery_finishes_at_next_start() {
     let mut cluster = Cluster::start(Options::default()).await;

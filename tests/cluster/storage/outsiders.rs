@@ -1,5 +1,6 @@
-//! No outsider stops a healthy cluster, and whole data means service. The simulator has the rules
-//! (`tests/sim/starts`); these tests show that the binary follows them, and run the manual's steps.
+//! A non-member never stops a healthy cluster, and a cluster whose data are complete keeps serving.
+//! The simulator tests the rules (`tests/sim/starts`); these tests check the binary and the
+//! manual's procedures.
 
 use std::fs;
 
@@ -9,7 +10,8 @@ use raft_node::proto::etcdserverpb as pb;
 use super::histories::{assert_fenced, backup, copy, empty, move_away, roll_back, snapshot, write};
 use super::lost_majority::confirmation;
 
-/// Blue has replaced its member 3, whose address stays in `RAFT_PEERS`. Green's member 5 has it.
+/// Starts two clusters, blue and green. Blue replaces its member 3, whose address stays in blue's
+/// `RAFT_PEERS`. Green's member 5 then reuses that address.
 async fn freed_address_reused(token: &str) -> (Cluster, Cluster) {
     let mut blue = Cluster::start(Options::default()).await;
     let mut green = Cluster::start(Options::default().env("RAFT_CLUSTER_TOKEN", token)).await;
@@ -25,13 +27,13 @@ async fn freed_address_reused(token: &str) -> (Cluster, Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn other_cluster_at_a_freed_address_stops_nobody() {
+async fn both_clusters_keep_serving_when_one_reuses_an_address_of_the_other() {
     let (mut blue, mut green) = freed_address_reused("green").await;
     for member in [blue.member(1), green.member(5)] {
         member.logged("a member of another cluster was met").await;
     }
     blue.settled_among(&[1, 2, 4]).await;
-    // Green refuses to take blue's member back, and that must not end the attempt.
+    // Blue's damaged member asks green for readmission first. After that refusal it must try blue.
     let others = [green.member(1), blue.member(2)].map(|member| member.peer_addr.clone());
     blue.kill(4);
     fs::write(blue.member(4).data_dir.join("identity"), "nonsense").expect("damage it");
@@ -58,7 +60,7 @@ async fn member_fenced_by_an_earlier_release_returns_with_its_data() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restored_quorum_outlives_an_old_machine() {
+async fn restored_cluster_keeps_serving_and_a_returning_old_member_is_fenced() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.client(1).surely_put("base", "v").await;
     let file = backup(&cluster).await;
@@ -86,7 +88,7 @@ async fn restored_quorum_outlives_an_old_machine() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn forced_copy_stops_itself() {
+async fn forced_copy_of_a_member_is_fenced_when_it_reaches_the_original_cluster() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.client(1).surely_put("k", "v").await;
     for id in [3, 2, 1] {
@@ -112,7 +114,7 @@ async fn forced_copy_stops_itself() {
     cluster.settled().await;
     cluster.client(2).surely_put("still", "serving").await;
 
-    // Cut off from the cluster, the copy can be used.
+    // The copy is usable as long as it cannot reach the original cluster.
     for id in cluster.ids() {
         cluster.kill(id);
     }
@@ -147,7 +149,8 @@ async fn two_rolled_back_followers_are_rebuilt() {
     }
 }
 
-/// The member with the newest snapshot starts first, and has the longest election timeout.
+/// The newest data must win although their member, which starts first, has the longest election
+/// timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn volume_snapshots_of_all_members_keep_the_newest_data() {
     let mut cluster = Cluster::start(Options::default()).await;
@@ -187,7 +190,8 @@ async fn recreated_empty_member_does_not_block_the_formation() {
     cluster.settled().await;
 }
 
-/// The other members learn of member 4 only from its calls.
+/// The snapshots of members 1 to 3 predate the join, so they learn of member 4 only when it
+/// contacts them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn volume_snapshot_of_a_member_that_joined_later_keeps_its_data() {
     let mut cluster = Cluster::start(Options::default()).await;
@@ -240,7 +244,8 @@ async fn volume_snapshot_of_a_learner_keeps_its_data() {
     assert!(cluster.client(4).status().await.expect("the status").is_learner);
 }
 
-/// With equal tokens and ids, the new member looks like one that has lost its disk.
+/// Both clusters have the same token and ids, so blue takes green's new member for a blue member
+/// that has lost its disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_cluster_forms_after_a_mistyped_address_is_corrected() {
     let mut blue = Cluster::start(Options::default()).await;
@@ -264,7 +269,7 @@ async fn new_cluster_forms_after_a_mistyped_address_is_corrected() {
     assert_eq!(blue.client(1).sure_value("color").await, Some(b"blue".to_vec()));
 }
 
-/// The founder's settings name no other member.
+/// The initial member's `RAFT_PEERS` lists no other member, so it needs `RAFT_JOIN`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn emptied_initial_member_finds_a_forced_member_that_joined_later() {
     let mut cluster = Cluster::start(Options::single()).await;

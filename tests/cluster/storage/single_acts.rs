@@ -1,5 +1,6 @@
-//! A force, a restore and a replacement fire once (ADR 56): the peer port during a start, the
-//! stored ancestry, and `doctor`. The rules are tested in `start::decision` and `tests/sim/starts`.
+//! A forced new cluster, a restore and a replacement each take effect only once (ADR 56). These
+//! tests cover the peer port during a start, the `ancestry` file and `doctor`. The rules are tested
+//! in `start::decision` and `tests/sim/starts`.
 
 use harness::steps::console::doctor_says;
 use harness::{Cluster, Options, TIMEOUT, eventually};
@@ -9,7 +10,7 @@ use super::lost_majority::confirmation;
 
 const FORCE: &str = "RAFT_FORCE_NEW_CLUSTER";
 
-/// Stops all members, and gives member 1 its code.
+/// Kills all members, and sets `RAFT_FORCE_NEW_CLUSTER` on member 1 to its confirmation value.
 async fn confirm_force(cluster: &mut Cluster) {
     for id in [3, 2, 1] {
         cluster.kill(id);
@@ -31,9 +32,10 @@ async fn next_revision(cluster: &Cluster) -> i64 {
     eventually("a write", put).await
 }
 
-/// The old volume knows only dead members, so the refusal depends on the call of member 4.
+/// The old volume lists only dead peers, so member 1 learns of the forced cluster only when member
+/// 4 contacts it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_volume_is_not_forced_beside_its_successor() {
+async fn old_volume_cannot_be_forced_again_while_the_forced_cluster_exists() {
     let mut cluster = Cluster::start(Options::default()).await;
     write(&cluster, 1, "before").await;
     confirm_force(&mut cluster).await;
@@ -60,7 +62,7 @@ async fn old_volume_is_not_forced_beside_its_successor() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn auto_bump_exceeds_a_force_and_an_earlier_restore_of_the_same_file() {
+async fn auto_bump_exceeds_the_revisions_of_a_forced_cluster_and_an_earlier_restore() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.client(1).surely_put("saved", "value").await;
     let file = backup(&cluster).await;
@@ -74,7 +76,8 @@ async fn auto_bump_exceeds_a_force_and_an_earlier_restore_of_the_same_file() {
             }
             empty(&mut cluster, id);
         }
-        // Member 2 runs without the variables at first.
+        // Start member 2 without `RAFT_RESTORE` first. That must not prevent its restore
+        // afterwards.
         restore(&mut cluster, 1, &file);
         cluster.member(2).unset("RAFT_RESTORE");
         cluster.member(2).clear_log();
@@ -112,7 +115,7 @@ async fn both_sides_report_the_restore_of_one_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn member_that_answers_is_not_replaced() {
+async fn raft_replaces_does_not_remove_a_reachable_member() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.join(4, &[1], &[("RAFT_REPLACES", "2")]);
     cluster.voters(&[1, 2, 3, 4], 1).await;

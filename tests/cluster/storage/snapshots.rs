@@ -9,15 +9,16 @@ use raft_node::proto::etcdserverpb::CompactionRequest;
 
 use crate::storage::lost_disks::flip;
 
-/// Enough for a snapshot or two, and for the log before them to be discarded.
+/// The bytes to write so that members take a snapshot or two and discard the older log.
 const SNAPSHOTS_BYTES: usize = 40 << 20;
 
-/// The disk space that a member reserves for a full disk, regardless of its data.
+/// The fixed space that a member reserves on its disk for the case that the disk fills up.
 const RESERVE_BYTES: u64 = 16 << 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_far_behind_gets_a_snapshot() {
-    // Default timeouts: more log would be kept for a follower that may still be reachable.
+    // Keep the short default timeouts: a leader retains more log while a follower counts as
+    // reachable.
     let mut cluster = Cluster::start(Options::default()).await;
     let lead = cluster.settled().await;
     let straggler = cluster.others(lead.id)[0];
@@ -72,7 +73,7 @@ async fn a_machine_that_joins_gets_a_snapshot() {
     let traffic = Load::start(cluster.clients());
     cluster.join(4, &[lead.id], &[]);
     cluster.voters(&[1, 2, 3, 4], lead.id).await;
-    assert_eq!(cluster.settled().await, lead, "its coming caused no election");
+    assert_eq!(cluster.settled().await, lead, "the join must cause no election");
     cluster.caught_up(4, lead.id).await;
     got_a_snapshot(&mut cluster, 4);
     traffic.acknowledged(50).await;
@@ -83,7 +84,7 @@ async fn a_machine_that_joins_gets_a_snapshot() {
 async fn an_emptied_member_is_rebuilt_although_its_leader_has_a_damaged_snapshot() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let lead = cluster.settled().await;
-    // Exactly one snapshot: it is due after 16 MiB of log, if the data with its history is smaller.
+    // Cause exactly one snapshot. It is due after 16 MiB of log, if the store is smaller than that.
     let client = cluster.client(lead.id);
     churn(client, 12 << 20).await;
     let revision = client.put("last", "value").await.expect("a write");
@@ -99,7 +100,7 @@ async fn an_emptied_member_is_rebuilt_although_its_leader_has_a_damaged_snapshot
         let mut found: Vec<PathBuf> = files.map(|file| file.path()).collect();
         found.retain(|path| path.display().to_string().contains("/snapshot-"));
         match &found[..] {
-            [one] if one.extension().is_none() => Ok(one.clone()),
+            [only] if only.extension().is_none() => Ok(only.clone()),
             _ => Err(format!("{found:?}")),
         }
     })
@@ -112,7 +113,7 @@ async fn an_emptied_member_is_rebuilt_although_its_leader_has_a_damaged_snapshot
     harness::load::same_data(&cluster, &cluster.ids()).await;
 }
 
-/// All members start from snapshot and log together, with more in them than one segment holds.
+/// Every member restarts from a snapshot plus a log, after more writes than one segment holds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_restarts_from_its_snapshots() {
     let mut cluster = Cluster::start(Options::default()).await;

@@ -1,8 +1,8 @@
 //! Members whose log contains a command that their release does not understand.
 //!
-//! There is no later release yet, so the command is written to the logs of stopped members, as a
-//! batch from a leader would be. For members that understood it, others start from a snapshot that
-//! contains the entry.
+//! No later release exists to produce such a command, so the tests append it to the logs of stopped
+//! members. To imitate a member that understood the command, they give it a snapshot that covers
+//! the entry.
 
 use std::path::Path;
 use std::sync::RwLock;
@@ -24,7 +24,7 @@ use raft_node::raft::{
 };
 use raft_node::storage::{Identity, Options as LogOptions, RealDisk};
 
-/// The directory of a member that does not run.
+/// The data directory of a stopped member.
 pub(crate) struct Directory {
     replayed: Replayed<RealDisk>,
     unknown: EntryId,
@@ -67,7 +67,7 @@ impl Directory {
         log.sync().expect("a sound disk");
     }
 
-    /// Saves the state of a member that understood and applied that command, as a snapshot.
+    /// Saves a snapshot as if the member had understood and applied the unknown command.
     pub(crate) fn save_as_understood(mut self) {
         self.apply_whole_log();
         let last = self.unknown;
@@ -84,7 +84,8 @@ impl Directory {
         self.save(last);
     }
 
-    /// A replay stops at the durable commit index, which differs between members with equal logs.
+    /// Applies the rest of the log. A replay stops at the durable commit index, which can differ
+    /// between members with equal logs.
     fn apply_whole_log(&mut self) {
         let Replayed { machine, restored, .. } = &mut self.replayed;
         let applied = Index(machine.applied());
@@ -94,12 +95,12 @@ impl Directory {
             let Payload::Command(proposal) = payload else { continue };
             let at = LogPosition { term: id.term.0, index: id.index.0 };
             let proposed = Envelope::decode(&proposal.data).expect("it is understood");
-            // A refusal is an outcome like any other.
+            // A command that the state machine rejects still counts as applied.
             let _ = machine.apply(at, proposed);
         }
     }
 
-    /// A snapshot of the machine, as the state after the entry `last`.
+    /// Saves the state machine as a snapshot that ends at the entry `last`.
     fn save(self, last: EntryId) {
         let batch = self.batch(last.index);
         let Replayed { machine, snapshots, wal, restored, .. } = self.replayed;
@@ -121,10 +122,10 @@ impl Directory {
     }
 }
 
-/// Maximum attempts to kill the members such that their logs end alike.
+/// The maximum number of attempts to kill the members while their logs are equal.
 const KILLS_MAX: usize = 20;
 
-/// A cluster whose members hold the same log, killed; and its id.
+/// Returns a killed cluster whose members all have the same log, and its cluster id.
 ///
 /// Members are killed one after the other, so the last ones may append entries that the others
 /// lack. The cluster is then restarted and killed again, until no entry was in flight.
@@ -135,13 +136,14 @@ pub(crate) async fn killed(options: Options) -> (Cluster, u64) {
     let mut cluster = Cluster::start(options).await;
     let lead = cluster.settled().await;
     cluster.client(lead.id).surely_put("before", "it").await;
-    let header = cluster.client(1).status().await.expect("it serves").header.expect("always");
+    let header = cluster.client(1).status().await.expect("it serves").header.expect("a header");
     for _ in 0..KILLS_MAX {
         let lead = cluster.settled().await;
         for id in cluster.others(lead.id) {
             cluster.caught_up(id, lead.id).await;
         }
-        // The leader is last, because its crash makes the others elect a successor at once.
+        // Kill the leader last, because its crash would make the followers elect a successor at
+        // once.
         for id in cluster.others(lead.id).into_iter().chain([lead.id]) {
             cluster.kill(id);
         }
@@ -160,14 +162,15 @@ pub(crate) async fn killed(options: Options) -> (Cluster, u64) {
     panic!("the logs of the members differ each time");
 }
 
-/// Waits until a member reports that it has stalled, which is no reason to restart it.
-async fn stands_still(cluster: &mut Cluster, id: u64) {
+/// Waits until member `id` has stopped applying entries. Asserts that it stays live, but is not
+/// ready and refuses requests.
+async fn assert_halted(cluster: &mut Cluster, id: u64) {
     let addr = cluster.member(id).client_addr.clone();
-    eventually(&format!("{id} to stand still"), async || {
+    eventually(&format!("member {id} to halt"), async || {
         cluster.member(id).assert_runs();
         let answer = http::request(&addr, "GET", "/readyz").await.map_err(|e| e.to_string())?;
-        let told = answer.status == 503 && answer.body.contains("[-]apply failed");
-        if told { Ok(()) } else { Err(answer.body) }
+        let is_halted = answer.status == 503 && answer.body.contains("[-]apply failed");
+        if is_halted { Ok(()) } else { Err(answer.body) }
     })
     .await;
     assert_eq!(http::get(&addr, "/livez").await.status, 200);
@@ -200,18 +203,18 @@ async fn outdated_member_stays_in_quorum_and_resumes_after_snapshot() {
         }
         cluster.restart(id);
     }
-    stands_still(&mut cluster, old).await;
+    assert_halted(&mut cluster, old).await;
     let lead = cluster.settled_among(&[2, 3]).await;
     cluster.client(lead.id).surely_put("after", "it").await;
 
-    // It restarts into the same state, and forms a quorum with one other member.
+    // The outdated member halts again after a restart, but still counts towards the quorum.
     cluster.kill(old);
     cluster.member(old).clear_log();
     cluster.restart(old);
-    stands_still(&mut cluster, old).await;
+    assert_halted(&mut cluster, old).await;
     cluster.kill(3);
     let lead = cluster.settled_among(&[2]).await;
-    assert_eq!(lead.id, 2, "it does not lead while another member can");
+    assert_eq!(lead.id, 2, "a halted member must not lead while another member can");
     cluster.client(2).surely_put("with the old one", "it").await;
     cluster.restart(3);
     let lead = cluster.settled_among(&[2, 3]).await;
@@ -235,12 +238,12 @@ async fn outdated_cluster_stays_up_and_reports_it() {
         cluster.restart(id);
     }
     for id in cluster.ids() {
-        stands_still(&mut cluster, id).await;
+        assert_halted(&mut cluster, id).await;
     }
     for id in cluster.ids() {
         cluster.kill(id);
         cluster.member(id).clear_log();
         cluster.restart(id);
-        stands_still(&mut cluster, id).await;
+        assert_halted(&mut cluster, id).await;
     }
 }

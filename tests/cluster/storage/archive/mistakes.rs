@@ -29,13 +29,13 @@ async fn fill_and_delete(client: &Client, count: usize) -> i64 {
     deleted.into_inner().header.expect("a header").revision
 }
 
-/// The arguments of each `raft-node archive` command that stands on a line of its own.
+/// Returns the arguments of each `raft-node archive` command that the output `text` suggests.
 fn offered_commands(text: &str) -> Vec<&str> {
     text.lines().filter_map(|line| line.trim().strip_prefix("raft-node archive ")).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn largest_change_and_deletions_are_taken_back_without_the_good_writes() {
+async fn undo_of_the_largest_change_or_of_deletions_keeps_other_writes() {
     let (_folder, options) = archiving();
     let mut cluster = Cluster::start(options).await;
     archived(&mut cluster, 1).await;
@@ -65,12 +65,14 @@ async fn largest_change_and_deletions_are_taken_back_without_the_good_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn changes_of_one_user_are_taken_back_without_those_of_others() {
+async fn undo_by_user_keeps_the_changes_of_other_users() {
     let (_folder, options) = archiving();
     let (mut cluster, _) = with_users(options).await;
     archived(&mut cluster, 1).await;
-    let (root, ann) = (login(&mut cluster, 1, "root").await, login(&mut cluster, 1, "ann").await);
-    // The keys `a` and `b`. Each value is the Base64 of three bytes.
+    let root = login(&mut cluster, 1, "root").await;
+    let ann = login(&mut cluster, 1, "ann").await;
+    // The keys are `a` and `b` in Base64. The values have four characters, so they are valid
+    // Base64.
     for (token, key, value) in [
         (&ann, "YQ==", "ann1"),
         (&root, "YQ==", "root"),
@@ -94,7 +96,7 @@ async fn changes_of_one_user_are_taken_back_without_those_of_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn interrupted_undo_names_its_progress_and_the_command_for_the_rest() {
+async fn interrupted_undo_prints_its_progress_and_the_command_to_resume() {
     const COUNT: usize = 20_000;
     let (_folder, options) = archiving();
     let mut cluster = Cluster::start(options).await;
@@ -112,7 +114,7 @@ async fn interrupted_undo_names_its_progress_and_the_command_for_the_rest() {
         found.ok_or("the key is still deleted".to_owned())
     })
     .await;
-    // While the member is frozen, the undo cannot finish before the signal arrives.
+    // Freeze the member, so that the undo cannot finish before the signal arrives.
     cluster.member(1).freeze();
     kill_process(Pid::from_child(&undo), Signal::INT).expect("a signal");
     let mut text = String::new();

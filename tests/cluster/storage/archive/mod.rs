@@ -1,4 +1,4 @@
-//! The archive with real members and the real commands, in a directory.
+//! End-to-end tests of an archive in a local directory, with real members and commands.
 
 mod mistakes;
 mod undo;
@@ -15,7 +15,7 @@ use raft_node::proto::etcdserverpb as pb;
 use raft_node::proto::etcdserverpb::lease_client::LeaseClient;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cluster_restarts_from_the_second_before_a_deletion() {
+async fn cluster_is_restored_to_the_second_before_a_deletion() {
     let folder = tempfile::tempdir().expect("a folder");
     let [url, key] =
         ["an archive", "key"].map(|name| folder.path().join(name).display().to_string());
@@ -59,7 +59,7 @@ async fn cluster_restarts_from_the_second_before_a_deletion() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commands_follow_links_and_name_the_archive() {
+async fn archive_commands_follow_symlinks_and_print_the_archive_path() {
     let folder = tempfile::tempdir().expect("a folder");
     let options = Options::single().env("RAFT_ARCHIVE_URL", folder.path().display().to_string());
     let mut cluster = Cluster::start(options).await;
@@ -127,7 +127,7 @@ async fn wrong_key_file_prevents_a_start_but_an_unusable_directory_does_not() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn printed_url_restores_the_state_of_the_file_although_the_cluster_went_on() {
+async fn printed_url_restores_the_same_state_after_later_writes() {
     let folder = tempfile::tempdir().expect("a folder");
     let options = Options::single().env("RAFT_ARCHIVE_URL", folder.path().display().to_string());
     let mut cluster = Cluster::start(options.env(INTERVAL, "200")).await;
@@ -148,7 +148,7 @@ async fn printed_url_restores_the_state_of_the_file_although_the_cluster_went_on
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn encryption_ends_by_a_rotation_but_not_by_a_missing_key_file() {
+async fn encryption_is_disabled_by_key_rotation_but_not_by_a_missing_key_file() {
     let folder = tempfile::tempdir().expect("a folder");
     let [url, key] = ["archive", "key"].map(|name| folder.path().join(name).display().to_string());
     fs::write(&key, "1".repeat(64)).expect("a key");
@@ -205,7 +205,7 @@ async fn start_without_the_archives_mount_writes_nothing_locally() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn verify_claims_no_absent_hash_and_fails_for_an_old_archive() {
+async fn verify_reports_a_missing_hash_and_fails_for_a_stale_archive() {
     let folder = tempfile::tempdir().expect("a folder");
     let options = Options::single().env("RAFT_ARCHIVE_URL", folder.path().display().to_string());
     let mut cluster = Cluster::start(options).await;

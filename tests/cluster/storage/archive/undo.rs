@@ -95,7 +95,8 @@ async fn undo_asks_first_and_skips_locks_and_keys_that_changed_meanwhile() {
     assert_has(&run(&mut cluster, &undo, 1), &[tally, "Nothing was written"]);
     let skipped = ["/a/leased: its lease has ended", "/a/lock: it belongs to a live lease"];
     assert_has(&run(&mut cluster, &format!("{undo} --dry-run"), 0), &skipped);
-    // Without its preview an undo writes nothing, so the same tally follows below.
+    // A command fails if it cannot print. The undo then writes nothing, so the tally stays the
+    // same.
     for line in [&format!("{undo} --yes")[..], "list"] {
         let full = std::fs::File::options().write(true).open("/dev/full").expect("a device");
         let mut blind = cluster.member(1).command();
@@ -106,7 +107,8 @@ async fn undo_asks_first_and_skips_locks_and_keys_that_changed_meanwhile() {
     let mut asking = cluster.member(1).command();
     asking.arg("archive").args(undo.split(' ')).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut asking = asking.spawn().expect("it runs");
-    let (mut output, mut text) = (BufReader::new(asking.stdout.take().unwrap()), String::new());
+    let mut output = BufReader::new(asking.stdout.take().unwrap());
+    let mut text = String::new();
     while !text.contains(tally) {
         assert!(output.read_line(&mut text).expect("a line") > 0, "{text}");
     }
@@ -137,8 +139,9 @@ async fn undo_has_only_the_rights_of_its_user() {
     let (_folder, options) = archiving();
     let (mut cluster, _) = with_users(options).await;
     archived(&mut cluster, 1).await;
-    let (root, ann) = (login(&mut cluster, 1, "root").await, login(&mut cluster, 1, "ann").await);
-    // The keys `a` and `ab`.
+    let root = login(&mut cluster, 1, "root").await;
+    let ann = login(&mut cluster, 1, "ann").await;
+    // The keys are `a` and `ab` in Base64.
     for (path, token, key) in [
         ("put", &root, "YQ=="),
         ("put", &root, "YWI="),
@@ -160,17 +163,18 @@ async fn undo_has_only_the_rights_of_its_user() {
     let denied = ["ab: etcdserver: permission denied", "Returned 1 key", "is the right cluster"];
     assert_has(&run(&mut cluster, undo, 1), &denied);
     assert_has(&run(&mut cluster, &format!("{undo} --user root:root"), 0), &["Returned 1 key"]);
-    // Without a filter, the user needs only the keys of the revision.
+    // Without a filter, the user needs permission only for the keys that the revision changed.
     assert_has(&run(&mut cluster, "undo --since 4 --until 4 --yes", 0), &["done already"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn undo_uses_tls_and_refuses_the_archive_of_another_cluster() {
-    let (files, (_folder, options)) = (Files::new(), archiving());
+    let files = Files::new();
+    let (_folder, options) = archiving();
     let mut cluster = files.cluster(options).await;
     cluster.member(1).start();
     archived(&mut cluster, 1).await;
-    let other = Cluster::start(Options::single()).await;
+    let mut other = Cluster::start(Options::single()).await;
     for (client, value) in [(cluster.client(1), "own"), (other.client(1), "other")] {
         client.surely_put("/a/kept", value).await;
         client.surely_put("/a/gone", value).await;
@@ -178,15 +182,15 @@ async fn undo_uses_tls_and_refuses_the_archive_of_another_cluster() {
     }
     archived(&mut cluster, 4).await;
 
-    let (undo, mut other) = ("undo --prefix /a/ --to 3 --yes", other);
+    let undo = "undo --prefix /a/ --to 3 --yes";
     let elsewhere = format!("{undo} --endpoints http://{}", other.member(1).client_addr);
     let text = run(&mut cluster, &elsewhere, 1);
     assert!(text.contains("never had revision 3") || text.contains("no history of"), "{text}");
     assert_eq!(other.client(1).sure_value("/a/gone").await, None);
 
     let [cert, key] = ["alice.pem", "alice-key.pem"].map(|name| files.path(name));
-    let own = format!("{undo} --cert {} --key {}", cert.display(), key.display());
-    assert_has(&run(&mut cluster, &own, 0), &["Returned 1 key"]);
+    let with_tls = format!("{undo} --cert {} --key {}", cert.display(), key.display());
+    assert_has(&run(&mut cluster, &with_tls, 0), &["Returned 1 key"]);
     assert_eq!(cluster.client(1).sure_value("/a/gone").await.expect("a value"), b"own");
 }
 
@@ -197,7 +201,7 @@ async fn undo_recognises_another_cluster_by_keys_outside_the_prefix() {
     archived(&mut cluster, 1).await;
     let mut other = Cluster::start(Options::single()).await;
     for (client, value) in [(cluster.client(1), "own"), (other.client(1), "other")] {
-        // The clusters have more old keys in common than the undo compares.
+        // Give both clusters more identical old keys than the undo samples to identify a cluster.
         for number in 0..10 {
             client.surely_put(&format!("/common/{number}"), "same").await;
         }
@@ -229,7 +233,7 @@ async fn undo_that_restores_nothing_fails_unless_it_is_a_repetition() {
     for key in ["/other", "/app/a", "/part/a", "/part/b"] {
         client.surely_put(key, "good").await;
     }
-    // The revisions 6, 7 and 8.
+    // These changes get the revisions 6, 7 and 8.
     client.delete("/app/a").await.expect("a deletion");
     client.delete("/part/a").await.expect("a deletion");
     client.surely_put("/junk/a", "bad").await;
@@ -262,7 +266,7 @@ async fn undo_that_restores_nothing_fails_unless_it_is_a_repetition() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn undo_sees_later_work_that_is_not_archived_yet() {
+async fn undo_detects_later_writes_that_are_not_archived_yet() {
     let (_folder, options) = archiving();
     let mut cluster = Cluster::start(options).await;
     archived(&mut cluster, 1).await;
@@ -286,7 +290,7 @@ async fn undo_sees_later_work_that_is_not_archived_yet() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn undo_without_an_end_waits_for_the_latest_changes() {
+async fn undo_without_until_waits_for_the_latest_changes_to_be_archived() {
     let (_folder, options) = archiving();
     let mut cluster = Cluster::start(options.env(INTERVAL, "5000")).await;
     archived(&mut cluster, 1).await;
@@ -297,7 +301,7 @@ async fn undo_without_an_end_waits_for_the_latest_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn released_leader_key_returns_only_on_request() {
+async fn released_leader_key_is_restored_only_with_include_leased() {
     let (_folder, options) = archiving();
     let mut cluster = Cluster::start(options).await;
     archived(&mut cluster, 1).await;

@@ -17,7 +17,8 @@ use super::undo::archiving;
 
 const SEEDS: u64 = 12;
 
-/// The flags of a filter, with `@` for the seed's folder, and the keys that it selects.
+/// A filter's flags, and a predicate for the keys that it selects. `@` stands for the key prefix of
+/// the current seed.
 type Filter = (&'static str, fn(&str) -> bool);
 
 const FILTERS: [Filter; 4] = [
@@ -30,8 +31,8 @@ const FILTERS: [Filter; 4] = [
 /// The values of the keys after each revision.
 type History = BTreeMap<i64, BTreeMap<String, Vec<u8>>>;
 
-/// One write below `root`, in one of the first `folders`. Each value is unique. Returns the
-/// revision, unless nothing changed.
+/// Makes a random put or deletion below `root`, in one of the first `folders` folders. Each value
+/// is unique. Returns the revision, or `None` if nothing changed.
 async fn write(client: &Client, rng: &mut StdRng, root: &str, folders: usize) -> Option<i64> {
     let folder = format!("{root}{}", ["a", "b", "c"][rng.random_range(0..folders)]);
     let (number, value) = (rng.random_range(0..4), rng.random::<u64>().to_string());
@@ -51,7 +52,7 @@ async fn write(client: &Client, rng: &mut StdRng, root: &str, folders: usize) ->
     let done = client.kv().txn(pb::TxnRequest { success, ..<_>::default() }).await;
     let done = done.expect("a write").into_inner();
     let has_changed = done.responses.iter().any(
-        |one| !matches!(&one.response, Some(Outcome::ResponseDeleteRange(of)) if of.deleted == 0),
+        |op| !matches!(&op.response, Some(Outcome::ResponseDeleteRange(of)) if of.deleted == 0),
     );
     has_changed.then(|| done.header.expect("a header").revision)
 }
@@ -72,7 +73,7 @@ async fn history(client: &Client, root: &str, first: i64) -> History {
     history
 }
 
-/// One undo, and what surrounded it.
+/// The parameters of one undo, and the writes that other clients made.
 struct Trial {
     since: i64,
     until: i64,
@@ -83,32 +84,45 @@ struct Trial {
     foreign: BTreeSet<i64>,
 }
 
+/// How the undo has treated a key.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Treatment {
+    /// The key needed no undo.
+    Unaffected,
+    /// The undo restored the earlier state.
+    Restored,
+    /// The undo skipped the key to preserve a later write.
+    Skipped,
+}
+
 impl Trial {
-    /// Returns whether the undo wrote the key, and whether it spared later work.
-    fn check(&self, history: &History, key: &str, is_selected: bool) -> Result<[bool; 2], &str> {
+    /// Returns how the undo has treated `key`, or how that deviates from the model.
+    fn check(&self, history: &History, key: &str, is_selected: bool) -> Result<Treatment, &str> {
         let value = |revision: i64| history[&revision].get(key);
         let changes: Vec<i64> =
             history.keys().skip(1).copied().filter(|at| value(*at) != value(at - 1)).collect();
-        let (theirs, own): (Vec<i64>, Vec<i64>) =
+        let (by_clients, by_undo): (Vec<i64>, Vec<i64>) =
             changes.iter().partition(|at| self.foreign.contains(at));
         let is_mistake =
-            is_selected && theirs.iter().any(|at| (self.since..=self.until).contains(at));
+            is_selected && by_clients.iter().any(|at| (self.since..=self.until).contains(at));
         let later = |up_to: i64| {
             let after = if self.overwrites { self.began } else { self.until };
-            theirs.iter().copied().filter(move |at| (after + 1..up_to).contains(at))
+            by_clients.iter().copied().filter(move |at| (after + 1..up_to).contains(at))
         };
-        match own[..] {
-            [] if !is_mistake || value(self.began) == value(self.since - 1) => Ok([false; 2]),
-            [] if later(i64::MAX).next().is_some() => Ok([false, true]),
-            [] => Err("is not taken back"),
+        match by_undo[..] {
+            [] if !is_mistake || value(self.began) == value(self.since - 1) => {
+                Ok(Treatment::Unaffected)
+            }
+            [] if later(i64::MAX).next().is_some() => Ok(Treatment::Skipped),
+            [] => Err("is not restored"),
             [_] if !is_mistake => Err("is written without a selected change"),
             [at] if value(at) != value(self.since - 1) => Err("has a wrong value"),
-            // `--overwrite` takes the key as the preview finds it. No guard sees a key that comes
-            // and goes in the instant before the write.
+            // The undo may overwrite later writes in two cases: with `--overwrite`, or if the key
+            // was created and deleted while the undo ran, which its transaction cannot detect.
             [at] if self.overwrites
-                || later(at).all(|one| one > self.began && value(at - 1).is_none()) =>
+                || later(at).all(|change| change > self.began && value(at - 1).is_none()) =>
             {
-                Ok([true, false])
+                Ok(Treatment::Restored)
             }
             [_] => Err("has lost later work"),
             _ => Err("is written twice"),
@@ -121,10 +135,13 @@ async fn undo_of_a_range_agrees_with_the_model() {
     let (_folder, options) = archiving();
     let mut cluster = Cluster::start(options).await;
     archived(&mut cluster, 1).await;
-    let (client, mut reached) = (cluster.client(1).clone(), [false; 2]);
+    let client = cluster.client(1).clone();
+    let mut reached = BTreeSet::new();
     for seed in 0..SEEDS {
-        let (mut rng, root) = (StdRng::seed_from_u64(seed), format!("/{seed:02}/"));
-        let (first, mut made) = (revision(&client).await, Vec::new());
+        let mut rng = StdRng::seed_from_u64(seed);
+        let root = format!("/{seed:02}/");
+        let first = revision(&client).await;
+        let mut made = Vec::new();
         while made.len() < 30 {
             made.extend(write(&client, &mut rng, &root, 3).await);
         }
@@ -133,7 +150,7 @@ async fn undo_of_a_range_agrees_with_the_model() {
         let began = made[29];
         archived(&mut cluster, began).await;
 
-        // The first command after the list takes back all listed changes.
+        // Use the first command that `archive log` suggests, which undoes all listed changes.
         let log = format!("log {} --since {since} --until {until}", filter.replace('@', &root));
         let (_, listed) = command(&mut cluster, &log.split_whitespace().collect::<Vec<_>>());
         let pasted = listed.lines().find_map(|line| line.strip_prefix("  raft-node archive "));
@@ -167,8 +184,10 @@ async fn undo_of_a_range_agrees_with_the_model() {
         for key in history.values().flat_map(BTreeMap::keys).collect::<BTreeSet<_>>() {
             let seen = trial.check(&history, key, selects(key));
             let seen = seen.unwrap_or_else(|why| panic!("{key} {why}: {undo}\n{listed}\n{text}"));
-            reached = [reached[0] || seen[0], reached[1] || seen[1]];
+            reached.insert(seen);
         }
     }
-    assert_eq!(reached, [true; 2], "some keys return, and some are spared");
+    for treatment in [Treatment::Restored, Treatment::Skipped] {
+        assert!(reached.contains(&treatment), "no key was {treatment:?}");
+    }
 }
