@@ -38,7 +38,7 @@ async fn nospace_alarm_is_raised_at_quota_and_clears_itself() {
             Ok(_) => written += 1,
             Err(status) => break status,
         }
-        assert!(written < 64, "4 MiB were never full");
+        assert!(written < 64, "the quota of 4 MiB was never reached");
     };
     assert_eq!((refusal.code(), refusal.message()), (Code::ResourceExhausted, NO_SPACE));
     within(TIMEOUT, "the alarm is raised", async || {
@@ -49,7 +49,7 @@ async fn nospace_alarm_is_raised_at_quota_and_clears_itself() {
     .await;
     for id in cluster.ids() {
         let other = cluster.client(id).clone();
-        let refusal = other.put("small", "v").await.expect_err("the alarm is the cluster's");
+        let refusal = other.put("small", "v").await.expect_err("the alarm is cluster-wide");
         assert_eq!((refusal.code(), refusal.message()), (Code::ResourceExhausted, NO_SPACE));
         other.get("fill/0").await.expect("reads go on");
         let errors = other.status().await.expect("a status").errors;
@@ -133,7 +133,7 @@ async fn lagging_follower_accepts_writes_after_disarm() {
         cluster.member(lagging).freeze();
         let cleared = alarm(&leader, AlarmAction::Deactivate, lead.id, AlarmType::Nospace).await;
         cleared.expect("cleared");
-        // The put waits in the follower's socket, beside the entry that clears the alarm.
+        // The follower finds both the put and the entry that clears the alarm when it thaws.
         let thaw = async {
             leader.get("k").await.expect("a read");
             cluster.member(lagging).thaw();
@@ -142,17 +142,17 @@ async fn lagging_follower_accepts_writes_after_disarm() {
     }
 }
 
-/// The rules have a table in `node::space`. This shows that the leader learns the quotas, and who
-/// is away.
+/// Checks that the leader knows each member's quota and which members are down. The tests of
+/// `node::space` cover the detailed rules.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn small_member_limits_the_cluster_and_its_alarm_ends_without_it() {
+async fn smallest_quota_limits_writes_and_its_alarm_clears_while_the_member_is_down() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     cluster.kill(3);
     cluster.member(3).set("RAFT_QUOTA_BYTES", "4MiB");
     cluster.restart(3);
     cluster.settled().await;
     cluster.lead_with(1, &[1, 2, 3]).await;
-    // The advice needs every member's report, which has the quota.
+    // Running `doctor` makes the leader fetch every member's report, which includes the quota.
     doctor_says(cluster.member(1), 0, "sees nothing that needs attention").await;
     let client = cluster.client(1).clone();
     within(TIMEOUT, "the large member to refuse a write", async || {
@@ -175,7 +175,7 @@ async fn small_member_limits_the_cluster_and_its_alarm_ends_without_it() {
 
     cluster.kill(3);
     doctor_says(cluster.member(1), 1, "node3 has not answered").await;
-    assert_eq!(listed(&client).await, [(3, AlarmType::Nospace)], "it could not hold more data");
+    assert_eq!(listed(&client).await, [(3, AlarmType::Nospace)], "member 3 is still full");
     let revision = client.get("k").await.expect("a read").header.expect("a header").revision;
     let compact = pb::CompactionRequest { revision, physical: false };
     client.timely(client.kv().compact(compact)).await.expect("a compaction");

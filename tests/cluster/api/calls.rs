@@ -50,7 +50,7 @@ impl Connection {
             .expect("a request")
     }
 
-    /// The status of a put, over this connection.
+    /// Sends a put over this connection, and returns its status code.
     pub async fn put(&self, key: &str) -> Result<Code, h2::Error> {
         let status = self.call(Self::head("/etcdserverpb.KV/Put"), put(key)).await?;
         Ok(grpc_status(&status))
@@ -58,7 +58,7 @@ impl Connection {
 
     /// Opens a stream of messages.
     pub async fn stream(&self, path: &str) -> (ResponseFuture, SendStream<Bytes>) {
-        let mut requests = self.0.clone().ready().await.expect("the connection stands");
+        let mut requests = self.0.clone().ready().await.expect("the connection is open");
         requests.send_request(Self::head(path), false).expect("a stream")
     }
 
@@ -79,20 +79,20 @@ impl Connection {
     }
 
     /// Makes `count` calls and cancels each as soon as it is sent.
-    async fn give_up(&self, count: usize) {
-        /// Below the limit of concurrent streams per connection.
+    async fn send_and_cancel(&self, count: usize) {
+        /// The batch size, which is below the limit of concurrent streams per connection.
         const AT_ONCE: usize = 500;
         let mut left = count;
         while left > 0 {
             let mut calls = Vec::new();
             for _ in 0..left.min(AT_ONCE) {
-                let mut requests = self.0.clone().ready().await.expect("the connection stands");
+                let mut requests = self.0.clone().ready().await.expect("the connection is open");
                 let head = Self::head("/etcdserverpb.KV/Put");
                 let (answer, mut body) = requests.send_request(head, false).expect("a call");
                 body.send_data(put("given up"), true).expect("a body");
                 calls.push((answer, body));
             }
-            // The connection's own task writes them.
+            // Yield, so that the connection's task sends the calls before they are cancelled.
             for _ in 0..100 {
                 tokio::task::yield_now().await;
             }
@@ -117,9 +117,9 @@ async fn cancelled_calls_keep_the_connection_usable() {
     for count in [300, 10_000] {
         // The calls queue up while the member is frozen, so it sees them and their resets at once.
         cluster.member(1).freeze();
-        connection.give_up(300).await;
+        connection.send_and_cancel(300).await;
         cluster.member(1).thaw();
-        connection.give_up(count).await;
+        connection.send_and_cancel(count).await;
         let after = tokio::time::timeout(TIMEOUT, connection.put("after")).await;
         assert_eq!(after.expect("an answer in time").expect("the same connection"), Code::Ok);
     }
@@ -132,7 +132,7 @@ async fn peer_port_tolerates_cancelled_calls() {
     let connection = Connection::open(&cluster.member(1).peer_addr.clone()).await;
     connection.put("before").await.expect("an answer");
     cluster.member(1).freeze();
-    connection.give_up(200).await;
+    connection.send_and_cancel(200).await;
     cluster.member(1).thaw();
     connection.put("after").await.expect("the same connection");
 }
@@ -148,7 +148,7 @@ async fn call_ends_at_client_deadline() {
     let mut limited = head();
     limited.headers_mut().insert("grpc-timeout", HeaderValue::from_static("100m"));
     let waited = tokio::time::timeout(TIMEOUT, connection.call(limited, lock())).await;
-    let ended = waited.expect("an answer in time").expect("the connection stands");
+    let ended = waited.expect("an answer in time").expect("the connection is open");
     let status = Status::from_header_map(&ended).expect("a status");
     let expected = (Code::DeadlineExceeded, "context deadline exceeded");
     assert_eq!((status.code(), status.message()), expected);
@@ -166,7 +166,7 @@ async fn compressed_requests_are_served_up_to_the_limit() {
     };
     client.timely(kv.put(put(1000))).await.expect("a write");
     assert_eq!(client.value("k").await.expect("a read"), Some(vec![b'v'; 1000]));
-    // A few kilobytes on the wire.
+    // The limit applies after decompression: this request is small on the wire.
     let bomb = client.timely(kv.put(put(64 << 20))).await.expect_err("too large");
     assert_eq!(bomb.code(), Code::ResourceExhausted, "{bomb}");
     client.timely(kv.put(put(1000))).await.expect("a write");
@@ -181,7 +181,7 @@ fn with_metadata(bytes: usize) -> tonic::Request<pb::RangeRequest> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn metadata_is_accepted_or_refused_by_name() {
+async fn oversized_metadata_is_refused_with_resource_exhausted() {
     let cluster = Cluster::start(Options::single()).await;
     let client: &Client = cluster.client(1);
     let mut kv = client.kv();
@@ -197,7 +197,7 @@ async fn metadata_is_accepted_or_refused_by_name() {
 
 const GOAWAY: u8 = 7;
 
-/// A frame of HTTP/2.
+/// Encodes an HTTP/2 frame.
 fn frame(kind: u8, flags: u8, stream: u32, body: &[u8]) -> Vec<u8> {
     let len = u32::try_from(body.len()).expect("short").to_be_bytes();
     [&len[1..], &[kind, flags], &stream.to_be_bytes(), body].concat()
@@ -229,7 +229,8 @@ async fn answered(connection: &mut TcpStream, stream: u32) -> Vec<u8> {
     }
 }
 
-/// What Go's clients up to 3.4 and of 3.5.0 send, and gRPC's C core for a list of addresses.
+/// Go clients up to 3.5.0 send an invalid `:authority`. So does gRPC's C core if it is given a list
+/// of addresses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_authority_is_served_on_both_ports() {
     const HEADERS: u8 = 1;
@@ -253,7 +254,7 @@ async fn any_authority_is_served_on_both_ports() {
             for (block, stream) in [fields.concat(), again].into_iter().zip(&mut streams) {
                 let frames = [
                     frame(HEADERS, 4, stream, &block),
-                    // h2 alone would close the connection at the 101st of these.
+                    // By default, h2 would close the connection at the 101st empty DATA frame.
                     frame(DATA, 0, stream, &[]).repeat(20),
                     frame(DATA, 1, stream, &framed(&())),
                 ];
@@ -268,26 +269,26 @@ async fn any_authority_is_served_on_both_ports() {
 
 /// The client reads no response, so the member stops reading its requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn small_messages_on_a_stalled_stream_are_slowed() {
+async fn stalled_streams_get_backpressure_and_keep_their_connection() {
     let mut cluster = Cluster::start(Options::single()).await;
     let connection = Connection::open(&cluster.member(1).client_addr.clone()).await;
     let mut streams = Vec::new();
     for _ in 0..2 {
         streams.push(connection.stream("/etcdserverpb.Lease/LeaseKeepAlive").await);
     }
-    // The frames of the two streams alternate, so the member cannot join them.
+    // The frames of the two streams alternate, so the member cannot coalesce them.
     let message = framed(&pb::LeaseKeepAliveRequest { id: i64::MAX });
     let count = (512 << 10) / message.len();
     for _ in 0..count {
         for (_, requests) in &mut streams {
-            requests.send_data(message.clone(), false).expect("the stream stands");
+            requests.send_data(message.clone(), false).expect("the stream is open");
         }
     }
     for _ in 0..100 {
         assert_eq!(connection.put("beside").await.expect("the same connection"), Code::Ok);
     }
     for (responses, mut requests) in streams {
-        requests.send_data(Bytes::new(), true).expect("the stream stands");
+        requests.send_data(Bytes::new(), true).expect("the stream is open");
         let mut responses = responses.await.expect("a response").into_body();
         assert_eq!(messages::<pb::LeaseKeepAliveResponse>(&mut responses).await.len(), count);
     }
@@ -297,7 +298,7 @@ async fn small_messages_on_a_stalled_stream_are_slowed() {
 pub async fn messages<M: Message + Default>(body: &mut h2::RecvStream) -> Vec<M> {
     let mut bytes = Vec::new();
     while let Some(data) = tokio::time::timeout(TIMEOUT, body.data()).await.expect("in time") {
-        let data = data.expect("the stream stands");
+        let data = data.expect("the stream is open");
         body.flow_control().release_capacity(data.len()).expect("it was received");
         bytes.extend(data);
     }

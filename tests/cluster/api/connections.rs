@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// The time until the member closes a connection that sends `opening` and then nothing.
-async fn lasts(addr: &str, opening: &[u8]) -> Duration {
+async fn time_until_closed(addr: &str, opening: &[u8]) -> Duration {
     let start = Instant::now();
     let mut stream = TcpStream::connect(addr).await.expect("connect");
     stream.write_all(opening).await.expect("send");
@@ -41,18 +41,18 @@ async fn without_body(addr: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_request_times_out_but_idle_stream_stays() {
     let mut cluster = Cluster::start(Options::single()).await;
-    let (clients, peers) =
-        (cluster.member(1).client_addr.clone(), cluster.member(1).peer_addr.clone());
+    let clients = cluster.member(1).client_addr.clone();
+    let peers = cluster.member(1).peer_addr.clone();
     let idle = cluster.client(1).clone();
     idle.surely_put("before", "1").await;
     let half = &PREFACE[..12];
     let header = b"GET /health HTTP/1.1\r\nHost: member\r\n";
     let (silent, half, header, silent_peer, half_peer, bodiless) = tokio::join!(
-        lasts(&clients, b""),
-        lasts(&clients, half),
-        lasts(&clients, header),
-        lasts(&peers, b""),
-        lasts(&peers, half),
+        time_until_closed(&clients, b""),
+        time_until_closed(&clients, half),
+        time_until_closed(&clients, header),
+        time_until_closed(&peers, b""),
+        time_until_closed(&peers, half),
         without_body(&clients),
     );
     for (what, lasted, documented_s) in [
@@ -70,7 +70,7 @@ async fn stalled_request_times_out_but_idle_stream_stays() {
         let name = format!("raft_node_client_connections_{name}_total");
         assert_eq!(harness::http::gauge(&clients, &name).await, expected, "{name}");
     }
-    idle.put("after", "1").await.expect("the idle connection stands");
+    idle.put("after", "1").await.expect("the idle connection is still open");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

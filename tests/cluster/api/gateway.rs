@@ -115,7 +115,8 @@ async fn hasleader_header_fails_without_leader() {
     let (_cluster, addr) = without_leader().await;
     let wants = "Grpc-Metadata-hasleader: true\r\n";
     let answer = Exchange::begin(&addr, "/v3/watch", wants, Some("{}")).await.whole().await;
-    // A member that starts cannot tell whether its cluster has a leader (ADR 51).
+    // The error is not "no leader": a starting member cannot know whether there is a leader (ADR
+    // 51).
     let expected = json!({"code": 14, "message": "etcdserver: member is not ready"});
     assert_eq!((answer.status, value(&answer)), (503, expected));
 }

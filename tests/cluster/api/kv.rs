@@ -1,4 +1,4 @@
-//! `etcdserverpb.KV`.
+//! The `etcdserverpb.KV` service.
 
 use harness::Cluster;
 use harness::steps::kv::{lone, put, range, refused, revision};
@@ -11,7 +11,7 @@ fn keys(response: &pb::RangeResponse) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn revisions_count_writes() {
+async fn each_write_increments_the_revision() {
     let cluster = lone().await;
     let client = cluster.client(1);
     let empty = client.get("k").await.expect("a read");
@@ -48,7 +48,7 @@ fn delete(key: &str, end: &str) -> pb::DeleteRangeRequest {
     }
 }
 
-/// `a`, `b/1`, `b/2` and `c`, written in this order, with values from 3 down to 0.
+/// Starts a member and writes `a`, `b/1`, `b/2` and `c` in this order, with values from 3 to 0.
 async fn four_keys() -> Cluster {
     let cluster = lone().await;
     for (key, value) in [("a", "3"), ("b/1", "2"), ("b/2", "1"), ("c", "0")] {
@@ -118,7 +118,7 @@ async fn puts_with_conflicting_options_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_are_bytes() {
+async fn keys_may_be_arbitrary_bytes() {
     let cluster = lone().await;
     let client = cluster.client(1);
     let any = vec![0, 255, 128];
@@ -163,7 +163,7 @@ async fn compaction_drops_history_permanently() {
     let gone = "etcdserver: mvcc: required revision has been compacted";
     let ahead = "etcdserver: mvcc: required revision is a future revision";
     for life in 1..=2 {
-        let at_floor = client.range(past(3)).await.expect("the floor itself stays");
+        let at_floor = client.range(past(3)).await.expect("the compacted revision is readable");
         assert_eq!(&at_floor.kvs[0].value[..], b"2", "life {life}");
         refused(client.range(past(2)).await, Code::OutOfRange, gone);
         let again = client.timely(client.kv().compact(compact(3))).await;
@@ -178,7 +178,7 @@ async fn compaction_drops_history_permanently() {
     }
 }
 
-/// A large answer must neither be cut nor refused on its way.
+/// A large response must be neither truncated nor refused.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn response_may_exceed_the_request_limit() {
     let cluster = lone().await;
@@ -207,7 +207,11 @@ async fn hash_at_revision_survives_compaction_to_it() {
         let compaction = pb::CompactionRequest { revision, physical: true };
         client.kv().compact(compaction).await.expect("compacted");
         assert_eq!(hash(revision).await.expect("a hash"), before);
-        assert_eq!(hash(9).await.expect("a hash").1, revision, "later ones cover what is left");
+        assert_eq!(
+            hash(9).await.expect("a hash").1,
+            revision,
+            "later hashes start at the compaction"
+        );
     }
     let compacted = "etcdserver: mvcc: required revision has been compacted";
     refused(hash(4).await, Code::OutOfRange, compacted);

@@ -50,9 +50,9 @@ async fn fifty_thousand_leases_of_one_client_survive_a_failover() {
     cluster.member(lead.id).freeze();
     for id in ids.clone() {
         let request = framed(&pb::LeaseKeepAliveRequest { id });
-        requests.send_data(request, false).expect("the stream stands");
+        requests.send_data(request, false).expect("the stream is open");
     }
-    requests.send_data(Bytes::new(), true).expect("the stream stands");
+    requests.send_data(Bytes::new(), true).expect("the stream is open");
     let mut responses = responses.await.expect("a response").into_body();
     let renewed = messages::<pb::LeaseKeepAliveResponse>(&mut responses).await;
     assert!(renewed.iter().map(|lease| (lease.id, lease.ttl)).eq(ids.map(|id| (id, TTL_S))));

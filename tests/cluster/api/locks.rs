@@ -35,10 +35,10 @@ fn lock(client: &Client, lease: i64) -> JoinHandle<Result<String, Status>> {
     })
 }
 
-async fn waits(client: &Client, key: &str) {
-    eventually(&format!("{key} to wait"), async || {
+async fn wait_until_queued(client: &Client, key: &str) {
+    eventually(&format!("{key} to be queued"), async || {
         let found = client.get(key).await.map_err(|status| status.to_string())?;
-        if found.count == 1 { Ok(()) } else { Err("it has no place".to_owned()) }
+        if found.count == 1 { Ok(()) } else { Err("the key does not exist".to_owned()) }
     })
     .await;
 }
@@ -47,22 +47,22 @@ async fn waits(client: &Client, key: &str) {
 async fn lock_is_granted_in_arrival_order() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     cluster.settled().await;
-    let [one, two, three] = [1, 2, 3].map(|id| cluster.client(id).clone());
+    let [client1, client2, client3] = [1, 2, 3].map(|id| cluster.client(id).clone());
     for id in 1..=3 {
-        lease(&one, id).await;
+        lease(&client1, id).await;
     }
-    assert_eq!(lock(&one, 1).await.expect("no panic").expect("it is free"), "m/1");
-    assert_eq!(lock(&two, 1).await.expect("no panic").expect("it has it"), "m/1");
-    let second = lock(&two, 2);
-    waits(&one, "m/2").await;
-    let third = lock(&three, 3);
-    waits(&one, "m/3").await;
+    assert_eq!(lock(&client1, 1).await.expect("no panic").expect("it is free"), "m/1");
+    assert_eq!(lock(&client2, 1).await.expect("no panic").expect("the same lease"), "m/1");
+    let second = lock(&client2, 2);
+    wait_until_queued(&client1, "m/2").await;
+    let third = lock(&client3, 3);
+    wait_until_queued(&client1, "m/3").await;
     assert!(!second.is_finished() && !third.is_finished());
-    let mut locks = LockClient::new(three.channel());
+    let mut locks = LockClient::new(client3.channel());
     locks.unlock(UnlockRequest { key: "m/1".into() }).await.expect("unlocked");
     assert_eq!(second.await.expect("no panic").expect("it is next"), "m/2");
     assert!(!third.is_finished());
-    revoke(&one, 2).await;
+    revoke(&client1, 2).await;
     assert_eq!(third.await.expect("no panic").expect("it is next"), "m/3");
 }
 
@@ -75,7 +75,7 @@ async fn lock_waiter_fails_when_its_lease_ends() {
     }
     lock(client, 1).await.expect("no panic").expect("it is free");
     let waiter = lock(client, 2);
-    waits(client, "m/2").await;
+    wait_until_queued(client, "m/2").await;
     revoke(client, 2).await;
     let refusal = waiter.await.expect("no panic").expect_err("its lease has ended");
     let expected = (Code::Unknown, "mutex: session is expired");
@@ -94,13 +94,13 @@ async fn cancelled_lock_waiter_leaves_the_queue() {
     }
     lock(client, 1).await.expect("no panic").expect("it is free");
     let gone = lock(client, 2);
-    waits(client, "m/2").await;
+    wait_until_queued(client, "m/2").await;
     let last = lock(client, 3);
-    waits(client, "m/3").await;
+    wait_until_queued(client, "m/3").await;
     gone.abort();
-    eventually("the place to be given up", async || {
+    eventually("the waiter to leave the queue", async || {
         let found = client.get("m/2").await.map_err(|status| status.to_string())?;
-        if found.count == 0 { Ok(()) } else { Err("it has its place".to_owned()) }
+        if found.count == 0 { Ok(()) } else { Err("its key still exists".to_owned()) }
     })
     .await;
     let mut locks = LockClient::new(client.channel());
@@ -117,7 +117,7 @@ async fn lock_waiter_gets_retryable_error_when_member_stops() {
     }
     lock(&client, 1).await.expect("no panic").expect("it is free");
     let waiter = lock(&client, 2);
-    waits(&client, "m/2").await;
+    wait_until_queued(&client, "m/2").await;
     cluster.stop(1).await;
     let refusal = waiter.await.expect("no panic").expect_err("the member stops");
     assert_eq!(refusal.code(), Code::Unavailable, "{refusal:?}");
@@ -159,7 +159,7 @@ async fn observer_sees_every_leader_and_proclamation_across_failover() {
     assert_eq!((&first.key[..], first.lease), (&b"e/1"[..], 1));
     assert_eq!(next().await, "1");
     let waiting = campaign(&other, 2);
-    waits(&client, "e/2").await;
+    wait_until_queued(&client, "e/2").await;
     let request = ProclaimRequest { leader: Some(first.clone()), value: "news".into() };
     elections.proclaim(request).await.expect("it leads");
     assert_eq!(next().await, "news");
@@ -177,8 +177,8 @@ async fn observer_sees_every_leader_and_proclamation_across_failover() {
     assert_eq!((refusal.code(), refusal.message()), (Code::Unknown, "election: not leader"));
 }
 
-/// A lock is advisory: a former holder may not know yet that it lost the lock. Its write then has
-/// no effect if it compares the lock's key.
+/// A former holder may not know yet that it has lost the lock. Its write has no effect if the
+/// transaction compares the create revision of the lock's key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn former_lock_holder_is_fenced_by_key_revision() {
     let cluster = Cluster::start(Options::single()).await;
@@ -198,10 +198,10 @@ async fn former_lock_holder_is_fenced_by_key_revision() {
         let txn = pb::TxnRequest { compare: vec![compare], success: vec![put], failure: vec![] };
         client.timely(client.kv().txn(txn)).await.expect("an answer").succeeded
     };
-    assert!(fenced().await, "the holder writes");
+    assert!(fenced().await, "the holder's write must succeed");
     revoke(client, 7).await;
-    // Another holder, with a newer key.
+    // Another client takes the lock.
     lease(client, 8).await;
     lock(client, 8).await.expect("it does not panic").expect("it is free again");
-    assert!(!fenced().await, "who was the holder does not");
+    assert!(!fenced().await, "the former holder's write must fail");
 }

@@ -1,4 +1,4 @@
-//! The membership and the status of members, by etcd's services and by `NodeRegistration`.
+//! Membership and member status through etcd's services and through `NodeRegistration`.
 
 use harness::{Client, Cluster, Options, TIMEOUT, eventually, within};
 use raft_node::proto::etcdserverpb as pb;
@@ -19,12 +19,12 @@ async fn a_member_that_is_down_is_listed_with_its_name_and_urls() {
         .collect();
     let listed = async |cluster: &Cluster, by: u64| {
         let client = cluster.client(by).clone();
-        within(TIMEOUT, "all members to be listed as they are called", async || {
+        within(TIMEOUT, "all members to be listed with their names and URLs", async || {
             let request = pb::MemberListRequest { linearizable: true };
             let list = client.timely(client.members().member_list(request)).await;
             let members = list.map_err(|status| status.to_string())?.members;
             let said: Vec<(String, Vec<String>)> =
-                members.into_iter().map(|one| (one.name, one.client_ur_ls)).collect();
+                members.into_iter().map(|member| (member.name, member.client_ur_ls)).collect();
             let expected: Vec<(String, Vec<String>)> =
                 (1..=3).map(|id| (format!("node{id}"), vec![urls[id - 1].clone()])).collect();
             if said == expected { Ok(()) } else { Err(format!("{said:?}")) }
@@ -32,7 +32,8 @@ async fn a_member_that_is_down_is_listed_with_its_name_and_urls() {
         .await;
     };
     listed(&cluster, lead.id).await;
-    // Until then the names and URLs may be known only from connection handshakes.
+    // Wait until each member has published its name and URLs in the log. Before that, the list may
+    // come from connection handshakes.
     for id in cluster.ids() {
         cluster.member(id).logged("published").await;
     }
@@ -77,7 +78,7 @@ async fn members_are_listed_with_their_addresses() {
     }
 }
 
-/// A node may register twice, on any member. Under an id in use, another address is refused.
+/// Registration is idempotent across members, but an existing id with a new address is refused.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_registration_adds_nodes_but_changes_no_address() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
@@ -90,12 +91,12 @@ async fn node_registration_adds_nodes_but_changes_no_address() {
         let found = listed(&client).await.into_iter().find(|member| member.id == 7);
         let found = found.expect("it is a member");
         assert_eq!(found.peer_ur_ls, [format!("http://{addr}")]);
-        assert!(found.is_learner, "it has caught up with nothing yet");
+        assert!(found.is_learner, "a new member starts as a learner");
     }
     let client = cluster.client(3).clone();
     let info = NodeInfo { id: "7".to_owned(), addr: "elsewhere:5001".to_owned() };
     let moved = client.timely(client.registration().register_node(info)).await;
-    assert_eq!(moved.expect_err("it is node7's").code(), Code::AlreadyExists);
+    assert_eq!(moved.expect_err("the id is in use").code(), Code::AlreadyExists);
     let lead = cluster.settled().await;
     let client = cluster.client(cluster.others(lead.id)[0]).clone();
     let request = pb::MemberRemoveRequest { id: 7 };
@@ -103,7 +104,7 @@ async fn node_registration_adds_nodes_but_changes_no_address() {
     gone.expect("a learner can go at any time");
     let info = NodeInfo { id: "7".to_owned(), addr: "node7:5001".to_owned() };
     let back = client.timely(client.registration().register_node(info)).await;
-    let back = back.expect_err("ids never come back");
+    let back = back.expect_err("a removed id cannot be reused");
     assert_eq!(back.code(), Code::FailedPrecondition);
     assert!(back.message().starts_with("a member of this id was removed"), "{back}");
 }
@@ -117,7 +118,7 @@ fn url(address: &str) -> Vec<String> {
     vec![format!("http://{address}")]
 }
 
-/// The errors have etcd's texts, by which its clients recognise them.
+/// The errors must have etcd's texts, because etcd's clients match on them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_are_added_and_removed_as_in_etcd() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
@@ -147,7 +148,7 @@ async fn members_are_added_and_removed_as_in_etcd() {
     }
     let voter = add("node5:5001", false).await.expect("room for a voter").member;
     let voter = voter.expect("the new one");
-    assert_eq!((voter.id, voter.is_learner), (5, true), "it learns first");
+    assert_eq!((voter.id, voter.is_learner), (5, true), "a new voter starts as a learner");
 
     let promote = async |id| {
         let answer = client.members().member_promote(pb::MemberPromoteRequest { id }).await;
@@ -181,13 +182,13 @@ async fn members_are_added_and_removed_as_in_etcd() {
         assert_eq!(twice.message(), "etcdserver: member not found");
     }
     let next = add("node4:5001", false).await.expect("room again").member.expect("the new one");
-    assert_eq!(next.id, 6, "an id is never given away twice");
+    assert_eq!(next.id, 6, "an id must never be reused");
     assert_eq!(listed(&client).await.len(), 4);
-    assert_eq!(cluster.settled().await, lead, "nobody was disturbed");
+    assert_eq!(cluster.settled().await, lead, "the leader must not change");
 }
 
-/// With two reachable voters, one may be removed only if the rest still have a quorum. A newly
-/// elected leader knows for certain that it has not heard from the dead member.
+/// A voter may be removed only if the remaining reachable voters are a quorum. The test transfers
+/// leadership first, because a new leader has had no contact with the dead member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_that_would_cost_the_quorum_is_refused() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
@@ -202,14 +203,14 @@ async fn a_removal_that_would_cost_the_quorum_is_refused() {
     let remove = async |id| {
         client.timely(client.members().member_remove(pb::MemberRemoveRequest { id })).await
     };
-    let refused = remove(lead.id).await.expect_err("one of two cannot decide alone");
+    let refused = remove(lead.id).await.expect_err("one of two voters is no quorum");
     let told = (refused.code(), refused.message());
     assert_eq!(told, (Code::Unavailable, "etcdserver: unhealthy cluster"));
-    remove(others[1]).await.expect("the dead one can go");
+    remove(others[1]).await.expect("the dead member can be removed");
     client.surely_put("k", "v").await;
 }
 
-/// etcd's other error: too few members ever started, rather than too few are reachable.
+/// The expected error is etcd's "not enough started members", rather than "unhealthy cluster".
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_voter_cannot_be_removed() {
     let cluster = Cluster::start(Options::single()).await;
@@ -269,7 +270,7 @@ async fn node_registration_heartbeat_reports_lost_leader() {
         cluster.kill(id);
     }
     let client = cluster.client(follower).clone();
-    within(TIMEOUT, "the follower to say that it has lost touch", async || {
+    within(TIMEOUT, "the follower to report the loss of its leader", async || {
         if client.in_touch().await.map_err(|status| status.to_string())? {
             Err("in touch".to_owned())
         } else {

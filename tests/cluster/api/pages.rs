@@ -3,7 +3,7 @@
 use harness::http::{gauge, get, request, request_with};
 use harness::{Cluster, Options, eventually};
 
-/// The metrics that `etcdctl check`, and dashboards and alerts for etcd, rely on.
+/// The metrics that `etcdctl check` and etcd's dashboards and alerts rely on.
 const FAMILIES: [&str; 34] = [
     "process_cpu_seconds_total",
     "process_max_fds",
@@ -113,8 +113,8 @@ async fn metrics_show_which_peers_are_reachable() {
     let lead = cluster.settled().await;
     let [away, other] = cluster.others(lead.id)[..] else { panic!("three members") };
     let addr = cluster.member(lead.id).client_addr.clone();
-    let told = async |lines: &[String]| {
-        eventually("the metrics to tell of the peers", async || {
+    let wait_for_lines = async |lines: &[String]| {
+        eventually("the metrics to show the peers", async || {
             let text = get(&addr, "/metrics").await.body;
             let missing = lines.iter().find(|line| !text.contains(line.as_str()));
             missing.map_or(Ok(()), |line| Err(format!("{line} is not in {text}")))
@@ -122,15 +122,15 @@ async fn metrics_show_which_peers_are_reachable() {
         .await;
     };
     let active = |peer: u64, reached: u8| {
-        let own = lead.id;
-        format!("etcd_network_active_peers{{Local=\"{own}\",Remote=\"{peer}\"}} {reached}\n")
+        let local = lead.id;
+        format!("etcd_network_active_peers{{Local=\"{local}\",Remote=\"{peer}\"}} {reached}\n")
     };
-    told(&[active(away, 1), active(other, 1)]).await;
+    wait_for_lines(&[active(away, 1), active(other, 1)]).await;
     cluster.kill(away);
     let lost = format!("Remote=\"{away}\"}} 1\n");
-    told(&[active(away, 0), active(other, 1), lost]).await;
+    wait_for_lines(&[active(away, 0), active(other, 1), lost]).await;
     let failures = format!("etcd_network_peer_sent_failures_total{{To=\"{away}\"}} ");
-    eventually("messages to it to be lost", async || {
+    eventually("send failures to be counted", async || {
         let text = get(&addr, "/metrics").await.body;
         let count = text.lines().find_map(|line| line.strip_prefix(&failures)).expect("a count");
         if count == "0" { Err(text) } else { Ok(()) }
@@ -138,7 +138,7 @@ async fn metrics_show_which_peers_are_reachable() {
     .await;
 }
 
-/// One member of three, which runs alone, and its address for clients.
+/// Starts only one of three members. Returns the cluster and that member's client address.
 pub async fn without_leader() -> (Cluster, String) {
     let mut cluster = Cluster::prepare(Options::default()).await;
     cluster.member(1).start();
@@ -151,14 +151,14 @@ pub async fn without_leader() -> (Cluster, String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pages_of_a_member_without_a_leader() {
+async fn member_without_a_leader_is_live_but_not_ready() {
     let (_cluster, addr) = without_leader().await;
-    assert_eq!(get(&addr, "/livez").await.status, 200, "to restart it would not help");
+    assert_eq!(get(&addr, "/livez").await.status, 200, "a restart would not help");
     let health = get(&addr, "/health").await;
     let expected = "{\"health\":\"false\",\"reason\":\"RAFT NO LEADER\"}\n";
     assert_eq!((health.status, health.body.as_str()), (503, expected));
-    let own = get(&addr, "/health?serializable=true").await;
-    assert_eq!(own.status, 200, "its own data can be read: {own:?}");
+    let local = get(&addr, "/health?serializable=true").await;
+    assert_eq!(local.status, 200, "its own data can be read: {local:?}");
     let ready = get(&addr, "/readyz").await;
     assert_eq!(ready.status, 503);
     assert!(ready.body.contains("[-]linearizable_read failed"), "{ready:?}");

@@ -11,17 +11,17 @@ use tonic::Code;
 
 const MIB: u64 = 1 << 20;
 
-/// 1.5 kB that ask for the whole store 127 times, and write one key.
+/// A transaction of 1.5 kB that writes one key and reads the whole store 127 times.
 fn greedy() -> pb::TxnRequest {
     let mut success = vec![put("greedy".to_owned(), Vec::new())];
     success.resize(128, op(Request::RequestRange(everything())));
     pb::TxnRequest { success, ..pb::TxnRequest::default() }
 }
 
-/// Only the member that received a write builds its response, however large. Other members do not,
-/// and neither does a replay of the log.
+/// Only the member that received a transaction builds its response. The other members skip that
+/// work, and so does a replay of the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn txn_with_many_full_ranges_spares_memory_of_other_members() {
+async fn large_txn_response_uses_no_memory_on_other_members() {
     const KEYS: usize = 10_000;
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let client = cluster.client(1).with_deadline(Duration::from_mins(1));
@@ -39,7 +39,7 @@ async fn txn_with_many_full_ranges_spares_memory_of_other_members() {
         cluster.caught_up(*id, 1).await;
         // The kernel counts pages in per-thread batches, so a peak may read lower than before.
         let grown = cluster.member(*id).memory_peak_bytes().saturating_sub(*before);
-        assert!(grown < 64 * MIB, "member {id} took {grown} bytes more for a response not its own");
+        assert!(grown < 64 * MIB, "member {id} grew by {grown} bytes for member 1's response");
     }
     for id in &ids {
         cluster.kill(*id);
@@ -89,31 +89,32 @@ async fn unread_responses_use_bounded_memory() {
     for _ in 0..60 {
         let (addr, request) = (addr.clone(), request.clone());
         held.spawn(async move {
-            // Answered, or refused after a while; never read.
+            // Hold the response without reading it. The member may also refuse the request.
             let body = ask(&addr, &request).await;
             std::future::pending::<()>().await;
             drop(body);
         });
     }
-    // The unread responses hold values of keys that are overwritten meanwhile.
+    // Overwrite the keys, so that the unread responses hold on to old values.
     fill_large(&client, 100).await;
     for _ in 0..50 {
         client.get_local("small").await.expect("a small read passes");
         assert_eq!(http::get(&addr, "/livez").await.status, 200);
     }
     let compaction = pb::CompactionRequest {
-        revision: client.status().await.expect("the status").header.expect("one").revision,
+        revision: client.status().await.expect("the status").header.expect("a header").revision,
         physical: false,
     };
     client.timely(client.kv().compact(compaction)).await.expect("a compaction");
     let grown = cluster.member(1).memory_peak_bytes().saturating_sub(before);
     assert!(grown < 700 * MIB, "the member took {grown} bytes more");
     held.abort_all();
-    within(4 * TIMEOUT, "a large read after they have gone", async || {
-        match client.timely(client.kv().range(request.clone())).await {
-            Ok(answer) if answer.kvs.len() == 101 => Ok(()),
-            other => Err(format!("{:?}", other.map(|answer| answer.count))),
-        }
+    within(4 * TIMEOUT, "a large read after the stalled clients have left", async || match client
+        .timely(client.kv().range(request.clone()))
+        .await
+    {
+        Ok(answer) if answer.kvs.len() == 101 => Ok(()),
+        other => Err(format!("{:?}", other.map(|answer| answer.count))),
     })
     .await;
 }

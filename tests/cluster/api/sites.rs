@@ -43,7 +43,7 @@ async fn cross_origin_page_cannot_change_anything() {
     };
     let body = framed(&everything);
     let path = "/etcdserverpb.KV/DeleteRange";
-    // Without a CORS preflight a browser sends only the simple content types; with one, any.
+    // Try the content types that a browser sends without a CORS preflight, and gRPC's type too.
     for kind in ["text/plain", "application/x-www-form-urlencoded", "application/grpc", ""] {
         let plain = sent(&addr, "POST", path, &[("Content-Type", kind)], &body).await;
         assert_eq!(plain, 415, "{kind}");
@@ -118,7 +118,7 @@ async fn json_gateway_refuses_cross_site_requests() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn probes_answer_load_balancers_and_permit_no_other_site() {
+async fn probes_answer_options_and_head_without_cors_headers() {
     let metrics = format!("127.0.0.1:{}", harness::free_port());
     let options = Options::single().env("RAFT_METRICS_LISTEN", format!("http://{metrics}"));
     let mut cluster = Cluster::start(options).await;
@@ -126,7 +126,7 @@ async fn probes_answer_load_balancers_and_permit_no_other_site() {
     for (addr, preflight_status) in [(clients, 403), (metrics, 200)] {
         for path in ["/health", "/livez", "/readyz", "/version"] {
             for method in ["OPTIONS", "HEAD"] {
-                // As haproxy's `option httpchk` sends it.
+                // haproxy's `option httpchk` sends requests of this form.
                 let request = format!("{method} {path} HTTP/1.0\r\n\r\n");
                 let mut stream = TcpStream::connect(&addr).await.expect("connect");
                 stream.write_all(request.as_bytes()).await.expect("send");

@@ -13,16 +13,16 @@ use tokio_rustls::TlsConnector;
 
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// As JSON, these values are more than the kernel's buffers hold.
+/// The number of large values to write. Their JSON form exceeds the kernel's socket buffers.
 const VALUES: usize = 6;
 
 trait Socket: AsyncRead + AsyncWrite + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Unpin> Socket for S {}
 
-/// Watches all history in JSON.
+/// Opens a watch on all keys from revision 1 through the JSON gateway.
 async fn watch(addr: &str, tls: Option<&Files>) -> Box<dyn Socket> {
     let socket = TcpSocket::new_v4().expect("a socket");
-    // The client's kernel acknowledges bytes in steps of up to this size.
+    // Keep the receive buffer small: the kernel acknowledges bytes in steps of up to this size.
     socket.set_recv_buffer_size(16 << 10).expect("a socket");
     let stream = socket.connect(addr.parse().expect("an address")).await.expect("it listens");
     let mut stream: Box<dyn Socket> = match tls {
@@ -54,14 +54,17 @@ async fn only_the_client_that_stops_reading_is_closed(mut cluster: Cluster, tls:
     fill_large(cluster.client(1), VALUES).await;
 
     let (mut slow, _stopped) = (watch(&addr, tls).await, watch(&addr, tls).await);
-    let (start, mut buffer, mut received) = (Instant::now(), vec![0; 8 << 10], 0);
+    let start = Instant::now();
+    let mut buffer = vec![0; 8 << 10];
+    let mut received = 0;
     while received < (VALUES << 20) / 3 * 4 {
         let read = tokio::time::timeout(TIMEOUT, slow.read(&mut buffer)).await;
         let bytes = read.expect("in time").expect("the connection stays");
         assert!(bytes > 0, "closed after {received} bytes");
         received += bytes;
         if start.elapsed() < 5 * UNREAD_TIMEOUT / 2 {
-            // At most 80 kB/s: within the timeout, too little for the socket to become writable.
+            // Read at most 80 kB/s, so that the member's socket does not become writable within the
+            // timeout.
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
@@ -70,27 +73,27 @@ async fn only_the_client_that_stops_reading_is_closed(mut cluster: Cluster, tls:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn slow_watcher_stays_and_stopped_one_is_closed() {
+async fn slow_watcher_stays_connected_and_stalled_watcher_is_closed() {
     let cluster = Cluster::prepare(Options::single()).await;
     only_the_client_that_stops_reading_is_closed(cluster, None).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn slow_watcher_stays_and_stopped_one_is_closed_with_tls() {
+async fn slow_watcher_stays_connected_and_stalled_watcher_is_closed_with_tls() {
     let files = Files::new();
     let cluster = files.cluster(Options::single()).await;
     only_the_client_that_stops_reading_is_closed(cluster, Some(&files)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn close_for_a_protocol_error_is_logged_and_counted() {
+async fn protocol_error_on_the_client_port_is_logged_and_counted() {
     let mut cluster = Cluster::start(Options::single()).await;
     let addr = cluster.member(1).client_addr.clone();
     assert_protocol_errors_are_reported(&mut cluster, addr).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn close_on_the_metrics_port_is_logged_and_counted() {
+async fn protocol_error_on_the_metrics_port_is_logged_and_counted() {
     let addr = format!("127.0.0.1:{}", free_port());
     let options = Options::single().env("RAFT_METRICS_LISTEN", format!("http://{addr}"));
     assert_protocol_errors_are_reported(&mut Cluster::start(options).await, addr).await;

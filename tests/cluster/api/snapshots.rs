@@ -1,4 +1,4 @@
-//! The snapshot that `etcdctl snapshot save` receives, and clusters that start with one.
+//! Snapshots as `etcdctl snapshot save` receives them, and clusters that are restored from them.
 
 use std::time::Duration;
 
@@ -66,7 +66,7 @@ async fn new_cluster_restores_saved_snapshot() {
     }
     let written = cluster.client(2).put("kept", "three").await.expect("a write");
     let before = old.client(1).put("kept", "other").await.expect("a write");
-    assert_eq!(written, before, "revisions go on");
+    assert_eq!(written, before, "revisions must continue from the snapshot");
     // Only the first start needs the file.
     std::fs::remove_file(&file).expect("it is there");
     cluster.kill(1);
@@ -93,7 +93,7 @@ async fn member_restored_from_other_snapshot_is_rejected() {
         cluster.member(id).start();
     }
     cluster.settled_among(&[1, 2]).await;
-    eventually("the stranger to be told", async || {
+    eventually("member 3 to refuse reads", async || {
         let ids = cluster.client(3).value("key").await;
         ids.map_or(Ok(()), |value| Err(format!("{value:?}")))
     })
@@ -129,5 +129,5 @@ async fn unusable_snapshot_fails_start_with_reason() {
     cluster.member(1).start();
     cluster.settled().await;
     let value = cluster.client(1).value("t2").await.expect("a read");
-    assert_eq!(value.as_deref(), Some(&b"v2"[..]), "once it can be used, it is");
+    assert_eq!(value.as_deref(), Some(&b"v2"[..]), "the intact snapshot must be restored");
 }

@@ -1,5 +1,5 @@
-//! Many streams of watches on one connection, some of which no client reads, and the resources that
-//! each may take.
+//! The resources that watch streams use, especially many streams on one connection and streams that
+//! the client does not read.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -32,7 +32,7 @@ async fn open(client: &Client, create: pb::WatchCreateRequest) -> Streaming<pb::
 
 async fn next(stream: &mut Streaming<pb::WatchResponse>) -> pb::WatchResponse {
     let message = tokio::time::timeout(TIMEOUT, stream.message()).await;
-    message.expect("it comes in time").expect("the stream goes on").expect("it does not end")
+    message.expect("a response in time").expect("no error").expect("the stream stays open")
 }
 
 fn revisions(response: &pb::WatchResponse) -> Vec<i64> {
@@ -65,7 +65,7 @@ async fn over_a_thousand_streams_share_a_connection_without_leaks() {
         .await;
         peaks.push(cluster.member(1).memory_peak_bytes());
     }
-    // The first round may have ended before all of its streams were open at the same time.
+    // Compare only the later rounds: the first may not have had all its streams open at once.
     assert!(peaks[2] < peaks[1] + 8 * MIB, "each round takes more memory: {peaks:?}");
 }
 
@@ -101,7 +101,8 @@ async fn large_responses_do_not_delay_events_on_same_connection() {
     reads.abort();
 }
 
-/// Overwrites a key, and compacts if `compacts`. Returns the first and the last revision.
+/// Overwrites a key `writes` times, with periodic compactions if `compacts` is set. Returns the
+/// first and the last revision written.
 async fn overwrite(client: &Client, writes: usize, compacts: bool) -> (i64, i64) {
     let mut range = (0, 0);
     for number in 0..writes {
@@ -122,15 +123,15 @@ async fn slow_watchers_use_bounded_memory_and_miss_no_event_silently() {
     let mut cluster = Cluster::start(Options::single()).await;
     let member = cluster.member(1);
     let writer = Client::new(1, &member.client_addr, &member.peer_addr);
-    // The baseline without watchers: the memory of the in-memory log and of the store.
+    // Measure the baseline without watchers, which covers the in-memory log and the store.
     let (first, last) = overwrite(&writer, WRITES, false).await;
     let without = cluster.member(1).memory_peak_bytes();
     let mut past = watch(&writer, "key", 1).await;
-    let mut told = Vec::new();
-    while told.last() != Some(&last) {
-        told.extend(revisions(&next(&mut past).await));
+    let mut received = Vec::new();
+    while received.last() != Some(&last) {
+        received.extend(revisions(&next(&mut past).await));
     }
-    assert_eq!(told, (first..=last).collect::<Vec<_>>());
+    assert_eq!(received, (first..=last).collect::<Vec<_>>());
     drop(past);
     let history = cluster.member(1).memory_peak_bytes().saturating_sub(without);
     assert!(history < 16 * MIB, "reading all history took {history} bytes");
@@ -153,7 +154,7 @@ async fn slow_watchers_use_bounded_memory_and_miss_no_event_silently() {
                 return;
             }
             for revision in revisions(&response) {
-                assert_eq!(revision, expected, "a revision was left out, or came again");
+                assert_eq!(revision, expected, "a revision was skipped or repeated");
                 expected += 1;
             }
         }
@@ -177,7 +178,7 @@ async fn slow_watchers_of_large_deletion_use_little_memory() {
     let (key, range_end) = ("large".into(), "largf".into());
     let delete = pb::DeleteRangeRequest { key, range_end, ..Default::default() };
     let deleted = client.timely(client.kv().delete_range(delete)).await.expect("a deletion");
-    let start_revision = deleted.header.expect("it has one").revision;
+    let start_revision = deleted.header.expect("a header").revision;
     let without = cluster.member(1).memory_peak_bytes();
 
     let create = pb::WatchCreateRequest {
@@ -189,7 +190,7 @@ async fn slow_watchers_of_large_deletion_use_little_memory() {
     };
     let mut watchers = Vec::new();
     for _ in 0..WATCHERS {
-        // One connection each: a few such streams exhaust a connection's flow-control window.
+        // Use a connection per stream, because a few such streams exhaust the flow-control window.
         let client = cluster.new_client(1);
         let stream = open(&client, create.clone()).await;
         watchers.push((client, stream));
