@@ -1,4 +1,4 @@
-//! SIGKILL and SIGSTOP, under load, of each role and of all at once.
+//! SIGKILL and SIGSTOP under load, sent to a follower, to the leader or to all members.
 
 use harness::{Cluster, Load, Options};
 
@@ -37,8 +37,8 @@ async fn cluster_recovers_after_all_members_are_killed() {
     traffic.stop().await.judge(&mut cluster).await;
 }
 
-/// At times two of three members are down, each with a different part of the log. Exactly the
-/// entries that a majority had are guaranteed.
+/// Acknowledged writes must survive although two of the three members are down at times, with logs
+/// of different lengths.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_crashes_lose_no_write() {
     let mut cluster = Cluster::start(Options::default()).await;
@@ -58,7 +58,7 @@ async fn rolling_crashes_lose_no_write() {
     traffic.stop().await.judge(&mut cluster).await;
 }
 
-/// The frozen leader wakes up believing that it leads: its clients must not read from its memory.
+/// A thawed leader does not know yet that it was replaced, and must not serve reads from its store.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn thawed_leader_serves_no_stale_read() {
     let mut cluster = Cluster::start(Options::default()).await;
@@ -70,7 +70,7 @@ async fn thawed_leader_serves_no_stale_read() {
         cluster.member(old.id).freeze();
         let new = cluster.replaced(old).await;
         cluster.client(new.id).surely_put("frozen", "new").await;
-        // Sent while the leader is frozen, answered when it thaws.
+        // This read is sent while the old leader is frozen, and is answered after the thaw.
         let client = cluster.client(old.id).clone();
         let early = tokio::spawn(async move { client.value("frozen").await });
         traffic.acknowledged(50).await;

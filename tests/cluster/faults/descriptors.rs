@@ -24,7 +24,7 @@ async fn idle_connections_neither_block_clients_nor_crash_member() {
     let newcomer = Client::new(lead.id, &addr, &peer_addr);
     newcomer.put("k", "v").await.expect("a new client is served");
     assert_eq!(get(&addr, "/livez").await.status, 200);
-    // The log needs segments: the first is of 4 MiB.
+    // Write more than the first log segment holds (4 MiB), so that the member must open a new file.
     for _ in 0..10 {
         newcomer.put("large", vec![b'x'; 1 << 20]).await.expect("a large write");
     }
@@ -32,7 +32,7 @@ async fn idle_connections_neither_block_clients_nor_crash_member() {
     let other = cluster.others(lead.id)[0];
     cluster.kill(other);
     cluster.member(other).start_with_descriptors(256);
-    assert_eq!(cluster.settled().await, lead, "nobody else was elected");
+    assert_eq!(cluster.settled().await, lead, "the leader must not change");
     drop(held);
     let failures = probe.stop().await.failures;
     assert!(failures.is_empty(), "{failures:?}");
@@ -69,7 +69,7 @@ async fn port_enforces_configured_connection_limit() {
     cluster.stop(1).await;
 }
 
-/// No connection is idle, so none can be evicted.
+/// Every connection carries a watch, so the member cannot make room by evicting an idle connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn probes_and_metrics_are_served_at_a_port_full_of_watches() {
     let options = Options::single().env("RAFT_CLIENT_CONNECTIONS_MAX", "20");
@@ -94,15 +94,15 @@ async fn probes_and_metrics_are_served_at_a_port_full_of_watches() {
     .await;
 }
 
-/// Whether a gRPC client from another address than the member's gets a response.
+/// Whether a gRPC client gets a response if its source address differs from the member's address.
 async fn is_served_elsewhere(addr: &str) -> bool {
-    let elsewhere = "127.0.0.2".parse().expect("an address of every Linux");
+    let elsewhere = "127.0.0.2".parse().expect("a valid address");
     let port = Endpoint::from_shared(format!("http://{addr}")).expect("an address");
     let Ok(channel) = port.local_address(Some(elsewhere)).connect().await else { return false };
     HealthClient::new(channel).check(HealthCheckRequest::default()).await.is_ok()
 }
 
-/// So few descriptors that even the reserve runs out, and connections cannot be accepted.
+/// The limit is so low that even the reserved descriptors run out, and `accept` fails.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_recovers_from_descriptor_exhaustion() {
     take_descriptors();
@@ -118,7 +118,7 @@ async fn member_recovers_from_descriptor_exhaustion() {
     }
     cluster.member(1).assert_runs();
     let log = cluster.member(1).log();
-    let told = log.lines().filter(|line| line.contains("retrying")).count();
-    assert!(told < 50, "told once for each time, not for each attempt: {told}\n{log}");
+    let warnings = log.lines().filter(|line| line.contains("retrying")).count();
+    assert!(warnings < 50, "{warnings} warnings; expected one per outage, not per retry\n{log}");
     cluster.stop(1).await;
 }

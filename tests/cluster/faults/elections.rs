@@ -1,4 +1,4 @@
-//! Elections, and no elections without a reason.
+//! A cluster elects a leader, and holds no needless elections afterwards.
 
 use harness::{Cluster, Load, Options};
 
@@ -13,11 +13,10 @@ async fn three_members_elect_one_stable_leader() {
     let traffic = Load::start(cluster.clients());
     traffic.acknowledged(300).await;
     traffic.stop().await.judge(&mut cluster).await;
-    assert_eq!(cluster.settled().await, lead, "nobody stood for election");
+    assert_eq!(cluster.settled().await, lead, "there must be no election");
 }
 
-/// The returning member's log is behind and its term old: without a pre-vote it would depose the
-/// leader.
+/// Pre-vote keeps the returning member, whose log is behind, from deposing the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restarted_member_causes_no_election() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
@@ -32,6 +31,6 @@ async fn restarted_member_causes_no_election() {
     traffic.acknowledged(100).await;
     cluster.member(follower).thaw();
     traffic.acknowledged(100).await;
-    assert_eq!(cluster.settled().await, lead, "nobody stood for election");
+    assert_eq!(cluster.settled().await, lead, "there must be no election");
     traffic.stop().await.judge(&mut cluster).await;
 }

@@ -1,4 +1,4 @@
-//! A hostile host that reaches the peer ports and knows the cluster id, against real processes.
+//! Members must withstand a hostile host that reaches their peer ports and knows the cluster id.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,13 +15,13 @@ use tonic::transport::{Channel, Endpoint};
 const TERM_MAX: u64 = 1 << 62;
 
 /// An id that no member ever had.
-const STRANGER: u64 = 77;
+const NON_MEMBER: u64 = 77;
 
-/// A directory id that no member has, and one that would be later than any real one.
+/// Two directory ids that no member has. The second appears newer than any real id.
 const DIRECTORIES: [&str; 2] = ["00000000000000ff", "ffff0000000000ff"];
 
-/// Opens a stream as this data directory and sends the messages. Times out soon, since the member
-/// need not respond.
+/// Opens an `AppendEntries` stream with the directory id `directory`, and sends `frames`. The
+/// timeout is short, because the member need not respond.
 async fn stream(
     port: &mut RaftClient<Channel>,
     directory: &'static str,
@@ -43,11 +43,11 @@ async fn stream(
 
 /// Sends all the messages that would break a cluster that trusted them.
 async fn harass(port: &mut RaftClient<Channel>, cluster: u64, to: u64) {
-    let route = Some(wire::Route { cluster, from: STRANGER, to });
+    let route = Some(wire::Route { cluster, from: NON_MEMBER, to });
     let frame = |term, body| wire::AppendRequest { route, term, body };
     let lane = wire::Lane::Control.into();
     let beat = |term| frame(term, Some(Body::Heartbeat(wire::Heartbeat::default())));
-    let config = wire::Configuration { voters: vec![STRANGER], ..Default::default() };
+    let config = wire::Configuration { voters: vec![NON_MEMBER], ..Default::default() };
     let payload = Some(wire::entry::Payload::Config(config));
     let entry = wire::Entry { term: TERM_MAX, index: 1, payload };
     let prev = Some(wire::EntryId::default());
@@ -64,7 +64,7 @@ async fn harass(port: &mut RaftClient<Channel>, cluster: u64, to: u64) {
     for term in [1, 2, 3, TERM_MAX] {
         transfer(port, route, term).await;
     }
-    // Vote requests from made-up members, with a `raft-instance` header.
+    // Send vote requests from made-up members, with a `raft-instance` header.
     for made_up in 100..140 {
         let route = Some(wire::Route { cluster, from: made_up, to });
         let last = Some(wire::EntryId::default());
@@ -75,7 +75,7 @@ async fn harass(port: &mut RaftClient<Channel>, cluster: u64, to: u64) {
     }
 }
 
-/// What a leader and its successor send in a transfer of leadership.
+/// Sends the messages of a leadership transfer: the successor's vote request and `TimeoutNow`.
 async fn transfer(port: &mut RaftClient<Channel>, route: Option<wire::Route>, term: u64) {
     let last = Some(wire::EntryId { term, index: 1 << 40 });
     let vote = wire::VoteRequest { route, term, last, pre_vote: false, transfer: true };
@@ -83,13 +83,13 @@ async fn transfer(port: &mut RaftClient<Channel>, route: Option<wire::Route>, te
     let _ = port.timeout_now(wire::TimeoutNowRequest { route, term }).await;
 }
 
-/// The files in which members record the peers that they have met.
-fn met(folder: &Path) -> Vec<(PathBuf, String)> {
+/// Reads all `instances` files below `folder`, in which members record their known peers.
+fn instance_files(folder: &Path) -> Vec<(PathBuf, String)> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(folder).expect("readable").flatten() {
         let path = entry.path();
         if path.is_dir() {
-            found.extend(met(&path));
+            found.extend(instance_files(&path));
         } else if path.file_name().is_some_and(|name| name == "instances") {
             let text = std::fs::read_to_string(&path).expect("readable");
             found.push((path, text));
@@ -106,15 +106,15 @@ async fn non_member_changes_no_state() {
     for id in cluster.ids() {
         cluster.client(id).surely_put("before", "it").await;
     }
-    let header = cluster.client(1).status().await.expect("it serves").header.expect("always");
-    let before = met(cluster.root());
+    let header = cluster.client(1).status().await.expect("it serves").header.expect("a header");
+    let before = instance_files(cluster.root());
     for id in cluster.ids() {
         let mut port = RaftClient::new(cluster.client(id).peer_channel());
         harass(&mut port, header.cluster_id, id).await;
     }
     cluster.client(lead.id).surely_put("after", "it").await;
     assert_eq!(cluster.settled().await, lead, "the same leader, in the same term");
-    assert_eq!(met(cluster.root()), before, "whoever calls is not remembered");
+    assert_eq!(instance_files(cluster.root()), before, "a non-member must not be recorded");
     for id in cluster.ids() {
         cluster.kill(id);
     }
@@ -132,10 +132,10 @@ async fn non_member_changes_no_state() {
 async fn non_member_cannot_transfer_leadership() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let lead = cluster.settled().await;
-    let header = cluster.client(1).status().await.expect("it serves").header.expect("always");
+    let header = cluster.client(1).status().await.expect("it serves").header.expect("a header");
     for to in cluster.ids() {
         let mut port = RaftClient::new(cluster.client(to).peer_channel());
-        let route = Some(wire::Route { cluster: header.cluster_id, from: STRANGER, to });
+        let route = Some(wire::Route { cluster: header.cluster_id, from: NON_MEMBER, to });
         for term in [lead.term, lead.term + 1] {
             transfer(&mut port, route, term).await;
         }
@@ -148,7 +148,7 @@ async fn non_member_cannot_transfer_leadership() {
 async fn impostor_with_member_id_changes_no_state() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let lead = cluster.settled().await;
-    let header = cluster.client(1).status().await.expect("it serves").header.expect("always");
+    let header = cluster.client(1).status().await.expect("it serves").header.expect("a header");
     let [to, from] = cluster.others(lead.id)[..] else { panic!("three members") };
     let mut port = RaftClient::new(cluster.client(to).peer_channel());
     let route = Some(wire::Route { cluster: header.cluster_id, from, to });
@@ -176,12 +176,12 @@ async fn impostor_cannot_replace_member_that_is_down() {
     cluster.kill(down);
     let address = cluster.member(down).peer_addr.clone();
     let port = Endpoint::from_shared(format!("http://{}", cluster.member(lead.id).peer_addr));
-    let elsewhere = "127.0.0.2".parse().expect("an address of every Linux");
+    let elsewhere = "127.0.0.2".parse().expect("a valid address");
     let port = port.expect("an address").local_address(Some(elsewhere)).connect().await;
     let mut membership = MembershipClient::new(port.expect("a connection"));
     let request = wire::JoinRequest { id: down, address, directory_id: 77, ..Default::default() };
-    let refused = membership.join(request).await.expect_err("it is somebody else's place");
+    let refused = membership.join(request).await.expect_err("the id belongs to another host");
     assert!(refused.message().contains("comes from 127.0.0.2"), "{refused}");
     cluster.restart(down);
-    assert_eq!(cluster.settled().await, lead, "the member is there again, and nobody was elected");
+    assert_eq!(cluster.settled().await, lead, "the real member must rejoin without an election");
 }

@@ -5,27 +5,27 @@ use std::time::Duration;
 use harness::link::Way;
 use harness::{Client, Cluster, Load, Options, eventually};
 
-/// An isolated leader notices within an election timeout, and reports it.
-async fn knows_that_it_leads_nobody(leader: &Client) {
+/// Waits until the partitioned `leader` has stepped down and reports that there is no leader.
+async fn wait_until_stepped_down(leader: &Client) {
     eventually("the cut-off leader to step down", async || {
         let status = leader.status().await.map_err(|status| status.to_string())?;
         if status.leader == 0 && !leader.serves("leader").await && !leader.serves("ready").await {
             Ok(())
         } else {
-            Err(format!("it takes {} for the leader", status.leader))
+            Err(format!("it still reports {} as the leader", status.leader))
         }
     })
     .await;
 }
 
-/// Repairs all links, and waits until `id` has what the leader has.
+/// Repairs all links, and waits until member `id` has caught up with the leader.
 async fn rejoined(cluster: &mut Cluster, id: u64) {
     cluster.net().heal();
     let lead = cluster.settled().await;
     cluster.caught_up(id, lead.id).await;
 }
 
-/// `docker network disconnect`: nothing arrives, and no connection breaks.
+/// Packets are dropped but no connection is reset, as with `docker network disconnect`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_behind_black_hole_steps_down_and_rejoins() {
     let mut cluster = Cluster::start(Options::default().linked()).await;
@@ -35,9 +35,9 @@ async fn leader_behind_black_hole_steps_down_and_rejoins() {
         let old = cluster.settled().await;
         cluster.net().silence(old.id);
         cluster.replaced(old).await;
-        knows_that_it_leads_nobody(cluster.client(old.id)).await;
+        wait_until_stepped_down(cluster.client(old.id)).await;
         let local = cluster.client(old.id).get_local("load/0").await;
-        local.expect("its own data, as of before");
+        local.expect("a serializable read needs no majority");
         let stranded = cluster.client(old.id).get("load/0").await;
         stranded.expect_err("a linearizable read needs a majority");
         traffic.acknowledged(40).await;
@@ -46,7 +46,7 @@ async fn leader_behind_black_hole_steps_down_and_rejoins() {
     traffic.stop().await.judge(&mut cluster).await;
 }
 
-/// Connections break and cannot be made again.
+/// This partition resets the leader's connections and prevents new ones.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cut_off_leader_is_replaced_and_rejoins() {
     let mut cluster = Cluster::start(Options::default().linked()).await;
@@ -55,7 +55,7 @@ async fn a_cut_off_leader_is_replaced_and_rejoins() {
     let old = cluster.settled().await;
     cluster.net().cut(old.id);
     cluster.replaced(old).await;
-    knows_that_it_leads_nobody(cluster.client(old.id)).await;
+    wait_until_stepped_down(cluster.client(old.id)).await;
     traffic.acknowledged(80).await;
     rejoined(&mut cluster, old.id).await;
     traffic.stop().await.judge(&mut cluster).await;
@@ -88,7 +88,7 @@ async fn a_cut_off_follower_rejoins_without_an_election() {
     traffic.stop().await.judge(&mut cluster).await;
 }
 
-/// The leader can send but not receive: it must not remain leader in name only.
+/// A leader that can send but not receive commits nothing, so it must step down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_that_cannot_receive_steps_down() {
     let mut cluster = Cluster::start(Options::default().linked()).await;
@@ -104,7 +104,7 @@ async fn leader_that_cannot_receive_steps_down() {
     traffic.stop().await.judge(&mut cluster).await;
 }
 
-/// Two members cannot reach each other, but both reach the third. Whichever leads, writes continue.
+/// Writes continue while two members cannot reach each other but both reach the third.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_serves_through_a_bridge_member() {
     let mut cluster = Cluster::start(Options::default().linked()).await;
@@ -121,7 +121,7 @@ async fn cluster_serves_through_a_bridge_member() {
     traffic.stop().await.judge(&mut cluster).await;
 }
 
-/// Intercontinental latency. No member may mistake a slow peer for a dead one.
+/// With intercontinental latency, no member may treat a slow peer as dead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_links_delay_writes_without_elections() {
     let mut cluster = Cluster::start(Options::default().patient().linked()).await;
@@ -130,5 +130,5 @@ async fn slow_links_delay_writes_without_elections() {
     let traffic = Load::start(cluster.clients());
     traffic.acknowledged(100).await;
     traffic.stop().await.judge(&mut cluster).await;
-    assert_eq!(cluster.settled().await, lead, "nobody stood for election");
+    assert_eq!(cluster.settled().await, lead, "there must be no election");
 }

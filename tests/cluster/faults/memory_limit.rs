@@ -1,7 +1,7 @@
 //! Under a memory limit, writes are refused before memory runs out, and the cluster recovers.
 //!
-//! The limit is given by its variable and compared with the peak of each process, so the test needs
-//! no right to create a cgroup.
+//! The tests set `RAFT_MEMORY_LIMIT_BYTES` and compare it with each process's peak memory, so they
+//! need no permission to create a cgroup.
 
 use std::time::Duration;
 
@@ -31,7 +31,8 @@ async fn fill(client: &Client, writer: usize) {
     panic!("no write was refused for lack of space");
 }
 
-/// A backup that is not read keeps the deleted keys in memory, and must not keep the store full.
+/// Deletes and compacts the keys, and waits until writes succeed again. An unread backup keeps the
+/// deleted keys in memory meanwhile, which must not keep the store full.
 async fn delete_and_compact(client: &Client) {
     let mut maintenance = client.maintenance();
     let mut backup = client.timely(maintenance.snapshot(pb::SnapshotRequest {})).await;
@@ -72,7 +73,7 @@ async fn writes_are_refused_before_memory_runs_out() {
     join_all(clients.enumerate().map(|(writer, client)| fill(client, writer))).await;
     assert_within_limit(&mut cluster);
 
-    // The data is now more than the quota.
+    // Lower the memory limit, so that the data exceed the resulting quota.
     for id in cluster.ids() {
         cluster.kill(id);
         cluster.member(id).set("RAFT_MEMORY_LIMIT_BYTES", "96Mi");
@@ -85,9 +86,10 @@ async fn writes_are_refused_before_memory_runs_out() {
     assert_within_limit(&mut cluster);
 }
 
-/// The leader frees what it compacts, so its quota never stops these writes.
+/// A backup at a follower keeps compacted versions in memory. The leader frees them, so its quota
+/// does not protect the follower.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn slow_backup_ends_only_when_its_history_fills_the_memory() {
+async fn slow_backup_is_aborted_only_when_its_old_versions_fill_the_memory() {
     let options = Options::default().patient().env("RAFT_MEMORY_LIMIT_BYTES", "128Mi");
     let mut cluster = Cluster::start(options).await;
     let leader = cluster.settled().await.id;

@@ -29,7 +29,7 @@ async fn all_members_stop_together_and_come_back() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stop_does_not_wait_for_dns_lookups() {
     let root = tempfile::tempdir().expect("a directory");
-    // Before it asks a server, the resolver reads this file, and nobody ever writes into it.
+    // Make lookups hang: the resolver first reads `HOSTALIASES`, which is a FIFO without a writer.
     let aliases = root.path().join("aliases");
     let made = Command::new("mkfifo").arg(&aliases).status().expect("run mkfifo");
     assert!(made.success(), "{made}");

@@ -15,7 +15,7 @@ fn full_disk() -> File {
     File::options().write(true).open("/dev/full").expect("open /dev/full")
 }
 
-/// A full pipe, and its unread end.
+/// Creates a full pipe, and returns its write end and its read end.
 fn full_pipe() -> (OwnedFd, PipeReader) {
     /// The capacity of a Linux pipe.
     const PIPE_BYTES: usize = 64 << 10;
@@ -32,8 +32,8 @@ async fn lost_lines(cluster: &mut Cluster, id: u64) -> u64 {
     line.and_then(|count| count.parse().ok()).unwrap_or_else(|| panic!("no count in {metrics}"))
 }
 
-/// An election, a restart and a stop: everything that logs.
-async fn live_through_it(mut cluster: Cluster, stderr: impl Fn() -> Stdio) -> Cluster {
+/// Kills and restarts the leader, which makes every member write log lines.
+async fn kill_and_restart_leader(mut cluster: Cluster, stderr: impl Fn() -> Stdio) -> Cluster {
     let lead = cluster.settled().await;
     cluster.client(lead.id).surely_put("before", "1").await;
     cluster.kill(lead.id);
@@ -51,9 +51,12 @@ async fn members_survive_logging_to_full_disk() {
     for id in cluster.ids() {
         cluster.member(id).start_logging_to(full_disk());
     }
-    let mut cluster = live_through_it(cluster, || full_disk().into()).await;
+    let mut cluster = kill_and_restart_leader(cluster, || full_disk().into()).await;
     for id in cluster.ids() {
-        assert!(lost_lines(&mut cluster, id).await > 0, "{id} counts what it cannot say");
+        assert!(
+            lost_lines(&mut cluster, id).await > 0,
+            "member {id} must count its lost log lines"
+        );
         cluster.stop(id).await;
     }
 }
@@ -67,7 +70,7 @@ async fn members_survive_logging_to_blocked_pipe() {
     for id in cluster.ids() {
         cluster.member(id).start_logging_to(shared());
     }
-    let mut cluster = live_through_it(cluster, shared).await;
+    let mut cluster = kill_and_restart_leader(cluster, shared).await;
     for id in cluster.ids() {
         eventually("the buffer of the log to be full", async || {
             for _ in 0..100 {
@@ -93,7 +96,7 @@ async fn exit_does_not_wait_for_blocked_log() {
     let start = Instant::now();
     member.start_logging_to(pipe);
     let status = member.exit(Duration::from_secs(20)).await;
-    assert_eq!(status.code(), Some(69), "the code says why: {status}");
+    assert_eq!(status.code(), Some(69), "the exit code must show the cause: {status}");
     assert!(start.elapsed() < Duration::from_secs(10), "{:?}", start.elapsed());
 }
 
