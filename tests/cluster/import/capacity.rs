@@ -14,7 +14,8 @@ const LIMIT: &str = "RAFT_MEMORY_LIMIT_BYTES";
 const OVER_QUOTA: (&str, &str) = ("", "the quota is 8.0 MiB");
 const OVER_LIMIT: (&str, &str) = ("1GiB", "limit is 32.0 MiB");
 
-/// Each case is a quota and the refusal. Without a value, the quota follows the limit.
+/// Asserts that the start is refused in each case, and succeeds with a higher memory limit. A case
+/// is a quota and the expected error text. An empty quota is derived from the memory limit.
 async fn refuses_until_it_fits(host: &mut Host, cases: &[(&str, &str)]) {
     for &(quota, expected) in cases {
         host.variables.extend([(LIMIT, "32MiB".to_owned()), ("RAFT_QUOTA_BYTES", quota.into())]);
@@ -31,10 +32,10 @@ async fn refuses_until_it_fits(host: &mut Host, cases: &[(&str, &str)]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn import_and_restore_refuse_before_they_write() {
+async fn import_and_restore_refuse_oversized_data_before_writing_files() {
     let mut deployment = Deployment::of_etcd(1, &[]).await;
     let host = &mut deployment.hosts[0];
-    // The history alone would exceed the quota.
+    // Write each key twice, so that the data fit the final quota only without their old versions.
     for number in 0..28_u8 {
         host.client().surely_put(&(number % 14).to_string(), vec![number / 14; 1 << 20]).await;
     }

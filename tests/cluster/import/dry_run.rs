@@ -1,4 +1,4 @@
-//! `raft-node etcd --check`.
+//! The dry run of a migration: `raft-node etcd --check`.
 
 use std::fs;
 
@@ -17,7 +17,7 @@ fn assert_report(host: &Host, code: i32, parts: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn report_has_all_parts_and_nothing_is_written() {
+async fn check_prints_a_complete_report_and_writes_nothing() {
     let (root, files) = (tempfile::tempdir().expect("a directory"), Files::new());
     let mut host = Host::new(root.path(), "one");
     assert_report(&host, 1, &["has no data of etcd"]);
@@ -37,7 +37,7 @@ async fn report_has_all_parts_and_nothing_is_written() {
         "--snapshot-count is ignored",
         "clients: the files are usable",
         "\"one\" at 127.0.0.1:23801: voter, this member",
-        // Only the log has two of these keys.
+        // Two of these keys are only in etcd's log, not yet in its database.
         "keys: 5, leases: 1, users: 3",
         "memory needed: ",
         "keys in the v2 store: 0",
@@ -64,7 +64,7 @@ async fn running_etcd_is_read_and_its_v2_keys_are_found() {
     let host = &mut deployment.hosts[0];
     host.client().surely_put("key", "value").await;
     assert_report(host, 0, &["etcd is running", "voter, this member", "Verdict: ready"]);
-    // Some get into a snapshot, and the last ones only into the log.
+    // Write enough v2 keys that the first ones are in a snapshot and the last ones only in the log.
     for number in 0..8 {
         let path = format!("/v2/keys/folder/{number}?value=x");
         let answer = http::request(&host.client_addr, "PUT", &path).await;

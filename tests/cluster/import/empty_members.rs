@@ -1,4 +1,4 @@
-//! A majority starts without its volumes, and one member has etcd's data.
+//! Migrations in which some members have lost their volumes while others still have etcd's data.
 
 use std::fs;
 
@@ -9,7 +9,7 @@ use super::Deployment;
 
 const EXIT_DISK: i32 = 74;
 
-/// Only the first member has data, and etcd still runs on it.
+/// Starts three etcd members, then kills the last two and deletes their data.
 async fn with_two_emptied() -> Deployment {
     let mut deployment = Deployment::of_etcd(3, &[]).await;
     deployment.hosts[0].client().surely_put("key", "of etcd").await;
@@ -43,7 +43,7 @@ async fn empty_majority_serves_nothing_and_the_survivor_can_continue_alone() {
     let (_, value) = refusal.rsplit_once("RAFT_FORCE_NEW_CLUSTER=").expect("a confirmation");
     let value = value.split('.').next().expect("it ends a sentence");
     assert!(!survivor.own_dir().exists());
-    // With the confirmation, with it left set, and with the flag alone.
+    // Start with the confirmation, restart with it still set, then restart with only the flag.
     for is_confirmed in [true, true, false] {
         let confirmation = is_confirmed.then(|| ("RAFT_FORCE_NEW_CLUSTER", value.to_owned()));
         survivor.variables = confirmation.into_iter().collect();
@@ -56,7 +56,7 @@ async fn empty_majority_serves_nothing_and_the_survivor_can_continue_alone() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn empty_cluster_stops_when_etcds_data_return() {
+async fn accidental_new_cluster_stops_when_a_member_with_etcd_data_returns() {
     let mut deployment = with_two_emptied().await;
     let (survivor, emptied) = deployment.hosts.split_first_mut().expect("three");
     survivor.stop(Signal::KILL).await;
@@ -70,7 +70,8 @@ async fn empty_cluster_stops_when_etcds_data_return() {
     }
 }
 
-/// Stops the first member, and leaves it as kubeadm would after the loss of its disk.
+/// Kills the first member and deletes its data. Its `--initial-cluster` then lists only itself, as
+/// kubeadm configures it.
 async fn lose_first_volume(deployment: &mut Deployment) {
     let first = &mut deployment.hosts[0];
     first.stop(Signal::KILL).await;
@@ -80,14 +81,14 @@ async fn lose_first_volume(deployment: &mut Deployment) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn emptied_member_that_lists_only_itself_waits_during_the_swap() {
+async fn emptied_member_that_lists_only_itself_waits_during_the_migration() {
     let mut deployment = Deployment::of_etcd(3, &[]).await;
     lose_first_volume(&mut deployment).await;
     let (first, others) = deployment.hosts.split_first_mut().expect("three");
     for host in others.iter_mut() {
         host.stop(Signal::KILL).await;
     }
-    // It has formed its cluster before the others call.
+    // Let the emptied member form its own cluster before the other members contact it.
     first.start_migrated();
     first.healthy().await;
     others.iter_mut().for_each(Host::start_migrated);
@@ -108,13 +109,14 @@ async fn emptied_member_that_lists_only_itself_is_rebuilt_unless_it_has_writes()
     first.logged("begins again with an empty directory").await;
     assert_eq!(first.client().sure_value("key").await, Some(b"of etcd".to_vec()));
 
-    // A rebuilt member has no files of etcd, which would start empty there.
+    // etcd must fail to start on a rebuilt member, where it has no files and would start empty.
     first.logged("etcd can no longer start here").await;
     first.stop(Signal::TERM).await;
     first.start_etcd();
     assert!(!first.exit().await.success());
 
-    // A new cluster of one that is in use is a decision, and the old members are strangers.
+    // A new single-member cluster that has accepted writes counts as intended. It keeps its data
+    // and treats the old members as non-members.
     let (first, others) = deployment.hosts.split_first_mut().expect("three");
     for host in others.iter_mut() {
         host.stop(Signal::KILL).await;

@@ -1,4 +1,4 @@
-//! Once there are data, the `--initial-*` flags may be stale or gone.
+//! Once a member has data, its `--initial-*` flags may be stale or missing.
 
 use std::fs;
 
@@ -9,7 +9,7 @@ use rustix::process::Signal;
 
 use super::{Deployment, entries};
 
-/// Checks that all three are one cluster, and have the earlier write.
+/// Asserts that the three members form one cluster and still have `key`.
 async fn assert_whole(deployment: &Deployment, written: &str) {
     deployment.hosts[0].client().surely_put("round", written).await;
     for host in &deployment.hosts {
@@ -21,7 +21,7 @@ async fn assert_whole(deployment: &Deployment, written: &str) {
     }
 }
 
-/// No flag names a member, and the one that the others dial is the second URL to listen at.
+/// Removes the `--initial-*` flags, and puts the real peer address second in `--listen-peer-urls`.
 fn drop_flags(host: &mut Host) {
     let spare = free_port();
     let listen = format!("--listen-peer-urls=http://127.0.0.1:{spare},http://{}", host.peer_addr);
@@ -29,7 +29,7 @@ fn drop_flags(host: &mut Host) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cluster_restarts_and_heals_without_its_list() {
+async fn cluster_restarts_and_rebuilds_a_member_without_initial_cluster() {
     let root = tempfile::tempdir().expect("a directory");
     let mut hosts = ["a", "b", "c"].map(|name| Host::new(root.path(), name));
     let list = format!("--initial-cluster={}", entries(&hosts));
@@ -50,7 +50,7 @@ async fn cluster_restarts_and_heals_without_its_list() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn swap_needs_no_correct_list() {
+async fn migration_works_with_a_wrong_or_missing_initial_cluster() {
     let mut deployment = Deployment::of_etcd(3, &[]).await;
     deployment.hosts[0].client().surely_put("key", "value").await;
     deployment.stop(Signal::KILL).await;
@@ -59,5 +59,5 @@ async fn swap_needs_no_correct_list() {
     deployment.hosts[0].flags = vec![format!("--initial-cluster={other_scheme}")];
     drop_flags(&mut deployment.hosts[2]);
     deployment.start_migrated().await;
-    assert_whole(&deployment, "swapped").await;
+    assert_whole(&deployment, "migrated").await;
 }

@@ -1,4 +1,5 @@
-//! An import that an earlier release made. Unlike its neighbours, this test needs no etcd.
+//! Compatibility with an import that an earlier release made. The test uses a fixture instead of a
+//! running etcd.
 
 use std::fs;
 
@@ -7,9 +8,10 @@ use harness::steps::import::{content, copy_fixture};
 use rustix::process::Signal;
 use serde_json::json;
 
-/// Commit fb6fc0d wrote the same files, but for these fields and `members`.
+/// Recreates the files of commit fb6fc0d, whose import record had fewer fields and which wrote no
+/// `members` file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn import_of_fb6fc0d_opens_and_its_files_are_retired() {
+async fn import_by_an_earlier_release_opens_and_etcd_files_are_retired() {
     let root = tempfile::tempdir().expect("a directory");
     let mut host = Host::new(root.path(), "one");
     copy_fixture(&host.data_dir);

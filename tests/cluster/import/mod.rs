@@ -1,4 +1,5 @@
-//! A real etcd cluster is stopped or killed, and the same command lines start this program.
+//! Migration from etcd: a real etcd cluster is stopped or killed, and raft-node is started with the
+//! same command lines.
 
 mod capacity;
 mod dry_run;
@@ -24,14 +25,14 @@ use tonic::{Code, Request, Status};
 
 const LEASE: i64 = 77;
 
-/// A running etcd cluster. The directory is dropped last.
+/// The hosts of an etcd cluster. `root` is the last field, so that it outlives their processes.
 struct Deployment {
     hosts: Vec<Host>,
     root: TempDir,
 }
 
 impl Deployment {
-    /// Nothing runs yet.
+    /// Prepares the hosts without starting them.
     fn of_hosts(members: usize, flags: &[&str]) -> Self {
         let root = tempfile::tempdir().expect("a directory");
         let mut hosts: Vec<_> =
@@ -60,7 +61,7 @@ impl Deployment {
         if signal == Signal::KILL {
             self.hosts.iter().for_each(|host| host.signal(signal));
         }
-        // One at a time: an etcd leader waits long for a successor that is stopping too.
+        // Stop the members one by one: an etcd leader waits long if its successor is stopping too.
         for host in &mut self.hosts {
             host.stop(signal).await;
         }
@@ -116,7 +117,7 @@ impl User {
         Ok(self.client.kv().txn(txn).await?.into_inner().header.expect("a header").revision)
     }
 
-    /// The cluster's id, its revision, and all keys at `revision`.
+    /// Returns the cluster id, the current revision, and the keys below `app/` at `revision`.
     async fn read(&self, revision: i64) -> (u64, i64, Vec<mvccpb::KeyValue>) {
         let (key, range_end) = ("app/".into(), "app0".into());
         let range = pb::RangeRequest { key, range_end, revision, ..Default::default() };
@@ -127,7 +128,8 @@ impl User {
     }
 }
 
-/// Grants the lease, adds `root` and `app`, who may use `app/`, and turns authentication on.
+/// Grants [`LEASE`], adds the users `root` and `app`, and enables authentication. `app` may read
+/// and write the prefix `app/`.
 async fn set_up(host: &Host) {
     let channel = host.client().channel();
     let grant = pb::LeaseGrantRequest { id: LEASE, ttl: 600 };
@@ -169,7 +171,10 @@ async fn stopped_cluster_continues_with_history_leases_and_users() {
         assert_eq!(app.write("other").await.expect_err("refused").code(), Code::PermissionDenied);
         host.client().get("app/0").await.expect_err("authentication is on");
     }
-    assert!(deployment.hosts.iter().map(Host::etcd_files).eq(files.clone()), "nothing is stale");
+    assert!(
+        deployment.hosts.iter().map(Host::etcd_files).eq(files.clone()),
+        "etcd's files changed"
+    );
     let app = User::login(&deployment.hosts[0], "app").await;
     let revoke = app.request(pb::LeaseRevokeRequest { id: LEASE });
     LeaseClient::new(app.client.channel()).lease_revoke(revoke).await.expect("revoke");
@@ -180,7 +185,7 @@ async fn stopped_cluster_continues_with_history_leases_and_users() {
 }
 
 async fn kill_under_writers(members: usize) {
-    // etcd's database stays far behind its log.
+    // The long batch interval keeps etcd's database far behind its log.
     let mut deployment = Deployment::of_etcd(members, &["--backend-batch-interval=1m"]).await;
     set_up(&deployment.hosts[0]).await;
     let count = Arc::new(AtomicUsize::new(0));
@@ -194,7 +199,7 @@ async fn kill_under_writers(members: usize) {
                 let key = format!("app/{writer}/{}", acknowledged.len());
                 let Ok(revision) = app.write(&key).await else { return acknowledged };
                 acknowledged.push((key, revision));
-                // The log has these too, although etcd rejects them.
+                // etcd rejects this write but still logs it, so the import must reject it too.
                 app.write("forbidden").await.expect_err("refused");
                 count.fetch_add(1, Ordering::Relaxed);
             }
@@ -240,7 +245,7 @@ async fn killed_single_member_keeps_every_acknowledged_write() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn member_migrated_alone_waits_and_its_old_copy_is_not_chosen() {
+async fn migration_waits_for_all_members_and_imports_the_newest_data() {
     let mut deployment = Deployment::of_etcd(3, &[]).await;
     let [first, second, third] = &mut deployment.hosts[..] else { unreachable!("three") };
     first.stop(Signal::TERM).await;
@@ -261,7 +266,7 @@ async fn member_migrated_alone_waits_and_its_old_copy_is_not_chosen() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn grown_cluster_takes_its_members_from_the_data_and_heals_lost_directories() {
+async fn grown_cluster_imports_its_member_list_and_rebuilds_lost_directories() {
     let mut deployment = Deployment::of_etcd(1, &["--strict-reconfig-check=false"]).await;
     for name in ["second", "third"] {
         let host = Host::new(deployment.root.path(), name);
@@ -285,7 +290,7 @@ async fn grown_cluster_takes_its_members_from_the_data_and_heals_lost_directorie
     let list = client.members().member_list(pb::MemberListRequest::default()).await;
     assert_eq!(list.expect("list").into_inner().members.len(), 3);
 
-    // The flags of the first member name no other one.
+    // The rebuild must also work for the first member, whose flags list no other member.
     for lost in 0..2 {
         deployment.stop(Signal::KILL).await;
         fs::remove_dir_all(deployment.hosts[lost].own_dir()).expect("remove");
@@ -298,13 +303,14 @@ async fn grown_cluster_takes_its_members_from_the_data_and_heals_lost_directorie
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn import_repeats_if_interrupted_and_never_after_it_has_finished() {
+async fn interrupted_import_is_repeated_but_finished_import_is_not() {
     let mut deployment = Deployment::of_etcd(1, &[]).await;
     let host = &mut deployment.hosts[0];
     host.client().surely_put("key", "of etcd").await;
     host.stop(Signal::TERM).await;
 
-    // The import fails at its last step, and then loses all but its first file.
+    // Simulate an interruption: make the import's last step fail, then delete all its files but the
+    // first.
     let obstacle = host.data_dir.join("raft-node.imported.tmp");
     fs::create_dir(&obstacle).expect("create");
     host.start_migrated();
@@ -337,7 +343,7 @@ async fn import_repeats_if_interrupted_and_never_after_it_has_finished() {
 async fn import_waits_for_running_etcd_and_detects_its_later_restart() {
     let mut deployment = Deployment::of_etcd(1, &[]).await;
     let etcd = &mut deployment.hosts[0];
-    let mut migrated = etcd.sharing("swapped");
+    let mut migrated = etcd.sharing("migrated");
     migrated.start_migrated();
     migrated.logged("etcd is running on this directory").await;
     etcd.client().surely_put("key", "last").await;
@@ -346,12 +352,12 @@ async fn import_waits_for_running_etcd_and_detects_its_later_restart() {
     migrated.stop(Signal::TERM).await;
 
     etcd.start_etcd();
-    etcd.client().surely_put("key", "after the way back").await;
+    etcd.client().surely_put("key", "after the rollback").await;
     etcd.stop(Signal::TERM).await;
     assert!(migrated.refusal().await.contains("etcd has run again since the import"));
 
     fs::remove_dir_all(migrated.own_dir()).expect("remove");
     fs::remove_file(migrated.marker()).expect("remove");
     migrated.start_migrated();
-    assert_eq!(migrated.client().sure_value("key").await, Some(b"after the way back".to_vec()));
+    assert_eq!(migrated.client().sure_value("key").await, Some(b"after the rollback".to_vec()));
 }

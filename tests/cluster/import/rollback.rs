@@ -1,5 +1,5 @@
-//! `--revert`: its refusals, and the writes in flight. `tests/etcd/histories` compares the whole
-//! state.
+//! Rollback to etcd with `--revert`: when it is refused, and what happens to writes in flight.
+//! `tests/etcd/histories` compares the whole state after a rollback.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -51,7 +51,7 @@ fn assert_nothing_to_revert(host: &Host, cause: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn import_without_a_leader_is_discarded() {
+async fn rollback_discards_an_import_that_never_had_a_leader() {
     let mut deployment = Deployment::of_etcd(3, &[]).await;
     deployment.hosts[0].client().surely_put("key", "value").await;
     deployment.stop(Signal::TERM).await;
@@ -86,7 +86,7 @@ async fn import_without_a_leader_is_discarded() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn crash_under_load_loses_no_acknowledged_write() {
+async fn rollback_after_a_crash_under_load_loses_no_acknowledged_write() {
     let mut deployment = Deployment::of_etcd(3, &[]).await;
     deployment.stop(Signal::TERM).await;
     let [first, second, _] = &mut deployment.hosts[..] else { panic!("three") };
@@ -113,7 +113,7 @@ async fn crash_under_load_loses_no_acknowledged_write() {
     assert_refused(first, "--revert", "Mount each member's own volume");
     std::mem::swap(&mut first.data_dir, &mut second.data_dir);
     deployment.hosts.iter().for_each(|host| assert_reverted(host, "--revert"));
-    // Any majority has the write.
+    // Start only two members: any majority must have the last acknowledged write.
     deployment.hosts[1..].iter_mut().for_each(Host::start_etcd);
     let last = format!("key{}", acknowledged.get());
     assert_eq!(deployment.hosts[1].client().sure_value(&last).await, Some(Vec::new()));
@@ -127,7 +127,7 @@ async fn crash_under_load_loses_no_acknowledged_write() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn refusal_changes_nothing_and_a_backup_needs_no_directory() {
+async fn refused_rollback_changes_nothing_and_rollback_from_a_backup_needs_no_data_dir() {
     let mut deployment = Deployment::of_etcd(1, &[]).await;
     let host = &mut deployment.hosts[0];
     let of_etcd = format!("--revert={}", save(host, "etcd.db"));
@@ -162,13 +162,13 @@ async fn refusal_changes_nothing_and_a_backup_needs_no_directory() {
     assert!(code == 78 && report.contains("--initial-advertise-peer-urls=https://"), "{report}");
     let wrong = format!("--initial-advertise-peer-urls=https://{}", host.peer_addr);
     assert_eq!(host.run_bare(&[&of_backup, &wrong]).0, 0);
-    // etcd has not written yet, so the right flags replace the files.
+    // etcd has not written yet, so a second rollback with the right flags replaces the files.
     let (code, report) = host.run(&of_backup);
     assert!(code == 0 && report.contains("at http://") && !report.contains("already"), "{report}");
     assert!(host.run(&of_backup).1.contains("reverted already"));
     host.start_etcd();
     assert_eq!(host.client().sure_value("key").await, Some(b"saved".to_vec()));
-    // No later backup of the cluster has an entry of such a term.
+    // The rollback raises the term above any term that a later backup of the cluster could have.
     assert!(host.client().status().await.expect("status").raft_term > 1_000_000);
     host.stop(Signal::TERM).await;
     assert_refused(host, &of_backup, "may be newer than the backup");
@@ -178,7 +178,7 @@ async fn refusal_changes_nothing_and_a_backup_needs_no_directory() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn wal_dir_is_recalled_or_demanded() {
+async fn rollback_uses_the_recorded_wal_dir_or_requires_the_flag() {
     let logs = tempfile::tempdir().expect("a directory");
     let wal_dir = logs.path().join("wal");
     let flag = format!("--wal-dir={}", wal_dir.display());
@@ -204,16 +204,17 @@ async fn wal_dir_is_recalled_or_demanded() {
     host.logged("stale, and retired").await;
     host.stop(Signal::TERM).await;
 
-    // Release 0.3.0 records only that there was the flag.
+    // Imitate release 0.3.0, which records that `--wal-dir` was set, but not its value.
     host.flags.pop();
     let [record, marker] = ["way-back", "etcd-wal-dir"].map(|name| host.own_dir().join(name));
     fs::rename(record, &marker).expect("rename");
     assert_refused(host, "--revert", "this member ran with --wal-dir");
-    // Release 0.2.0 has no record of the flag, but its retired files show it.
+    // Imitate release 0.2.0, which records nothing. etcd's retired files still reveal `--wal-dir`.
     fs::remove_file(&marker).expect("remove");
     assert_refused(host, "--revert", "etcd ran with --wal-dir");
     fs::remove_dir_all(host.data_dir.join("member.imported")).expect("remove");
-    // Without either, only a later run can notice.
+    // Without a record or retired files, the rollback cannot detect that the flag is missing. A
+    // second rollback with the flag corrects the log's location.
     assert_reverted(host, "--revert");
     host.flags.push(flag);
     assert_reverted(host, "--revert");
@@ -229,20 +230,21 @@ async fn wal_dir_is_recalled_or_demanded() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn members_with_variables_go_back_without_their_replica() {
+async fn natively_configured_cluster_rolls_back_without_its_replica() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     cluster.join_replica(4, &[]).await;
     let mut hosts = [1, 2, 3, 4].map(|id| Host::new(cluster.root(), &format!("node{id}")));
     for (id, host) in (1..).zip(&mut hosts) {
         let member = cluster.member(id);
-        (host.data_dir, host.peer_addr) = (member.data_dir.clone(), member.peer_addr.clone());
+        host.data_dir.clone_from(&member.data_dir);
+        host.peer_addr.clone_from(&member.peer_addr);
         host.client_addr.clone_from(&member.client_addr);
     }
     let of_backup = format!("--revert={}", save(&hosts[0], "backup.db"));
     let revision = cluster.client(1).put("key", "later").await.expect("a write");
     for id in cluster.ids() {
         assert!(
-            cluster.client(id).get("key").await.expect("a read").header.expect("one").revision
+            cluster.client(id).get("key").await.expect("a read").header.expect("a header").revision
                 >= revision
         );
     }
@@ -274,11 +276,12 @@ async fn assert_is_root(host: &Host, name: &str) {
     user.client.kv().range(user.request(all)).await.expect("the user may read every key");
 }
 
-/// The commit index reaches the disk only with the next entry, so etcd gets these from its log.
+/// The commit index reaches the disk only with the next entry. So the rollback must pass the last
+/// change to etcd as a log entry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
 async fn last_change_of_users_or_members_reaches_etcd() {
-    async fn go_back(deployment: &mut Deployment) {
+    async fn roll_back(deployment: &mut Deployment) {
         deployment.stop(Signal::KILL).await;
         deployment.hosts.iter().for_each(|host| assert_reverted(host, "--revert"));
         deployment.hosts.iter_mut().for_each(Host::start_etcd);
@@ -293,13 +296,13 @@ async fn last_change_of_users_or_members_reaches_etcd() {
         pb::AuthUserAddRequest { name: "new".into(), password: "new".into(), ..<_>::default() };
     let mut auth = AuthClient::new(root.client.channel());
     auth.user_add(root.request(add)).await.expect("add a user");
-    // This entry carries the commit index of the password to every disk.
+    // This second entry makes every member persist that the new user and password are committed.
     let grant = pb::AuthUserGrantRoleRequest { user: "new".into(), role: "root".into() };
     auth.user_grant_role(root.request(grant)).await.expect("grant a role");
     for host in &deployment.hosts {
         assert_is_root(host, "new").await;
     }
-    go_back(&mut deployment).await;
+    roll_back(&mut deployment).await;
     assert_is_root(&deployment.hosts[1], "new").await;
 
     deployment.stop(Signal::TERM).await;
@@ -308,15 +311,21 @@ async fn last_change_of_users_or_members_reaches_etcd() {
     let urls = vec![format!("http://127.0.0.1:{}", harness::free_port())];
     let add = pb::MemberAddRequest { peer_ur_ls: urls.clone(), is_learner: true };
     ClusterClient::new(root.client.channel()).member_add(root.request(add)).await.expect("add");
-    go_back(&mut deployment).await;
+    roll_back(&mut deployment).await;
     let root = User::login(&deployment.hosts[1], "root").await;
     let list = root.request(pb::MemberListRequest { linearizable: true });
     let listed = ClusterClient::new(root.client.channel()).member_list(list).await.expect("list");
-    assert!(listed.get_ref().members.iter().any(|one| one.is_learner && one.peer_ur_ls == urls));
+    assert!(
+        listed
+            .get_ref()
+            .members
+            .iter()
+            .any(|member| member.is_learner && member.peer_ur_ls == urls)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reverted_member_stops_nobody_and_returns() {
+async fn rollback_of_one_member_leaves_the_cluster_running_and_the_member_can_rejoin() {
     let mut deployment = Deployment::of_hosts(3, &[]);
     deployment.start_migrated().await;
     deployment.hosts[0].client().surely_put("before", "the revert").await;
@@ -347,7 +356,7 @@ async fn etcd_does_not_start_empty_after_the_first_write() {
     host.start_etcd();
     assert!(!host.exit().await.success());
 
-    // The note does not stand in the way of an emptied member.
+    // The file that keeps etcd from starting must not block raft-node after it has lost its data.
     fs::remove_dir_all(host.own_dir()).expect("removed");
     deployment.start_migrated().await;
 }

@@ -1,4 +1,4 @@
-//! etcd's files after the import, and files that take their place.
+//! etcd's stale files after an import, and backups that are restored over them.
 
 use std::fs;
 use std::path::Path;
@@ -17,7 +17,7 @@ use super::{Deployment, entries};
 
 fn run(tool: &str, arguments: &[&str]) {
     let output = Command::new(etcd::binary().with_file_name(tool)).args(arguments).output();
-    let output = output.expect("it is beside etcd");
+    let output = output.expect("the tool is installed with etcd");
     assert!(output.status.success(), "{output:?}");
 }
 
@@ -27,7 +27,7 @@ pub(super) fn save(host: &Host, name: &str) -> String {
     file
 }
 
-/// Replaces `member` by a restore of `file`, as runbooks do.
+/// Replaces etcd's `member` directory with a restore of the backup `file`, as runbooks do.
 fn put_back(host: &Host, file: &str) {
     put_back_in(&host.entry(), host, file);
 }
@@ -49,13 +49,13 @@ fn forget_import(host: &Host) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn etcd_fails_after_the_first_change_and_no_empty_store_is_served() {
+async fn first_change_retires_etcd_files_and_no_empty_store_is_served() {
     let mut deployment = Deployment::of_etcd(1, &[]).await;
     deployment.stop(Signal::TERM).await;
     let files = deployment.hosts[0].etcd_files();
     deployment.start_migrated().await;
     let host = &mut deployment.hosts[0];
-    // This makes no revision.
+    // Adding a role creates no revision, but must still count as a change.
     let role = pb::AuthRoleAddRequest { name: "role".into() };
     AuthClient::new(host.client().channel()).role_add(role).await.expect("add a role");
     assert_eq!(host.retired_files().await, files);
@@ -80,7 +80,7 @@ async fn etcd_fails_after_the_first_change_and_no_empty_store_is_served() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn later_restore_is_refused_until_the_operator_chooses() {
+async fn etcd_restore_after_the_import_is_refused_until_the_import_is_deleted() {
     let mut deployment = Deployment::of_etcd(1, &[]).await;
     let host = &mut deployment.hosts[0];
     let mut backups = Vec::new();
@@ -93,7 +93,8 @@ async fn later_restore_is_refused_until_the_operator_chooses() {
     host.start_migrated();
     assert_eq!(host.client().sure_value("key").await, Some(b"first".to_vec()));
 
-    // Another backup before any write, and then the same one after a write.
+    // Round 1 restores a different backup before any write. Round 2 restores it again after a
+    // write.
     for _ in 0..2 {
         host.stop(Signal::TERM).await;
         put_back(host, &backups[1]);
@@ -148,7 +149,7 @@ async fn stale_member_does_not_override_a_restored_majority() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unreadable_files_are_refused_and_a_new_member_retires_them() {
+async fn unreadable_etcd_files_are_refused_and_member_add_retires_etcd_files() {
     let root = tempfile::tempdir().expect("a directory");
     let mut host = Host::new(root.path(), "one");
     copy_fixture(&host.data_dir);
