@@ -6,10 +6,10 @@ use harness::{Cluster, Options};
 
 use super::Shell;
 
-/// `tests/deploy/compose` types these.
+/// Prefixes of the examples that `tests/deploy/compose` runs instead of this test.
 const OF_COMPOSE: [&str; 3] = ["docker ", "ln -s deploy/", "RESTORE="];
 
-/// Writes other keys until the store has this revision.
+/// Writes an unrelated key until the store reaches `revision`.
 async fn advance(shell: &Shell, revision: i64) {
     loop {
         let fields = shell.surely("etcdctl put /other work -w fields").await;
@@ -33,7 +33,7 @@ fn start_empty(cluster: &mut Cluster, settings: &[(&str, &str)]) {
     }
 }
 
-/// A cluster with an encrypted archive, at a revision shortly before those of the examples.
+/// Starts a cluster with an encrypted archive, at a revision just below those in the examples.
 async fn start(shell: &mut Shell, files: &Files) -> Cluster {
     std::fs::create_dir(shell.root.path().join("etc")).expect("a folder");
     shell.type_example("openssl rand");
@@ -55,7 +55,7 @@ async fn start(shell: &mut Shell, files: &Files) -> Cluster {
         (INTERVAL, "200"),
     ];
     start_empty(&mut cluster, &settings);
-    // As in the member's container.
+    // Give the shell the member's environment, as if it ran in the member's container.
     for (name, value) in cluster.member(1).command().get_envs() {
         shell.set(&name.to_string_lossy(), &value.unwrap_or_default().to_string_lossy());
     }
@@ -100,7 +100,7 @@ async fn examples_work_as_typed() {
     }
     archived(&mut cluster, 88134).await;
     let found = shell.type_example("grep -m1");
-    // The remarks on stderr come before and after.
+    // Keep only the lines that list changes, because the output also includes stderr.
     let changes: Vec<_> = found.lines().filter_map(|line| line.split_once("Z revision ")).collect();
     assert!(matches!(changes[..], [(_, "88130 root put /registry/namespaces/shop")]), "{found}");
     shell.type_example("undo --match");

@@ -6,13 +6,13 @@ use rustix::process::Signal;
 
 use super::Shell;
 
-/// The member `a` of the examples, and two others.
+/// Prepares three hosts: member `a`, which the examples use, and members `b` and `c`.
 fn hosts(shell: &Shell, files: &Files) -> [Host; 3] {
     let mut hosts = ["a", "b", "c"].map(|name| Host::new(shell.root.path(), name));
     for host in &mut hosts {
         let suffix = if host.name == "a" { "" } else { &host.name };
-        (host.scheme, host.data_dir) =
-            ("https", shell.root.path().join(format!("var/lib/etcd{suffix}")));
+        host.scheme = "https";
+        host.data_dir = shell.root.path().join(format!("var/lib/etcd{suffix}"));
     }
     let (cert, key) =
         files.authority.issue("member", &["127.0.0.1"]).write(files.folder.path(), "member");
@@ -36,13 +36,13 @@ async fn stop(hosts: &mut [Host]) {
     }
 }
 
-/// Types the example of the member `a` for the other members too.
+/// Runs an example as written for member `a`, and then adapted for members `b` and `c`.
 fn type_everywhere(shell: &mut Shell, part: &str) {
-    let example = *shell.untyped.iter().find(|one| one.contains(part)).expect("an example");
+    let example = *shell.untyped.iter().find(|command| command.contains(part)).expect("an example");
     shell.type_example(part);
     for name in ["b", "c"] {
         let command = example.replace("--name a", &format!("--name {name}"));
-        shell.run(&command.replace("/etcd", &format!("/etcd{name}"))).expect("the way back");
+        shell.run(&command.replace("/etcd", &format!("/etcd{name}"))).expect("the rollback");
     }
 }
 

@@ -1,4 +1,5 @@
-//! Types the examples of the manual into a shell, on clusters with TLS on both ports and logins.
+//! Runs the manual's examples in a shell, against clusters with authentication and TLS on both
+//! ports.
 
 mod archive;
 mod from_etcd;
@@ -12,13 +13,14 @@ use harness::tls::Files;
 use harness::{etcd, eventually};
 use tempfile::TempDir;
 
-/// A shell with etcdctl's variables for root, and the examples of a page.
+/// A shell that runs the examples of one manual page, with etcdctl's variables set for `root`.
 struct Shell {
     page: &'static str,
-    /// The commands of the page's `console` blocks that no test has typed yet.
+    /// The commands in the page's `console` blocks that the test has not run yet.
     untyped: Vec<&'static str>,
     variables: Vec<(String, String)>,
-    /// The working directory. It also stands for `/` in the examples' paths, the only change.
+    /// The working directory. It is also prepended to the examples' absolute paths; otherwise the
+    /// examples run unchanged.
     root: TempDir,
 }
 
@@ -42,19 +44,20 @@ impl Shell {
         self.variables.push((name.to_owned(), value.to_owned()));
     }
 
-    /// The one example that contains `part`.
+    /// Removes the only example that contains `part` from `untyped`, and returns it.
     fn example(&mut self, part: &str) -> &'static str {
-        let found: Vec<_> = self.untyped.extract_if(.., |one| one.contains(part)).collect();
+        let found: Vec<_> = self.untyped.extract_if(.., |command| command.contains(part)).collect();
         assert_eq!(found.len(), 1, "{part}: {found:?}");
         found[0]
     }
 
-    /// Types an example, answers its question, and checks the line that the page shows last.
+    /// Runs the example that contains `part`, and returns its output. Asserts that the output has
+    /// the words of the last output line on the page.
     fn type_example(&mut self, part: &str) -> String {
         let example = self.example(part);
         let printed = self.run(example).unwrap_or_else(|text| panic!("{example}\n{text}"));
         let (_, after) = self.page.split_once(&format!("$ {example}\n")).expect("on the page");
-        let shown = after.lines().map(str::trim).take_while(|one| !one.starts_with(['$', '`']));
+        let shown = after.lines().map(str::trim).take_while(|line| !line.starts_with(['$', '`']));
         let is_plain = |word: &&str| word.chars().all(char::is_alphabetic);
         for word in shown.last().unwrap_or_default().split(' ').filter(is_plain) {
             assert!(printed.contains(word), "{example} does not print {word:?}:\n{printed}");
@@ -62,13 +65,13 @@ impl Shell {
         printed
     }
 
-    /// Types a command that stands in the page's text.
+    /// Runs a command that the page mentions as inline code.
     async fn type_inline(&self, command: &str) {
         assert!(self.page.contains(&format!("`{command}`")), "the page lacks {command}");
         self.surely(command).await;
     }
 
-    /// The output, as an error unless the exit code is 0.
+    /// Runs `command`, and returns its output: as `Ok` for exit code 0, and otherwise as `Err`.
     fn run(&self, command: &str) -> Result<String, String> {
         let root = self.root.path().display();
         let command = ["/var/lib/", "/etc/"].iter().fold(command.to_owned(), |command, path| {
@@ -78,11 +81,11 @@ impl Shell {
         shell.args(["-c", &format!("exec 2>&1; {command}")]).current_dir(self.root.path());
         shell.env_clear().envs(self.variables.clone()).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut shell = shell.spawn().expect("a shell");
-        // Most commands ask nothing, and may have ended.
+        // Confirm any prompt. Ignore a write error, because the command may have exited already.
         drop(shell.stdin.take().expect("a pipe").write_all(b"yes\n"));
         let output = shell.wait_with_output().expect("an end");
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        // etcdctl logs each attempt that it repeats.
+        // Drop the lines that etcdctl logs for its retries.
         let lines = text.split_inclusive('\n').filter(|line| !line.starts_with("{\"level\":"));
         if output.status.success() { Ok(lines.collect()) } else { Err(text) }
     }
@@ -91,9 +94,9 @@ impl Shell {
         eventually(command, async || self.run(command)).await
     }
 
-    /// Fails if an example is left, other than those that begin with one of `excused`.
+    /// Asserts that every example has run, except those that begin with a prefix in `excused`.
     fn assert_all_typed(&self, excused: &[&str]) {
-        let is_left = |one: &&&str| !excused.iter().any(|start| one.starts_with(start));
+        let is_left = |command: &&&str| !excused.iter().any(|start| command.starts_with(start));
         assert_eq!(self.untyped.iter().find(is_left), None);
     }
 }
