@@ -1,4 +1,5 @@
-//! Leadership, members, compaction and backups, with and without authentication.
+//! The console's actions on leadership, members, compaction and backups, with and without
+//! authentication.
 
 use harness::steps::browser::Browser;
 use harness::{Cluster, Options};
@@ -13,11 +14,11 @@ async fn default_cluster_offers_every_action() {
     let browser = Browser::start().await;
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let first = cluster.settled().await;
-    let heir = cluster.others(first.id)[0];
+    let successor = cluster.others(first.id)[0];
     for value in ["one", "two"] {
-        cluster.client(heir).surely_put("key", value).await;
+        cluster.client(successor).surely_put("key", value).await;
     }
-    browser.open(&cluster.member(heir).client_addr, "actions").await;
+    browser.open(&cluster.member(successor).client_addr, "actions").await;
 
     browser.press("Compact").await;
     browser.shows("dialog", "Compact to revision 3?").await;
@@ -29,12 +30,14 @@ async fn default_cluster_offers_every_action() {
     let (file, hash) = backup.split_at(backup.len() - 32);
     assert_eq!(Sha256::digest(file)[..], *hash);
 
-    // From the console of a follower.
-    browser.press(&format!("Make leader: node{heir}")).await;
-    browser.shows("dialog", &format!("node{heir} leads instead of node{}.", first.id)).await;
+    // A leadership transfer must also work from a follower's console.
+    browser.press(&format!("Make leader: node{successor}")).await;
+    browser.shows("dialog", &format!("node{successor} leads instead of node{}.", first.id)).await;
     browser.press("Make leader").await;
-    browser.shows(".election", &format!("node{} handed leadership to node{heir}", first.id)).await;
-    assert_eq!(browser.run("return location.host").await, cluster.member(heir).client_addr);
+    browser
+        .shows(".election", &format!("node{} handed leadership to node{successor}", first.id))
+        .await;
+    assert_eq!(browser.run("return location.host").await, cluster.member(successor).client_addr);
     browser.shows(".election .pause", "no writes for").await;
     let is_calm_if_short = "const pause = document.querySelector('.pause'); \
         return pause.matches('.calm') === /for [\\d.]+\\sms/.test(pause.innerText)";
@@ -46,7 +49,7 @@ async fn default_cluster_offers_every_action() {
     browser.shows(".lanes > svg", "then stopped").await;
     browser.counts(".member.bad", 0).await;
     browser.press("Actions").await;
-    browser.press(&format!("Remove: node{heir}")).await;
+    browser.press(&format!("Remove: node{successor}")).await;
     browser.shows("dialog", "This would lose the quorum").await;
     browser.press("Cancel").await;
     browser.press(&format!("Remove: node{}", first.id)).await;
@@ -78,7 +81,7 @@ async fn root_logs_in_again_and_removes_a_member() {
     browser.press(&remove).await;
     browser.shows("dialog", "2 members vote, and writes need 2 of them.").await;
 
-    // A new password ends the login, as its expiry does.
+    // Simulate an expired login by changing the password, which invalidates the token.
     let change = "return import('./console/lib/gateway.js').then(({call}) => \
         call('auth/user/changepw', {name: 'root', password: 'new'}))";
     browser.run(change).await;

@@ -1,4 +1,4 @@
-//! Each advice card from a real condition, in the console and from `raft-node doctor`.
+//! Causes the condition for each advice card, and checks the console and `raft-node doctor`.
 
 use std::fs;
 use std::time::Duration;
@@ -87,7 +87,7 @@ async fn fenced_member_is_named_until_it_is_rebuilt() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn upkeep_of_another_member_is_advised() {
+async fn advice_covers_certificate_backups_and_slow_disk_of_another_member() {
     let (browser, mut cluster, _) = start(Options::default().patient()).await;
     let root = cluster.root().to_owned();
     let key = rcgen::KeyPair::generate().expect("a key");
@@ -135,7 +135,7 @@ async fn upkeep_of_another_member_is_advised() {
     }
 }
 
-/// A member without room for the data stays behind for as long as the test needs.
+/// The small disk keeps member 3 from catching up, so the test has time to observe each state.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver, and root to mount a tmpfs"]
 async fn small_disk_fills_and_its_member_lags_and_is_rebuilt() {
@@ -163,7 +163,7 @@ async fn small_disk_fills_and_its_member_lags_and_is_rebuilt() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn damaged_halted_and_waiting_members_are_advised() {
+async fn damaged_halted_and_waiting_members_each_get_an_advice_card() {
     let (browser, mut cluster, _) =
         start(Options::single().env("RAFT_SCRUB_INTERVAL_MS", "500")).await;
     for file in fs::read_dir(&cluster.member(1).data_dir).expect("a directory").flatten() {
@@ -190,7 +190,7 @@ async fn damaged_halted_and_waiting_members_are_advised() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn archive_shows_its_span_and_its_failure() {
+async fn console_shows_the_restorable_range_and_failures_of_the_archive() {
     let root = tempfile::tempdir().expect("a directory");
     let (archive, away) = (root.path().join("archive"), root.path().join("away"));
     let options = Options::single().env("RAFT_ARCHIVE_URL", archive.display().to_string());

@@ -81,7 +81,7 @@ async fn lost_quorum_is_shown_and_keys_stay_readable() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn frozen_member_lags_and_unsaved_edit_holds_the_page() {
+async fn frozen_member_is_shown_lagging_and_unsaved_edit_delays_failover() {
     let browser = Browser::start().await;
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let first = cluster.settled().await;
@@ -92,7 +92,7 @@ async fn frozen_member_lags_and_unsaved_edit_holds_the_page() {
     cluster.member(frozen).freeze();
     cluster.client(first.id).surely_put("key", "value").await;
     browser.shows(".member.bad", "entr").await;
-    // A shorter silence may only be a late report.
+    // Wait for two seconds of unreachability: a shorter gap may be only a late report.
     let is_outage = r"return /unreachable for ([2-9]|\d\d)/.test(document.body.innerText)";
     browser.until(is_outage, &[]).await;
     cluster.member(frozen).thaw();
@@ -112,7 +112,7 @@ async fn frozen_member_lags_and_unsaved_edit_holds_the_page() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn cut_off_member_speaks_for_itself_and_keeps_the_login() {
+async fn partitioned_member_shows_its_own_view_and_keeps_the_login() {
     let options = Options::default().linked().env("RAFT_BCRYPT_COST", "4");
     let (browser, mut cluster, addr) =
         start(Options { timing_ms: (100, 1000, 2000), ..options }).await;
@@ -139,22 +139,22 @@ async fn cut_off_member_speaks_for_itself_and_keeps_the_login() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn hand_over_gap_excludes_idle_time() {
+async fn write_pause_of_a_leadership_transfer_excludes_idle_time() {
     let (browser, mut cluster, addr) =
         start(Options { timing_ms: (1000, 3000, 4000), ..Options::default() }).await;
     browser.open(&addr, "cluster").await;
     let old = cluster.settled().await.id;
-    let heir = cluster.others(old)[0];
-    // The idle time that must not count.
+    let successor = cluster.others(old)[0];
+    // Stay idle for a while. This time must not count towards the reported pause.
     tokio::time::sleep(Duration::from_millis(700)).await;
     let began = Instant::now();
     call(
         &cluster.member(old).client_addr,
         "maintenance/transfer-leadership",
-        json!({"targetID": heir}),
+        json!({"targetID": successor}),
     )
     .await;
-    cluster.client(heir).surely_put("key", "value").await;
+    cluster.client(successor).surely_put("key", "value").await;
     let took_ms = began.elapsed().as_millis().to_string();
     let is_within =
         r"return document.querySelector('.pause').innerText.replace(/\D/g, '') <= +arguments[0]";
@@ -176,17 +176,17 @@ async fn empty_plots_say_how_to_start_a_load() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn restarted_members_are_never_drawn_as_leaders_at_once() {
+async fn timeline_shows_no_overlapping_leaders_after_restarts() {
     let (browser, _cluster, addr) = start(Options::single()).await;
     browser.open(&addr, "cluster").await;
-    // Only member 3 remembers that members 1, 2 and 1 led in turn.
+    // Only member 3 has recorded that members 1, 2 and 1 led in turn.
     let script = r#"
         const event = (at_ms, term, text) => ({ at_ms, term, text });
         const member = (id, events) =>
             ({ id, name: id, report: { events }, outages: [], silent_ms: null });
-        const witnessed =
+        const reported =
             [1, 2, 1].map((id, at) => event(10 + 10 * at, at + 1, `follows member ${id}`));
-        const members = [member("1", []), member("2", []), member("3", witnessed)];
+        const members = [member("1", []), member("2", []), member("3", reported)];
         return import("/console/cluster/history.js").then(({ historyOf }) =>
             historyOf({ members, now_ms: 40 }).lanes.map(({ periods }) => periods
                 .filter(({ role }) => role === "leader").map(({ from, to }) => [from, to])));"#;

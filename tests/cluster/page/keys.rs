@@ -19,7 +19,7 @@ async fn edit_does_not_overwrite_a_concurrent_change() {
     browser.press("Edit").await;
     browser.fill("#value", "mine").await;
     client.surely_put("/app/limit", "theirs").await;
-    // The page knows the new revision before the user saves.
+    // Wait until the page has seen the new revision. Saving must still report the conflict.
     browser.shows("#detail", "Version 2").await;
     browser.press("Save").await;
     browser.shows("dialog", "Replace valid JSON with broken JSON?").await;
@@ -46,7 +46,7 @@ async fn edit_does_not_overwrite_a_concurrent_change() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn html_binary_and_large_data_stay_text() {
+async fn html_binary_and_large_data_are_shown_as_plain_text() {
     const HTML: &str = "<img src=x onerror=alert(1)><b>bold";
     let (browser, _cluster, addr) = single().await;
     let large = format!("large{}end", "x".repeat(1_000_000));
@@ -85,7 +85,7 @@ async fn html_binary_and_large_data_stay_text() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn tree_pages_through_large_folders() {
+async fn key_tree_paginates_large_folders() {
     let (browser, _cluster, addr) = single().await;
     // Every eleventh folder has more keys than one read returns.
     let keys = (0..70).flat_map(|folder| {

@@ -1,17 +1,17 @@
-//! Values that `kube-apiserver` wrote.
+//! How the console displays values that `kube-apiserver` wrote.
 
 use serde_json::json;
 
 use super::{base64, call, single};
 
-/// A field of protobuf that contains `bytes`.
+/// Encodes `bytes` as the protobuf field `number`.
 fn field(number: u32, bytes: &[u8]) -> Vec<u8> {
     let mut encoded = Vec::new();
     prost::encoding::bytes::encode(number, &bytes.to_vec(), &mut encoded);
     encoded
 }
 
-/// An object with this many levels of messages.
+/// Encodes a Kubernetes object whose messages are nested `depth` levels deep.
 fn nested(depth: usize) -> Vec<u8> {
     let body = (0..depth).fold(b"core".to_vec(), |inner, _| field(2, &inner));
     [b"k8s\0".to_vec(), field(1, &field(2, b"Onion")), field(2, &body)].concat()

@@ -6,7 +6,7 @@ use harness::steps::browser::Browser;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn button_kills_the_leader_and_the_election_shows() {
+async fn kill_button_kills_the_leader_and_the_page_shows_the_election() {
     let (browser, lab) = tokio::join!(Browser::start(), Lab::start(&[]));
     browser.open(&lab.addr, "").await;
     browser.press("Start a load").await;
@@ -16,7 +16,7 @@ async fn button_kills_the_leader_and_the_election_shows() {
     browser.shows(".events", "Kill node").await;
     let state = lab.state().await;
     let old = state["faults"][0]["target"].as_str().expect("a member");
-    // The list has the newest first.
+    // The events are listed newest first, so the election must appear above the kill.
     let is_succeeded = "const [text, old] = [document.querySelector('.events').innerText, \
         arguments[0]]; return new RegExp(`(?!${old})node. was elected[^]*Kill ${old}`).test(text)";
     browser.until(is_succeeded, &[old]).await;
@@ -30,7 +30,7 @@ async fn button_kills_the_leader_and_the_election_shows() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn application_shows_with_its_watch_and_then_its_finding() {
+async fn page_shows_an_applications_watch_and_then_its_finding() {
     let (browser, lab) = tokio::join!(Browser::start(), Lab::start(&[]));
     browser.open(&lab.addr, "").await;
     browser.shows("#application", "No client is connected").await;
@@ -47,7 +47,7 @@ async fn application_shows_with_its_watch_and_then_its_finding() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn instance_has_a_lane_and_no_green_state_once_it_has_failed() {
+async fn failed_instance_is_shown_as_down_and_failed() {
     let options = ["--ready=test ! -e broken", "--leads=true", "--patience-s=1"];
     let (browser, lab) = tokio::join!(Browser::start(), Lab::start(&options));
     browser.open(&lab.addr, "").await;

@@ -9,7 +9,7 @@ use super::{base64, call};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
 async fn lock_shows_its_holder_and_its_waiter() {
-    // As JavaScript numbers, these ids are equal.
+    // These ids are equal as JavaScript numbers, so they reveal any loss of precision.
     const HOLDER: i64 = i64::MAX;
     const WAITER: i64 = i64::MAX - 1;
     let browser = Browser::start().await;

@@ -15,7 +15,7 @@ use harness::steps::browser::Browser;
 use harness::{Cluster, Options, http};
 use serde_json::{Value, json};
 
-/// A browser, a cluster, and the address of its member 1.
+/// Starts a browser and a cluster. Also returns the client address of member 1.
 async fn start(options: Options) -> (Browser, Cluster, String) {
     let mut cluster = Cluster::start(options).await;
     let addr = cluster.member(1).client_addr.clone();
@@ -30,15 +30,15 @@ fn base64(bytes: impl AsRef<[u8]>) -> String {
     STANDARD.encode(bytes)
 }
 
-/// A call of the JSON gateway that must succeed.
+/// Calls the JSON gateway, asserts success, and returns the response.
 async fn call(addr: &str, path: &str, request: Value) -> Value {
     let answer = http::post(addr, &format!("/v3/{path}"), &request.to_string()).await;
     assert_eq!(answer.status, 200, "{path}: {}", answer.body);
     serde_json::from_str(&answer.body).expect("JSON")
 }
 
-/// Turns authentication on, with the users `root` and `ann`, who may only read below `/app/`.
-/// Both have the password `secret`.
+/// Enables authentication with the users `root` and `ann`, both with the password `secret`. `ann`
+/// may only read the prefix `/app/`.
 async fn enable_users(addr: &str) {
     let perm = json!({"permType": "READ", "key": base64("/app/"), "range_end": base64("/app0")});
     for (user, role) in [("root", "root"), ("ann", "app")] {

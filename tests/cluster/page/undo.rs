@@ -1,4 +1,4 @@
-//! Returning keys to an earlier revision.
+//! The console's undo, which returns keys to their state at an earlier revision.
 
 use harness::Options;
 use serde_json::json;
@@ -7,7 +7,7 @@ use super::{base64, call, single, start};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn thousand_deleted_keys_return_despite_a_conflict_and_an_interruption() {
+async fn undo_restores_a_thousand_keys_despite_a_conflict_and_an_interruption() {
     let (browser, cluster, addr) = start(Options::single().env("RAFT_MAX_TXN_OPS", "50")).await;
     let keys: Vec<_> = (0..1000).map(|number| base64(format!("/app/{number:03}"))).collect();
     for some in keys.chunks(50) {
@@ -51,15 +51,15 @@ async fn thousand_deleted_keys_return_despite_a_conflict_and_an_interruption() {
     let found = call(&addr, "kv/range", all).await;
     assert_eq!((&found["count"], &found["kvs"][1000]["lease"]), (&json!("1001"), &json!("3")));
     for (number, key) in keys.into_iter().enumerate() {
-        let (kv, value) =
-            (&found["kvs"][number], if number == 500 { base64("theirs") } else { key });
+        let kv = &found["kvs"][number];
+        let value = if number == 500 { base64("theirs") } else { key };
         assert_eq!((&kv["value"], &kv["version"]), (&json!(value), &json!("1")));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn undo_reaches_a_deleted_key_and_a_time_but_no_compacted_revision() {
+async fn undo_works_by_key_and_by_time_but_not_past_a_compaction() {
     let (browser, cluster, addr) = single().await;
     let client = cluster.client(1);
     client.surely_put("key", "old").await;
@@ -112,7 +112,7 @@ async fn undo_reaches_a_deleted_key_and_a_time_but_no_compacted_revision() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn undo_follows_an_edited_revision_and_returns_no_released_lock() {
+async fn undo_uses_the_edited_revision_and_does_not_restore_a_released_lock() {
     let (browser, cluster, addr) = single().await;
     let client = cluster.client(1);
     call(&addr, "lease/grant", json!({"ID": 26, "TTL": 600})).await;
@@ -166,18 +166,18 @@ async fn held_lock_is_deleted_only_on_request() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn rules_agree_with_the_table_of_the_command() {
+async fn console_undo_passes_the_test_cases_of_the_undo_command() {
     const TABLE: &str = include_str!("../../../src/cli/archive/undo/cases.json");
     let (browser, _cluster, addr) = single().await;
     browser.open(&addr, "keys").await;
     let script = r#"
         const kv = (side) => side
             && { ...side, created: BigInt(side.created), lease: BigInt(side.lease ?? 0) };
-        return import("/console/keys/revert.js").then(({ objection }) => cases.map((one) => {
-            const [earlier, current] = [kv(one.earlier), kv(one.current)];
+        return import("/console/keys/revert.js").then(({ objection }) => cases.map((row) => {
+            const [earlier, current] = [kv(row.earlier), kv(row.current)];
             const writes = [{ start: "", end: "\xff" }];
-            const scope = { deletes: !one.keepsNew, includesLeased: !!one.includesLeased, writes };
-            const why = objection({ key: one.key, earlier, current }, scope);
+            const scope = { deletes: !row.keepsNew, includesLeased: !!row.includesLeased, writes };
+            const why = objection({ key: row.key, earlier, current }, scope);
             return why === "" ? (!earlier ? "delete" : current ? "revert" : "recreate") : why ?? "";
         }));"#;
     let cases: Vec<serde_json::Value> = serde_json::from_str(TABLE).expect("JSON");
