@@ -17,7 +17,7 @@ const ALERT_TESTS: &str = include_str!("../../../deploy/prometheus/alerts_test.y
 const DASHBOARD: &str = include_str!("../../../deploy/grafana/raft-node.json");
 const RUNBOOKS: &str = include_str!("../../../docs/runbooks.md");
 
-/// The prefixes of this process's metrics. A metric with such a prefix in a query must exist.
+/// The prefixes of a member's metrics. Every name with such a prefix in an alert must exist.
 const PREFIXES: [&str; 5] = ["etcd_", "raft_node_", "grpc_server_", "process_", "os_fd_"];
 
 /// The names of all alerts.
@@ -37,7 +37,7 @@ fn each_alert_has_a_runbook_and_a_firing_test() {
         let fires = format!("alertname: {alert}\n        exp_alerts:\n");
         assert!(ALERT_TESTS.contains(&fires), "no test makes {alert} fire");
         let silent = format!("alertname: {alert}}}\n");
-        assert!(ALERT_TESTS.contains(&silent), "{alert} may always fire");
+        assert!(ALERT_TESTS.contains(&silent), "no test checks that {alert} stays silent");
     }
 }
 
@@ -48,8 +48,8 @@ fn alerts_fire_only_for_their_causes() {
         let mut promtool = Command::new("promtool");
         promtool.args(arguments).current_dir("deploy/prometheus");
         let output = promtool.output().expect("promtool runs");
-        let told = [output.stdout, output.stderr].concat();
-        assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&told));
+        let printed = [output.stdout, output.stderr].concat();
+        assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&printed));
     }
 }
 
@@ -71,7 +71,8 @@ async fn promtool_accepts_the_metrics() {
     assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
 }
 
-/// A server with the configuration of `deploy/prometheus`, but other targets and shorter intervals.
+/// A Prometheus server with the configuration in `deploy/prometheus`, but with the test's targets
+/// and shorter intervals.
 struct Prometheus {
     _process: Process,
     addr: String,
@@ -109,7 +110,7 @@ impl Prometheus {
     async fn query(&self, query: &str) -> Result<Vec<f64>, String> {
         let mut path = "/api/v1/query?query=".to_owned();
         for byte in query.bytes() {
-            write!(path, "%{byte:02x}").expect("a string takes it");
+            write!(path, "%{byte:02x}").expect("writing to a string cannot fail");
         }
         let found = self.get(&path).await.map_err(|error| format!("{query}: {error}"))?;
         let samples = found["result"].as_array().expect("a vector").iter();
@@ -117,7 +118,7 @@ impl Prometheus {
         Ok(samples.filter_map(value).filter(|value| !value.is_nan()).collect())
     }
 
-    /// Every alert, with its state, once all are evaluated.
+    /// Returns the name and the state of every alert. Fails until all rules have been evaluated.
     async fn alerts(&self) -> Result<Vec<(String, String)>, String> {
         let mut states = Vec::new();
         for group in self.get("/api/v1/rules").await?["groups"].as_array().expect("groups") {
@@ -133,7 +134,7 @@ impl Prometheus {
     }
 }
 
-/// Three members with peer certificates, so that every metric has a value.
+/// Starts three voters and a replica with peer certificates, so that every metric has a value.
 async fn cluster() -> Cluster {
     let mut cluster = Cluster::prepare(Options::default().patient()).await;
     let folder = cluster.root().to_owned();
@@ -172,7 +173,7 @@ fn panel_queries() -> Vec<String> {
     queries
 }
 
-/// The metrics that the alerts are about.
+/// The metrics that the alert rules use.
 fn alerting_metrics() -> BTreeSet<&'static str> {
     let rules = ALERTS.lines().filter(|line| !line.trim_start().starts_with('#'));
     let words = rules.flat_map(|line| line.split(|c: char| !c.is_alphanumeric() && c != '_'));
@@ -183,7 +184,7 @@ fn alerting_metrics() -> BTreeSet<&'static str> {
 #[ignore = "needs prometheus"]
 async fn every_panel_has_data_and_every_alert_its_metrics() {
     let mut cluster = cluster().await;
-    // The voters, which also report the lag of the replica.
+    // Scrape only the voters, which also report the replica's lag.
     let ids = [1, 2, 3];
     let addresses: Vec<String> =
         ids.iter().map(|id| cluster.member(*id).client_addr.clone()).collect();
@@ -203,7 +204,8 @@ async fn every_panel_has_data_and_every_alert_its_metrics() {
                 empty.push(query.clone());
             }
         }
-        // On a busy machine, a scrape that times out hides all series for a moment.
+        // Retry only the empty queries: on a busy machine, a scrape timeout briefly hides all
+        // series.
         queries = empty;
         if queries.is_empty() { Ok(()) } else { Err(format!("nothing for {queries:#?}")) }
     })

@@ -1,22 +1,27 @@
-//! Log lines about elections and refused peers: cause, terms and votes, each once.
+//! Log lines about elections and refused peers. They give the cause, terms and votes, and are not
+//! repeated.
 
 use std::time::Duration;
 
 use harness::steps::logs::{lines, logged};
 use harness::{Cluster, Options, eventually};
 
-/// Fields that are lists of ids: with one member they look like a number.
+/// Log fields that list member ids. They are strings, even if a single id looks like a number.
 const LISTS: [&str; 6] = ["voters", "outgoing", "learners", "granted", "refused", "silent"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn election_log_names_cause_and_voters() {
-    // On a busy host, a short election timeout can end before the connection does.
+    // Use long timeouts, so that even on a busy host the broken connection triggers the election.
     let options = Options::default().patient().env("RAFT_LOG", "info,raft_node::raft=debug");
     let mut cluster = Cluster::start(options).await;
     let old = cluster.settled().await;
     cluster.kill(old.id);
     let new = cluster.settled().await;
-    let voter = cluster.ids().into_iter().find(|id| ![old.id, new.id].contains(id)).expect("one");
+    let voter = cluster
+        .ids()
+        .into_iter()
+        .find(|id| ![old.id, new.id].contains(id))
+        .expect("a third member");
     let (old_term, term) = (format!("old_term={}", old.term), format!("term={}", new.term));
     logged(&mut cluster, new.id, &["leader lost", &old_term, "connection to the leader lost"])
         .await;
@@ -30,7 +35,7 @@ async fn election_log_names_cause_and_voters() {
     logged(&mut cluster, new.id, &["INFO", &cause]).await;
     for id in [new.id, voter] {
         for line in lines(&mut cluster, id, &["role changed"]) {
-            assert!(line.contains("old_term="), "one term reads as two leaders in it: {line}");
+            assert!(line.contains("old_term="), "a role change must name the old term: {line}");
         }
     }
 }
@@ -78,20 +83,20 @@ async fn cluster_token_mismatch_is_logged_once_on_both_sides() {
     cluster.settled_among(&[1, 2]).await;
     logged(&mut cluster, 3, &["peer not reached", "RAFT_CLUSTER_TOKEN"]).await;
     logged(&mut cluster, 1, &["frame refused", "sender=\"127.0.0.1:", "RAFT_CLUSTER_TOKEN"]).await;
-    // Long enough for many dials, of which each is refused.
+    // By the time member 3 logs this, it has dialled many times and was refused each time.
     logged(&mut cluster, 3, &["no leader", "leaderless_ms="]).await;
     for id in [1, 2] {
         let refused = lines(&mut cluster, id, &["frame refused"]);
         assert!(refused.len() <= 2, "{} lines: {refused:#?}", refused.len());
     }
-    // The same mistake, made after the first start.
+    // A wrong token on a member that already has data is also logged once, and stops the start.
     cluster.stop(1).await;
     cluster.member(1).set("RAFT_CLUSTER_TOKEN", "other");
     cluster.member(1).start();
     let status = cluster.member(1).exit(Duration::from_secs(10)).await;
     assert_eq!(status.code(), Some(74));
-    let told = lines(&mut cluster, 1, &["RAFT_CLUSTER_TOKEN", "RAFT_PEERS", "belongs to"]);
-    assert_eq!(told.len(), 1, "{}", cluster.member(1).log());
+    let found = lines(&mut cluster, 1, &["RAFT_CLUSTER_TOKEN", "RAFT_PEERS", "belongs to"]);
+    assert_eq!(found.len(), 1, "{}", cluster.member(1).log());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -132,8 +137,8 @@ async fn json_log_has_numeric_fields() {
     }
     let leads = format!("\"leader\":{}", cluster.settled().await.id);
     eventually("the leader, as a number", async || {
-        let told = lines(&mut cluster, old.id, &["leader known", &leads]);
-        if told.is_empty() { Err(cluster.member(old.id).log()) } else { Ok(()) }
+        let found = lines(&mut cluster, old.id, &["leader known", &leads]);
+        if found.is_empty() { Err(cluster.member(old.id).log()) } else { Ok(()) }
     })
     .await;
 }
@@ -146,7 +151,7 @@ async fn a_variable_without_effect_is_logged_with_the_reason() {
     cluster.join(4, &[lead.id], &[]);
     cluster.voters(&[1, 2, 3, 4], lead.id).await;
     cluster.kill(dead);
-    // The machine is created again with its disk, to take the place of a dead member.
+    // Restart member 4 with `RAFT_REPLACES`, which has no effect because it is a member already.
     cluster.stop(4).await;
     cluster.member(4).set("RAFT_REPLACES", &dead.to_string());
     cluster.restart(4);

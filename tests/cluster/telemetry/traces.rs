@@ -15,13 +15,13 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
 
-/// The span of the caller.
+/// The id of the caller's span.
 const CALLER: u64 = 0xca11;
 
-/// A trace that the caller does not sample.
+/// The id of a trace that the caller does not sample.
 const UNSAMPLED: u128 = 1 << 100;
 
-/// A trace sent to a member that does not have the variable set.
+/// The id of a trace that is sent to a member without `RAFT_TRACING_ADDRESS`.
 const UNWANTED: u128 = 2 << 100;
 
 /// Forwards the spans that members export.
@@ -33,7 +33,7 @@ impl TraceService for Receiver {
         &self,
         request: Request<ExportTraceServiceRequest>,
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
-        // The test may have ended.
+        // Ignore a closed channel: the test may have ended.
         let _ = self.0.send(request.into_inner());
         Ok(Response::new(ExportTraceServiceResponse::default()))
     }
@@ -43,7 +43,7 @@ impl TraceService for Receiver {
 struct Collector {
     addr: String,
     exports: mpsc::UnboundedReceiver<ExportTraceServiceRequest>,
-    /// The ids of all traces.
+    /// The ids of all traces received so far.
     seen: BTreeSet<Vec<u8>>,
 }
 
@@ -74,9 +74,9 @@ impl Collector {
 
 fn of_member(resource: ResourceSpans) -> Vec<(String, Span)> {
     let attributes = resource.resource.expect("its origin").attributes;
-    let name = attributes.into_iter().find(|one| one.key == "service.instance.id");
-    let Some(Value::StringValue(name)) = name.and_then(|one| one.value?.value) else {
-        panic!("spans of nobody");
+    let name = attributes.into_iter().find(|attribute| attribute.key == "service.instance.id");
+    let Some(Value::StringValue(name)) = name.and_then(|attribute| attribute.value?.value) else {
+        panic!("the spans have no service.instance.id");
     };
     let spans = resource.scope_spans.into_iter().flat_map(|scope| scope.spans);
     spans.map(|span| (name.clone(), span)).collect()
@@ -117,11 +117,11 @@ async fn trace_of_write_has_spans_of_every_member() {
     let client = cluster.client(follower).clone();
     let all = BTreeSet::from(["node1", "node2", "node3"]);
     let mut trace = 0;
-    let spans = eventually("the part of every member", async || {
+    let spans = eventually("spans from every member", async || {
         trace += 1;
         put(&client, UNSAMPLED, false).await?;
         put(&client, trace, true).await?;
-        // A member may have applied the entry too late for this one.
+        // Retry with a new trace if a member applied the entry too late to appear in this trace.
         let spans = collector.trace(trace).await;
         let is_whole = members(&spans, "apply entry") == all;
         if is_whole { Ok(spans) } else { Err(format!("{spans:#?}")) }
@@ -153,6 +153,6 @@ async fn trace_of_write_has_spans_of_every_member() {
     surely_put(cluster.client(lead.id), last + 1).await;
     collector.trace(last + 1).await;
     for id in [UNSAMPLED, UNWANTED] {
-        assert!(!collector.seen.contains(&id.to_be_bytes()[..]), "nobody wants it: {id:x}");
+        assert!(!collector.seen.contains(&id.to_be_bytes()[..]), "trace {id:x} was exported");
     }
 }
