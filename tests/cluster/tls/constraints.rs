@@ -1,4 +1,4 @@
-//! Chains with name constraints and policies, put before a member and before etcd.
+//! Certificate chains with name constraints and policies, tested against both a member and etcd.
 
 use std::fs;
 use std::path::Path;
@@ -10,8 +10,9 @@ use harness::{Client, Member, TIMEOUT, etcd, eventually};
 use raft_node::net::dial::Dialer;
 use raft_node::net::tls::{Dialling, client_config};
 
-/// Whether a chain is valid, and the extensions of its certificates from the root to the leaf.
-/// `/` separates certificates, and a blank extensions.
+/// Each case gives whether a chain is valid, and the extensions of its certificates from the root
+/// to the leaf. ` / ` separates certificates, a space separates extensions, and `-` means no
+/// extension.
 const CHAINS: &[(bool, &str)] = &[
     (true, "- / permitted;URI:a.test / URI:spiffe://a.test/x"),
     (false, "- / permitted;URI:a.test / URI:spiffe://b.test/x"),
@@ -45,7 +46,7 @@ const CHAINS: &[(bool, &str)] = &[
     ),
 ];
 
-/// A word of `CHAINS` in the syntax of OpenSSL.
+/// Translates an extension in [`CHAINS`] into a line of OpenSSL configuration.
 fn extension(word: &str) -> String {
     let name = match word {
         "-" => return String::new(),
@@ -85,7 +86,8 @@ fn write_chain(folder: &Path, number: usize, chain: &str) -> String {
     root
 }
 
-/// `command` starts a server with etcd's flags at the addresses of the member.
+/// Asserts that a server accepts exactly the valid [`CHAINS`]. `command` must start a server that
+/// takes etcd's flags and listens at the given member's addresses.
 async fn check_chains(command: fn(&Member) -> Command) {
     let files = Files::new();
     let folder = files.folder.path();

@@ -1,6 +1,6 @@
-//! Certificates, keys and revocation lists as openssl, cfssl and keytool make them
-//! (`tests/fixtures/pki/make.sh`), put before a member, and before etcd. The two agree,
-//! except where a case says that they differ.
+//! Certificates, keys and revocation lists from openssl, cfssl and keytool
+//! (`tests/fixtures/pki/make.sh`), tested against both a member and etcd. Both must give the same
+//! verdict, except in the cases marked `OnlyEtcd`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,7 +16,8 @@ use raft_node::net::tls::{
 use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
 
-/// A file of `tests/fixtures/pki/files`. Those of leaves hold the key and the chain.
+/// The path of a file in `tests/fixtures/pki/files`. The file of a leaf certificate also holds its
+/// key and its chain.
 fn file(name: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/pki/files").join(name);
     if path.extension().is_some() { path } else { path.with_extension("pem") }
@@ -50,7 +51,7 @@ impl Verdict {
     }
 }
 
-/// With `cas.pem` as the CA file.
+/// Certificates and their expected verdicts, with `cas.pem` as the CA file.
 const CERTIFICATES: &[(&str, Verdict)] = &[
     ("plain", Accepted),
     ("version-1", Accepted),
@@ -96,7 +97,7 @@ const CERTIFICATES: &[(&str, Verdict)] = &[
     ("of-weak", OnlyEtcd("RSA key of 1024 bits")),
 ];
 
-/// A revocation list, and clients.
+/// Revocation lists, each with client certificates and their expected verdicts.
 const LISTS: &[(&str, &[(&str, Verdict)])] = &[
     ("version-1.crl", &[("revoked", Refused("revoked")), ("of-next", Accepted)]),
     ("cfssl.crl", &[("revoked", Refused("revoked")), ("of-next", Accepted)]),
@@ -110,7 +111,7 @@ const LISTS: &[(&str, &[(&str, Verdict)])] = &[
     ),
 ];
 
-/// The certificate and the key of a server.
+/// Pairs of a server certificate and a key, with their expected verdicts.
 const SERVERS: &[(&str, &str, Verdict)] = &[
     ("leaf-ca", "leaf-ca", Accepted),
     ("self-signed", "self-signed", Accepted),
@@ -168,7 +169,7 @@ async fn handshake(port: &Port, client: &Dialling) -> [Result<(), String>; 2] {
 #[tokio::test]
 async fn both_ports_and_dialler_verify_certificates_alike() {
     let lists = LISTS.iter().map(|(list, cases)| (Some(*list), *cases));
-    // etcd reads neither PEM nor base64.
+    // Also test lists in PEM and base64. They are not in `LISTS`, because etcd cannot read them.
     let other_forms = ["two.crl", "cfssl-base64.crl"].map(|list| (Some(list), LISTS[0].1));
     for (list, cases) in lists.chain(other_forms).chain([(None, CERTIFICATES)]) {
         let [clients, peers] =
@@ -207,7 +208,7 @@ struct Server {
 }
 
 impl Server {
-    /// `settings` are variables, each with etcd's flag for it.
+    /// Starts a member. Each setting consists of a variable, the matching etcd flag, and the value.
     fn member(settings: &[(&str, &str, String)]) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let member = Member::new(1, folder.path(), Vec::new());
@@ -240,14 +241,14 @@ impl Server {
         client.with_deadline(Duration::from_secs(20)).status().await.is_ok()
     }
 
-    /// Waits until it serves over TLS. If it exits instead, the error is its log.
+    /// Waits until the server answers over TLS. If it exits instead, returns its log as the error.
     async fn started(&mut self) -> Result<(), String> {
         eventually("the server to serve or to end", async || {
             if self.process.try_wait().expect("a child").is_some() {
                 let log = std::fs::read_to_string(self.folder.path().join("log"));
                 return Ok(Err(log.expect("its log")));
             }
-            if self.serves("p384").await { Ok(Ok(())) } else { Err("it does not".to_owned()) }
+            if self.serves("p384").await { Ok(Ok(())) } else { Err("not serving".to_owned()) }
         })
         .await
     }
@@ -332,7 +333,7 @@ async fn member_accepts_the_expected_keys() {
 #[tokio::test]
 #[ignore = "needs etcd"]
 async fn etcd_accepts_the_expected_keys() {
-    // No client here could verify the signature of a weak key.
+    // Skip the weak keys that only etcd accepts: the test's client cannot verify their signatures.
     for (cert, key, verdict) in SERVERS.iter().filter(|case| !matches!(case.2, OnlyEtcd(_))) {
         let started = Server::etcd(&tls(cert, key, None)).started().await;
         assert_eq!(started.is_ok(), verdict.by_etcd(), "{key}");
@@ -343,7 +344,7 @@ fn jwt(method: &str, keys: &str) -> [(&'static str, &'static str, String); 1] {
     [("RAFT_AUTH_TOKEN", "auth-token", format!("jwt,sign-method={method},ttl=1.5h,{keys}"))]
 }
 
-/// Signing methods, each with a private key and perhaps a public one.
+/// JWT signing methods, each with a private key and an optional public key.
 const TOKEN_KEYS: [(&str, &str, Option<&str>); 7] = [
     ("ES256", "plain-old.key", None),
     ("ES384", "p384-bare.key", None),
@@ -361,14 +362,14 @@ fn key_options(private: &str, public: Option<&str>) -> String {
 
 #[tokio::test]
 #[ignore = "needs etcd"]
-async fn json_web_tokens_pass_between_a_member_and_etcd() {
-    // etcd 3.5 knows neither EdDSA nor public keys in PKCS#1.
+async fn member_and_etcd_accept_each_others_json_web_tokens() {
+    // Skip EdDSA, and RS384 with its PKCS#1 public key: etcd 3.5 supports neither.
     let known = TOKEN_KEYS.into_iter().filter(|(method, ..)| !["EdDSA", "RS384"].contains(method));
     for (method, private, public) in known {
         let settings = jwt(method, &key_options(private, public));
         let (member, etcd) = (Server::member(&settings), Server::etcd(&settings));
-        let (ours, theirs) = (member.login().await, etcd.login().await);
-        assert!(member.accepts(&theirs).await && etcd.accepts(&ours).await, "{method}");
+        let (member_token, etcd_token) = (member.login().await, etcd.login().await);
+        assert!(member.accepts(&etcd_token).await && etcd.accepts(&member_token).await, "{method}");
     }
 }
 

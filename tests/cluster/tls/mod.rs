@@ -21,7 +21,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::Code;
 
-/// Enough for a new machine to need a snapshot where little of the log is kept.
+/// The bytes to write so that a new member needs a snapshot, given a small log cache.
 const LOG_BYTES: usize = 40 << 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -54,8 +54,8 @@ async fn members_fail_over_grow_and_send_snapshots_over_tls() {
 async fn peer_certificate_is_valid_for_its_own_id_only() {
     let files = Files::new();
     let mut cluster = started(files.cluster(Options::default()).await).await;
-    let header = cluster.client(1).status().await.expect("the status").header.expect("always");
-    // A host that has the certificate and the key of member 3.
+    let header = cluster.client(1).status().await.expect("the status").header.expect("a header");
+    // Connect with the certificate and the key of member 3, and claim other ids.
     let pair = (files.path("node3.pem"), files.path("node3-key.pem"));
     let config = client_config(&files.path("ca.pem"), Some((&pair.0, &pair.1)));
     let dialer = Dialer::secured(Dialling::Fixed(config.expect("a client")));
@@ -75,12 +75,12 @@ async fn peer_certificate_is_valid_for_its_own_id_only() {
 
     let question = wire::LeaseTimesRequest { route: vote(2).route, questions: Vec::new() };
     let refused = LeaderClient::new(port.clone()).lease_times(question).await;
-    assert_eq!(refused.expect_err("nor here").code(), Code::PermissionDenied);
+    assert_eq!(refused.expect_err("it is not member 2").code(), Code::PermissionDenied);
     let join = wire::JoinRequest { id: 4, address: "127.0.0.1:1".to_owned(), ..Default::default() };
     let refused = MembershipClient::new(port).join(join).await;
-    assert_eq!(refused.expect_err("nor for a new one").code(), Code::PermissionDenied);
+    assert_eq!(refused.expect_err("it is not member 4").code(), Code::PermissionDenied);
 
-    // Its own id is refused as well, because the request has no directory id.
+    // Id 3 passes the certificate check. The request fails only because it has no directory id.
     let refused = raft.request_vote(vote(3)).await.expect_err("without a directory");
     assert!(!refused.message().contains("does not speak"), "{refused}");
 }
@@ -168,7 +168,7 @@ async fn probe_connection_serves_health_checks_only() {
     }
 }
 
-/// Certificates as kubeadm makes them: each names a host, but no member id.
+/// The certificates name a host but no member id, like those that kubeadm creates.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peers_can_be_identified_by_host_name() {
     let files = Files::new();
@@ -194,7 +194,7 @@ async fn peers_can_be_identified_by_host_name() {
     cluster.join(4, &[lead.id], &others.chain(by_host).collect::<Vec<_>>());
     cluster.voters(&[1, 2, 3, 4], lead.id).await;
 
-    let header = cluster.client(1).status().await.expect("the status").header.expect("always");
+    let header = cluster.client(1).status().await.expect("the status").header.expect("a header");
     let (cert, key) = pair("elsewhere", "elsewhere.example");
     let config = client_config(&files.path("ca.pem"), Some((&cert, &key)));
     let dialer = Dialer::secured(Dialling::Fixed(config.expect("a client")));
@@ -214,7 +214,7 @@ async fn peers_can_be_identified_by_host_name() {
     }
 }
 
-/// CVE-2026-73500.
+/// A client must not be able to hold a connection with an unfinished handshake (CVE-2026-73500).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_tls_handshake_times_out() {
     let files = Files::new();
@@ -222,7 +222,7 @@ async fn stalled_tls_handshake_times_out() {
     let mut cluster = started(files.cluster(options).await).await;
     let addr = cluster.member(1).client_addr.clone();
     let mut stream = TcpStream::connect(addr).await.expect("connect");
-    // The head of a record, and the beginning of the message in it.
+    // Send only a TLS record header and the first byte of the handshake message.
     stream.write_all(&[22, 3, 1, 1, 0, 1]).await.expect("send");
     let mut rest = Vec::new();
     // An error also counts as a close.
@@ -241,7 +241,10 @@ async fn bad_tls_files_fail_start_with_one_line_each() {
     member.set("RAFT_TLS_KEY_FILE", &key.display().to_string());
     member.set("RAFT_PEER_TLS_CA_FILE", "/nowhere/ca.pem");
     let output = member.command().output().expect("an end");
-    let told = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(78), "{told}");
-    assert!(told.contains("the certificate expired") && told.contains("/nowhere/ca.pem"), "{told}");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(output.status.code(), Some(78), "{stderr}");
+    assert!(
+        stderr.contains("the certificate expired") && stderr.contains("/nowhere/ca.pem"),
+        "{stderr}"
+    );
 }
