@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 
 use crate::environment::PORT_UNAVAILABLE;
 
-/// Nothing listens there.
+/// An address at which nothing listens.
 const NOWHERE: &str = "127.0.0.1:9";
 
 async fn update(client: &Client, id: u64, address: &str) -> Result<(), Status> {
@@ -26,81 +26,85 @@ async fn peer_urls(client: &Client, id: u64) -> Vec<String> {
     member.peer_ur_ls
 }
 
-/// One wrong address keeps the quorum, two would lose it: the second is refused, and the first is
-/// corrected.
+/// A second wrong address would cost the quorum, so it is refused until the first is corrected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn second_address_change_is_refused_while_first_is_unreachable() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let lead = cluster.settled().await;
-    let (one, two) = (cluster.others(lead.id)[0], cluster.others(lead.id)[1]);
+    let (first, second) = (cluster.others(lead.id)[0], cluster.others(lead.id)[1]);
     let client = cluster.client(lead.id).clone();
-    update(&client, one, NOWHERE).await.expect("the others are a quorum");
-    let refused = update(&client, two, "127.0.0.1:10").await.expect_err("nobody would be left");
+    update(&client, first, NOWHERE).await.expect("the others are a quorum");
+    let refused =
+        update(&client, second, "127.0.0.1:10").await.expect_err("no quorum would be left");
     assert_eq!(refused.code(), Code::Unavailable, "{refused}");
     client.surely_put("with", "one wrong address").await;
 
-    // The addresses in the log are not final either: all members restart and continue.
+    // A wrong address in the log can still be corrected after all members have restarted.
     for id in cluster.ids() {
         cluster.stop(id).await;
     }
-    let right = cluster.member(one).peer_addr.clone();
+    let right = cluster.member(first).peer_addr.clone();
     for id in cluster.ids() {
         cluster.restart(id);
     }
-    let client = cluster.client(two).clone();
-    eventually("the address to be mended", async || {
-        update(&client, one, &right).await.map_err(|status| status.to_string())
+    let client = cluster.client(second).clone();
+    eventually("the address to be corrected", async || {
+        update(&client, first, &right).await.map_err(|status| status.to_string())
     })
     .await;
     let lead = cluster.settled().await;
-    cluster.caught_up(one, lead.id).await;
+    cluster.caught_up(first, lead.id).await;
     eventually("the others to be a quorum again", async || {
-        update(&client, two, NOWHERE).await.map_err(|status| status.to_string())
+        update(&client, second, NOWHERE).await.map_err(|status| status.to_string())
     })
     .await;
     client.surely_put("and", "again").await;
 }
 
-/// The log holds a wrong address: the environment overrides it until it is corrected.
+/// `RAFT_PEER_OVERRIDES` takes precedence over a wrong address in the Raft log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_overrides_addresses_from_the_environment() {
     let mut cluster = Cluster::start(Options::default()).await;
     let lead = cluster.settled().await;
-    let one = cluster.others(lead.id)[0];
+    let moved = cluster.others(lead.id)[0];
     let client = cluster.client(lead.id).clone();
-    eventually("the wrong address to be taken", async || {
-        update(&client, one, NOWHERE).await.map_err(|status| status.to_string())
+    eventually("the wrong address to be accepted", async || {
+        update(&client, moved, NOWHERE).await.map_err(|status| status.to_string())
     })
     .await;
     // The member moves to another machine, whose address only the operator knows.
-    cluster.stop(one).await;
+    cluster.stop(moved).await;
     let elsewhere = format!("127.0.0.1:{}", free_port());
-    let member = cluster.member(one);
+    let member = cluster.member(moved);
     member.set("RAFT_PEER_LISTEN", &elsewhere);
     member.peer_addr.clone_from(&elsewhere);
-    for id in cluster.others(one) {
+    for id in cluster.others(moved) {
         cluster.stop(id).await;
-        cluster.member(id).set("RAFT_PEER_OVERRIDES", &format!("{one}={elsewhere}"));
+        cluster.member(id).set("RAFT_PEER_OVERRIDES", &format!("{moved}={elsewhere}"));
         cluster.restart(id);
         cluster.settled().await;
     }
-    cluster.restart(one);
+    cluster.restart(moved);
     let lead = cluster.settled().await;
-    cluster.caught_up(one, lead.id).await;
+    cluster.caught_up(moved, lead.id).await;
     let client = cluster.client(lead.id).clone();
-    assert_eq!(peer_urls(&client, one).await, [format!("http://{NOWHERE}")], "as logged");
-    eventually("the address to be mended", async || {
-        update(&client, one, &elsewhere).await.map_err(|status| status.to_string())
+    assert_eq!(
+        peer_urls(&client, moved).await,
+        [format!("http://{NOWHERE}")],
+        "the log is unchanged"
+    );
+    eventually("the address to be corrected", async || {
+        update(&client, moved, &elsewhere).await.map_err(|status| status.to_string())
     })
     .await;
-    for id in cluster.others(one) {
+    for id in cluster.others(moved) {
         cluster.stop(id).await;
         cluster.member(id).unset("RAFT_PEER_OVERRIDES");
         cluster.restart(id);
         cluster.settled().await;
     }
     let lead = cluster.settled().await;
-    cluster.caught_up(one, lead.id).await;
+    cluster.caught_up(moved, lead.id).await;
 }
 
 /// Neither a machine with an empty directory nor a caller of `NodeRegistration` replaces a healthy
@@ -117,19 +121,18 @@ async fn join_with_used_id_is_refused_and_changes_no_address() {
     cluster.join(9, &[lead.id], &[("RAFT_NODE_ID", &taken.to_string())]);
     let status = cluster.member(9).exit(Duration::from_secs(20)).await;
     let log = cluster.member(9).log();
-    assert_eq!(peer_urls(&client, taken).await, before, "the member has moved");
+    assert_eq!(peer_urls(&client, taken).await, before, "the member's address must not change");
     assert_eq!(status.code(), Some(CONFIGURATION), "{log}");
-    assert!(log.contains("is a member already, at"), "it says why:\n{log}");
+    assert!(log.contains("is a member already, at"), "the log must give the reason:\n{log}");
 
     let info = NodeInfo { id: taken.to_string(), addr: NOWHERE.to_owned() };
     let refused = client.timely(client.registration().register_node(info)).await;
-    assert_eq!(refused.expect_err("it is somebody else's").code(), Code::AlreadyExists);
+    assert_eq!(refused.expect_err("the id is in use").code(), Code::AlreadyExists);
     assert_eq!(peer_urls(&client, taken).await, before);
     client.surely_put("all", "are there").await;
-    assert_eq!(cluster.lead_by(taken).await, Ok(lead), "nobody was disturbed");
+    assert_eq!(cluster.lead_by(taken).await, Ok(lead), "the leader must not change");
 }
 
-/// A machine that cannot listen is not added to the member list.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn joiner_that_cannot_bind_is_not_added() {
     let mut cluster = Cluster::start(Options::single()).await;
@@ -141,7 +144,6 @@ async fn joiner_that_cannot_bind_is_not_added() {
     cluster.voters(&[1], 1).await;
 }
 
-/// A machine with unusable files is not added to the member list.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn joiner_with_bad_files_is_not_added() {
     let mut cluster = Cluster::start(Options::single()).await;
@@ -155,9 +157,8 @@ async fn joiner_with_bad_files_is_not_added() {
     cluster.voters(&[1], 1).await;
 }
 
-/// After a member joins with the highest possible id, later members still get ids.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ids_do_not_run_out() {
+async fn new_member_gets_an_id_after_the_highest_id_is_used() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.join(u64::MAX, &[1], &[]);
     cluster.voters(&[1, u64::MAX], 1).await;

@@ -15,7 +15,7 @@ struct Balancer {
 }
 
 impl Balancer {
-    /// With the shipped configuration, for these three members.
+    /// Starts haproxy with the shipped configuration, adapted to the addresses of `cluster`.
     fn start(cluster: &mut Cluster) -> Self {
         let port = || format!("127.0.0.1:{}", free_port());
         let (leader_addr, any_addr) = (port(), port());
@@ -39,9 +39,9 @@ impl Balancer {
     }
 
     /// Waits until the port for writes forwards to `leader`.
-    async fn leads_to(&self, leader: u64) -> Client {
+    async fn wait_until_forwards_to(&self, leader: u64) -> Client {
         let client = Client::new(0, &self.leader_addr, &self.leader_addr);
-        eventually(&format!("the port for writes to lead to {leader}"), async || {
+        eventually(&format!("the port for writes to forward to {leader}"), async || {
             let status = client.status().await.map_err(|status| status.to_string())?;
             let member = status.header.expect("a header").member_id;
             if member == leader { Ok(()) } else { Err(format!("it leads to {member}")) }
@@ -57,14 +57,14 @@ async fn writes_follow_the_leader_through_haproxy() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let first = cluster.settled().await;
     let balancer = Balancer::start(&mut cluster);
-    let client = balancer.leads_to(first.id).await;
+    let client = balancer.wait_until_forwards_to(first.id).await;
     client.surely_put("k", "1").await;
 
     cluster.kill(first.id);
     let second = cluster.settled().await;
-    // The same client: its connection was closed, and it dials again.
+    // The same client reconnects after its connection was closed.
     client.surely_put("k", "2").await;
-    balancer.leads_to(second.id).await;
+    balancer.wait_until_forwards_to(second.id).await;
     let any = Client::new(0, &balancer.any_addr, &balancer.any_addr);
     assert_eq!(any.sure_value("k").await, Some(b"2".to_vec()));
 }

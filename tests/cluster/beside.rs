@@ -1,13 +1,14 @@
-//! Commands that run beside a member, and take their settings from that member.
+//! Commands that run on a member's host and take their settings from the running member.
 
 use harness::steps::launcher::{Launched, directory};
 use harness::tls::Files;
 use harness::{Cluster, Member, Options, TIMEOUT, eventually};
 
-/// Tells the members of this test from those of all others, which run the same executable.
+/// A variable that distinguishes this test's members from those of concurrent tests.
 const MARK: (&str, &str) = ("RAFT_SLOW_REQUEST_MS", "56056");
 
-/// The exit code and the output of `command`, whose only variable is [`MARK`] with this `value`.
+/// Runs `command` with only the variable [`MARK`], set to `value`. Returns its exit code and
+/// output.
 fn run(member: &Member, value: &str, command: &str) -> (Option<i32>, String) {
     let output = member.command().env_clear().env(MARK.0, value).arg(command).output();
     let output = output.expect("it runs");
@@ -44,7 +45,7 @@ async fn commands_find_the_flags_of_the_only_matching_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn relative_archive_begins_at_the_directory_of_whoever_names_it() {
+async fn relative_archive_path_is_resolved_in_the_process_that_sets_it() {
     const URL: (&str, &str) = ("RAFT_ARCHIVE_URL", "./archive");
     let options = Options::single().env(URL.0, URL.1).env(MARK.0, "56058");
     let mut cluster = Cluster::prepare(options).await;
@@ -66,7 +67,7 @@ async fn relative_archive_begins_at_the_directory_of_whoever_names_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn running_member_wins_over_the_default_directory() {
+async fn commands_prefer_the_running_member_to_the_default_directory() {
     let (mut cluster, home) = (Cluster::prepare(Options::single()).await, directory());
     std::fs::create_dir_all(home.path().join("data/node1")).expect("a leftover");
     cluster.member(1).start_after(&format!("cd '{}'", home.path().display()));
@@ -74,7 +75,7 @@ async fn running_member_wins_over_the_default_directory() {
     let data_dir = cluster.member(1).data_dir.display().to_string();
     for (command, expected) in [("health", "SERVING"), ("inspect", &data_dir)] {
         let mut beside = cluster.member(1).command();
-        // A probe stays with its own member.
+        // These commands must use the local member, whatever `ETCDCTL_ENDPOINTS` says.
         beside.env_clear().env("ETCDCTL_ENDPOINTS", "127.0.0.1:9").current_dir(home.path());
         let output = beside.arg(command).output().expect("it runs");
         assert!(String::from_utf8_lossy(&output.stdout).contains(expected), "{output:?}");

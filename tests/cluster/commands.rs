@@ -8,7 +8,7 @@ use harness::steps::archive::{INTERVAL, archived, command};
 use harness::tls::Files;
 use harness::{Cluster, Options, eventually};
 
-/// The exit code and the output of a program that has only these `variables`.
+/// Runs `program` with only these environment `variables`. Returns its exit code and output.
 fn run(program: PathBuf, line: &str, variables: &[(&str, &str)]) -> (i32, String) {
     let mut command = Command::new(program);
     let output = command.args(line.split(' ')).env_clear().envs(variables.to_vec()).output();
@@ -18,7 +18,7 @@ fn run(program: PathBuf, line: &str, variables: &[(&str, &str)]) -> (i32, String
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn frozen_first_endpoint_is_passed_over() {
+async fn commands_fail_over_when_the_first_endpoint_is_frozen() {
     let folder = tempfile::tempdir().expect("a folder");
     let options = Options::default().patient().env(INTERVAL, "200");
     let url = folder.path().display().to_string();
@@ -30,7 +30,7 @@ async fn frozen_first_endpoint_is_passed_over() {
     let frozen = cluster.others(leader)[0];
     cluster.member(frozen).freeze();
     let list = [frozen, leader].map(|id| cluster.member(id).client_addr.clone()).join(",");
-    // Far beyond the test's patience, so only a failover ends a command.
+    // The timeout is far longer than the test, so a command can finish only by failing over.
     let variables = [("ETCDCTL_ENDPOINTS", list.as_str()), ("ETCDCTL_COMMAND_TIMEOUT", "1h")];
 
     let undo = ["undo", "--revision", &mistake.to_string(), "--yes", "--endpoints", &list];
@@ -45,7 +45,7 @@ async fn frozen_first_endpoint_is_passed_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn missing_option_is_named() {
+async fn connection_error_names_the_missing_flag() {
     let files = Files::new();
     let options = Options::single().env("RAFT_TLS_CLIENT_AUTH", "required");
     let options = options.env("RAFT_ROOT_PASSWORD", "secret").env("RAFT_BCRYPT_COST", "4");
@@ -85,13 +85,13 @@ async fn load_goes_to_the_cluster_that_etcdctl_would_use() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn system_cas_and_etcdctls_other_flags_reach_a_member() {
-    let (files, strangers) = (Files::new(), Files::new());
+async fn commands_connect_with_system_cas_and_etcdctl_flags() {
+    let (files, other_files) = (Files::new(), Files::new());
     let mut cluster =
         files.cluster(Options::single().env("RAFT_TLS_CLIENT_AUTH", "optional")).await;
     cluster.member(1).start();
     cluster.settled().await;
-    let paths = [&files, &strangers].map(|files| files.path("ca.pem"));
+    let paths = [&files, &other_files].map(|files| files.path("ca.pem"));
     let [ca, other_ca] = paths.each_ref().map(|path| path.to_str().expect("text"));
     let address = cluster.member(1).client_addr.clone();
     let (_, port) = address.rsplit_once(':').expect("a port");
@@ -117,10 +117,11 @@ async fn system_cas_and_etcdctls_other_flags_reach_a_member() {
     };
     let codes = ["false", "true", "flase"].map(|value| run(node(), "health", &variables(value)).0);
     assert_eq!(codes, [0, 1, 78]);
-    let beside = |own| run(node(), "health", &[&variables("false")[..], &[own]].concat()).0;
-    assert_eq!(beside(("RAFT_ARCHIVE_URL", "/archive")), 0, "etcdctl's endpoint counts");
+    let health_with =
+        |variable| run(node(), "health", &[&variables("false")[..], &[variable]].concat()).0;
+    assert_eq!(health_with(("RAFT_ARCHIVE_URL", "/archive")), 0, "etcdctl's endpoint is used");
     let absent_member = format!("127.0.0.1:{}", harness::free_port());
-    assert_eq!(beside(("RAFT_CLIENT_LISTEN", &absent_member)), 1, "a probe asks its own member");
+    assert_eq!(health_with(("RAFT_CLIENT_LISTEN", &absent_member)), 1, "the local member is used");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -139,6 +140,6 @@ async fn one_member_reports_the_health_of_all() {
     reports(1, "node1 STOPPED\nnode2 SERVING\nnode3 SERVING\n").await;
     cluster.member(2).freeze();
     let (_, at_once) = run(node(), &line, &[]);
-    assert!(at_once.contains("node2 UN"), "an old report is no evidence: {at_once}");
+    assert!(at_once.contains("node2 UN"), "a stale report must not count as healthy: {at_once}");
     reports(1, "node1 STOPPED\nnode2 UNREACHABLE from node3\nnode3 NOT_SERVING\n").await;
 }

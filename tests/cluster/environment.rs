@@ -47,7 +47,7 @@ async fn json_log_has_only_json_lines() {
     let elected = events.iter().any(|event| {
         event["message"] == "role changed" && event["to"] == "leader" && event["term"].is_u64()
     });
-    assert!(elected, "no event tells of the election:\n{log}");
+    assert!(elected, "the election is not logged:\n{log}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -59,7 +59,7 @@ async fn ignored_etcd_variables_are_named_in_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_a_root_password_with_stray_characters_causes_a_warning() {
+async fn root_password_with_a_trailing_blank_causes_a_warning() {
     for (text, warns) in [("hunter2 \n", true), ("hunter2\n", false)] {
         let mut cluster = lone().await;
         let file = cluster.root().join("password");
@@ -74,7 +74,7 @@ async fn only_a_root_password_with_stray_characters_causes_a_warning() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_directory_opens_with_quotes_and_under_its_exact_name() {
+async fn data_directory_is_unquoted_unless_its_literal_name_exists() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.client(1).surely_put("key", "kept").await;
     let (root, plain) = (cluster.root().to_owned(), cluster.member(1).data_dir.clone());
@@ -109,7 +109,7 @@ async fn wrong_peer_port_names_its_variable_on_both_sides() {
 }
 
 #[tokio::test]
-async fn no_flag_configures_a_node() {
+async fn unknown_arguments_are_refused_with_usage() {
     let mut cluster = lone().await;
     let wrong: [&[&str]; 4] =
         [&["--config"], &["start"], &["--version", "--help"], &["health", "ready", "leader"]];
@@ -146,7 +146,7 @@ async fn version_and_help_need_no_environment() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lost_answer_fails_unless_its_reader_has_left() {
+async fn output_error_fails_a_command_but_a_closed_pipe_does_not() {
     let mut cluster = Cluster::start(Options::single()).await;
     let member = cluster.member(1);
     let drill = || Command::new(harness::programs::drill());
@@ -169,7 +169,7 @@ async fn lost_answer_fails_unless_its_reader_has_left() {
 
 #[tokio::test]
 async fn bash_completes_the_words_after_a_command() {
-    // As bash calls the function for the last word.
+    // Calls the completion function for the last word, as bash does.
     const SCRIPT: &str = r#"eval "$("$0" completions bash)"
         COMP_WORDS=("$@") COMP_CWORD=$(($# - 1))
         "_${1//-/__}" "$1" "${COMP_WORDS[-1]}" "${COMP_WORDS[-2]}"
@@ -206,7 +206,7 @@ async fn port_in_use_is_named_and_exit_code_allows_retry() {
 }
 
 #[test]
-fn local_cluster_explains_itself_without_starting() {
+fn local_cluster_prints_help_and_refuses_unknown_flags() {
     let run = |word| Command::new(env!("CARGO_BIN_EXE_local_cluster")).arg(word).output();
     let help = run("--help").expect("start local_cluster");
     assert!(help.status.success() && help.stdout.starts_with(b"usage: local_cluster"), "{help:?}");
@@ -215,7 +215,7 @@ fn local_cluster_explains_itself_without_starting() {
 
 #[test]
 fn local_cluster_reports_port_in_use_in_one_line() {
-    // Taken by this test, or by whatever else runs here.
+    // Occupy the port. If the bind fails, another process occupies it, which serves as well.
     let _taken = TcpListener::bind("127.0.0.1:5001");
     let output = Command::new(env!("CARGO_BIN_EXE_local_cluster"))
         .env_clear()

@@ -1,9 +1,8 @@
-//! Kubernetes' API server as a client: objects changed by revision, paged lists, caches that follow
-//! by watch, and its own compaction, at every member, through the loss of two leaders.
+//! Imitates a Kubernetes API server at each member while two leaders fail. Each server makes
+//! conditional writes, lists in pages, keeps a watch cache and compacts.
 //!
-//! The requests are those of `k8s.io/apiserver/pkg/storage/etcd3`. A cache checks every event
-//! against what it holds: an event that is missed, repeated or out of order, and one with another
-//! previous value than the cache's, fails the test.
+//! The requests are those of `k8s.io/apiserver/pkg/storage/etcd3`. The test fails if a cache finds
+//! that an event is missing, repeated or out of order, or has the wrong previous value.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -35,7 +34,7 @@ const WRITERS_PER_MEMBER: usize = 2;
 const COMPACT_EVERY: usize = 40;
 /// Acknowledged changes in each part of the test.
 const CHANGES: usize = 300;
-/// Between two requests of one client: the machine has other tests to run.
+/// The pause between two requests of one client, which leaves CPU time for other tests.
 const PAUSE: Duration = Duration::from_millis(4);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(20);
 /// A bound on how long the caches take to see the last change.
@@ -70,7 +69,7 @@ fn equal(key: &str, target: CompareTarget, value: TargetUnion) -> pb::Compare {
     }
 }
 
-/// The key that the only operation of a failed transaction read.
+/// Returns the key-value pair that the failure branch of a transaction has read.
 fn read(response: pb::TxnResponse) -> Option<KeyValue> {
     let op = response.responses.into_iter().next().expect("a result for each operation");
     let Some(Done::ResponseRange(range)) = op.response else { panic!("a range, not {op:?}") };
@@ -82,7 +81,7 @@ fn read(response: pb::TxnResponse) -> Option<KeyValue> {
 struct Acknowledged {
     revision: i64,
     key: Bytes,
-    /// The revision of the change before it; 0: there was no object.
+    /// The revision of the key's previous change, or 0 if the object did not exist.
     previous: i64,
 }
 
@@ -114,7 +113,7 @@ impl Shared {
     }
 }
 
-/// One API server, which has one member for all its requests.
+/// An API server that sends all its requests to one member.
 #[derive(Clone)]
 struct ApiServer {
     member: Client,
@@ -147,13 +146,16 @@ impl ApiServer {
         } else if previous == 0 {
             assert!(response.responses.is_empty(), "{response:?}");
         } else if let Some(now) = read(response) {
-            assert_ne!(now.mod_revision, previous, "{key} has not changed, and is refused");
+            assert_ne!(
+                now.mod_revision, previous,
+                "the change was refused although {key} is unchanged"
+            );
             assert!(now.mod_revision <= revision, "{now:?} at {revision}");
         }
         Ok(())
     }
 
-    /// Creates the object, or updates or deletes it.
+    /// Creates, updates or deletes a random object.
     async fn change_any(&self, value: &str) -> Result<(), Status> {
         let key = format!("{PREFIX}ns/{}", rand::random_range(0..OBJECTS));
         let now = self.range(get(&key)).await?.kvs.into_iter().next();
@@ -172,7 +174,7 @@ impl ApiServer {
         self.change(&key, previous, change).await
     }
 
-    /// Changes objects until the end.
+    /// Changes objects until the test stops.
     async fn write(self, writer: usize) {
         for count in 0.. {
             if self.shared.stopped() {
@@ -183,7 +185,7 @@ impl ApiServer {
         }
     }
 
-    /// All objects, page by page, at the revision of the first page.
+    /// Lists all objects page by page, at the revision of the first page.
     async fn list(&self) -> Result<(i64, Objects), Status> {
         let mut objects = Objects::new();
         let mut page = pb::RangeRequest {
@@ -200,7 +202,7 @@ impl ApiServer {
             }
             let left = usize::try_from(response.count).expect("a number of keys");
             let listed = *total.get_or_insert(left) - objects.len();
-            assert_eq!(left, listed, "the count of a page is of all that is left of the range");
+            assert_eq!(left, listed, "a page must count all remaining keys of the range");
             assert_eq!(response.more, left > response.kvs.len(), "{response:?}");
             for kv in response.kvs {
                 assert!(kv.mod_revision <= page.revision, "{kv:?} at {}", page.revision);
@@ -220,8 +222,8 @@ impl ApiServer {
         Ok((revision, objects))
     }
 
-    /// Lists objects until the end, and keeps the lists.
-    async fn list_on(self) {
+    /// Lists objects until the test stops, and records each list.
+    async fn keep_listing(self) {
         while !self.shared.stopped() {
             if let Ok(list) = self.list().await {
                 self.shared.lists.lock().expect("no task panics").push(list);
@@ -230,9 +232,9 @@ impl ApiServer {
         }
     }
 
-    /// Compacts until the end: the first to write the key compacts to the previous round's
-    /// revision.
-    async fn compact_on(self) {
+    /// Compacts until the test stops. In each round, the server that writes [`COMPACT_KEY`] first
+    /// compacts to the revision of its previous round.
+    async fn keep_compacting(self) {
         let (mut version, mut last, mut goal) = (0, 0, 0);
         while !self.shared.stopped() {
             tokio::time::sleep(PAUSE_AFTER_FAILURE).await;
@@ -273,7 +275,8 @@ impl ApiServer {
         }
     }
 
-    /// Watches the objects from `start_revision` on. The sender asks for progress.
+    /// Watches the objects from `start_revision` on. Returns a sender for progress requests, and
+    /// the responses.
     async fn watch(
         &self,
         start_revision: i64,
@@ -295,8 +298,8 @@ impl ApiServer {
         Ok((sender, stream.into_inner()))
     }
 
-    /// A cache: a list, then a watch from there, again after each break, until it is complete up to
-    /// `last`.
+    /// Fills a cache by listing and then watching, and reconnects whenever the watch breaks.
+    /// Returns once the cache has reached the revision `last`.
     async fn cache(self, mut last: watch::Receiver<Option<i64>>) -> Cache {
         let mut cache = Cache::default();
         loop {
@@ -348,7 +351,7 @@ struct Segment {
 /// The objects as an API server serves them from memory.
 struct Cache {
     objects: Objects,
-    /// The revision up to which the cache is complete, by events and progress notifications.
+    /// The revision up to which events and progress notifications show the cache to be complete.
     revision: i64,
     must_list: bool,
     segments: Vec<Segment>,
@@ -368,7 +371,9 @@ impl Cache {
         let listed = objects.clone();
         let segment = Segment { base: revision, listed, events: BTreeMap::new(), end: revision };
         self.segments.push(segment);
-        (self.objects, self.revision, self.must_list) = (objects, revision, false);
+        self.objects = objects;
+        self.revision = revision;
+        self.must_list = false;
     }
 
     /// Applies a response, and returns whether the watch continues.
@@ -408,7 +413,7 @@ impl Cache {
         self.segments.last_mut().expect("a list comes first").events.insert(at, event);
     }
 
-    /// The segment that has all changes from its list up to `revision`.
+    /// The segment that covers `revision`.
     fn segment(&self, revision: i64) -> Option<&Segment> {
         self.segments.iter().find(|segment| segment.base <= revision && revision <= segment.end)
     }
@@ -460,9 +465,9 @@ async fn grant(client: &Client) -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn api_servers_change_list_watch_and_compact_through_the_loss_of_leaders() {
+async fn api_server_caches_stay_consistent_through_leader_failures() {
     let options = Options::default().env("RAFT_WATCH_PROGRESS_INTERVAL_MS", "100");
-    // As on a large machine, however few cores this one has.
+    // Use as many client threads as a large machine would, regardless of the cores here.
     let mut cluster = Cluster::start(options.env("RAFT_CLIENT_THREADS", "8")).await;
     let lease = grant(cluster.client(1)).await;
     let shared = Arc::new(Shared::default());
@@ -474,8 +479,8 @@ async fn api_servers_change_list_watch_and_compact_through_the_loss_of_leaders()
         for writer in 0..WRITERS_PER_MEMBER {
             tasks.spawn(server.clone().write(writer));
         }
-        tasks.spawn(server.clone().list_on());
-        tasks.spawn(server.clone().compact_on());
+        tasks.spawn(server.clone().keep_listing());
+        tasks.spawn(server.clone().keep_compacting());
         caches.spawn(server.cache(last.clone()));
     }
 
@@ -502,7 +507,9 @@ async fn api_servers_change_list_watch_and_compact_through_the_loss_of_leaders()
     let (revision, objects) = server.list().await.expect("there is a leader");
     announce.send_replace(Some(revision));
     let (mut compared, mut progress, mut lists) = (0, 0, 0);
-    while let Some(cache) = tokio::time::timeout(TIMEOUT, caches.join_next()).await.expect("soon") {
+    while let Some(cache) =
+        tokio::time::timeout(TIMEOUT, caches.join_next()).await.expect("in time")
+    {
         let cache = cache.expect("every cache agrees with its events");
         assert_eq!(cache.objects, objects, "at {revision}");
         compared += cache.compare(&shared);
@@ -515,7 +522,7 @@ async fn api_servers_change_list_watch_and_compact_through_the_loss_of_leaders()
          {lists} times and saw {progress} notifications of progress",
         shared.changed()
     );
-    assert!(compactions > 0 && progress > 0 && compared > CHANGES, "the test shows something");
+    assert!(compactions > 0 && progress > 0 && compared > CHANGES, "the test exercised too little");
     let old = pb::RangeRequest { revision: 1, ..get(PREFIX) };
     assert!(server.range(old).await.is_err_and(|status| compacted(&status)));
 }

@@ -1,4 +1,5 @@
-//! `raft-drill lab` from outside. `tests/clients/walk_lab.py` tests its findings on an application.
+//! Black-box tests of `raft-drill lab`. `tests/clients/walk_lab.py` tests the lab's findings with a
+//! real application.
 
 use std::process::Output;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use tokio::time::timeout;
 
 const KEY: &str = r#"{"key":"YQ=="}"#;
 const LONG: &str = "--duration-ms=600000";
-/// A patience of one second is too short for a busy host.
+/// Tolerates the findings that a busy host can cause with a recovery timeout of one second.
 pub const LENIENT: &str = "--tolerate=stalled,work-stopped,never-recovered";
 
 async fn post(endpoint: &str, path: &str, body: &str) -> Result<String, String> {
@@ -28,15 +29,16 @@ async fn served(endpoint: &str, path: &str, body: &str) -> String {
     eventually(path, async || post(endpoint, path, body).await).await
 }
 
-/// The processes whose environment names a file in the lab's directory.
+/// Counts the processes whose `RAFT_DATA_DIR` is in the lab's directory.
 fn members_of(lab: &Lab) -> usize {
     let mark = format!("RAFT_DATA_DIR={}", lab.dir.path().display());
     let processes = std::fs::read_dir("/proc").expect("Linux").flatten();
-    let environments = processes.filter_map(|one| std::fs::read(one.path().join("environ")).ok());
+    let environments =
+        processes.filter_map(|process| std::fs::read(process.path().join("environ")).ok());
     environments.filter(|text| String::from_utf8_lossy(text).contains(&mark)).count()
 }
 
-/// Each of the faults `kinds` hits the leader, and ends once there is another.
+/// Applies each fault in `kinds` to the leader, and heals it once a new leader is elected.
 async fn depose(lab: &Lab, kinds: &[&str]) {
     for kind in kinds {
         let order = format!("fault {kind} leader {LONG}");
@@ -52,7 +54,7 @@ async fn depose(lab: &Lab, kinds: &[&str]) {
 }
 
 #[tokio::test]
-async fn faults_of_the_leader_elect_another_and_lose_nothing() {
+async fn leader_faults_cause_an_election_and_lose_no_data() {
     let lab = Lab::start(&[]).await;
     served(&lab.endpoints[0], "kv/put", KEY).await;
     depose(&lab, &["stop", "kill", "freeze", "lose-disk", "partition", "one-way"]).await;
@@ -62,7 +64,7 @@ async fn faults_of_the_leader_elect_another_and_lose_nothing() {
 }
 
 #[tokio::test]
-async fn protocol_faults_lose_a_reply_compact_and_end_a_lease() {
+async fn lose_reply_compact_and_withhold_keep_alives_take_effect() {
     let lab = Lab::start(&[]).await;
     let endpoint = &lab.endpoints[0];
     lab.order(&format!("fault lose-reply {LONG}")).expect("a fault");
@@ -89,7 +91,7 @@ async fn protocol_faults_lose_a_reply_compact_and_end_a_lease() {
 }
 
 #[tokio::test]
-async fn silent_member_accepts_and_dead_member_refuses() {
+async fn silent_member_accepts_connections_and_killed_member_refuses_them() {
     let lab = Lab::start(&["--members=5"]).await;
     lab.order(&format!("fault silent node5 {LONG}")).expect("a fault");
     lab.order(&format!("fault kill node4 {LONG}")).expect("a fault");
@@ -110,7 +112,7 @@ async fn silent_member_accepts_and_dead_member_refuses() {
 }
 
 #[tokio::test]
-async fn members_end_with_the_lab() {
+async fn members_exit_when_the_lab_exits() {
     for (signal, files_left) in [(Signal::TERM, 1), (Signal::KILL, 2)] {
         let mut lab = Lab::start(&[]).await;
         lab.order(&format!("fault freeze {LONG}")).expect("a fault");
@@ -142,7 +144,7 @@ async fn outage_stops_all_members_and_loses_nothing() {
 }
 
 #[tokio::test]
-async fn replicas_serve_and_count_in_no_quorum() {
+async fn replicas_serve_but_do_not_count_towards_the_quorum() {
     let lab = Lab::start(&["--replicas=2"]).await;
     served(&lab.endpoints[4], "kv/put", KEY).await;
     assert!(lab.order("fault hand-over node4").is_err_and(|why| why.contains("node1 to node3")));
@@ -152,13 +154,13 @@ async fn replicas_serve_and_count_in_no_quorum() {
     served(&lab.endpoints[0], "kv/deleterange", KEY).await;
     let stale = r#"{"key":"YQ==","serializable":true}"#;
     assert!(served(&lab.endpoints[4], "kv/range", stale).await.contains(r#""count":"1""#));
-    // Two members of five are left to elect a leader.
+    // Both replicas are unreachable, so two of the five members must be able to elect a leader.
     depose(&lab, &["kill"]).await;
 }
 
 #[tokio::test]
 #[ignore = "needs etcd"]
-async fn faults_of_etcds_leader_elect_another() {
+async fn leader_faults_cause_an_election_in_etcd() {
     let lab = Lab::start(&[&format!("--etcd={}", harness::etcd::binary().display())]).await;
     depose(&lab, &["partition", "kill"]).await;
     assert!(
@@ -167,7 +169,8 @@ async fn faults_of_etcds_leader_elect_another() {
     assert!(lab.order("fault lose-disk").is_err_and(|why| why.contains("etcd")));
 }
 
-/// Runs `script` under one short fault, unless the `options` name a scenario. `put` is a write.
+/// Runs `script` under one short fault, unless `options` name a scenario. The script can call the
+/// shell function `put` to write a key.
 pub fn run(dir: &TempDir, options: &[&str], script: &str) -> Output {
     let drill = env!("CARGO_BIN_EXE_raft-drill");
     let script = format!("put() {{ '{drill}' put k $$; }}; {script}");
@@ -194,14 +197,14 @@ pub fn judged(options: &[&str], script: &str, code: i32, conclusion: &str) -> St
 }
 
 #[test]
-fn exit_code_and_reports_follow_the_command() {
+fn exit_code_and_reports_reflect_the_outcome_of_the_command() {
     judged(&[], "put; exit 3", 1, "Failed: the command ended with exit status: 3");
     judged(&[], "true", 1, "Failed: the command sent no request");
     judged(&[], "put; sleep 600 # <b>", 75, "Void: the application was idle");
 }
 
 #[test]
-fn lab_that_cannot_start_is_void() {
+fn lab_that_cannot_start_is_inconclusive() {
     judged(&["--binary=/bin/false"], "put", 75, "does not start");
     judged(&["--scenario=forget-tokens"], "put", 75, "tokens need --login");
 }
@@ -233,7 +236,7 @@ fn application_with_tls_and_a_login_is_judged_and_its_password_is_hidden() {
 }
 
 #[test]
-fn options_for_tls_are_refused() {
+fn lab_refuses_cacert_and_suggests_its_tls_flag() {
     let dir = TempDir::new().expect("a temporary directory");
     let output = lab::command(dir.path()).args(["run", "--cacert=ca", "--", "true"]).output();
     let output = output.expect("raft-drill is built");
@@ -242,7 +245,7 @@ fn options_for_tls_are_refused() {
 }
 
 #[test]
-fn short_command_is_repeated_and_verify_has_the_last_word() {
+fn short_command_is_repeated_and_verify_decides_the_outcome() {
     let script = "put; echo >> runs; sleep 0.2";
     let options = [LENIENT, "--verify=test $(wc -l < runs) -gt 1"];
     judged(&options, script, 0, "Passed (faults: 1,");
@@ -250,8 +253,8 @@ fn short_command_is_repeated_and_verify_has_the_last_word() {
 }
 
 #[test]
-fn faults_wait_for_ready() {
-    // Without the waiting, the run would be over before the probe's twentieth turn.
+fn faults_start_only_after_the_ready_probe_passes() {
+    // The probe passes at its 20th call. A lab that did not wait for it would finish earlier.
     let ready = "--ready=echo >> asked; test $(wc -l < asked) -ge 20";
     let options = [&format!("{LENIENT},not-ready"), ready, "--verify=test $(wc -l < asked) -gt 20"];
     judged(&options, "put; sleep 0.5", 0, "Passed (faults: 1,");
@@ -259,7 +262,7 @@ fn faults_wait_for_ready() {
 
 #[test]
 fn application_that_stays_unready_fails_and_is_reduced_to_one_fault() {
-    // Each run of the application is ready once.
+    // The probe passes only once after each start of the application.
     let ready = "--ready=test -e started && rm started";
     let options = [LENIENT, ready, "--reduce", "--scenario=reset,reset"];
     let script = "touch started; echo hello; while :; do put; sleep 0.2; done";
@@ -270,12 +273,12 @@ fn application_that_stays_unready_fails_and_is_reduced_to_one_fault() {
 }
 
 #[tokio::test]
-async fn balancer_leaves_a_silent_member() {
+async fn balancer_stops_routing_to_a_silent_member() {
     let lab = Lab::start(&[]).await;
     let balancer = lab.variable("ETCD_BALANCER");
     let mut connections = Vec::new();
     for member in 1..=3 {
-        // The balancer takes the members in turn, and so finds this one.
+        // The balancer uses round robin, so reconnect until it picks this member.
         let connection = eventually("each member", async || {
             let mut connection = http::Connection::open(&balancer).await.expect("it listens");
             let answer = connection.request("POST", "/v3/maintenance/status", "", "{}").await;
@@ -298,7 +301,7 @@ async fn balancer_leaves_a_silent_member() {
 }
 
 #[tokio::test]
-async fn token_faults_end_the_applications_tokens() {
+async fn token_faults_invalidate_the_applications_tokens() {
     let lab = Lab::start(&["--login"]).await;
     let login = format!(r#"{{"name":"app","password":"{}"}}"#, lab.variable("ETCDCTL_PASSWORD"));
     for (fault, is_reset) in [("expire-tokens", false), ("forget-tokens", true)] {
@@ -323,7 +326,7 @@ async fn token_faults_end_the_applications_tokens() {
 }
 
 #[tokio::test]
-async fn end_of_the_lab_prints_the_verdict() {
+async fn interrupted_lab_prints_the_verdict() {
     let mut lab = Lab::start(&[]).await;
     served(&lab.endpoints[0], "kv/put", KEY).await;
     lab.process.signal(Signal::INT).expect("it runs");

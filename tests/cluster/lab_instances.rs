@@ -1,5 +1,5 @@
-//! The lab's instances and probes from outside. `tests/clients/walk_elections.py` tests the
-//! findings on real elections.
+//! Black-box tests of the lab's application instances and probes. `tests/clients/walk_elections.py`
+//! tests the lab's findings with real elections.
 
 use std::process::Command;
 
@@ -13,8 +13,8 @@ use crate::lab::{LENIENT, judged, run};
 
 const WORK: &str = "while :; do put; sleep 0.2; done";
 
-/// Runs two instances until `--verify` has passed, and returns what the lab has printed. The
-/// verdict does not count, because a busy host voids a run of this length.
+/// Runs two instances, asserts that `--verify` passes, and returns the lab's output. Ignores the
+/// verdict, because a busy host makes a run of this length inconclusive.
 fn verified(scenario: &str, verify: &str, script: &str) -> String {
     let dir = TempDir::new().expect("a temporary directory");
     let output = run(&dir, &["--instances=2", scenario, verify], script);
@@ -24,11 +24,11 @@ fn verified(scenario: &str, verify: &str, script: &str) -> String {
 }
 
 #[test]
-fn killed_instance_loses_its_daemon_and_starts_again() {
+fn kill_instance_also_kills_its_daemon_and_restarts_the_instance() {
     let script = format!(
         "echo $LAB_INSTANCE >> starts; (setsid sleep 600 & echo $! >> daemons$LAB_INSTANCE); {WORK}"
     );
-    // A zombie has no command line.
+    // `runs` checks the command line, which is empty for a zombie, so a zombie counts as dead.
     let verify = "--verify=runs() { grep -q sleep /proc/$(head -n 1 $1)/cmdline; }; \
                   test $(sort starts | tr -d '\\n') = 1222 && runs daemons1 && ! runs daemons2";
     let scenario = "--scenario=kill-instance:2:1s,cold-start:2:2s";
@@ -36,8 +36,8 @@ fn killed_instance_loses_its_daemon_and_starts_again() {
 }
 
 #[test]
-fn frozen_instance_stands_still_and_its_daemon_goes_on() {
-    // The daemon notes the state of its instance's shell.
+fn freeze_instance_stops_the_instance_but_not_its_daemon() {
+    // The daemon records the process state of the instance's shell.
     let script = format!(
         "setsid sh -c 'while :; do grep State: /proc/$0/status >> states$LAB_INSTANCE; sleep 0.1; \
          done' $$ & {WORK}"
@@ -49,7 +49,7 @@ fn frozen_instance_stands_still_and_its_daemon_goes_on() {
 }
 
 #[test]
-fn probes_find_two_leaders_and_give_the_downtime() {
+fn probes_detect_two_leaders_and_report_the_downtime() {
     let probes = ["--leads=test -n \"$LAB_INSTANCE\"", "--ready=true"];
     let options = [&["--instances=2", LENIENT][..], &probes].concat();
     let printed = judged(&options, WORK, 1, "FAILED two-leaders: instance 1 and instance 2");
@@ -73,7 +73,7 @@ fn faults_of_instances_need_instances_that_exist() {
 }
 
 #[test]
-fn one_url_cannot_name_the_leader_of_two_instances() {
+fn leads_url_must_differ_between_instances() {
     let dir = TempDir::new().expect("a temporary directory");
     let words = ["run", "--instances=2", "--leads=http://127.0.0.1:1/", "--", "true"];
     let output = lab::command(dir.path()).args(words).output().expect("raft-drill is built");
@@ -82,7 +82,7 @@ fn one_url_cannot_name_the_leader_of_two_instances() {
 }
 
 #[test]
-fn command_causes_its_own_faults_only_without_a_schedule() {
+fn command_may_inject_faults_only_with_scenario_none() {
     let fault = format!("put; '{}' lab fault reset && put", env!("CARGO_BIN_EXE_raft-drill"));
     judged(&["--scenario=none", LENIENT], &fault, 0, "Passed (faults: 1,");
     let printed = judged(&[], &format!("({fault}) 2>&1"), 1, "ended with exit status: 1");
@@ -100,7 +100,7 @@ async fn grows(lab: &Lab, file: &str, count: usize) {
         .await;
 }
 
-/// A shell that counts its writes in the file `writes{number}`.
+/// Starts a shell that writes in a loop, and adds a line to `writes{number}` for each success.
 fn writer(lab: &Lab, number: u8) -> Process {
     let drill = env!("CARGO_BIN_EXE_raft-drill");
     let script =
@@ -114,7 +114,7 @@ fn writer(lab: &Lab, number: u8) -> Process {
 }
 
 #[tokio::test]
-async fn lab_by_hand_cuts_one_instance_off_and_gives_its_verdict() {
+async fn interactive_lab_cuts_off_one_instance_and_reports_a_verdict() {
     let lab = Lab::start(&["--instances=2", "--patience-s=1", LENIENT]).await;
     let _writers = [1, 2].map(|number| writer(&lab, number));
     grows(&lab, "writes1", 1).await;

@@ -69,7 +69,7 @@ async fn replica_joins_with_or_without_member_add() {
         let initial = initial_cluster(&[&first, &replica]);
         for _ in 0..2 {
             replica.start(&format!("{initial} --initial-cluster-state=existing"));
-            // A learner would refuse this.
+            // The write proves that the member is a replica: a plain learner refuses writes.
             replica.client().surely_put("at", "the replica").await;
             replica.member.kill();
         }
@@ -99,21 +99,21 @@ async fn member_joins_with_the_variables_that_etcdctl_prints() {
 }
 
 #[tokio::test]
-async fn plain_and_tls_addresses_share_a_member_and_the_metrics_port_has_no_data() {
+async fn member_serves_plain_and_tls_urls_and_no_keys_on_its_metrics_port() {
     let (root, files) = (directory(), Files::new());
     let (plain, metrics) = (free_address(), free_address());
-    let mut one = Launched::with_certificates(1, &root, &files);
-    let urls = [format!("https://{}", one.member.client_addr), format!("http://{plain}")];
-    one.start(&format!(
+    let mut launched = Launched::with_certificates(1, &root, &files);
+    let urls = [format!("https://{}", launched.member.client_addr), format!("http://{plain}")];
+    launched.start(&format!(
         "--listen-client-urls {0} --advertise-client-urls {0} \
          --listen-metrics-urls http://{metrics}",
         urls.join(",")
     ));
-    one.tls_client(&files).surely_put("key", "value").await;
-    let client = Client::new(1, &plain, &one.member.peer_addr);
+    launched.tls_client(&files).surely_put("key", "value").await;
+    let client = Client::new(1, &plain, &launched.member.peer_addr);
     assert_eq!(client.sure_value("key").await, Some(b"value".to_vec()));
     assert_eq!(voters(&client, &["m1"]).await[0].client_ur_ls, urls);
-    one.client().get("key").await.expect_err("that address has TLS");
+    launched.client().get("key").await.expect_err("that address has TLS");
 
     for path in ["/metrics", "/health", "/livez", "/readyz", "/version"] {
         responds(&metrics, path, 200).await;
@@ -130,14 +130,14 @@ async fn root_password_guards_a_new_cluster_from_its_first_request() {
     let root = directory();
     let mut all = [1, 2].map(|number| Launched::plain(number, &root));
     let flags = initial_cluster(&all.each_ref());
-    for one in &mut all {
-        one.member.set("ETCD_ROOT_PASSWORD", "first");
-        one.start(&flags);
+    for launched in &mut all {
+        launched.member.set("ETCD_ROOT_PASSWORD", "first");
+        launched.start(&flags);
     }
     let client = all[0].client();
     eventually("a refusal for lack of a user", async || {
         client.get_local("key").await.expect_err("nothing is read without a user");
-        let status = client.put("key", "value").await.expect_err("nor written");
+        let status = client.put("key", "value").await.expect_err("a write needs a user");
         if status.message().contains("user name is empty") {
             Ok(())
         } else {
@@ -161,20 +161,20 @@ async fn root_password_guards_a_new_cluster_from_its_first_request() {
 }
 
 #[tokio::test]
-async fn root_password_leaves_a_used_cluster_alone() {
+async fn root_password_has_no_effect_on_an_existing_cluster() {
     let root = directory();
-    let mut one = Launched::plain(1, &root);
-    one.start("");
-    one.client().surely_put("key", "value").await;
-    one.member.kill();
-    one.member.set("RAFT_ROOT_PASSWORD", "late");
-    one.start("");
-    one.member.logged("the root password has no effect").await;
-    assert_eq!(one.client().sure_value("key").await, Some(b"value".to_vec()));
+    let mut launched = Launched::plain(1, &root);
+    launched.start("");
+    launched.client().surely_put("key", "value").await;
+    launched.member.kill();
+    launched.member.set("RAFT_ROOT_PASSWORD", "late");
+    launched.start("");
+    launched.member.logged("the root password has no effect").await;
+    assert_eq!(launched.client().sure_value("key").await, Some(b"value".to_vec()));
 }
 
 #[tokio::test]
-async fn members_with_different_txn_limits_apply_alike() {
+async fn txn_limit_restricts_requests_but_not_replicated_entries() {
     let root = directory();
     let mut all = [1, 2].map(|number| Launched::plain(number, &root));
     let flags = initial_cluster(&all.each_ref());
@@ -207,12 +207,12 @@ async fn members_with_different_txn_limits_apply_alike() {
 #[ignore = "needs openssl"]
 async fn self_signed_port_offers_only_the_listed_version_and_suite() {
     let root = directory();
-    let mut one = Launched::new(1, &root, "http", "https");
-    one.start(
+    let mut launched = Launched::new(1, &root, "http", "https");
+    launched.start(
         "--auto-tls --tls-max-version TLS1.2 --cipher-suites \
          TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,TLS_RSA_WITH_AES_128_CBC_SHA",
     );
-    let addr = &one.member.client_addr;
+    let addr = &launched.member.client_addr;
     eventually("the port", async || TcpStream::connect(addr).map_err(|error| error.to_string()))
         .await;
     let connects = |options: &[&str]| {
@@ -228,19 +228,19 @@ async fn self_signed_port_offers_only_the_listed_version_and_suite() {
 #[tokio::test]
 async fn certificate_names_a_user_only_with_client_cert_auth() {
     let (root, files) = (directory(), Files::new());
-    let mut one = Launched::with_certificates(1, &root, &files);
-    one.member.set("RAFT_ROOT_PASSWORD", "secret");
+    let mut launched = Launched::with_certificates(1, &root, &files);
+    launched.member.set("RAFT_ROOT_PASSWORD", "secret");
     // The certificate is valid, but its name matches no user.
     for (flag, refusal) in [("", "user name is empty"), ("--client-cert-auth", "permission denied")]
     {
-        one.start(flag);
-        let client = one.tls_client(&files);
+        launched.start(flag);
+        let client = launched.tls_client(&files);
         eventually(refusal, async || {
             let status = client.put("key", "value").await.expect_err("it has no permission");
             if status.message().contains(refusal) { Ok(()) } else { Err(status.to_string()) }
         })
         .await;
-        one.member.kill();
+        launched.member.kill();
     }
 }
 
@@ -255,17 +255,17 @@ async fn binary_named_etcd_notifies_systemd() {
         let length = socket.recv(&mut buffer).expect("a notification");
         String::from_utf8_lossy(&buffer[..length]).trim().to_owned()
     };
-    let mut one = Launched::plain(1, &root);
-    std::os::unix::fs::symlink(&one.member.program, &program).expect("a link");
-    one.member.program = program;
-    one.member.set("NOTIFY_SOCKET", &socket_path.display().to_string());
-    one.member.start_after(&format!("set -- {}", one.flags));
+    let mut launched = Launched::plain(1, &root);
+    std::os::unix::fs::symlink(&launched.member.program, &program).expect("a link");
+    launched.member.program = program;
+    launched.member.set("NOTIFY_SOCKET", &socket_path.display().to_string());
+    launched.member.start_after(&format!("set -- {}", launched.flags));
     assert_eq!(received(), "READY=1");
-    one.client().with_deadline(TIMEOUT).put("key", "value").await.expect("it is ready");
-    assert!(one.member.data_dir.join("raft-node").is_dir());
-    one.member.terminate();
+    launched.client().with_deadline(TIMEOUT).put("key", "value").await.expect("it is ready");
+    assert!(launched.member.data_dir.join("raft-node").is_dir());
+    launched.member.terminate();
     assert_eq!(received(), "STOPPING=1");
-    assert!(one.member.exit(TIMEOUT).await.success());
+    assert!(launched.member.exit(TIMEOUT).await.success());
 }
 
 #[test]

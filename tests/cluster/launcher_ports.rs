@@ -1,4 +1,4 @@
-//! Where a member with etcd's flags listens and logs, and what these flags close.
+//! etcd's flags for listen addresses, log outputs and access restrictions.
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -18,11 +18,11 @@ use tokio_rustls::TlsConnector;
 const READY: &str = "ready to serve client requests";
 const PUT: &str = r#"{"key":"YQ=="}"#;
 
-/// The response to a request without a body, in lower case.
+/// Sends a request without a body, and returns the response in lower case.
 async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, head: &str) -> String {
     let request = format!("{head}\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
     let mut response = String::new();
-    // A refusal of TLS shows as an empty response.
+    // Ignore I/O errors, so that a refused TLS connection yields an empty response.
     if stream.write_all(request.as_bytes()).await.is_ok() {
         drop(stream.read_to_string(&mut response).await);
     }
@@ -48,7 +48,7 @@ async fn tcp(addr: &str) -> TcpStream {
 }
 
 #[tokio::test]
-async fn ready_line_waits_for_a_quorum() {
+async fn readiness_is_logged_only_with_a_quorum() {
     let root = directory();
     let mut all = [1, 2].map(|number| Launched::plain(number, &root));
     let flags = initial_cluster(&all.each_ref());
@@ -64,22 +64,22 @@ async fn ready_line_waits_for_a_quorum() {
 #[tokio::test]
 async fn log_goes_to_each_output_and_a_file_is_appended_to() {
     let root = directory();
-    let (mut one, file) = (Launched::plain(1, &root), root.path().join("logs/etcd.log"));
+    let (mut launched, file) = (Launched::plain(1, &root), root.path().join("logs/etcd.log"));
     for (starts, more) in [(1, ",stdout"), (2, "")] {
-        one.member.clear_log();
-        one.start(&format!("--log-outputs {}{more}", file.display()));
+        launched.member.clear_log();
+        launched.start(&format!("--log-outputs {}{more}", file.display()));
         eventually("the line in the file", async || {
             let log = std::fs::read_to_string(&file).unwrap_or_default();
             if log.matches(READY).count() == starts { Ok(()) } else { Err(log) }
         })
         .await;
-        one.member.terminate();
-        assert!(one.member.exit(TIMEOUT).await.success());
-        assert_eq!(one.member.log().contains(READY), !more.is_empty());
+        launched.member.terminate();
+        assert!(launched.member.exit(TIMEOUT).await.success());
+        assert_eq!(launched.member.log().contains(READY), !more.is_empty());
     }
-    one.start(&format!("--log-outputs {}", root.path().display()));
-    assert_eq!(one.member.exit(TIMEOUT).await.code(), Some(78));
-    one.member.logged("RAFT_LOG_OUTPUTS").await;
+    launched.start(&format!("--log-outputs {}", root.path().display()));
+    assert_eq!(launched.member.exit(TIMEOUT).await.code(), Some(78));
+    launched.member.logged("RAFT_LOG_OUTPUTS").await;
 }
 
 #[test]
@@ -89,70 +89,70 @@ fn systemd_is_notified_in_the_abstract_namespace() {
     let address = SocketAddr::from_abstract_name(&name).expect("a short name");
     let socket = UnixDatagram::bind_addr(&address).expect("a socket");
     socket.set_read_timeout(Some(TIMEOUT)).expect("a time limit");
-    let mut one = Launched::plain(1, &root);
-    one.member.set("NOTIFY_SOCKET", &format!("@{name}"));
-    one.start("");
+    let mut launched = Launched::plain(1, &root);
+    launched.member.set("NOTIFY_SOCKET", &format!("@{name}"));
+    launched.start("");
     let mut buffer = [0; 64];
     let length = socket.recv(&mut buffer).expect("a notification");
     assert_eq!(&buffer[..length], b"READY=1\n");
 }
 
-/// As the integration tests of Kubernetes start etcd.
+/// Kubernetes' integration tests start etcd with these flags.
 #[tokio::test]
 async fn member_serves_only_a_unix_socket_and_survives_a_kill() {
     let root = directory();
-    let (mut one, path) = (Launched::plain(1, &root), root.path().join("etcd.sock"));
+    let (mut launched, path) = (Launched::plain(1, &root), root.path().join("etcd.sock"));
     let url = format!("unix://{}", path.display());
     let flags = format!(
         "--listen-client-urls {url} --advertise-client-urls {url} \
          --listen-peer-urls http://127.0.0.1:0"
     );
     for start in 1..=2 {
-        if one.member.runs() {
-            one.member.kill();
-            one.member.clear_log();
+        if launched.member.runs() {
+            launched.member.kill();
+            launched.member.clear_log();
         }
-        one.start(&flags);
-        one.member.logged(READY).await;
-        assert_eq!(one.member.log().matches(READY).count(), 1, "it has no other address");
+        launched.start(&flags);
+        launched.member.logged(READY).await;
+        assert_eq!(launched.member.log().matches(READY).count(), 1, "it has no other address");
         let endpoint = tonic::transport::Endpoint::new(url.clone()).expect("a URL");
         let channel = endpoint.connect().await.expect("it listens");
         let put = pb::PutRequest { key: "key".into(), ..Default::default() };
         let put = KvClient::new(channel.clone()).put(put).await.expect("it is ready").into_inner();
-        assert_eq!(put.header.expect("always").revision, 1 + start);
+        assert_eq!(put.header.expect("a header").revision, 1 + start);
         let listed =
             ClusterClient::new(channel).member_list(pb::MemberListRequest::default()).await;
         assert_eq!(listed.expect("a list").into_inner().members[0].client_ur_ls, [url.as_str()]);
     }
-    one.member.terminate();
-    assert!(one.member.exit(TIMEOUT).await.success() && !path.exists());
+    launched.member.terminate();
+    assert!(launched.member.exit(TIMEOUT).await.success() && !path.exists());
 }
 
 #[tokio::test]
-async fn port_zero_is_logged_and_advertised_as_bound() {
+async fn port_zero_is_logged_and_advertised_as_the_bound_port() {
     let root = directory();
-    let mut one = Launched::plain(1, &root);
-    one.start(
+    let mut launched = Launched::plain(1, &root);
+    launched.start(
         "--listen-client-urls http://127.0.0.1:0 --advertise-client-urls http://127.0.0.1:0 \
          --listen-peer-urls http://127.0.0.1:0 --initial-advertise-peer-urls http://127.0.0.1:0",
     );
-    one.member.logged(READY).await;
-    let log = one.member.log();
+    launched.member.logged(READY).await;
+    let log = launched.member.log();
     let addr = log.split(READY).nth(1).and_then(|rest| rest.split('"').nth(1)).expect("an address");
     let members = voters(&Client::new(1, addr, addr), &["m1"]).await;
     assert_eq!(members[0].client_ur_ls, [format!("http://{addr}")]);
 }
 
 #[tokio::test]
-async fn metrics_and_a_socket_have_tls_beside_plain_clients() {
+async fn metrics_port_and_unix_socket_use_tls_while_the_client_port_is_plain() {
     let (root, files, metrics) = (directory(), Files::new(), free_address());
-    let mut one = Launched::with_certificates(1, &root, &files);
-    let (addr, path) = (one.member.client_addr.clone(), root.path().join("etcd.sock"));
-    one.start(&format!(
+    let mut launched = Launched::with_certificates(1, &root, &files);
+    let (addr, path) = (launched.member.client_addr.clone(), root.path().join("etcd.sock"));
+    launched.start(&format!(
         "--listen-client-urls http://{addr},unixs://{} --listen-metrics-urls https://{metrics}",
         path.display()
     ));
-    let members = voters(&one.client(), &["m1"]).await;
+    let members = voters(&launched.client(), &["m1"]).await;
     assert_eq!(members[0].client_ur_ls, [format!("http://{addr}")]);
     assert_eq!(http::get(&metrics, "/version").await.status, 400);
     for has_certificate in [true, false] {
@@ -169,13 +169,13 @@ async fn metrics_and_a_socket_have_tls_beside_plain_clients() {
 #[tokio::test]
 async fn one_port_serves_both_schemes_and_the_whitelist_restricts_plain_http() {
     let (root, files) = (directory(), Files::new());
-    let mut one = Launched::with_certificates(1, &root, &files);
-    let addr = one.member.client_addr.clone();
-    one.start(&format!(
+    let mut launched = Launched::with_certificates(1, &root, &files);
+    let addr = launched.member.client_addr.clone();
+    launched.start(&format!(
         "--listen-client-urls https://{addr},http://{addr} --host-whitelist a.test"
     ));
-    one.tls_client(&files).surely_put("key", "value").await;
-    assert_eq!(one.client().sure_value("key").await, Some(b"value".to_vec()));
+    launched.tls_client(&files).surely_put("key", "value").await;
+    assert_eq!(launched.client().sure_value("key").await, Some(b"value".to_vec()));
     for (host, status) in [("a.test:1", "200"), ("localhost", "421")] {
         let head = format!("GET /version HTTP/1.1\r\nHost: {host}");
         let response = exchange(tcp(&addr).await, &head).await;
@@ -186,23 +186,23 @@ async fn one_port_serves_both_schemes_and_the_whitelist_restricts_plain_http() {
 }
 
 #[tokio::test]
-async fn closed_gateway_leaves_grpc_and_probes() {
+async fn grpc_and_probes_work_with_the_gateway_disabled() {
     let root = directory();
-    let mut one = Launched::plain(1, &root);
-    one.start("--enable-grpc-gateway=false");
-    one.client().surely_put("key", "value").await;
+    let mut launched = Launched::plain(1, &root);
+    launched.start("--enable-grpc-gateway=false");
+    launched.client().surely_put("key", "value").await;
     for path in ["/v3/kv/put", "/v3beta/kv/put"] {
-        assert_eq!(http::post(&one.member.client_addr, path, PUT).await.status, 404, "{path}");
+        assert_eq!(http::post(&launched.member.client_addr, path, PUT).await.status, 404, "{path}");
     }
-    assert_eq!(http::get(&one.member.client_addr, "/version").await.status, 200);
+    assert_eq!(http::get(&launched.member.client_addr, "/version").await.status, 200);
 }
 
 #[tokio::test]
 async fn cors_allows_exactly_the_listed_origin() {
     let root = directory();
-    let mut one = Launched::plain(1, &root);
-    one.start("--cors https://app.test:8443 --host-whitelist localhost,127.0.0.1");
-    one.member.logged(READY).await;
+    let mut launched = Launched::plain(1, &root);
+    launched.start("--cors https://app.test:8443 --host-whitelist localhost,127.0.0.1");
+    launched.member.logged(READY).await;
     for (origin, is_allowed) in [
         ("https://app.test:8443", true),
         ("https://app.test:8080", false),
@@ -214,7 +214,7 @@ async fn cors_allows_exactly_the_listed_origin() {
         for site in ["", "\r\nSec-Fetch-Site: cross-site"] {
             let head =
                 format!("OPTIONS /v3/kv/put HTTP/1.1\r\nHost: localhost\r\nOrigin: {origin}{site}");
-            let response = exchange(tcp(&one.member.client_addr).await, &head).await;
+            let response = exchange(tcp(&launched.member.client_addr).await, &head).await;
             let expected = if is_allowed { "access-control-allow-origin" } else { "403 forbidden" };
             assert!(response.contains(expected), "{origin}: {response}");
         }
@@ -225,24 +225,24 @@ async fn cors_allows_exactly_the_listed_origin() {
 async fn empty_auth_token_admits_certificates_but_no_password_or_token() {
     let (root, files, plain) = (directory(), Files::new(), free_address());
     files.authority.issue("root", &[]).write(files.folder.path(), "alice");
-    let mut one = Launched::with_certificates(1, &root, &files);
-    one.member.set("RAFT_ROOT_PASSWORD", "secret");
-    let addr = &one.member.client_addr;
+    let mut launched = Launched::with_certificates(1, &root, &files);
+    launched.member.set("RAFT_ROOT_PASSWORD", "secret");
+    let addr = &launched.member.client_addr;
     let flags = format!("--client-cert-auth --listen-client-urls https://{addr},http://{plain}");
     let login = async || {
         http::post(&plain, "/v3/auth/authenticate", r#"{"name":"root","password":"secret"}"#).await
     };
-    one.start(&flags);
-    one.tls_client(&files).surely_put("key", "value").await;
+    launched.start(&flags);
+    launched.tls_client(&files).surely_put("key", "value").await;
     let granted = login().await.body;
     let token = granted.split(r#""token":""#).nth(1).and_then(|rest| rest.split('"').next());
     let header = format!("Authorization: {}\r\n", token.expect("a token"));
     let put = async || http::Exchange::begin(&plain, "/v3/kv/put", &header, Some(PUT)).await;
     assert_eq!(put().await.status().await, 200);
 
-    one.member.kill();
-    one.start(&format!("{flags} --auth-token="));
-    one.tls_client(&files).surely_put("key", "value").await;
+    launched.member.kill();
+    launched.start(&format!("{flags} --auth-token="));
+    launched.tls_client(&files).surely_put("key", "value").await;
     assert!(login().await.body.contains("authentication failed"));
     assert_eq!(put().await.status().await, 401);
 }
@@ -261,8 +261,8 @@ async fn members_dial_with_separate_client_certificates() {
     assert_eq!(all[0].member.exit(TIMEOUT).await.code(), Some(78));
     all[0].member.logged("RAFT_PEER_TLS_CALLER_NAMES").await;
     let unnamed = flags("unnamed", &[]);
-    for one in &mut all {
-        one.start(&unnamed);
+    for launched in &mut all {
+        launched.start(&unnamed);
     }
     all[0].tls_client(&files).surely_put("key", "value").await;
     assert_eq!(all[1].tls_client(&files).sure_value("key").await, Some(b"value".to_vec()));

@@ -16,10 +16,10 @@ async fn lock_of_expired_holder_skips_expired_waiter() {
     };
     let held = grant(&holds, 8).await;
     let first = take(&holds, held).await.expect("it is free").into_inner().key;
-    // Its own lease ends before the holder's.
+    // This waiter's lease expires before the holder's lease.
     let status = take(&dies, grant(&dies, 2).await).await.expect_err("its lease ends");
     assert_eq!(status.message(), "mutex: session is expired");
-    assert!(time_left(&holds, held).await.ttl >= 0, "the holder's has not ended");
+    assert!(time_left(&holds, held).await.ttl >= 0, "the holder's lease must still be alive");
     let second = take(&waits, grant(&waits, 100).await).await.expect("the holder is gone");
     assert_ne!(second.into_inner().key, first);
     assert_eq!(time_left(&holds, held).await.ttl, -1);

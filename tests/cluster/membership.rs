@@ -56,11 +56,13 @@ pub async fn two_replaced() -> Cluster {
     cluster
 }
 
-/// They are two of the three members in `RAFT_PEERS`, and only the third one knows of the removal.
+/// The removed members are a majority of `RAFT_PEERS`, and only member 1 in that list knows of
+/// their removal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removed_members_with_empty_directories_form_no_cluster_of_their_own() {
     let mut cluster = two_replaced().await;
-    // A member that is still dialled is refused for its directory, and not for its removal.
+    // Wait until member 1 no longer dials the removed members. Until then it would refuse them for
+    // their empty directories rather than for their removal.
     let addr = cluster.member(1).client_addr.clone();
     eventually("member 1 to dial only the two new members", async || {
         let metrics = http::get(&addr, "/metrics").await.body;
@@ -70,7 +72,7 @@ async fn removed_members_with_empty_directories_form_no_cluster_of_their_own() {
     .await;
     for old in [2, 3] {
         std::fs::remove_dir_all(&cluster.member(old).data_dir).expect("remove the data");
-        // The refusal comes before an election, also on a busy machine.
+        // Use long election timeouts, so that the refusal precedes any election on a busy machine.
         cluster.member(old).set("RAFT_ELECTION_TIMEOUT_MIN_MS", "8000");
         cluster.member(old).set("RAFT_ELECTION_TIMEOUT_MAX_MS", "9000");
         cluster.restart(old);
@@ -97,7 +99,7 @@ async fn learner_is_not_promoted_and_exits_when_removed() {
     cluster.caught_up(4, lead.id).await;
     let learner = cluster.client(4).clone();
     let status = learner.status().await.expect("the status");
-    assert!(status.is_learner, "nobody promotes it unasked");
+    assert!(status.is_learner, "a learner must not be promoted automatically");
     for refused in [
         learner.put("through", "the learner").await.map(drop),
         learner.value("k").await.map(drop),
@@ -106,13 +108,13 @@ async fn learner_is_not_promoted_and_exits_when_removed() {
             .await
             .map(drop),
     ] {
-        let refused = refused.expect_err("a learner may lag, and decides nothing");
+        let refused = refused.expect_err("a learner refuses this call");
         assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
         assert_eq!(refused.message(), "etcdserver: rpc not supported for learner");
     }
-    let own = pb::RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
-    assert_eq!(learner.range(own).await.expect("its own data").count, 1);
-    assert!(!learner.serves("ready").await, "no client is to be sent to it");
+    let local_read = pb::RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
+    assert_eq!(learner.range(local_read).await.expect("a serializable read").count, 1);
+    assert!(!learner.serves("ready").await, "a learner must not report ready");
     cluster.kill(4);
     cluster.remove(4, lead.id).await;
     cluster.restart(4);
@@ -143,7 +145,7 @@ async fn a_member_moves_to_another_address() {
     cluster.restart(mover);
     let lead = cluster.settled().await;
     cluster.caught_up(mover, lead.id).await;
-    // The others do not fall back to the address in their environment.
+    // After a restart, the other members must not fall back to the old address in `RAFT_PEERS`.
     for id in cluster.others(mover) {
         cluster.stop(id).await;
         cluster.restart(id);
@@ -161,7 +163,7 @@ async fn a_machine_joins_while_one_voter_is_down() {
     let down = cluster.others(lead.id)[1];
     cluster.kill(down);
     let up = cluster.others(down);
-    // Its first request fails, and it tries the next member.
+    // The first join target is down, so the new member must try the next.
     cluster.join(4, &[down, up[0], up[1]], &[]);
     cluster.voters(&[1, 2, 3, 4], up[0]).await;
     traffic.acknowledged(50).await;
@@ -171,7 +173,7 @@ async fn a_machine_joins_while_one_voter_is_down() {
     traffic.stop().await.judge(&mut cluster).await;
 }
 
-/// The member that was cut off does not know the new leader, so an unknown peer dials it.
+/// The partitioned member has missed the join, so it must accept a leader that it does not know.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_machine_joins_during_a_partition_and_leads_when_it_heals() {
     let mut cluster = Cluster::start(Options::default().linked()).await;
@@ -192,7 +194,7 @@ async fn a_machine_joins_during_a_partition_and_leads_when_it_heals() {
     traffic.stop().await.judge(&mut cluster).await;
 }
 
-/// Registered through `NodeRegistration` first, started later, and restarted unchanged.
+/// The member is registered through `NodeRegistration` before it first starts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_added_by_client_joins_at_its_start() {
     let mut cluster = Cluster::start(Options::default()).await;
@@ -204,7 +206,7 @@ async fn member_added_by_client_joins_at_its_start() {
     cluster.voters(&[1, 2, 3, 4], 1).await;
     cluster.settled().await;
     cluster.client(4).surely_put("before", "v").await;
-    // The others need not be there when it starts again.
+    // A restart does not need a reachable join target.
     cluster.kill(4);
     cluster.member(4).set("RAFT_JOIN", "127.0.0.1:1");
     cluster.restart(4);
@@ -228,16 +230,16 @@ async fn join_with_removed_id_is_refused() {
     assert_eq!(status.code(), Some(CONFIGURATION), "{log}");
     assert!(log.contains("a member of this id was removed"), "{log}");
     assert!(log.contains("RAFT_NODE_ID=4"), "{log}");
-    assert!(!cluster.member(3).data_dir.join("identity").exists(), "nothing was formed");
+    assert!(!cluster.member(3).data_dir.join("identity").exists(), "no identity may be written");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn successor_at_the_old_address_is_told_the_id_that_works() {
+async fn replacement_at_the_old_address_is_advised_to_use_the_old_id() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.client(1).surely_put("key", "value").await;
     cluster.kill(3);
-    let (peer, client) =
-        (cluster.member(1).peer_addr.clone(), cluster.member(1).client_addr.clone());
+    let peer = cluster.member(1).peer_addr.clone();
+    let client = cluster.member(1).client_addr.clone();
     let member = cluster.member(3);
     std::fs::remove_dir_all(&member.data_dir).expect("remove the data");
     member.unset("RAFT_PEERS");

@@ -1,5 +1,4 @@
-//! Members that join, replace another or are rebuilt: whether the data fit, and what a removed
-//! member leaves behind.
+//! Quota checks for members that join or are rebuilt, and the cleanup after a member's removal.
 
 use std::fs;
 
@@ -25,7 +24,7 @@ async fn is_refused(cluster: &mut Cluster, id: u64, setting: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn voter_that_the_data_do_not_fit_is_refused_until_they_do() {
+async fn voter_is_refused_until_its_quota_covers_the_data() {
     let mut cluster = with_values(Options::default(), 3).await;
     cluster.join(4, &[2], &[SMALL]);
     is_refused(&mut cluster, 4, "Set its RAFT_QUOTA_BYTES").await;
@@ -46,11 +45,11 @@ async fn voter_that_the_data_do_not_fit_is_refused_until_they_do() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn small_replica_takes_writes_and_is_not_promoted() {
+async fn replica_over_its_quota_accepts_writes_but_cannot_be_promoted() {
     let mut cluster = with_values(Options::single(), 3).await;
     cluster.join_replica(2, &[SMALL]).await;
     cluster.client(2).surely_put("beyond", "its own quota").await;
-    // The voter has asked for the replica's quota before it answers this.
+    // A request for `/advice` makes the voter fetch the replica's quota.
     http::get(&cluster.member(1).client_addr, "/advice").await;
     let text = "etcdserver: the data exceed the quota of that member: give it the voters' \
                 RAFT_QUOTA_BYTES and memory limit";
@@ -62,10 +61,10 @@ async fn small_replica_takes_writes_and_is_not_promoted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn removed_member_leaves_no_series_and_no_record() {
+async fn removal_deletes_the_members_metrics_and_instance_record() {
     let mut cluster = Cluster::start(Options::single()).await;
-    let (addr, file) =
-        (cluster.member(1).client_addr.clone(), cluster.member(1).data_dir.join("instances"));
+    let addr = cluster.member(1).client_addr.clone();
+    let file = cluster.member(1).data_dir.join("instances");
     let traces = async |id: u64| {
         let metrics = http::get(&addr, "/metrics").await.body;
         let records = fs::read_to_string(&file).expect("the file");

@@ -1,5 +1,5 @@
-//! `RAFT_PREFERRED_LEADER`: the member takes leadership after its start and after an absence, and
-//! leaves it where an operator has moved it. `RAFT_LEADER_PRIORITY` ranks several members.
+//! A member with `RAFT_PREFERRED_LEADER` takes leadership after its start and after an absence, but
+//! does not undo an operator's leadership transfer. `RAFT_LEADER_PRIORITY` ranks several members.
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use tonic::Code;
 
 const SERVICE: &str = "preferred-leader";
 
-/// Twice as long as a preferred leader waits before it asks.
+/// Twice the time that a preferred leader waits before it requests a leadership transfer.
 const LONG_ENOUGH: Duration = Duration::from_secs(4);
 
-/// Member 1 is preferred, and starts when another one leads.
+/// Starts members 2 and 3 and, once they have a leader, the preferred member 1.
 async fn start(options: Options) -> (Cluster, Lead) {
     let mut cluster = Cluster::prepare(options).await;
     cluster.member(1).set("RAFT_PREFERRED_LEADER", "true");
@@ -29,14 +29,14 @@ async fn start(options: Options) -> (Cluster, Lead) {
 
 async fn preference_settled(cluster: &mut Cluster) -> Lead {
     eventually("member 1 to expect no transfer", async || {
-        cluster.client(1).serves(SERVICE).await.then_some(()).ok_or("it does".to_owned())
+        cluster.client(1).serves(SERVICE).await.then_some(()).ok_or("not yet".to_owned())
     })
     .await;
     cluster.settled().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leads_after_its_start_and_respects_move_leader() {
+async fn preferred_member_leads_after_its_start_and_respects_move_leader() {
     let (mut cluster, before) = start(Options::default().patient()).await;
     assert_eq!(preference_settled(&mut cluster).await, Lead { id: 1, term: before.term + 1 });
     assert!(!cluster.client(2).serves(SERVICE).await, "only a preferred leader knows the service");
@@ -61,7 +61,7 @@ async fn leads_after_its_start_and_respects_move_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leads_again_after_a_pause() {
+async fn preferred_member_leads_again_after_a_freeze() {
     let (mut cluster, _) = start(Options::default()).await;
     let led_after = async |cluster: &mut Cluster, term: u64| {
         eventually("member 1 to lead", async || match cluster.lead_by(2).await? {
@@ -86,7 +86,7 @@ async fn until_led_by(cluster: &Cluster, id: u64, term_min: u64) -> Lead {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn highest_ready_voter_leads_and_priority_zero_hands_over() {
+async fn highest_priority_voter_leads_and_priority_zero_transfers_leadership() {
     let mut cluster = Cluster::prepare(Options::default()).await;
     for (id, priority) in [(1, "0"), (2, "5"), (3, "9")] {
         cluster.member(id).set("RAFT_LEADER_PRIORITY", priority);
@@ -100,7 +100,7 @@ async fn highest_ready_voter_leads_and_priority_zero_hands_over() {
     cluster.kill(3);
     until_led_by(&cluster, 2, second.term).await;
 
-    // After an operator's move, member 2 does not ask.
+    // Member 2 does not reclaim leadership after `MoveLeader`, so member 1 must give it up itself.
     let client = cluster.client(2).clone();
     let before = eventually("member 1 to take over", async || {
         let lead = until_led_by(&cluster, 2, 0).await;
@@ -114,7 +114,7 @@ async fn highest_ready_voter_leads_and_priority_zero_hands_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn equal_priority_takes_nothing() {
+async fn equal_priorities_cause_no_leadership_transfer() {
     let options = Options::default().patient().env("RAFT_LEADER_PRIORITY", "7");
     let mut cluster = Cluster::start(options).await;
     let first = cluster.settled().await;

@@ -1,5 +1,5 @@
-//! `RAFT_ROLE=replica`: the wiring of the join, of what a replica serves, and of its lag. The
-//! simulator has the rules.
+//! End-to-end tests of `RAFT_ROLE=replica`: joining, serving and reporting lag. The simulator tests
+//! the detailed rules.
 
 use std::fs;
 
@@ -23,7 +23,7 @@ async fn probe(cluster: &mut Cluster, id: u64, path: &str) -> u16 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn serves_like_a_follower_across_a_restart_and_a_lost_disk() {
+async fn replica_serves_like_a_follower_across_a_restart_and_a_lost_disk() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.join_replica(4, &[]).await;
     let replica = cluster.client(4).clone();
@@ -31,7 +31,10 @@ async fn serves_like_a_follower_across_a_restart_and_a_lost_disk() {
     replica.surely_put("key", "value").await;
     while watch.message().await.expect("a response").expect("open").events.is_empty() {}
     assert_eq!(keep_alive(&replica, grant(&replica, 60).await).await, Some(60));
-    assert!(replica.status().await.expect("a status").is_learner, "to etcd's tools");
+    assert!(
+        replica.status().await.expect("a status").is_learner,
+        "etcd's tools must see a learner"
+    );
     assert_eq!(probe(&mut cluster, 4, "/readyz").await, 200);
 
     let traffic = Load::start(cluster.clients());
@@ -54,7 +57,7 @@ async fn serves_like_a_follower_across_a_restart_and_a_lost_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn logs_users_in() {
+async fn token_issued_by_a_replica_is_valid_at_every_member() {
     let (mut cluster, _) = with_users(Options::single()).await;
     cluster.join_replica(2, &[]).await;
     let token = login(&mut cluster, 2, "ann").await;
@@ -64,7 +67,7 @@ async fn logs_users_in() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn promoted_replica_votes_whatever_its_variable_says() {
+async fn promoted_replica_stays_a_voter_despite_raft_role() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.join_replica(2, &[]).await;
     let client = cluster.client(1).clone();
@@ -107,7 +110,7 @@ async fn seventeenth_replica_is_refused_and_a_learner_is_not() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cut_off_replica_tells_its_lag_and_can_continue_alone() {
+async fn partitioned_replica_reports_its_lag_and_can_force_a_new_cluster() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.join_replica(2, &[]).await;
     cluster.join_replica(3, &[("RAFT_REPLICA_MAX_LAG", "1s")]).await;
@@ -153,7 +156,7 @@ async fn cut_off_replica_tells_its_lag_and_can_continue_alone() {
     let after = cluster.client(2).put("after", "the loss").await.expect("written");
     assert!(after > revision + 1_000_000_000, "the voter may have handed out later revisions");
 
-    // The voter returns emptied, after its removal.
+    // The old voter is removed, and is refused when it restarts with an empty directory.
     cluster.remove(1, 2).await;
     std::fs::remove_dir_all(&cluster.member(1).data_dir).expect("removed");
     cluster.restart(1);
@@ -162,7 +165,7 @@ async fn cut_off_replica_tells_its_lag_and_can_continue_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn restarted_replica_vouches_only_for_what_its_store_holds() {
+async fn restarted_replica_does_not_serve_a_stale_store_as_current() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.join_replica(2, &[("RAFT_REPLICA_MAX_LAG", "1h")]).await;
     let revision = cluster.client(2).put("key", "value").await.expect("written");
@@ -181,15 +184,16 @@ async fn restarted_replica_vouches_only_for_what_its_store_holds() {
         Err(status) if status.message() == STALE => Ok(None),
         Err(status) => Err(status.to_string()),
     });
-    assert_ne!(answer.await, Some(0), "a store without the write passes for current");
+    assert_ne!(answer.await, Some(0), "a store that lacks the write was served as current");
     cluster.restart(1);
     assert_eq!(client.sure_value("key").await, Some(b"value".to_vec()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn learner_becomes_a_replica_only_with_the_variable() {
+async fn learner_becomes_a_replica_only_with_raft_role() {
     let mut cluster = Cluster::start(Options::single()).await;
-    let (client, address) = (cluster.client(1).clone(), format!("127.0.0.1:{}", free_port()));
+    let client = cluster.client(1).clone();
+    let address = format!("127.0.0.1:{}", free_port());
     let request =
         pb::MemberAddRequest { peer_ur_ls: vec![format!("http://{address}")], is_learner: true };
     client.timely(client.members().member_add(request)).await.expect("added");
@@ -211,10 +215,10 @@ async fn learner_becomes_a_replica_only_with_the_variable() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn voter_tells_the_lag_of_a_replica_that_is_away() {
+async fn voter_reports_the_lag_of_a_replica_that_is_down() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.join_replica(2, &[]).await;
-    // Asking for advice makes the voter fetch a report.
+    // A request for `/advice` makes the voter fetch the replica's report.
     let addr = cluster.member(1).client_addr.clone();
     http::get(&addr, "/advice").await;
     cluster.kill(2);

@@ -1,5 +1,5 @@
-//! The clients of a member that cannot serve. `tests/clients/walk_rotation.py` does the same with
-//! published libraries.
+//! A member that cannot serve forwards its clients' calls, or makes the clients try another member.
+//! `tests/clients/walk_rotation.py` tests the same with published client libraries.
 
 use std::process::Command;
 
@@ -24,7 +24,7 @@ fn linked() -> Options {
     Options::default().patient().linked()
 }
 
-/// Restarts member 3 so that it reaches only the follower 2, and therefore never ends its start.
+/// Restarts member 3 so that it reaches only follower 2, and therefore never finishes starting.
 async fn keep_starting(cluster: &mut Cluster) {
     cluster.stop(3).await;
     cluster.net().set_way(1, 3, Way::Silent);
@@ -39,7 +39,7 @@ async fn keep_starting(cluster: &mut Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn starting_member_forwards_calls_and_no_probe() {
+async fn starting_member_forwards_calls_but_not_probes() {
     let mut cluster = Cluster::start(linked()).await;
     cluster.lead_with(1, &[1, 2, 3]).await;
     keep_starting(&mut cluster).await;
@@ -57,7 +57,7 @@ async fn starting_member_forwards_calls_and_no_probe() {
     let probe = client.kv().range(range("health", "")).await;
     assert_eq!(probe.expect_err("etcdctl's probe fails").code(), Code::Unavailable);
 
-    // The stream outlives the passing state, and ends with the member.
+    // The forwarded watch stays open after member 3 becomes ready, and ends when member 3 stops.
     cluster.net().heal();
     cluster.settled().await;
     let written = client.kv().put(put("later", "")).await.expect("written").into_inner();
@@ -78,22 +78,22 @@ async fn forwarded_stream_ends_when_its_voter_is_cut_off() {
     cluster.lead_with(1, &[1, 2, 3]).await;
     keep_starting(&mut cluster).await;
     let watch = watches::open(&cluster.new_client(3), watches::everything(1)).await;
-    // Member 3 hears member 2 and no longer answers, so the two elect no leader.
+    // Drop the messages from member 3 to member 2, so that these two cannot elect a leader.
     cluster.net().set_way(3, 2, Way::Silent);
     cluster.kill(1);
     assert_eq!(watches::end(watch.expect("a watch")).await.code(), Code::Unavailable);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn removal_fails_no_write_in_progress() {
+async fn member_removal_does_not_fail_writes_in_flight() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
     cluster.lead_with(1, &[1, 2, 3]).await;
     for id in [3, 1] {
         let client = cluster.new_client(id);
         let write_until_closed = async || loop {
             if let Err(status) = client.kv().put(put("key", "")).await {
-                let is_of_the_connection = std::error::Error::source(&status).is_some();
-                break assert!(is_of_the_connection, "{status}");
+                let is_transport_error = std::error::Error::source(&status).is_some();
+                break assert!(is_transport_error, "{status}");
             }
         };
         tokio::join!(write_until_closed(), write_until_closed(), cluster.remove(id, 2));
@@ -102,7 +102,8 @@ async fn removal_fails_no_write_in_progress() {
     }
 }
 
-/// `{"certificate_name":"root","uses_json":false}`, as a member would send it.
+/// Base64 of `{"certificate_name":"root","uses_json":false}`: the header of a call that a member
+/// forwards for root.
 const AS_ROOT: &str = "eyJjZXJ0aWZpY2F0ZV9uYW1lIjoicm9vdCIsInVzZXNfanNvbiI6ZmFsc2V9";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -127,7 +128,7 @@ async fn forwarded_call_has_the_rights_of_its_certificate() {
     }
     keep_starting(&mut cluster).await;
     for client in [2, 3].map(|id| cluster.new_client(id)) {
-        client.kv().put(put("a", "")).await.expect("alice may");
+        client.kv().put(put("a", "")).await.expect("alice has permission");
         let mut request = Request::new(pb::AuthUserListRequest {});
         request.metadata_mut().insert("raft-forwarded-client", AS_ROOT.parse().expect("text"));
         let listed = AuthClient::new(client.channel()).user_list(request).await;
@@ -148,7 +149,7 @@ async fn forwarded_json_call_has_the_rights_of_its_token() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_a_proven_member_gets_a_tunnel() {
+async fn tunnel_is_refused_without_proof_of_the_member_id() {
     let cluster = Cluster::start(Options::default()).await;
     let header = cluster.client(1).status().await.expect("a status").header.unwrap();
     for from in [2, 9] {
@@ -167,11 +168,12 @@ fn etcdctl(endpoint: &str, command: &str) -> Command {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replica_without_a_voter_sends_clients_on_and_says_why() {
+async fn stale_replica_without_a_voter_turns_clients_away_with_the_reason() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.join_replica(2, &[("RAFT_REPLICA_MAX_LAG", "1s")]).await;
     cluster.kill(1);
-    let (client, addr) = (cluster.new_client(2), cluster.member(2).client_addr.clone());
+    let client = cluster.new_client(2);
+    let addr = cluster.member(2).client_addr.clone();
     eventually("the replica to be stale", async || match client.get_local("key").await {
         Err(status) if status.message() == STALE => Ok(()),
         other => Err(format!("{other:?}")),

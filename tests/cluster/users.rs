@@ -8,19 +8,19 @@ use harness::{Cluster, Options, TIMEOUT};
 use raft_node::proto::etcdserverpb::AuthenticateRequest;
 use raft_node::proto::etcdserverpb::auth_client::AuthClient;
 
-/// This holds at once, even at a member that has not applied the deletion yet: it refuses nothing
-/// before it has a read index, and by then the token is invalid.
+/// A member that has not applied the deletion yet must also report an invalid token. It waits for a
+/// read index before it refuses a request, and has applied the deletion by then.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_token_of_a_deleted_user_is_invalid_at_every_member() {
     let (mut cluster, lead) = with_users(Options::default().patient()).await;
     let root = login(&mut cluster, 1, "root").await;
-    let [one, other] = cluster.others(lead)[..] else { panic!("three members") };
+    let [follower, other] = cluster.others(lead)[..] else { panic!("three members") };
     for _ in 0..30 {
         let bob = r#"{"name":"bob","password":"bob"}"#;
         done(&mut cluster, other, "auth/user/add", &root, bob).await;
         let token = login(&mut cluster, other, "bob").await;
         done(&mut cluster, other, "auth/user/delete", &root, r#"{"name":"bob"}"#).await;
-        refused(&mut cluster, one, "kv/put", &token, 401).await;
+        refused(&mut cluster, follower, "kv/put", &token, 401).await;
     }
 }
 
@@ -58,7 +58,7 @@ async fn thousand_concurrent_logins_succeed() {
         AuthClient::new(channel.clone()).authenticate(login).await
     });
     for login in join_all(logins).await {
-        login.expect("it has waited for its turn");
+        login.expect("a queued login succeeds");
     }
 }
 
@@ -72,10 +72,11 @@ async fn queued_logins_retain_no_long_name_or_password() {
     done(&mut cluster, 1, "auth/user/add", "", root).await;
     done(&mut cluster, 1, "auth/user/grant", "", r#"{"user":"root","role":"root"}"#).await;
     done(&mut cluster, 1, "auth/enable", "", "{}").await;
-    let (before, long) = (cluster.member(1).memory_bytes(), "x".repeat(LONG_BYTES));
+    let before = cluster.member(1).memory_bytes();
+    let long = "x".repeat(LONG_BYTES);
     let mut auth = AuthClient::new(cluster.client(1).channel());
     for _ in 0..LOGINS {
-        // At this cost the hash never finishes, so the call waits for ever.
+        // With bcrypt cost 31 the hash never finishes, so this login stays pending.
         let (mut waiting, password) = (auth.clone(), long.clone());
         let login = AuthenticateRequest { name: "unknown".into(), password };
         tokio::spawn(async move { waiting.authenticate(login).await });

@@ -1,4 +1,4 @@
-//! Watches through the stop and the crash of their own member.
+//! Watches on a member that stops or crashes.
 
 use std::time::Duration;
 
@@ -13,11 +13,11 @@ async fn stopping_member_closes_watches_without_waiting() {
         Cluster::start(Options::default().env("RAFT_SHUTDOWN_GRACE_MS", "60000")).await;
     let lead = cluster.settled().await;
     let mut stream = open(cluster.client(lead.id), everything(0)).await.expect("it is served");
-    let created = stream.message().await.expect("it goes on").expect("it is told");
+    let created = stream.message().await.expect("no error").expect("a response");
     assert!(created.created, "{created:?}");
     let ended = tokio::spawn(end(stream));
     let stopped = tokio::time::timeout(Duration::from_secs(30), cluster.stop(lead.id));
-    stopped.await.expect("no watcher holds a member that stops");
+    stopped.await.expect("a watcher must not delay the shutdown");
     let status = ended.await.expect("the stream ends");
     assert_eq!(
         (status.code(), status.message()),
@@ -25,15 +25,15 @@ async fn stopping_member_closes_watches_without_waiting() {
     );
 }
 
-/// etcd#18089, etcd#19179: a compaction keeps the deletions of its own revision for watches from
-/// there, also if the member dies before it has freed the rest.
+/// A compaction keeps the deletions at its own revision, so that a watch from that revision gets
+/// them, even after a crash during the compaction (see etcd#18089, etcd#19179).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watch_from_compacted_revision_gets_deletion_after_crash() {
     let mut cluster = Cluster::start(Options::single()).await;
     let client = cluster.client(1).clone();
     for round in 0..3 {
         for _ in 0..40 {
-            // A history that is freed in many steps.
+            // Write enough history that the compaction takes many steps.
             let put =
                 |key: u32| pb::PutRequest { key: key.to_string().into(), ..Default::default() };
             let puts = (0..100).map(|key| pb::RequestOp {
@@ -45,7 +45,7 @@ async fn watch_from_compacted_revision_gets_deletion_after_crash() {
         client.put("gone", "").await.expect("a write");
         let (revision, _) = client.delete("gone").await.expect("a deletion");
         if round > 0 {
-            // Not the last change.
+            // Also cover a deletion that is not the latest change.
             client.put("later", "").await.expect("a write");
         }
         let compact = pb::CompactionRequest { revision, physical: false };
@@ -61,13 +61,14 @@ async fn watch_from_compacted_revision_gets_deletion_after_crash() {
         let second = async |mut stream: Streaming<pb::WatchResponse>| {
             let answers = async { [stream.message().await, stream.message().await] };
             let [created, next] = tokio::time::timeout(TIMEOUT, answers).await.expect("in time");
-            assert!(created.expect("served").expect("told").created);
-            next.expect("served").expect("told")
+            assert!(created.expect("served").expect("a response").created);
+            next.expect("served").expect("a response")
         };
-        let told = second(open(&client, watch(revision)).await.expect("it is served")).await;
-        let deleted: Vec<_> = told.events.iter().map(|event| event.r#type).collect();
-        assert_eq!(deleted, [1], "{told:?}");
-        let told = second(open(&client, watch(revision - 1)).await.expect("it is served")).await;
-        assert!(told.canceled && told.compact_revision == revision, "{told:?}");
+        let response = second(open(&client, watch(revision)).await.expect("it is served")).await;
+        let deleted: Vec<_> = response.events.iter().map(|event| event.r#type).collect();
+        assert_eq!(deleted, [1], "{response:?}");
+        let response =
+            second(open(&client, watch(revision - 1)).await.expect("it is served")).await;
+        assert!(response.canceled && response.compact_revision == revision, "{response:?}");
     }
 }
