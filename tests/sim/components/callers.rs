@@ -1,7 +1,9 @@
-//! Directory ids: a member is recognised by the one in the configuration, or else by the first one
-//! that it sent, whatever other hosts send. A later directory is accepted, too. An unknown
-//! directory is accepted only if something else identifies the caller, and only then does the
-//! caller learn this member's own.
+//! Tests how a member recognises its peers by their directory ids.
+//!
+//! The expected id of a peer is the one in the configuration, or else the first one that the peer
+//! sent, whatever other hosts send. The id of a later directory is accepted too. An unknown id is
+//! accepted only if the caller is authenticated by other means. Only an accepted caller learns the
+//! local directory id.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -24,7 +26,8 @@ struct Known {
     later: BTreeMap<NodeId, DirectoryId>,
 }
 
-/// One directory, and calls from members and from others, with restarts between them.
+/// Sends random claims of members and non-members to one member, with restarts in between, and
+/// compares the results with the model.
 pub fn check(seed: u64) -> Result<(), String> {
     let mut rng = Rng::new(seed);
     let disk = SimDisk::new(seed);
@@ -42,25 +45,27 @@ pub fn check(seed: u64) -> Result<(), String> {
             directories.set_named(&known.named);
             known.later.clear();
         }
-        let id = NodeId::new(2 + rng.below(4)).expect("positive");
+        let id = NodeId::new(2 + rng.below(4)).expect("ids start at 1");
         if rng.one_in(10) {
-            // Its disk was lost.
+            // The peer lost its disk, so the configuration names a new directory for it.
             known.named.insert(id, rng.of(&[DirectoryId(11), DirectoryId(12), later]));
             directories.set_named(&known.named);
         }
-        let told = [DirectoryId(10), DirectoryId(11), DirectoryId(12), later].map(Some);
-        let directory = if rng.one_in(5) { None } else { rng.of(&told) };
+        let candidates = [DirectoryId(10), DirectoryId(11), DirectoryId(12), later].map(Some);
+        let directory = if rng.one_in(5) { None } else { rng.of(&candidates) };
         let (is_member, is_proven) = (rng.one_in(2), rng.one_in(2));
         let claim = Claim { id, directory, is_member, is_proven };
-        let due = known.due(&claim, later);
+        let expected = known.expected(&claim, later);
         let found = directories.verify(&claim).map_err(|error| error.to_string())?;
-        if found != due {
-            return Err(format!("{claim:?} was {found:?}, not {due:?}"));
+        if found != expected {
+            return Err(format!("{claim:?} was {found:?}, not {expected:?}"));
         }
-        if found.may_learn_ours() != (due == ClaimCheck::Current) {
-            return Err(format!("{claim:?} learned the wrong thing"));
+        if found.may_learn_ours() != (expected == ClaimCheck::Current) {
+            return Err(format!(
+                "{claim:?}: the local directory id was wrongly revealed or withheld"
+            ));
         }
-        if due == ClaimCheck::Current {
+        if expected == ClaimCheck::Current {
             known.record(&claim);
         }
     }
@@ -68,7 +73,7 @@ pub fn check(seed: u64) -> Result<(), String> {
 }
 
 impl Known {
-    fn due(&self, claim: &Claim, later: DirectoryId) -> ClaimCheck {
+    fn expected(&self, claim: &Claim, later: DirectoryId) -> ClaimCheck {
         let Claim { id, directory, is_member, is_proven } = *claim;
         let all = [self.named.get(&id), self.met.get(&id), self.later.get(&id)];
         let present = self.named.get(&id).or(self.met.get(&id)).copied();

@@ -1,5 +1,5 @@
-//! The log and the snapshots of one member on a faulty disk, through many crashes. What was durable
-//! must be replayed; what cannot be distinguished from damage must be refused.
+//! Tests the log and the snapshots of one member on a faulty disk, through many crashes. Durable
+//! data must be replayed. Data that cannot be distinguished from damage must be refused.
 
 use bytes::Bytes;
 use raft_node::storage::testing::{Fault, Life, command, reopen};
@@ -13,24 +13,24 @@ pub fn check(seed: u64) -> Result<(), String> {
     for _ in 0..LIVES {
         start(&mut member.life)?;
         for _ in 0..member.life.rng.below(40) {
-            member.step().map_err(|error| format!("a healthy disk: {error}"))?;
+            member.step().map_err(|error| format!("error on a healthy disk: {error}"))?;
         }
         member.check_snapshot()?;
         member.die();
         member.rot()?;
     }
     start(&mut member.life)?;
-    mixed_up(seed)
+    check_foreign_write(seed)
 }
 
 fn start(life: &mut Life) -> Result<(), String> {
-    life.start().map_err(|error| format!("does not start: {error}"))
+    life.start().map_err(|error| format!("the member failed to start: {error}"))
 }
 
-/// A member that writes snapshots while its log goes on.
+/// A member that writes snapshots while it appends to its log.
 struct Member {
     life: Life,
-    /// A snapshot of our own that is finished and not yet named by the log.
+    /// A locally written snapshot that is complete, but that the log does not reference yet.
     late: Option<SnapshotInfo>,
 }
 
@@ -62,7 +62,7 @@ impl Member {
         self.life.dir().snapshots.create(&meta).map(drop)
     }
 
-    /// The snapshot that would be sent to others is the one that the log begins after.
+    /// Checks that the snapshot that would be sent to peers is the log's base snapshot.
     fn check_snapshot(&mut self) -> Result<(), String> {
         let base = self.life.now().base.clone();
         let latest = self.life.dir().snapshots.latest().map(|info| info.meta);
@@ -81,7 +81,7 @@ impl Member {
             };
             let at = self.life.disk.operations() + self.life.rng.below(8);
             self.life.disk.fault_at(at, fault);
-            // Whatever fails now, the member is dead.
+            // Ignore errors, because the member crashes next anyway.
             let _ = match self.life.rng.below(3) {
                 0 => self.life.append().and_then(|()| self.life.sync()),
                 1 => self.finish_snapshot().and_then(|()| self.adopt_late()),
@@ -98,7 +98,7 @@ impl Member {
         }
     }
 
-    /// On a copy of the disk: a flipped bit is detected, or changes nothing.
+    /// Flips a bit on a copy of the disk, and checks that the flip is detected or harmless.
     fn rot(&mut self) -> Result<(), String> {
         let life = &mut self.life;
         let copy = life.disk.fork();
@@ -106,20 +106,20 @@ impl Member {
         names.retain(|name| copy.content(name) != Some(vec![]));
         let name = &names[life.rng.below(names.len() as u64) as usize];
         // Most of a segment is blank, so choose a written byte.
-        let bytes = copy.content(name).expect("it is there");
+        let bytes = copy.content(name).expect("the file was just listed");
         let written = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) + 1;
         let bit = life.rng.below(8 * written as u64) as usize;
         copy.flip_bit(name, bit);
         let Ok((_, found)) = reopen(&copy, life.options) else { return Ok(()) };
         let accepted = life.accept(&found);
-        accepted.map_err(|what| format!("bit {bit} of {name} is off: {what}"))?;
+        accepted.map_err(|what| format!("after flipping bit {bit} of {name}: {what}"))?;
         Ok(())
     }
 }
 
-/// Two copies of a disk diverge, and one gets the other's last write: its position and checksum are
-/// valid, but it continues a different history.
-fn mixed_up(seed: u64) -> Result<(), String> {
+/// Checks that the log refuses a write from a different history. Two copies of a disk diverge, and
+/// the last write of one is copied to the other, where its position and checksum are valid.
+fn check_foreign_write(seed: u64) -> Result<(), String> {
     let mut life = Life::new(seed);
     start(&mut life)?;
     let failed = |error: Error| error.to_string();
@@ -141,12 +141,13 @@ fn mixed_up(seed: u64) -> Result<(), String> {
     }
     let segments = disks[0].names().into_iter().filter(|name| name.starts_with("wal-"));
     let name = segments.max().expect("there is a log");
-    let [mine, other] = [0, 1].map(|at: usize| disks[at].content(&name).expect("the same names"));
+    let [mine, other] =
+        [0, 1].map(|at: usize| disks[at].content(&name).expect("both disks have the file"));
     let is_group = |at: &usize| &mine[at + 4..at + 8] == b"RWAL";
-    let last = (0..mine.len()).step_by(64).rfind(is_group).expect("groups");
+    let last = (0..mine.len()).step_by(64).rfind(is_group).expect("the log has a group");
     disks[0].rot(&name, |content| content[last..].copy_from_slice(&other[last..]));
     match reopen(&disks[0], life.options) {
         Err(_) => Ok(()),
-        Ok(_) => Err("a write of another past was believed".to_owned()),
+        Ok(_) => Err("a write from a different history was accepted".to_owned()),
     }
 }

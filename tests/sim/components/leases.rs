@@ -1,6 +1,5 @@
-//! Leases of the production store, and expiries of leaders of several terms: an expiry has an
-//! effect only in the term in which it was decided. Otherwise keep-alives at a later leader would
-//! be lost.
+//! Tests that a lease expiry takes effect only in the term in which the leader decided it.
+//! Otherwise a lease could expire although a later leader has accepted keep-alives for it.
 
 use raft_node::kv::{
     Command, LeaseGrantRequest, LeaseId, LeaseRevokeRequest, LogPosition, Machine, PutRequest,

@@ -1,5 +1,5 @@
-//! Single components under random operations: the store, the disk, and some rules of the core. Each
-//! finds its mutants within a moment.
+//! Randomised tests of single components: the store, the disk, and some rules of the Raft core.
+//! Each test quickly detects the mutants (deliberate bugs) of its component.
 
 pub mod callers;
 pub mod disk;
@@ -18,7 +18,7 @@ use raft_node::testpoints::{self, Mark, Mutant};
 /// How a mutant was killed.
 #[derive(Clone, Debug)]
 pub struct Kill {
-    /// The seed that exposed it.
+    /// The seed that exposed the mutant.
     pub seed: u64,
     /// The observed failure.
     pub how: String,
@@ -55,14 +55,15 @@ pub const DISK: &[Mutant] = &[
     Mutant::StaleSnapshotAdopted,
 ];
 
-/// Bugs in the leader's checks before it changes the voters. They show only if dead members stay
-/// dead, and a long run brings them back.
+/// Bugs in the leader's checks before it changes the voters. They show only if crashed members stay
+/// down, whereas the full simulation restarts them.
 pub const QUORUM: &[Mutant] = &[Mutant::QuorumGivenUp, Mutant::MovedCounted];
 
 /// Bugs in the handling of undecodable commands and snapshots.
 pub const POISON: &[Mutant] = &[Mutant::PoisonProposed, Mutant::SnapshotUnread];
 
-/// Bugs in lease expiry: in the simulation no leader proposes the expiry of another leader.
+/// Bugs in lease expiry. The full simulation misses them, because there no leader proposes an
+/// expiry that another leader decided.
 pub const LEASES: &[Mutant] = &[Mutant::StaleExpiryTaken];
 
 /// Bugs in how a member recognises a peer.
@@ -75,8 +76,8 @@ pub const CALLERS: &[Mutant] = &[
     Mutant::DirectoryIdRevealed,
 ];
 
-/// Bugs of a member that lost its disk: the simulation rarely rebuilds one from the very beginning
-/// of its log.
+/// Bugs of a member that lost its disk. They need a rebuild from the first log entry, which is rare
+/// in the full simulation.
 pub const REBUILD: &[Mutant] = &[Mutant::OldRequestsClaimed];
 
 /// Bugs in permission checks.
@@ -87,7 +88,7 @@ pub const USERS: &[Mutant] = &[
     Mutant::CompareUnguarded,
 ];
 
-/// The rare paths of the store and the disk.
+/// The coverage marks of the store and the disk.
 pub const MARKS: &[Mark] = &[
     Mark::CompactedRefused,
     Mark::FutureRefused,
@@ -135,20 +136,21 @@ pub fn killed(mutant: Mutant, seeds: u64) -> Option<Kill> {
     };
     testpoints::set_mutant(Some(mutant));
     let killed = (0..seeds).find_map(|seed| {
-        // Assertions inside the store and the log count too.
+        // A failed assertion inside the store or the log also kills the mutant.
         let outcome = catch_unwind(AssertUnwindSafe(|| check(seed)));
-        let how = outcome.unwrap_or_else(|panic| Err(said(panic.as_ref()))).err()?;
+        let how = outcome.unwrap_or_else(|panic| Err(panic_message(panic.as_ref()))).err()?;
         Some(Kill { seed, how })
     });
     testpoints::set_mutant(None);
     if let Some(Kill { seed, how }) = &killed {
-        // It counts only if the same seed passes without the mutant.
-        check(*seed).unwrap_or_else(|what| panic!("without {mutant:?}: {what}, not {how}"));
+        // The kill counts only if the same seed passes without the mutant.
+        check(*seed)
+            .unwrap_or_else(|what| panic!("fails without {mutant:?} too: {what}; with it: {how}"));
     }
     killed
 }
 
-fn said(panic: &(dyn std::any::Any + Send)) -> String {
+fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
     format!("panic: {}", text.unwrap_or_default())
@@ -159,7 +161,7 @@ fn said(panic: &(dyn std::any::Any + Send)) -> String {
 pub struct Rng(u64);
 
 impl Rng {
-    /// The same seed gives the same numbers.
+    /// Creates a generator. The same seed gives the same numbers.
     pub fn new(seed: u64) -> Self {
         Self(seed.wrapping_mul(0x2545_f491_4f6c_dd1d))
     }
@@ -172,7 +174,7 @@ impl Rng {
         word ^ (word >> 31)
     }
 
-    /// A number below `bound`, which is not 0.
+    /// A number below `bound`, which must not be 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }

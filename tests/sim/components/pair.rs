@@ -1,4 +1,4 @@
-//! Two members that need each other, without sockets and disks, for checks of what an engine does.
+//! A cluster of two engines without sockets or disks, for tests of the engine.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,17 +9,17 @@ use raft_node::raft::{
     Payload, Restored, SnapshotMeta,
 };
 
-/// The members 1 and 2. Every write and application succeeds at once.
+/// The members 1 and 2. Persisting and applying always succeed at once.
 pub struct Pair {
-    /// The replicas, in the order of their ids.
+    /// The engines, in the order of their ids.
     pub members: [Engine<u32>; 2],
-    /// The commands that were given to callers as their own.
+    /// Each answered request, with the command whose result it received.
     pub answers: Vec<(u32, Bytes)>,
 }
 
-/// Member `raw`.
+/// Converts `raw` to a member id.
 pub fn id(raw: u64) -> NodeId {
-    NodeId::new(raw).expect("counted from one")
+    NodeId::new(raw).expect("ids start at 1")
 }
 
 /// The initial state of a member that never ran.
@@ -45,18 +45,18 @@ impl Pair {
     pub fn run(&mut self, ticks: u32) {
         for _ in 0..ticks {
             self.members.iter_mut().for_each(|member| member.handle(Event::Tick));
-            let mut said = self.work();
-            while let Some(message) = said.pop_front() {
+            let mut messages = self.work();
+            while let Some(message) = messages.pop_front() {
                 let to = message.to.get() as usize - 1;
                 self.members[to].handle(Event::Message(message));
-                said.extend(self.work());
+                messages.extend(self.work());
             }
         }
     }
 
     /// Processes the pending work of both members, and returns their messages.
     fn work(&mut self) -> VecDeque<Message> {
-        let mut said = VecDeque::new();
+        let mut messages = VecDeque::new();
         for member in &mut self.members {
             loop {
                 let effects = member.flush();
@@ -65,7 +65,7 @@ impl Pair {
                 }
                 for effect in effects {
                     match effect {
-                        Effect::Send(message) => said.push_back(message),
+                        Effect::Send(message) => messages.push_back(message),
                         Effect::Persist(batch) => {
                             member.handle(Event::Persisted { seq: batch.seq });
                         }
@@ -86,11 +86,11 @@ impl Pair {
                 }
             }
         }
-        said
+        messages
     }
 }
 
-/// Settings of a small member.
+/// The engine settings of member `raw`, with small limits.
 pub fn settings(raw: u64, seed: u64) -> EngineConfig {
     EngineConfig {
         raft: raft::Config {

@@ -1,5 +1,5 @@
-//! Content that would stop every member at every start if it got into a log or a snapshot file:
-//! invalid commands, and snapshots that cannot be decoded.
+//! Tests that invalid commands and undecodable snapshots are rejected. In a log or a snapshot file,
+//! they would crash every member at every start.
 
 use std::sync::RwLock;
 
@@ -17,7 +17,7 @@ use raft_node::storage::{Identity, Options};
 
 use super::Rng;
 
-/// Some proposals and one snapshot, of which some are poison.
+/// Checks a few proposals and one snapshot, each of which is randomly valid or corrupt.
 pub fn check(seed: u64) -> Result<(), String> {
     let mut rng = Rng::new(seed);
     check_proposals(&mut rng)?;
@@ -25,7 +25,7 @@ pub fn check(seed: u64) -> Result<(), String> {
 }
 
 fn id(raw: u64) -> NodeId {
-    NodeId::new(raw).expect("counted from one")
+    NodeId::new(raw).expect("ids start at 1")
 }
 
 fn put(rng: &mut Rng) -> Command {
@@ -45,14 +45,19 @@ fn check_proposals(rng: &mut Rng) -> Result<(), String> {
             Proposal { id: RequestId { origin: id(2), sequence }, data }
         })
         .collect();
-    let sound = |one: &Proposal| Command::decode(&one.data).is_ok();
-    let due: Vec<Proposal> = proposals.iter().filter(|one| sound(one)).cloned().collect();
+    let is_valid = |proposal: &Proposal| Command::decode(&proposal.data).is_ok();
+    let expected: Vec<Proposal> =
+        proposals.iter().filter(|proposal| is_valid(proposal)).cloned().collect();
     let (from, to, term, body) = (id(2), id(1), Term(1), Body::Propose { proposals });
     let admitted = match intake::admitted(Message { from, to, term, body }) {
         Some(Message { body: Body::Propose { proposals }, .. }) => proposals,
         _ => Vec::new(),
     };
-    if admitted == due { Ok(()) } else { Err(format!("{admitted:?} were admitted, not {due:?}")) }
+    if admitted == expected {
+        Ok(())
+    } else {
+        Err(format!("{admitted:?} were admitted, not {expected:?}"))
+    }
 }
 
 fn check_snapshot(seed: u64, rng: &mut Rng) -> Result<(), String> {
@@ -93,7 +98,7 @@ fn check_snapshot(seed: u64, rng: &mut Rng) -> Result<(), String> {
         });
     match (poisoned, outcome) {
         (false, Ok(_)) | (true, Err(_)) => Ok(()),
-        (true, Ok(_)) => Err("a snapshot that makes no state was taken".to_owned()),
-        (false, Err(error)) => Err(format!("a snapshot that is whole was refused: {error}")),
+        (true, Ok(_)) => Err("a truncated snapshot was accepted".to_owned()),
+        (false, Err(error)) => Err(format!("a complete snapshot was refused: {error}")),
     }
 }

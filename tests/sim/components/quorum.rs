@@ -1,9 +1,9 @@
-//! A change of the voters never leaves too few voters in contact.
+//! Tests that a membership change always leaves a quorum of reachable voters.
 //!
-//! A leader of a cluster with crashed members receives a request to remove voters. It must do so
-//! exactly if most of the remaining voters are alive, since a cluster without a quorum could never
-//! restore it. Or the request changes addresses of voters to some at which the leader has not
-//! reached them: then they count as out of contact.
+//! The leader of a cluster with crashed members is asked to remove voters. It must agree if and
+//! only if a majority of the remaining voters is alive, since a cluster cannot recover a lost
+//! quorum. Other runs change the addresses of voters. A voter counts as unreachable until the
+//! leader has reached it at its new address.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ struct Cluster {
     refused: Vec<Refusal>,
 }
 
-/// One cluster, one request.
+/// Checks one random membership request in one random cluster.
 pub fn check(seed: u64) -> Result<(), String> {
     let mut rng = Rng::new(seed);
     let count = rng.of(&[3, 4, 5]);
@@ -42,25 +42,25 @@ pub fn check(seed: u64) -> Result<(), String> {
     }
     let stay = || ids.iter().filter(|id| !gone.contains(id));
     let enough = stay().filter(|id| alive.contains(id)).count() > stay().count() / 2;
-    let node = cluster.alive.get_mut(&leader).expect("it leads");
+    let node = cluster.alive.get_mut(&leader).expect("the leader is alive");
     let changes = gone.iter().map(|id| Change::Remove(*id)).collect();
     node.change_membership(RequestId { origin: leader, sequence: 1 }, changes);
     for _ in 0..10 * ELECTION_TICKS {
         cluster.tick();
     }
-    let told = || format!("{gone:?} were to go from {ids:?}, of whom {alive:?} live");
+    let describe = || format!("removing {gone:?} from {ids:?} with {alive:?} alive");
     let refused = cluster.refused.contains(&Refusal::Change(ChangeError::NoQuorum));
     let voters = &cluster.alive[&leader].membership().voters;
     let done = stay().eq(voters) && !cluster.alive[&leader].membership().is_joint();
     match (enough, refused, done) {
         (true, false, true) | (false, true, false) => Ok(()),
-        (true, ..) => Err(format!("{}, and it was not done: {voters:?} vote", told())),
-        (false, ..) => Err(format!("{}, and it was begun: a quorum is given up", told())),
+        (true, ..) => Err(format!("{} is safe, but the voters are {voters:?}", describe())),
+        (false, ..) => Err(format!("{} loses the quorum, but was not refused", describe())),
     }
 }
 
 fn id(raw: u64) -> NodeId {
-    NodeId::new(raw).expect("counted from one")
+    NodeId::new(raw).expect("ids start at 1")
 }
 
 impl Cluster {
@@ -80,7 +80,7 @@ impl Cluster {
     /// exactly if the other live voters form a quorum.
     fn check_moves(&mut self, leader: NodeId, ids: &[NodeId], rng: &mut Rng) -> Result<(), String> {
         let alive: Vec<NodeId> = self.alive.keys().copied().collect();
-        let node = self.alive.get_mut(&leader).expect("it leads");
+        let node = self.alive.get_mut(&leader).expect("the leader is alive");
         for id in &alive {
             node.peer_reached(*id, Some(format!("host{id}:5001")));
         }
@@ -102,7 +102,9 @@ impl Cluster {
         let refused = self.refused.contains(&Refusal::Change(ChangeError::NoQuorum));
         if refused == enough {
             let what = if enough { "refused" } else { "done" };
-            return Err(format!("{moved:?} of {ids:?} were to move, {alive:?} live: {what}"));
+            return Err(format!(
+                "moving {moved:?} of {ids:?} with {alive:?} alive was wrongly {what}"
+            ));
         }
         Ok(())
     }
@@ -114,36 +116,36 @@ impl Cluster {
         }
         let leads = |(_, node): &(&NodeId, &RaftNode)| node.role() == Role::Leader;
         let leader = self.alive.iter().find(leads).map(|(id, _)| *id);
-        leader.ok_or_else(|| "a majority lives, and nobody leads".to_owned())
+        leader.ok_or_else(|| "no leader, although a majority is alive".to_owned())
     }
 
     /// Advances time, and delivers all messages.
     fn tick(&mut self) {
         self.alive.values_mut().for_each(RaftNode::tick);
-        let mut said = self.work();
-        while !said.is_empty() {
-            for message in said {
+        let mut messages = self.work();
+        while !messages.is_empty() {
+            for message in messages {
                 if let Some(node) = self.alive.get_mut(&message.to) {
                     node.step(message);
                 }
             }
-            said = self.work();
+            messages = self.work();
         }
     }
 
     /// Processes the pending work of all members, and returns their messages.
     fn work(&mut self) -> Vec<Message> {
-        let mut said = Vec::new();
+        let mut messages = Vec::new();
         for node in self.alive.values_mut() {
             loop {
                 let ready = node.ready();
                 if ready.is_empty() {
                     break;
                 }
-                said.extend(ready.messages);
+                messages.extend(ready.messages);
                 self.refused.extend(ready.refused.iter().map(|(_, why)| *why));
                 if let Some(batch) = ready.persist {
-                    said.extend(batch.messages_after);
+                    messages.extend(batch.messages_after);
                     node.persisted(batch.seq);
                 }
                 if let Some(last) = ready.committed.last() {
@@ -152,12 +154,12 @@ impl Cluster {
             }
         }
         // No log is compacted here, so no member needs a snapshot.
-        said.retain(|message| !matches!(message.body, Body::InstallSnapshot { .. }));
-        said
+        messages.retain(|message| !matches!(message.body, Body::InstallSnapshot { .. }));
+        messages
     }
 }
 
-/// Settings of a small member.
+/// The Raft settings of member `id`, with small limits.
 fn config(id: NodeId, seed: u64) -> Config {
     Config {
         id,

@@ -1,5 +1,5 @@
-//! A member that lost its disk: while it applies requests of its old directory, no caller may get
-//! the outcome of such a request instead of that of its own.
+//! Tests a member that is rebuilt after losing its disk. The log still holds requests that the
+//! member made before the loss. No new caller may receive the result of such an old request.
 
 use bytes::Bytes;
 use raft_node::kv::{Command, Envelope, Principal, PutRequest};
@@ -12,7 +12,7 @@ use raft_node::raft::{
 use super::Rng;
 use super::pair::{Pair, blank, id, settings};
 
-/// The directory that took the place of the lost one.
+/// The id of the directory that replaces the lost directory.
 const SECOND: DirectoryId = DirectoryId(2);
 
 /// Replays one log while callers send requests to the member at random times.
@@ -40,15 +40,15 @@ pub fn check(seed: u64) -> Result<(), String> {
     }
 }
 
-/// The leader accepts only valid commands from other members.
+/// Encodes a unique put. It must be a valid command, or the leader would drop the proposal.
 fn write_of(directory: &str, count: u64) -> Bytes {
     let key = format!("{directory} {count}").into();
     let command = Command::Put(PutRequest { key, ..PutRequest::default() });
     Envelope { origin: Principal::Member, command }.encode()
 }
 
-/// A log with requests of the second member's old directory, and the entry that names the new one.
-/// The first member leads without the second, which has no vote before it has that entry.
+/// A log with requests from member 2's old directory, followed by the entry that names its new
+/// directory. Member 1 is the only voter, because member 2 cannot vote before it has that entry.
 fn with_old_requests(rng: &mut Rng) -> Restored {
     let count = 1 + rng.below(20);
     let entry = |index: u64| {

@@ -1,6 +1,6 @@
-//! The production store under one request after the other, and the history that clients with slow
-//! connections would record: calls overlap, responses are lost, and reads come from a member that
-//! is behind and sometimes restarts from a snapshot.
+//! Applies random requests to the production store, and records the history that clients with slow
+//! connections would see. Calls overlap and responses are lost. Some reads go to a lagging
+//! follower, which sometimes restarts from a snapshot.
 
 use bytes::Bytes;
 use harness::checkers::{
@@ -82,7 +82,7 @@ impl Pair {
         match self.rng.below(20) {
             0..=7 => self.write(),
             8 => {
-                // Sent, and lost on the way: it never happens.
+                // A write that is lost in transit, and so is never applied.
                 let command = self.command();
                 let called = Time(self.now - self.rng.below(60));
                 self.history.call(ClientId(1), called, Request::Write(command));
@@ -111,12 +111,12 @@ impl Pair {
 
     fn write(&mut self) {
         let command = self.command();
-        let encoded = Command::decode(&command.encode()).expect("what was encoded is decoded");
+        let encoded = Command::decode(&command.encode()).expect("an encoded command decodes");
         let answer = self
             .leader
             .apply_and_answer(LogPosition { term: 1, index: self.log.len() as u64 + 1 }, encoded);
         let read = |answer: raft_node::kv::Answer| {
-            answer.read(self.leader.store()).expect("the same store")
+            answer.read(self.leader.store()).expect("the store was not replaced")
         };
         let result = answer.map(read);
         let revision = self.leader.store().revision();
@@ -153,7 +153,8 @@ impl Pair {
         }
     }
 
-    /// A long read of the follower's, under way while commands are applied.
+    /// Starts or continues a long range scan on the follower. Commands are applied between its
+    /// steps.
     fn scan(&mut self) {
         let store = self.follower.store();
         let Some((mut scan, request)) = self.scan.take() else {
@@ -161,7 +162,7 @@ impl Pair {
             self.scan = RangeScan::new(request.clone(), store).ok().map(|scan| (scan, request));
             return;
         };
-        if scan.step(store, 2).expect("now can always be read") {
+        if scan.step(store, 2).expect("the current revision is readable") {
             let answer = Answer::Range(scan.finish());
             self.record(Request::Range(request, Freshness::Serializable), answer);
         } else {
@@ -178,8 +179,8 @@ impl Pair {
         }
     }
 
-    /// Takes a snapshot of the leader or the follower in pieces. The follower then restarts from
-    /// it, unless it is already further.
+    /// Starts or continues a chunked snapshot of the follower, which then restarts from it unless
+    /// it has applied more since. Sometimes the follower installs the leader's snapshot meanwhile.
     fn snapshot(&mut self) -> Result<(), String> {
         let Some((mut cursor, mut loader, applied)) = self.export.take() else {
             let cursor = SnapshotCursor::new(self.follower.store());
@@ -241,7 +242,7 @@ impl Pair {
         for machine in [&mut self.leader, &mut self.follower] {
             drop(self.scan.take());
             drop(self.export.take());
-            assert!(machine.compact_step(usize::MAX), "nobody holds anything any more");
+            assert!(machine.compact_step(usize::MAX), "no reader blocks the compaction");
         }
         let hashes = [&self.leader, &self.follower].map(|machine| machine.store().hash(0));
         if hashes[0] != hashes[1] {
@@ -269,7 +270,7 @@ impl Pair {
             18 => Command::Txn(self.overwriting()),
             _ => {
                 let few = if self.rng.one_in(2) { 2 } else { 12 };
-                let back = i64::try_from(self.rng.below(few)).expect("small") - 1;
+                let back = i64::try_from(self.rng.below(few)).expect("the number is small") - 1;
                 Command::Compact(CompactionRequest { revision: revision - back })
             }
         }
@@ -339,7 +340,7 @@ fn delete(rng: &mut Rng) -> DeleteRangeRequest {
 }
 
 fn range(rng: &mut Rng, now: i64) -> RangeRequest {
-    let back = i64::try_from(rng.below(12)).expect("small") - 1;
+    let back = i64::try_from(rng.below(12)).expect("the number is small") - 1;
     RangeRequest {
         key: key(rng.of(&KEYS)),
         range_end: if rng.one_in(2) { Bytes::new() } else { key(rng.of(&["b", "e", "\0"])) },
@@ -356,7 +357,7 @@ fn range(rng: &mut Rng, now: i64) -> RangeRequest {
 
 fn compare(rng: &mut Rng, now: i64, values: u64) -> Compare {
     let target = match rng.below(4) {
-        0 => CompareTarget::Version(i64::try_from(rng.below(3)).expect("small")),
+        0 => CompareTarget::Version(i64::try_from(rng.below(3)).expect("the number is small")),
         1 => CompareTarget::Create(0),
         2 => CompareTarget::Mod(now - 1),
         _ => CompareTarget::Value(value(values.saturating_sub(rng.below(10)))),

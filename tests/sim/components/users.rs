@@ -1,5 +1,5 @@
-//! Users, roles and permissions against a model that has sets of keys where the store has ranges;
-//! and a watch whose permission is revoked.
+//! Tests users, roles and permissions against a model that uses sets of keys instead of ranges.
+//! Also tests a watch whose permission is revoked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, RwLock};
@@ -21,10 +21,11 @@ use super::Rng;
 const STEPS: usize = 120;
 const USERS: [&str; 5] = ["root", "ann", "bob", "ghost", ""];
 const ROLES: [&str; 3] = ["root", "r", "s"];
-/// Keys are single letters. The model has a place for each, and one for the keys between two.
+/// The number of keys, which are single letters. The model has one place for each letter, and one
+/// for each gap between letters.
 const LETTERS: u8 = 6;
 
-/// One store with its users, and one watch.
+/// Checks random requests against the model, and then a watch that loses its permission.
 pub fn check(seed: u64) -> Result<(), String> {
     let mut rng = Rng::new(seed);
     Accounts::new().run(&mut rng)?;
@@ -52,7 +53,7 @@ impl Range {
         Self(key, rng.one_in(2).then_some(end))
     }
 
-    fn one(rng: &mut Rng) -> Self {
+    fn single_key(rng: &mut Rng) -> Self {
         Self(rng.below(LETTERS.into()) as u8, None)
     }
 
@@ -221,7 +222,7 @@ impl Accounts {
         if fits || roles.contains("root") { Ok(()) } else { Err(Error::PermissionDenied) }
     }
 
-    /// A user sends a request.
+    /// Sends a random request as a random user, and compares the result with the model.
     fn ask(&mut self, rng: &mut Rng) -> Result<(), String> {
         let user = rng.of(&USERS);
         let now = self.machine.store().auth().revision();
@@ -248,7 +249,7 @@ impl Accounts {
             let expected = self.expected(&identity, &needs);
             let outcome = self.apply(Envelope { origin, command: command.clone() });
             let outcome = match outcome {
-                // A refusal that is unrelated to permissions.
+                // Skip the comparison, because this error is unrelated to permissions.
                 Err(Error::DuplicateKey) => expected,
                 outcome => outcome.map(drop),
             };
@@ -263,7 +264,7 @@ impl Accounts {
 }
 
 fn put(rng: &mut Rng, needs: &mut Needs) -> PutRequest {
-    let (range, prev_kv) = (Range::one(rng), rng.one_in(3));
+    let (range, prev_kv) = (Range::single_key(rng), rng.one_in(3));
     needs.writes.extend(range.places());
     if prev_kv {
         needs.reads.extend(range.places());
@@ -310,14 +311,14 @@ fn txn(rng: &mut Rng, needs: &mut Needs, depth: u8) -> TxnRequest {
     request
 }
 
-/// A user watches a key, may not read it any more, and the key is written.
+/// Checks that a watch is cancelled if its key is written after its read permission was revoked.
 async fn check_watch() -> Result<(), String> {
     let machine = Arc::new(RwLock::new(Machine::new()));
     let apply = |command: Command| {
-        let mut machine = machine.write().expect("nothing panics with it");
+        let mut machine = machine.write().expect("the lock is not poisoned");
         let index = machine.applied() + 1;
         let envelope = Envelope { origin: Principal::Member, command };
-        machine.apply(LogPosition { term: 1, index }, envelope).expect("it is sound")
+        machine.apply(LogPosition { term: 1, index }, envelope).expect("the command is valid")
     };
     let administer = |request| {
         apply(Command::Auth(request));
@@ -358,7 +359,7 @@ async fn check_watch() -> Result<(), String> {
     server.create_watch(&caller, &mut stream, request).await;
     let created = stream.next().await;
     if !matches!(created, Ok(WatchResponse::Created { .. })) {
-        return Err(format!("a watch that is allowed: {created:?}"));
+        return Err(format!("a permitted watch was not created: {created:?}"));
     }
     administer(AuthRequest::RoleRevokePermission { name: "r".to_owned(), key, range_end });
     let put = PutRequest { key: "k".into(), value: "secret".into(), ..PutRequest::default() };
@@ -367,6 +368,6 @@ async fn check_watch() -> Result<(), String> {
     hub.abort();
     match ended {
         Ok(WatchResponse::Denied { why, .. }) if why == Error::PermissionDenied.into() => Ok(()),
-        other => Err(format!("a watch that is not allowed any more: {other:?}")),
+        other => Err(format!("the watch was not denied after the revocation: {other:?}")),
     }
 }
