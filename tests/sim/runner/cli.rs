@@ -1,5 +1,5 @@
-//! The commands of the long forms: sweeps, single seeds, shrinking, and the table of mutants.
-#![expect(clippy::print_stdout, reason = "these commands are for reading")]
+//! The command line of the simulation: sweeps, single seeds, shrinking, and the table of mutants.
+#![expect(clippy::print_stdout, reason = "these commands print reports")]
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -14,7 +14,7 @@ use crate::runner::own_trials;
 use crate::runner::shrink;
 use crate::runner::sweep::{Found, Sweep};
 
-/// Whole members in a simulated cluster.
+/// Runs whole members in a simulated cluster.
 #[derive(Debug, Parser)]
 struct Cli {
     #[command(subcommand)]
@@ -27,9 +27,9 @@ enum Command {
     Sweep(SweepArgs),
     /// Run one seed
     Seed(SeedArgs),
-    /// Shorten a seed that violates an invariant
+    /// Shrink a run that violates an invariant
     Shrink(SeedArgs),
-    /// Turn each deliberate bug on, and see what kills it
+    /// Enable each mutant (deliberate bug) in turn, and report which check detects it
     Mutants(MutantsArgs),
 }
 
@@ -41,7 +41,7 @@ struct SweepArgs {
     /// The first seed
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// On how many threads
+    /// Number of threads
     #[arg(long, default_value_t = 2)]
     threads: usize,
     /// Start no seed after this many minutes
@@ -50,7 +50,7 @@ struct SweepArgs {
     /// Short runs, as in the tests
     #[arg(long)]
     short: bool,
-    /// Write the figures there
+    /// Write the statistics to this file
     #[arg(long)]
     json: Option<PathBuf>,
 }
@@ -65,10 +65,10 @@ struct SeedArgs {
     /// Print a trace
     #[arg(long)]
     trace: bool,
-    /// With this bug on
+    /// Enable this mutant
     #[arg(long)]
     mutant: Option<String>,
-    /// Only these decisions of the nemesis: numbers with commas, or `none`
+    /// Inject only these planned faults: comma-separated indexes, or `none`
     #[arg(long)]
     keep: Option<String>,
     /// Duration of the faults, in milliseconds
@@ -84,19 +84,19 @@ struct MutantsArgs {
     /// Only this mutant
     #[arg(long)]
     only: Option<String>,
-    /// How many seeds each may survive
+    /// Maximum number of seeds to try per mutant
     #[arg(long, default_value_t = 400)]
     seeds: u64,
-    /// Reports of the model and the components: a bug that they found may survive fewer seeds
+    /// Reports of the model and component tests; mutants detected there use `--seeds-found`
     #[arg(long)]
     found: Vec<PathBuf>,
-    /// How many seeds such a bug may survive; with 0 it is left out
+    /// Maximum number of seeds for a mutant that is already detected; 0 skips it
     #[arg(long, default_value_t = 100)]
     seeds_found: u64,
-    /// On how many threads
+    /// Number of threads
     #[arg(long, default_value_t = 2)]
     threads: usize,
-    /// Write the table there
+    /// Write the table to this file
     #[arg(long)]
     json: Option<PathBuf>,
 }
@@ -104,7 +104,7 @@ struct MutantsArgs {
 /// The names of the commands; any other argument goes to the test harness.
 pub const COMMANDS: [&str; 4] = ["sweep", "seed", "shrink", "mutants"];
 
-/// Does what the command line says.
+/// Parses the command line, and runs the command.
 pub fn run() -> ExitCode {
     let good = match Cli::parse().command {
         Command::Sweep(args) => sweep(&args),
@@ -131,28 +131,28 @@ fn sweep(args: &SweepArgs) -> bool {
         progress: true,
     };
     let found = sweep.run();
-    tell(&found);
+    print_summary(&found);
     if let Some(path) = &args.json {
         write(path, &figures(&found));
     }
     for (seed, violation) in &found.violations {
         println!("\nseed {seed}: {violation}");
-        println!("again: {}", shrink::command(&Run::of(*seed, sweep.length)));
+        println!("to reproduce: {}", shrink::command(&Run::of(*seed, sweep.length)));
     }
     let missed = found.missed();
     for mark in &missed {
-        println!("never met: {}: {}", mark.name(), mark.what());
+        println!("coverage mark never hit: {}: {}", mark.name(), mark.what());
     }
     found.violations.is_empty() && missed.is_empty()
 }
 
-fn tell(found: &Found) {
+fn print_summary(found: &Found) {
     for (name, count) in found.stats.all() {
         println!("{count:>12}  {}", name.replace('_', " "));
     }
     let seconds = found.took.as_secs_f64();
     let hours = found.stats.hours();
-    println!("{hours:>12.1}  simulated hours in {seconds:.0} s, {} twice", found.twice);
+    println!("{hours:>12.1}  simulated hours in {seconds:.0} s, {} seeds run twice", found.twice);
     println!("{:>12.0}  times real time", hours * 3600.0 / seconds);
     for mark in Mark::ALL {
         let hits = found.hits.get(mark).copied().unwrap_or_default();
@@ -184,7 +184,7 @@ fn figures(found: &Found) -> serde_json::Value {
 }
 
 fn write(path: &PathBuf, value: &serde_json::Value) {
-    let text = serde_json::to_string_pretty(value).expect("numbers and strings");
+    let text = serde_json::to_string_pretty(value).expect("a JSON value serialises");
     std::fs::write(path, text + "\n").expect("the file can be written");
 }
 
@@ -192,7 +192,7 @@ fn run_of(args: &SeedArgs) -> Run {
     let mutant = args.mutant.as_deref();
     let keep = args.keep.as_deref().map(|keep| match keep {
         "none" => Vec::new(),
-        some => some.split(',').map(|at| at.parse().expect("numbers with commas")).collect(),
+        some => some.split(',').map(|at| at.parse().expect("--keep takes numbers")).collect(),
     });
     Run {
         seed: args.seed,
@@ -214,7 +214,7 @@ fn seed(args: &SeedArgs) -> bool {
 
 fn shrink_seed(args: &SeedArgs) -> bool {
     let Some(shrunk) = shrink::shrink(&run_of(args), 500) else {
-        println!("seed {} breaks no promise", args.seed);
+        println!("seed {} violates no invariant", args.seed);
         return true;
     };
     println!("after {} runs:\n{}", shrunk.tries, shrink::story(&shrunk));
@@ -236,8 +236,8 @@ fn mutants(args: &MutantsArgs) -> bool {
         };
         let seconds = began.elapsed().as_secs_f64();
         survivors += u32::from(killer.is_none());
-        let told = killer.as_deref().unwrap_or("SURVIVES");
-        println!("{:24} {seeds:5} seeds {seconds:7.1} s  {told}", mutant.name());
+        let text = killer.as_deref().unwrap_or("SURVIVES");
+        println!("{:24} {seeds:5} seeds {seconds:7.1} s  {text}", mutant.name());
         rows.push(serde_json::json!({
             "mutant": mutant.name(), "what": mutant.what(), "killed_by": killer,
             "seeds": seeds, "seconds": seconds,
@@ -266,12 +266,12 @@ fn sweep_with(mutant: Mutant, seeds: u64, args: &MutantsArgs) -> (Option<String>
     (violation.map(|violation| first_words(violation)), found.stats.seeds)
 }
 
-/// The bugs that the report at `path` says were found.
+/// The mutants that the report at `path` lists as detected.
 fn found_in(path: &Path) -> Vec<Mutant> {
     let text = std::fs::read_to_string(path)
         .unwrap_or_else(|error| panic!("no report at {}: {error}", path.display()));
     let report: serde_json::Value = serde_json::from_str(&text)
-        .unwrap_or_else(|error| panic!("{} is no report: {error}", path.display()));
+        .unwrap_or_else(|error| panic!("{} is not valid JSON: {error}", path.display()));
     let rows = report["mutants"].as_array().into_iter().flatten();
     rows.filter(|row| row["property"].is_string())
         .filter_map(|row| Mutant::named(row["mutant"].as_str()?))
@@ -280,6 +280,6 @@ fn found_in(path: &Path) -> Vec<Mutant> {
 
 /// The violation's text without its source location.
 fn first_words(violation: &str) -> String {
-    let told = violation.lines().nth(1).unwrap_or(violation);
-    told.chars().take(110).collect()
+    let text = violation.lines().nth(1).unwrap_or(violation);
+    text.chars().take(110).collect()
 }

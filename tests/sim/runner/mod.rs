@@ -1,4 +1,4 @@
-//! The selection of runs and the report of their results: tests, commands, sweeps and shrinking.
+//! Selects runs and reports their results: tests, commands, sweeps and shrinking.
 
 pub mod cli;
 pub mod own_trials;

@@ -1,5 +1,5 @@
-//! Deliberate bugs that an ordinary run cannot find, because it has no hostile host, no member of
-//! another release and no second history. Each has a test of its own.
+//! Assigns a dedicated test to each mutant that an ordinary run cannot detect. An ordinary run has
+//! no hostile host, no member of another release and no second history.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -124,21 +124,22 @@ const TRIALS: &[(Mutant, Trial)] = &[
     (Mutant::ReplicaAwaitedAtStart, snapshots::absent_replica_delays_no_start),
 ];
 
-/// How the trial for `mutant` fails with it. None if there is no such trial, or if it passes.
+/// Runs the dedicated test with `mutant` enabled, and returns its failure message. Returns `None`
+/// if there is no such test, or if it passes.
 pub fn failure(mutant: Mutant) -> Option<String> {
-    let (_, trial) = TRIALS.iter().find(|(one, _)| *one == mutant)?;
+    let (_, trial) = TRIALS.iter().find(|(listed, _)| *listed == mutant)?;
     testpoints::set_mutant(Some(mutant));
-    // The members' own assertions count too.
+    // A failed assertion inside a member also kills the mutant.
     let outcome = catch_unwind(AssertUnwindSafe(trial));
     testpoints::set_mutant(None);
     match outcome {
         Ok(Ok(())) => None,
-        Ok(Err(failed)) => Some(failed.message().unwrap_or("it failed").to_owned()),
-        Err(_) => Some("an assertion of a member".to_owned()),
+        Ok(Err(failed)) => Some(failed.message().unwrap_or("the test failed").to_owned()),
+        Err(_) => Some("an assertion failed in a member".to_owned()),
     }
 }
 
-/// The trial: each of the trials above detects its mutant.
+/// Checks that each test in `TRIALS` detects its mutant.
 pub fn dedicated_trials_kill_their_mutants() -> Result<(), Failed> {
     let mutants = TRIALS.iter().map(|(mutant, _)| *mutant);
     let survivors: Vec<Mutant> = mutants.filter(|mutant| failure(*mutant).is_none()).collect();

@@ -1,5 +1,5 @@
-//! Reduces a failing run to the few decisions that are necessary: first its duration, then the
-//! faults (delta debugging), then the clients' requests.
+//! Shrinks a failing run. It reduces first the duration, then the faults (by delta debugging), and
+//! then the clients' requests.
 
 use std::fmt::Write as _;
 
@@ -10,7 +10,7 @@ use crate::run::Run;
 pub struct Shrunk {
     /// The shortest failing run.
     pub run: Run,
-    /// Its violation.
+    /// The violation that `run` causes.
     pub violation: String,
     /// How many runs were tried.
     pub tries: u32,
@@ -48,14 +48,16 @@ impl Shrinker {
         self.tries += 1;
         let run = Run { cut, ..self.best.clone() };
         let Some(violation) = run.report().violation else { return false };
-        if place(&violation) != place(&self.violation) {
+        if location(&violation) != location(&self.violation) {
             return false;
         }
-        (self.best, self.violation) = (run, violation);
+        self.best = run;
+        self.violation = violation;
         true
     }
 
-    /// Nothing after the violation matters; perhaps not all before it does.
+    /// Ends the fault phase at the time of the violation, and then earlier while the run still
+    /// fails.
     fn shorten_time(&mut self, violated_ms: u64) {
         let mut faulty_ms = violated_ms;
         for _ in 0..12 {
@@ -73,7 +75,7 @@ impl Shrinker {
         }
     }
 
-    /// Leaves out halves, quarters and so on of the faults.
+    /// Tries to remove halves of the faults, then quarters, and so on.
     fn drop_faults(&mut self) {
         let mut parts = 2;
         loop {
@@ -113,14 +115,14 @@ impl Shrinker {
 }
 
 /// The source location of a violation, which identifies the invariant.
-fn place(violation: &str) -> &str {
+fn location(violation: &str) -> &str {
     violation.lines().next().unwrap_or_default()
 }
 
 /// The command that reproduces `run`.
 pub fn command(run: &Run) -> String {
     let mut words = format!("cargo test-optimised --test sim -- seed {}", run.seed);
-    let mut add = |word: String| write!(words, " {word}").expect("a string takes all");
+    let mut add = |word: String| write!(words, " {word}").expect("writing to a string cannot fail");
     if run.length == Length::Short {
         add("--short".to_owned());
     }
@@ -144,8 +146,9 @@ pub fn command(run: &Run) -> String {
 pub fn story(shrunk: &Shrunk) -> String {
     let run = &shrunk.run;
     let plan = Plan::draw(run.seed, run.length, &run.cut);
-    let mut told = String::new();
-    let mut line = |text: String| writeln!(told, "{text}").expect("a string takes all");
+    let mut description = String::new();
+    let mut line =
+        |text: String| writeln!(description, "{text}").expect("writing to a string cannot fail");
     line(format!("{} members, {} clients", plan.members, plan.workload.clients));
     line(format!(
         "tick {} ms, heartbeat {} ticks, election {} to {} ticks",
@@ -158,8 +161,8 @@ pub fn story(shrunk: &Shrunk) -> String {
         line(decision.to_string());
     }
     let seconds = plan.faulty_us as f64 / 1e6;
-    line(format!("{seconds:8.3} s  everything heals, unless it broke before"));
+    line(format!("{seconds:8.3} s  all faults heal, unless the violation came first"));
     line(format!("violation: {}", shrunk.violation));
-    line(format!("again: {}", command(run)));
-    told
+    line(format!("to reproduce: {}", command(run)));
+    description
 }

@@ -1,6 +1,6 @@
-//! Counts of what happened in one run or in many, which show that the runs were not idle.
+//! Event counters for one run or many. They show which situations the runs have exercised.
 
-/// Declares the counts once: their names, their sum, their report.
+/// Defines `Stats` from a list of counters, with methods to sum and to list them.
 macro_rules! counts {
     ($($(#[$meta:meta])* $name:ident,)*) => {
         /// Counts of what happened.
@@ -10,7 +10,7 @@ macro_rules! counts {
         }
 
         impl Stats {
-            /// Adds those of another run.
+            /// Adds the counters of another run.
             pub fn add(&mut self, other: &Self) {
                 $(self.$name += other.$name;)*
             }
@@ -38,9 +38,9 @@ counts! {
     writes,
     /// Reads answered.
     reads,
-    /// Of the writes and reads, those that a replica answered.
+    /// Writes and reads that a replica answered.
     replica_answers,
-    /// Transfers of leadership that a priority asked for.
+    /// Leadership transfers requested because of priorities.
     priority_transfers,
     /// Leases granted.
     leases_granted,
@@ -50,13 +50,13 @@ counts! {
     leases_expired,
     /// Requests that were denied permission.
     denied,
-    /// Requests refused since users or roles had changed, to be made again.
+    /// Requests refused because they were checked against stale users or roles.
     outdated,
     /// Watches that were cancelled or refused for lack of permission.
     watches_denied,
-    /// Watches begun.
+    /// Watches opened.
     watches_opened,
-    /// Responses that they were given.
+    /// Responses that watches received.
     watch_responses,
     /// Watches that ended since their history was compacted.
     watches_compacted,
@@ -64,21 +64,21 @@ counts! {
     events_checked,
     /// Operations in the histories that were checked.
     operations_checked,
-    /// Histories for which the search gave up.
+    /// Histories for which the linearizability search gave up.
     searches_undecided,
-    /// States of two members at one index that were compared.
+    /// Comparisons of members' states at the same index.
     states_compared,
     /// Requests to a member that was down.
     refused_requests,
     /// Requests that failed.
     failed_requests,
-    /// Requests whose answer nobody waited for.
+    /// Requests on which the client timed out.
     given_up,
     /// Messages sent.
     messages,
     /// Messages lost at random.
     lost,
-    /// Messages that a cut or broken link swallowed.
+    /// Messages dropped by a cut or broken link.
     cut,
     /// Messages that came twice.
     duplicated,
@@ -86,7 +86,7 @@ counts! {
     reordered,
     /// Frames damaged.
     corrupted,
-    /// Damaged frames that the gate itself refused.
+    /// Damaged frames that the decoder rejected.
     refused,
     /// Frames encoded and decoded.
     encoded,
@@ -102,19 +102,19 @@ counts! {
     stops,
     /// Processes paused.
     pauses,
-    /// Clocks that jumped or went wrong.
+    /// Clocks that jumped or ran at the wrong rate.
     clock_faults,
     /// Symmetric partitions.
     partitions,
     /// One-way partitions.
     one_way,
-    /// Bridges.
+    /// Partitions in which one member still reached both sides.
     bridges,
     /// Slow links.
     slow_links,
     /// Broken connections.
     disconnects,
-    /// Members that nobody could dial.
+    /// Faults that refused all inbound connections of a member.
     refusals,
     /// Messages sent on a connection that their receiver dialled.
     sent_back,
@@ -122,9 +122,9 @@ counts! {
     slow_disks,
     /// Hung disks.
     hung_disks,
-    /// Errors of writes, syncs and names.
+    /// Injected errors of writes, syncs, renames and removals.
     write_errors,
-    /// Errors of reads.
+    /// Injected read errors.
     read_errors,
     /// Full disks.
     disks_full,
@@ -142,19 +142,19 @@ counts! {
     ended_by_disk,
     /// Damage that a member found at its start.
     damage_found,
-    /// Members that lost their disk and were taken back.
+    /// Members that lost their disk and were readmitted.
     rejoined,
     /// Members that were fully rebuilt.
     rebuilt,
-    /// Runs with such a member.
+    /// Runs in which a member was rebuilt.
     rebuilt_seeds,
-    /// Messages from a data directory that another one has replaced.
+    /// Messages rejected because the sender's data directory had been replaced.
     old_directories,
-    /// Last groups that never arrived, which no log can notice.
+    /// Losses of a log's last write group, which the log cannot detect.
     tails_lost,
-    /// Batches that a driver wrote itself.
+    /// Batches that a driver wrote inline.
     written_at_once,
-    /// Batches that a driver applied itself.
+    /// Batches that a driver applied inline.
     applied_at_once,
     /// Snapshots written.
     snapshots_saved,
@@ -162,25 +162,25 @@ counts! {
     snapshots_failed,
     /// Snapshots sent.
     snapshots_sent,
-    /// Transfers of snapshots that broke off.
+    /// Snapshot transfers that failed.
     transfers_broken,
     /// Snapshots installed.
     snapshots_installed,
-    /// Transfers of leadership asked for.
+    /// Leadership transfers requested by an operator.
     transfers_asked,
-    /// Runs whose members come and go.
+    /// Runs with membership changes.
     changing_seeds,
-    /// Changes of the membership asked for.
+    /// Membership changes requested.
     changes_asked,
     /// Changes that were reported as done.
     changes_done,
-    /// Changes refused for certain.
+    /// Changes that were definitely refused.
     changes_refused,
     /// Changes with an unknown outcome.
     changes_open,
     /// Configurations committed.
     configurations,
-    /// Of those, joint ones.
+    /// Joint configurations committed.
     configurations_joint,
     /// Members that were told of their removal, and stopped.
     members_removed,
@@ -188,6 +188,7 @@ counts! {
     members_revived,
     /// Messages between members that are not each other's peers.
     strangers,
+    /// Members that an operator restarted with the current member list.
     members_named,
 }
 

@@ -12,23 +12,23 @@ use crate::plan::Length;
 use crate::run::{Report, Run};
 use crate::runner::stats::Stats;
 
-/// One in this many seeds is run twice.
+/// One in this many seeds is run twice, to check determinism.
 const TWICE_EVERY: u64 = 25;
 
-/// Which seeds, and for how long.
+/// The parameters of a sweep over a range of seeds.
 #[derive(Clone, Copy, Debug)]
 pub struct Sweep {
     /// The first seed.
     pub from: u64,
     /// The number of seeds.
     pub seeds: u64,
-    /// On how many threads.
+    /// The number of threads.
     pub threads: usize,
-    /// No further seed is begun after this.
+    /// The time after which no further seed is started.
     pub time_max: Option<Duration>,
-    /// How long each run goes on.
+    /// The length of each run.
     pub length: Length,
-    /// Which bug is on.
+    /// The enabled mutant.
     pub mutant: Option<Mutant>,
     /// Stop at the first violation.
     pub first_only: bool,
@@ -39,15 +39,15 @@ pub struct Sweep {
 /// The result of a sweep.
 #[derive(Clone, Debug, Default)]
 pub struct Found {
-    /// What happened in all of them.
+    /// The counters, summed over all runs.
     pub stats: Stats,
-    /// Rare paths that were taken.
+    /// How often each coverage mark was hit.
     pub hits: BTreeMap<Mark, u64>,
     /// Seeds with a violation.
     pub violations: BTreeMap<u64, String>,
     /// Seeds that were run twice.
     pub twice: u64,
-    /// How long it took.
+    /// The wall-clock duration of the sweep.
     pub took: Duration,
 }
 
@@ -62,7 +62,7 @@ impl Found {
         }
     }
 
-    /// Marks that were not met though a sweep must meet them.
+    /// The coverage marks that a sweep must hit, but this sweep did not.
     pub fn missed(&self) -> Vec<Mark> {
         Mark::ALL
             .iter()
@@ -72,8 +72,8 @@ impl Found {
     }
 }
 
-/// Marks that a sweep of a few hundred short runs may miss: those that are too rare, and those that
-/// cannot occur within the single step of a simulated process.
+/// Coverage marks that a sweep of a few hundred short runs may miss. They are either too rare, or
+/// unreachable because each step of a simulated process is atomic.
 const RARE: [Mark; 7] = [
     Mark::TimeoutNowIgnored,
     Mark::WriteOvertaken,
@@ -85,7 +85,7 @@ const RARE: [Mark; 7] = [
 ];
 
 impl Sweep {
-    /// Runs them.
+    /// Runs all seeds, and sums up the results.
     pub fn run(&self) -> Found {
         let began = Instant::now();
         let (next, stop) = (AtomicU64::new(0), AtomicBool::new(false));
@@ -95,7 +95,7 @@ impl Sweep {
                 scope.spawn(|| self.work(began, &next, &stop, &found));
             }
         });
-        let mut found = found.into_inner().expect("panics are caught within");
+        let mut found = found.into_inner().expect("each run catches its panics");
         found.took = began.elapsed();
         found
     }
@@ -117,21 +117,21 @@ impl Sweep {
                     report.violation = Some("two runs of the seed differed".to_owned());
                 }
             }
-            let mut found = found.lock().expect("panics are caught within");
+            let mut found = found.lock().expect("each run catches its panics");
             found.twice += u64::from(twice);
             if report.violation.is_some() && self.first_only {
                 stop.store(true, Ordering::Relaxed);
             }
             found.take(seed, report);
             if self.progress && found.stats.seeds.is_multiple_of(50) {
-                tell_progress(&found, began.elapsed());
+                print_progress(&found, began.elapsed());
             }
         }
     }
 }
 
-#[expect(clippy::print_stderr, reason = "a long run says how far it is")]
-fn tell_progress(found: &Found, took: Duration) {
+#[expect(clippy::print_stderr, reason = "a long sweep reports its progress")]
+fn print_progress(found: &Found, took: Duration) {
     eprintln!(
         "{:6} seeds  {:8.1} h  {:6} elections  {:8} commits  {:3} violations  {:5} s",
         found.stats.seeds,

@@ -1,5 +1,5 @@
-//! The tests of the simulation: a sweep of short runs, one seed twice, and a known
-//! mutant that must be found.
+//! The tests of the simulation. They include a sweep of short runs, a determinism check, and a
+//! known mutant that must be detected.
 
 use harness::sweep::{of_mutants, whole_only};
 use libtest_mimic::{Failed, Trial};
@@ -16,7 +16,7 @@ use crate::starts;
 use crate::versions;
 use crate::workloads::locks;
 
-/// Enough to reach every mark, and few enough to run quickly.
+/// The seeds of the full sweep: enough to hit every coverage mark, and few enough to run quickly.
 const SEEDS: u64 = 300;
 const SAMPLE_SEEDS: u64 = 4;
 
@@ -24,7 +24,7 @@ const SAMPLE_SEEDS: u64 = 4;
 pub fn all() -> Vec<Trial> {
     let mut all = vec![
         Trial::test("test_points_are_enabled", || {
-            if testpoints::ENABLED { Ok(()) } else { Err("no marks and no mutants".into()) }
+            if testpoints::ENABLED { Ok(()) } else { Err("test points are disabled".into()) }
         }),
         Trial::test("first_seeds_break_no_invariant", || sweep(SAMPLE_SEEDS).map(drop)),
         of_mutants(Trial::test(
@@ -37,12 +37,15 @@ pub fn all() -> Vec<Trial> {
     all
 }
 
-/// Each simulates whole members for several seeds.
+/// The slow tests, each of which simulates whole members for several seeds.
 fn long_trials() -> Vec<Trial> {
     vec![
         Trial::test("three_hundred_seeds_break_no_invariant", whole_sweep),
-        Trial::test("same_seed_gives_same_trace", one_run),
-        Trial::test("a_run_ends_although_a_request_is_never_answered", comes_to_an_end),
+        Trial::test("same_seed_gives_same_trace", same_seed_gives_same_trace),
+        Trial::test(
+            "a_run_ends_although_a_request_is_never_answered",
+            unanswered_request_ends_the_run,
+        ),
         Trial::test("failing_seed_is_found_shrunk_and_replayed", shrinks),
         Trial::test(
             "loaded_hosts_keep_leader_and_idle_hosts_fail_over_fast",
@@ -98,54 +101,60 @@ fn sweep(seeds: u64) -> Result<Found, Failed> {
     let found = sweep.run();
     if let Some((seed, violation)) = found.violations.first_key_value() {
         let command = shrink::command(&Run::of(*seed, Length::Short));
-        return Err(format!("seed {seed}: {violation}\nagain: {command}").into());
+        return Err(format!("seed {seed}: {violation}\nto reproduce: {command}").into());
     }
     Ok(found)
 }
 
-/// Also checks that the seeds reach every rare path.
+/// Runs the full sweep, and checks that it hits every required coverage mark.
 fn whole_sweep() -> Result<(), Failed> {
     let found = sweep(SEEDS)?;
     let stats = &found.stats;
     if [stats.denied, stats.outdated, stats.watches_denied].contains(&0) {
-        return Err(format!("users may do whatever they like: {stats:?}").into());
+        return Err(format!("a kind of auth refusal never occurred: {stats:?}").into());
     }
     if [stats.written_at_once, stats.applied_at_once].contains(&0) {
-        return Err(format!("every driver hands over all it has: {stats:?}").into());
+        return Err(
+            format!("no batch was written inline, or none applied inline: {stats:?}").into()
+        );
     }
     if [stats.replica_answers, stats.priority_transfers].contains(&0) {
-        return Err(format!("no replica answers, or no priority moves a leader: {stats:?}").into());
+        return Err(
+            format!("no replica answered, or no priority caused a transfer: {stats:?}").into()
+        );
     }
     let missed = found.missed();
     if !missed.is_empty() {
-        return Err(format!("no simulator met {missed:?}").into());
+        return Err(format!("no run hit the coverage marks {missed:?}").into());
     }
     Ok(())
 }
 
-fn one_run() -> Result<(), Failed> {
+fn same_seed_gives_same_trace() -> Result<(), Failed> {
     for seed in [1, 2, 3] {
         let run = Run::of(seed, Length::Short);
-        let (first, second, other) =
-            (run.report(), run.report(), Run::of(seed + 100, Length::Short).report());
+        let first = run.report();
+        let second = run.report();
+        let other = Run::of(seed + 100, Length::Short).report();
         if first.trace_hash != second.trace_hash || first.stats.events != second.stats.events {
             return Err(format!("seed {seed} gives two runs that differ").into());
         }
         if first.trace_hash == other.trace_hash {
-            return Err("two seeds give the same run: the hash sees nothing".into());
+            return Err("two different seeds have the same trace hash".into());
         }
     }
     Ok(())
 }
 
-/// A member that keeps an old membership across a snapshot is left out, and retries for ever. Its
-/// retries advance the log, but must not count as progress for ever.
-fn comes_to_an_end() -> Result<(), Failed> {
+/// With this mutant, a member keeps its old membership after a snapshot, and its requests are
+/// retried for ever. The run must end with a liveness violation, although the retries advance the
+/// log.
+fn unanswered_request_ends_the_run() -> Result<(), Failed> {
     let mutant = Some(Mutant::SnapshotKeepsMembership);
     let found = (0..100)
         .filter_map(|seed| Run { mutant, ..Run::of(seed, Length::Short) }.report().violation)
         .any(|violation| violation.contains("liveness"));
-    if found { Ok(()) } else { Err("nobody was left without an answer".into()) }
+    if found { Ok(()) } else { Err("no run reported a liveness violation".into()) }
 }
 
 fn shrinks() -> Result<(), Failed> {
@@ -154,18 +163,22 @@ fn shrinks() -> Result<(), Failed> {
     let found = (0..400).map(run_of).find(|run| run.report().violation.is_some());
     let run = found.ok_or("the bug was not found")?;
     let before = crate::plan::Plan::draw(run.seed, run.length, &run.cut).decisions.len();
-    let shrunk = shrink::shrink(&run, 120).ok_or("a second run found nothing")?;
+    let shrunk = shrink::shrink(&run, 120).ok_or("the violation did not reproduce")?;
     let story = shrink::story(&shrunk);
     let after = shrunk.run.cut.keep.as_ref().map_or(before, Vec::len);
     if after >= before {
-        return Err(format!("{before} decisions, and none could go:\n{story}").into());
+        return Err(format!("shrinking removed none of the {before} faults:\n{story}").into());
     }
     let (first, second) = (shrunk.run.report(), shrunk.run.report());
     if first.violation.as_ref() != Some(&shrunk.violation) {
-        return Err(format!("the short story cannot be told again: {:?}", first.violation).into());
+        return Err(format!(
+            "the shrunk run does not reproduce its violation: {:?}",
+            first.violation
+        )
+        .into());
     }
     if first.trace_hash != second.trace_hash {
-        return Err("the short story gives two runs that differ".into());
+        return Err("the shrunk run is not deterministic".into());
     }
     Ok(())
 }
