@@ -1,5 +1,5 @@
-//! Members with the production handle, server and store, around a log that commits and is applied
-//! at random times. Time is tokio's paused clock, so a seed repeats its run.
+//! Members with the production handle, server and store. They share a fake log, which is committed
+//! and applied at random times. Runs are deterministic, because they use tokio's paused clock.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -19,7 +19,7 @@ use crate::rng::Rng;
 
 const TICK: Duration = Duration::from_millis(1);
 
-/// What a tombstone counts besides its key.
+/// The accounted size of a tombstone, without its key.
 const TOMBSTONE_BYTES: u64 = 128;
 
 type ReadReply = oneshot::Sender<Result<(), RequestError>>;
@@ -29,17 +29,17 @@ struct Node {
     requests: mpsc::Receiver<Event<ReplyChannels>>,
     watchdog: Watchdog,
     applied: usize,
-    /// Ticks until it applies again.
+    /// The number of ticks until this member applies entries again.
     stall: u64,
     writes: BTreeMap<usize, ProposalReply>,
     reads: VecDeque<(usize, ReadReply)>,
 }
 
-/// The state after each committed entry, apart from any member.
+/// A reference store that applies each entry when it is committed, independently of the members.
 #[derive(Default)]
 pub struct Truth {
     machine: Machine,
-    /// The size of each revision's tombstones, which no quota refuses.
+    /// The size of each revision's tombstones. The quota never refuses a deletion.
     tombstones: BTreeMap<i64, u64>,
     /// The largest size of the data without tombstones.
     pub peak_bytes: u64,
@@ -89,9 +89,9 @@ fn position(at: usize) -> LogPosition {
 }
 
 impl Cluster {
-    /// One member for each quota. The first one leads.
+    /// Creates one member for each quota. The first member leads.
     pub fn new(seed: u64, quotas: &[u64], request_bytes_max: usize) -> Self {
-        let id = |at: usize| NodeId::new(at as u64 + 1).expect("positive");
+        let id = |at: usize| NodeId::new(at as u64 + 1).expect("ids start at 1");
         let member = |at| Member {
             id: id(at),
             name: String::new(),
@@ -123,7 +123,7 @@ impl Cluster {
         Self { servers, truth: RefCell::default(), has_faults: false.into(), log: log.into() }
     }
 
-    /// Runs the members until `clients` end.
+    /// Runs the members until the future `clients` completes.
     pub async fn run<T>(&self, clients: impl Future<Output = T>) -> T {
         for server in &self.servers {
             tokio::spawn(server.clone().keep_alarms());
@@ -183,7 +183,7 @@ impl Cluster {
 
 impl Node {
     fn apply(&mut self, committed: &[Envelope]) {
-        let mut machine = self.machine.write().expect("no test panics with it");
+        let mut machine = self.machine.write().expect("the lock is not poisoned");
         for (at, entry) in committed.iter().enumerate().skip(self.applied) {
             let answer = machine.apply_and_answer(position(at), entry.clone());
             machine.compact_step(128);

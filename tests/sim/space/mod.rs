@@ -1,5 +1,5 @@
-//! Bursts of every kind of command at a store near its quota, from the clients of several members
-//! at once. [`cluster`] has the members.
+//! Tests the storage quota. Clients of several members concurrently send bursts of every kind of
+//! command to a nearly full store. [`cluster`] has the members.
 
 mod cluster;
 
@@ -21,18 +21,24 @@ use crate::rng::Rng;
 use cluster::Cluster;
 
 const QUOTA_BYTES: u64 = 512 << 10;
-/// The largest command, with three kept values, is within a sixteenth of the quota.
+/// The request size limit. It keeps the costliest command, three puts with `ignore_value`, within a
+/// sixteenth of the quota.
 const REQUEST_BYTES: usize = 8 << 10;
 
 pub fn trials() -> [Trial; 4] {
     [
-        Trial::test("space::first_bursts_stay_within_the_margin", || (0..6).try_for_each(bursts)),
+        Trial::test("space::sample_bursts_stay_within_the_quota_margin", || {
+            (0..6).try_for_each(bursts)
+        }),
         harness::sweep::whole_only(Trial::test(
-            "space::bursts_stay_within_the_margin",
+            "space::bursts_stay_within_the_quota_margin",
             bursts_stay_within_the_margin,
         )),
         Trial::test("space::smallest_quota_decides_without_flapping", smallest_quota_decides),
-        Trial::test("space::reader_costs_no_write_and_ends_at_its_budget", reader_costs_no_write),
+        Trial::test(
+            "space::stalled_reader_blocks_no_write_and_fails_over_its_budget",
+            reader_costs_no_write,
+        ),
     ]
 }
 
@@ -52,17 +58,17 @@ fn put(key: impl Into<Bytes>, value_bytes: usize) -> PutRequest {
 
 async fn write(server: &Server, request: PutRequest) -> Result<i64, Failed> {
     let written = server.put(&Caller::member(), request).await;
-    Ok(written.map_err(|error| format!("a write: {error:?}"))?.response.revision)
+    Ok(written.map_err(|error| format!("a write failed: {error:?}"))?.response.revision)
 }
 
 async fn compact(server: &Server) {
-    server.handle().read_index().await.expect("a read");
+    server.handle().read_index().await.expect("the read index succeeds");
     let request = CompactionRequest { revision: server.revision() };
-    // That revision may be compacted already.
+    // Ignore the error if the revision is already compacted.
     drop(server.compact(&Caller::member(), request, false).await);
 }
 
-/// What a burst mostly consists of.
+/// The kind of command that dominates a burst.
 #[derive(Clone, Copy, Debug)]
 enum Kind {
     Values,
@@ -131,23 +137,25 @@ fn command(kind: Kind, rng: &mut Rng) -> Command {
     }
 }
 
-/// Sends commands to all members at once. Some callers leave early. True if a command was refused
-/// for lack of space.
+/// Sends commands to all members at once. Some callers time out early. Returns true if a command
+/// was refused for lack of space.
 async fn burst(cluster: &Cluster, kind: Kind, rng: &mut Rng) -> bool {
-    // A value that is small now may be large when a put that keeps it is applied.
+    // Start with small values, which may grow between the admission of an `ignore_value` put and
+    // its application.
     for at in 0..3 {
         drop(write(&cluster.servers[0], put(format!("hot/{at}"), 1)).await);
     }
     let count = rng.pick(&[30, 100, 300]);
-    let (is_impatient, spread_ms) = (rng.one_in(3), rng.pick(&[1, 1, 100]));
+    let (times_out_early, spread_ms) = (rng.one_in(3), rng.pick(&[1, 1, 100]));
     let call = |_| {
         let kind = if rng.one_in(10) { rng.pick(&KINDS) } else { kind };
         let handle = cluster.servers[rng.below(cluster.servers.len() as u64) as usize].handle();
-        let patience = Duration::from_millis(if is_impatient { 1 + rng.below(5) } else { 60_000 });
+        let call_timeout =
+            Duration::from_millis(if times_out_early { 1 + rng.below(5) } else { 60_000 });
         let (command, delay) = (command(kind, rng), Duration::from_millis(rng.below(spread_ms)));
         async move {
             sleep(delay).await;
-            let outcome = timeout(patience, handle.propose(command)).await;
+            let outcome = timeout(call_timeout, handle.propose(command)).await;
             matches!(outcome, Ok(Err(RequestError::NoSpace)))
         }
     };
@@ -157,7 +165,7 @@ async fn burst(cluster: &Cluster, kind: Kind, rng: &mut Rng) -> bool {
 async fn delete_and_compact(server: &Server) -> Result<(), Failed> {
     let all = DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), prev_kv: false };
     let deleted = server.delete_range(&Caller::member(), all).await;
-    deleted.map_err(|error| format!("a deletion: {error:?}"))?;
+    deleted.map_err(|error| format!("the deletion failed: {error:?}"))?;
     let leases: Vec<_> = server.handle().with_store(|store| store.leases().collect());
     let caller = Caller::member();
     join_all(leases.iter().map(|lease| server.lease_revoke(&caller, lease.id))).await;
@@ -171,7 +179,7 @@ pub fn bursts_stay_within_the_margin() -> Result<(), Failed> {
 
 fn bursts(seed: u64) -> Result<(), Failed> {
     let (mut rng, members) = (Rng::new(seed, 0), [1, 3][seed as usize % 2]);
-    // A member knows its own commands in flight, and not those of the others.
+    // Several members may overshoot the quota, because each counts only its own in-flight commands.
     let margin_bytes = if members == 1 { 0 } else { members * QUOTA_BYTES / 16 };
     let checked = block_on(async {
         let cluster = Cluster::new(seed, &vec![QUOTA_BYTES; members as usize], REQUEST_BYTES);
@@ -198,7 +206,7 @@ fn bursts(seed: u64) -> Result<(), Failed> {
                 // Half of the time, a reader keeps the deleted keys in memory.
                 let readers = cluster.servers.iter().filter(|_| rng.one_in(2));
                 let _readers: Vec<_> =
-                    readers.map(|one| one.handle().with_store(SnapshotCursor::new)).collect();
+                    readers.map(|server| server.handle().with_store(SnapshotCursor::new)).collect();
                 delete_and_compact(&cluster.servers[rng.below(members) as usize]).await?;
                 for server in &cluster.servers {
                     write(server, put("again", 8000)).await?;
@@ -211,7 +219,8 @@ fn bursts(seed: u64) -> Result<(), Failed> {
     checked.map_err(|why| format!("seed {seed}: {}", why.message().unwrap_or_default()).into())
 }
 
-/// As during a rolling change of the memory limit. Clients write only to the large leader.
+/// One member has a smaller quota, as during a rolling change of the memory limit. That quota must
+/// apply even though clients write only to the leader, whose quota is large.
 pub fn smallest_quota_decides() -> Result<(), Failed> {
     block_on(async {
         let cluster =
@@ -223,13 +232,16 @@ pub fn smallest_quota_decides() -> Result<(), Failed> {
                 accepted.push(write(large, put("key", 8000)).await.is_ok());
                 sleep(Duration::from_millis(100)).await;
             }
-            let (count, changes) =
-                (accepted.iter().filter(|is| **is).count(), cluster.truth.borrow().alarm_changes);
-            let is_stable = changes == 1 && accepted.is_sorted_by(|one, next| one >= next);
+            let count = accepted.iter().filter(|is_accepted| **is_accepted).count();
+            let changes = cluster.truth.borrow().alarm_changes;
+            let is_stable =
+                changes == 1 && accepted.is_sorted_by(|previous, next| previous >= next);
             ensure(is_stable && (64..80).contains(&count), || {
                 format!("{count} writes, {changes} alarms")
             })?;
-            ensure(large.known_alarms()[0].member == 3, || "the alarm names another".to_owned())?;
+            ensure(large.known_alarms()[0].member == 3, || {
+                "the alarm does not name member 3".to_owned()
+            })?;
             delete_and_compact(large).await?;
             write(large, put("key", 8000)).await.map(drop)
         };
@@ -237,7 +249,8 @@ pub fn smallest_quota_decides() -> Result<(), Failed> {
     })
 }
 
-/// A snapshot that nobody reads, beside a client that overwrites and compacts.
+/// A snapshot reader stalls while a client overwrites and compacts. All writes must succeed, and
+/// the reader must fail once it retains too much history.
 pub fn reader_costs_no_write() -> Result<(), Failed> {
     const MIB: usize = 1 << 20;
     block_on(async {
