@@ -1,5 +1,5 @@
-//! What happens to a cluster, and what its operator does without being told: also half of a
-//! procedure, a step twice, and the usual mistakes.
+//! The random events of a run: faults, and operations that the operator starts unprompted. These
+//! include abandoned procedures, repeated steps and common mistakes.
 
 use libtest_mimic::Failed;
 use raft_node::node::survey::Formation;
@@ -28,16 +28,17 @@ enum Deed {
     },
     Remove,
     LoseSite,
-    /// Old machines boot, with their disks or erased.
+    /// Unreachable machines boot again, with their old data or with erased disks.
     ReturnMachines,
-    /// Somebody at the lost site forces a survivor too.
+    /// A second operator forces a new cluster on a machine at the lost site.
     ForceElsewhere,
-    /// The oldest machine, often a forced one, loses its disk, and the operator sees to it at once.
+    /// The oldest machine, which is often the forced one, loses its disk. The operator repairs the
+    /// cluster at once.
     RebuildOldest,
     Replace,
     SaveBackup,
     Restore,
-    /// One member is "repaired" with `etcdutl`.
+    /// The operator mistakenly restores a single member with `etcdutl`.
     RestoreOne,
     TakeSnapshots,
     RollBackOne,
@@ -124,48 +125,51 @@ impl Operator {
     pub(super) fn do_something(&mut self) -> Result<(), Failed> {
         let deed = self.choose_deed();
         self.world.power_cut_in = self.world.rng.one_in(3).then(|| self.world.rng.below(100));
-        let (one, some) = (self.world.rng.pick(&self.hosts()), self.some_hosts());
-        self.world.tell(|| format!("operator: {deed:?} with {one} or {some:?}"));
+        let host = self.world.rng.pick(&self.hosts());
+        let some = self.some_hosts();
+        self.world.trace(|| format!("operator: {deed:?} with {host} or {some:?}"));
         match deed {
             Restart => some.iter().for_each(|at| self.restart(*at)),
             Stop => some.iter().for_each(|at| self.world.kill(*at)),
             Idle => self.world.is_writing = false,
-            // Empty members with another list are another cluster, and a stranger to the old one.
+            // Lose no disks while the initial member list is wrong. Empty members with another list
+            // would form a cluster that looks unrelated to the old one.
             LoseDisks | LoseMachine
                 if self.deployment == Deployment::Variables && !self.before_mistake.is_empty() => {}
             LoseDisks => some.iter().for_each(|at| self.lose_disk(*at)),
-            LoseMachine if self.hosts().len() > 1 => self.lose_machine(one),
-            Damage if self.world.hosts[one].process.is_some() => self.damage(one),
+            LoseMachine if self.hosts().len() > 1 => self.lose_machine(host),
+            Damage if self.world.hosts[host].process.is_some() => self.damage(host),
             Add { is_replica } => self.add(is_replica)?,
-            Remove => self.remove(one)?,
+            Remove => self.remove(host)?,
             LoseSite => self.lose_site()?,
             ReturnMachines => self.return_machines()?,
             ForceElsewhere => self.force_elsewhere()?,
-            Replace if self.is_healthy() && self.hosts().len() > 2 && self.world.is_ready(one) => {
-                self.follow(&REPLACEMENT, Notes { chosen: Some(one), ..self.notes() })?;
+            Replace if self.is_healthy() && self.hosts().len() > 2 && self.world.is_ready(host) => {
+                self.follow(&REPLACEMENT, Notes { chosen: Some(host), ..self.notes() })?;
             }
             RebuildOldest => {
                 self.lose_disk(self.hosts()[0]);
                 self.recover(REMEDIES_MAX)?;
                 self.is_careful = false;
             }
-            SaveBackup => self.save_backup(one),
+            SaveBackup => self.save_backup(host),
             Restore if self.before_mistake.is_empty() => self.restore(&some)?,
-            RestoreOne if self.is_healthy() => self.restore_one(one)?,
+            RestoreOne if self.is_healthy() => self.restore_one(host)?,
             TakeSnapshots => self.take_snapshots()?,
-            RollBackOne if self.before_mistake.is_empty() => self.roll_back(one),
+            RollBackOne if self.before_mistake.is_empty() => self.roll_back(host),
             RollBackAll if self.before_mistake.is_empty() => {
                 self.follow(&VOLUME_SNAPSHOTS, self.notes())?;
             }
             ChangeAddresses if self.is_healthy() => self.follow(&NEW_ADDRESSES, self.notes())?,
-            RemoveFromEtcd => self.remove_from_etcd(one),
+            RemoveFromEtcd => self.remove_from_etcd(host),
             GrowByPeers => self.grow_by_peers(),
             Migrate | RollImageBack => {
                 for at in some {
                     self.world.run_program(at, matches!(deed, RollImageBack));
                 }
             }
-            // The way back contacts nobody, so it cannot notice that members have two histories.
+            // Roll back to etcd only if there is a single history. The rollback command contacts no
+            // peers, so it cannot detect diverged members.
             Revert if !self.world.ledger.may_diverge || self.is_whole() => self.revert(&some)?,
             MoveClaims => self.move_claims(),
             CopyClaims => self.copy_claims()?,
@@ -175,7 +179,7 @@ impl Operator {
         Ok(())
     }
 
-    /// One host, all of them, or any other choice.
+    /// Picks one host, all hosts, or a subset of random size.
     pub(super) fn some_hosts(&mut self) -> Vec<usize> {
         let mut hosts = self.hosts();
         let any = self.world.rng.between(1, hosts.len() as u64) as usize;
@@ -194,18 +198,20 @@ impl Operator {
         self.world.start(at);
     }
 
-    /// A start finds damage of the identity at once, and damage of the log in the replay.
+    /// Corrupts the host's identity file or its log, and restarts it. Startup detects the former at
+    /// once, and the latter only during replay.
     pub(super) fn damage(&mut self, at: usize) {
         self.restart(at);
         self.world.forget_data(at);
-        let (disk, prefix) =
-            (self.world.hosts[at].volume.disk(), self.world.rng.pick(&["identity", "wal-"]));
+        let disk = self.world.hosts[at].volume.disk();
+        let prefix = self.world.rng.pick(&["identity", "wal-"]);
         for name in disk.names().iter().filter(|name| name.starts_with(prefix)) {
             disk.flip_bit(name, 9);
         }
     }
 
-    /// The member is down meanwhile, so its copy still lists it.
+    /// Stops the host, and then removes it from the etcd cluster. Its own data still lists it as a
+    /// member.
     pub(super) fn remove_from_etcd(&mut self, at: usize) {
         self.world.kill(at);
         if let Some(data) = self.world.hosts[at].volume.etcd() {
@@ -223,15 +229,16 @@ impl Operator {
         self.retire(at);
     }
 
-    /// The chart's value `replicas`. Pod `n` is host `n - 1`.
+    /// Sets the chart's `replicas` value. Pod `n` is host `n - 1`.
     pub(super) fn scale(&mut self, replicas: usize) {
         let join: Vec<_> = (1..=replicas).map(|ordinal| address(ordinal as u64)).collect();
-        for (at, own) in join.iter().enumerate() {
+        for (at, pod_address) in join.iter().enumerate() {
             if at == self.world.hosts.len() {
-                let first = Env::new(TOKEN, own, Addresses::new(), Vec::new());
+                let first = Env::new(TOKEN, pod_address, Addresses::new(), Vec::new());
                 let template = self.world.hosts.first().map_or(first, |host| host.env.clone());
-                let env = Env { deployment: self.deployment, advertise: own.clone(), ..template };
-                self.world.add_host(Color::Blue, id_of(own), env);
+                let env =
+                    Env { deployment: self.deployment, advertise: pod_address.clone(), ..template };
+                self.world.add_host(Color::Blue, id_of(pod_address), env);
             } else if self.gone.remove(&at) {
                 self.restart(at);
             }
@@ -239,7 +246,8 @@ impl Operator {
         }
     }
 
-    /// Whether a change of the members is possible, and wise.
+    /// Whether the operator may change the membership: all hosts serve, no mistake is pending, and
+    /// there is room for another host.
     fn is_healthy(&self) -> bool {
         self.is_whole() && self.before_mistake.is_empty() && self.world.hosts.len() < HOSTS_MAX
     }
@@ -255,10 +263,12 @@ impl Operator {
         }
         let new = self.world.join(&hosts, None);
         let env = &mut self.world.hosts[new].env;
-        (env.deployment, env.is_replica) = (self.deployment, is_replica);
+        env.deployment = self.deployment;
+        env.is_replica = is_replica;
         if self.deployment == Deployment::Flags {
             env.formation = Some(Formation::Never);
-            // Otherwise the member's log asks for it.
+            // Usually run `member add` for a voter. If the operator forgets, the new member's log
+            // asks for it.
             if !is_replica && !self.world.rng.one_in(4) {
                 self.add_member(new);
             }
@@ -266,7 +276,7 @@ impl Operator {
         self.wait(2000)
     }
 
-    /// `etcdctl member add`, which needs a leader.
+    /// Simulates `etcdctl member add`. Does nothing without a leader.
     pub(super) fn add_member(&mut self, at: usize) {
         let Some(leader) = self.world.leader() else { return };
         let id = next_id(self.world.process(leader).engine.raft().membership());
@@ -313,7 +323,7 @@ impl Operator {
         Ok(())
     }
 
-    /// The mistake of listing two further members among the initial ones, and starting them.
+    /// Simulates a mistake: adds two new hosts to the list of initial members, and starts them.
     fn grow_by_peers(&mut self) {
         let mut initial_members = self.hosts();
         initial_members.retain(|at| !self.world.hosts[*at].env.peers.is_empty());
@@ -332,7 +342,8 @@ impl Operator {
     }
 
     fn revert(&mut self, hosts: &[usize]) -> Result<(), Failed> {
-        let (starts_etcd, is_twice) = (self.world.rng.one_in(2), self.world.rng.one_in(4));
+        let starts_etcd = self.world.rng.one_in(2);
+        let is_twice = self.world.rng.one_in(4);
         let pause_ms = self.world.rng.pick(&[0, 0, 1000]);
         for at in hosts {
             self.world.kill(*at);
@@ -345,9 +356,10 @@ impl Operator {
         Ok(())
     }
 
-    /// As a restore by Velero into another namespace does.
+    /// Moves all volume claims to another namespace by mistake, as a Velero restore can.
     fn move_claims(&mut self) {
-        // A sole voter may move, and then the mistake is none.
+        // Skip single-member clusters: a sole voter may change its address, so that is not a
+        // mistake.
         if self.is_healthy() && self.hosts().len() > 1 && self.world.ready() == self.hosts() {
             for at in self.hosts() {
                 let env = self.world.hosts[at].env.clone();
@@ -380,8 +392,8 @@ impl Operator {
     pub(super) fn set_env(&mut self, at: usize, env: Env) {
         self.restart(at);
         let host = &mut self.world.hosts[at];
-        (host.listens, host.env) =
-            (env.advertise.clone(), Env { deployment: host.env.deployment, ..env });
+        host.listens.clone_from(&env.advertise);
+        host.env = Env { deployment: host.env.deployment, ..env };
     }
 }
 

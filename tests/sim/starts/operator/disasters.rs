@@ -9,13 +9,14 @@ use super::Operator;
 use super::manual::{LOSS_OF_A_MAJORITY, Notes, RESTORE};
 
 impl Operator {
-    /// The machine is out of reach, and may boot again at any later time.
+    /// Takes the host out of service as unreachable. It may boot again at any later time.
     pub(super) fn send_away(&mut self, at: usize) {
         self.retire(at);
         self.away.insert(at);
     }
 
-    /// A majority is out of reach, and the operator continues with the rest.
+    /// Makes a majority of the hosts unreachable. The operator then follows the manual to recover
+    /// with the survivors.
     pub(super) fn lose_site(&mut self) -> Result<(), Failed> {
         if !self.is_whole() || self.hosts().len() < 2 || !self.before_mistake.is_empty() {
             return Ok(());
@@ -27,7 +28,7 @@ impl Operator {
         if site.len() > 2 && self.world.rng.one_in(2) {
             survivors.extend(site.pop());
         }
-        // A distant member is behind.
+        // Partition the survivors first, so that they lag like members at a distant site.
         self.world.cut(&survivors, &site);
         self.wait(1000)?;
         for at in site {
@@ -41,7 +42,7 @@ impl Operator {
     pub(super) fn return_machines(&mut self) -> Result<(), Failed> {
         let are_erased = self.world.rng.one_in(3);
         for at in std::mem::take(&mut self.away) {
-            self.world.tell(|| format!("operator: {at} returns, erased: {are_erased}"));
+            self.world.trace(|| format!("operator: {at} returns, erased: {are_erased}"));
             if are_erased {
                 self.lose_disk(at);
             }
@@ -65,14 +66,17 @@ impl Operator {
 
     pub(super) fn save_backup(&mut self, at: usize) {
         let (host, number) = (&self.world.hosts[at], self.world.backups.len() as u64 + 1);
-        let served = host.process.as_ref().filter(|one| one.serves() && !one.commands.is_empty());
+        let served = host
+            .process
+            .as_ref()
+            .filter(|process| process.serves() && !process.commands.is_empty());
         let of_etcd = host.volume.etcd().filter(|data| host.runs_etcd && !data.writes.is_empty());
         let file = served.map(|process| store::backup(&process.machine, number));
         let file = file.or_else(|| Some(store::backup(&of_etcd?.machine(), number)));
         self.world.backups.extend(file.map(|file| (number, file)));
     }
 
-    /// Sometimes only the `reachable` machines take part.
+    /// Follows the restore procedure. Sometimes only the `reachable` hosts take part.
     pub(super) fn restore(&mut self, reachable: &[usize]) -> Result<(), Failed> {
         if !self.is_set_of_pods() && self.world.rng.one_in(3) {
             for at in self.hosts().into_iter().filter(|at| !reachable.contains(at)) {
@@ -88,14 +92,16 @@ impl Operator {
     }
 
     pub(super) fn restore_one(&mut self, at: usize) -> Result<(), Failed> {
-        (self.world.ledger.may_diverge, self.world.ledger.may_repeat_revisions) = (true, true);
+        self.world.ledger.may_diverge = true;
+        self.world.ledger.may_repeat_revisions = true;
         self.move_data_away(at);
         self.world.restore_alone(at, 1);
         self.restart(at);
         self.wait(2000)
     }
 
-    /// Snapshots of several volumes are never taken at the same instant.
+    /// Takes a snapshot of each volume, 100 ms apart, because real snapshots are never
+    /// simultaneous.
     pub(super) fn take_snapshots(&mut self) -> Result<(), Failed> {
         self.hosts().into_iter().try_for_each(|at| {
             self.snapshots.insert(at, self.world.copy(at));
@@ -103,11 +109,13 @@ impl Operator {
         })
     }
 
-    /// The writes that the volume forgets lose a vote, so the cluster may lose them.
+    /// Rolls the host back to its volume snapshot. The cluster is allowed to lose the writes that
+    /// this discards, because they may no longer be on a quorum.
     pub(super) fn roll_back(&mut self, at: usize) {
         let Some(volume) = self.snapshots.get(&at) else { return };
         let (world, before) = (&mut self.world, volume.fork());
-        // A code is tied to the directory only from the moment at which it is printed.
+        // Allow confirmation codes to be reused if the snapshot was taken while one was pending.
+        // The rollback restores the nonce, which makes that code valid again.
         if before.disk().content("force-nonce").is_some_and(|nonce| !nonce.starts_with(b"0\n")) {
             world.splits.spent_codes.clear();
         }
@@ -115,9 +123,11 @@ impl Operator {
         world.put_back(at, before);
         world.hosts[at].heard.clear();
         world.ledger.lost.extend(&held - &world.held(at));
-        // The writes that the volume regains stay in the snapshot.
+        // Count the writes that the rollback brings back as preserved: the snapshot still holds
+        // them.
         world.ledger.kept.extend(&world.held(at) - &held);
-        (world.ledger.may_diverge, world.ledger.may_repeat_revisions) = (true, true);
+        world.ledger.may_diverge = true;
+        world.ledger.may_repeat_revisions = true;
         self.restart(at);
     }
 }

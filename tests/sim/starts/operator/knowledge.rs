@@ -1,5 +1,5 @@
-//! What an operator can find out: which machines and disks are lost, which members serve, and what
-//! `raft-node inspect` shows. That decides which choice of a remedy applies.
+//! Decides which choice of a remedy applies, from facts that an operator can find out: which
+//! machines and disks are lost, which members serve, and what `raft-node inspect` shows.
 
 use std::collections::BTreeSet;
 
@@ -13,21 +13,21 @@ use crate::starts::store;
 
 use super::Operator;
 
-/// A volume that could be forced.
+/// A volume with usable data, from which a new cluster could be forced.
 pub(super) struct Survivor {
     pub at: usize,
     cluster_id: Option<u64>,
     last: (u64, u64),
-    /// The addresses of the voters in its log. A joint configuration needs two quorums.
+    /// The voters' addresses according to the volume's log. A joint configuration has two lists.
     voters: Vec<Vec<String>>,
 }
 
 impl Operator {
-    /// Whether the operator takes this choice in the message of the host `at`.
+    /// Whether this choice, from a remedy that host `at` printed, applies and can be carried out.
     pub(super) fn is_open(&self, at: usize, Choice { when, actions }: &Choice) -> bool {
-        let has_nothing_to_swap = actions[0] == Action::Migrate
-            && !self.hosts().iter().any(|one| self.world.hosts[*one].runs_etcd);
-        !has_nothing_to_swap
+        let has_nothing_to_migrate = actions[0] == Action::Migrate
+            && !self.hosts().iter().any(|host| self.world.hosts[*host].runs_etcd);
+        !has_nothing_to_migrate
             && self.holds(at, *when)
             && actions.iter().all(|action| self.is_possible(at, action))
     }
@@ -40,17 +40,21 @@ impl Operator {
                 self.survivors().is_empty() && hosts.iter().any(has_copy)
             }
             When::CopyIsForeign => {
-                let own = world.hosts[at].volume.etcd().and_then(|own| own.writes.first().copied());
+                let first_write =
+                    world.hosts[at].volume.etcd().and_then(|data| data.writes.first().copied());
                 let is_older = |other: &usize| {
                     world
                         .held(*other)
                         .first()
-                        .is_some_and(|first| own.is_none_or(|own| *first < own))
+                        .is_some_and(|first| first_write.is_none_or(|local| *first < local))
                 };
                 let is_reverted =
-                    |one: usize| world.hosts[one].volume.etcd().map(|data| data.is_reverted);
+                    |host: usize| world.hosts[host].volume.etcd().map(|data| data.is_reverted);
                 let copies: Vec<_> = hosts.iter().copied().filter_map(is_reverted).collect();
-                let is_odd = 2 * copies.iter().filter(|one| Some(**one) == is_reverted(at)).count()
+                let is_odd = 2 * copies
+                    .iter()
+                    .filter(|reverted| Some(**reverted) == is_reverted(at))
+                    .count()
                     <= copies.len();
                 world.leader().is_some() || is_odd || hosts.iter().any(is_older)
             }
@@ -63,12 +67,13 @@ impl Operator {
             When::OthersHaveData => !self.survivors().is_empty(),
             When::InitialMemberIsGone => self.lists_lost_member(at),
             When::HasMoved => {
-                hosts.iter().all(|one| *one == at || world.hosts[*one].id != world.hosts[at].id)
+                hosts.iter().all(|host| *host == at || world.hosts[*host].id != world.hosts[at].id)
             }
             When::AddressesHaveChanged => self.has_outdated_address(at),
-            When::ToJoinOtherCluster => {
-                self.main_cluster().first().is_some_and(|one| !self.serving_with(at).contains(one))
-            }
+            When::ToJoinOtherCluster => self
+                .main_cluster()
+                .first()
+                .is_some_and(|host| !self.serving_with(at).contains(host)),
             When::ReporterIsStranger | When::ToReplace | When::ToMoveCluster => false,
             _ => true,
         }
@@ -83,17 +88,20 @@ impl Operator {
                 !self.before_mistake.is_empty() || world.hosts[at].is_copy
             }
             Action::NameMembersWithData => !self.unnamed_members(at).is_empty(),
-            // An operator who has set the variable is restoring already.
+            // Do not begin another restore if `RAFT_RESTORE` is already set.
             Action::RestoreBackup => world.hosts[at].env.restore.is_none(),
             Action::AddMember => world.leader().is_some(),
             Action::RemoveMembers(ids) => {
                 world.hosts[at].process.is_some() || self.may_remove_from_etcd(at, ids)
             }
-            Action::OnAllMembers(actions) => actions.iter().all(|one| self.is_possible(at, one)),
+            Action::OnAllMembers(actions) => {
+                actions.iter().all(|action| self.is_possible(at, action))
+            }
             Action::Stop(Party::OtherCluster) => {
                 !self.is_set_of_pods() && self.main_cluster().contains(&at)
             }
-            // The operator makes none of the other mistakes, and keeps the history that goes on.
+            // These actions never apply: the simulated operator makes no other mistakes, and always
+            // keeps the history that is still serving.
             Action::Correct(_) | Action::Stop(_) | Action::RevertAll | Action::ImportStaleFiles => {
                 false
             }
@@ -101,7 +109,8 @@ impl Operator {
         }
     }
 
-    /// Whether the host was stopped. A member that has exited has a message of its own.
+    /// Whether the operator stopped the host. A member that exited by itself does not count,
+    /// because it has its own error message to follow.
     pub(super) fn is_down(&self, at: usize) -> bool {
         !self.world.hosts[at].is_wanted && self.world.hosts[at].notice.is_none()
     }
@@ -109,7 +118,8 @@ impl Operator {
     /// The hosts that serve under the same leader as the host `at`.
     pub(super) fn serving_with(&self, at: usize) -> Vec<usize> {
         let cluster = |at: usize| {
-            let process = self.world.hosts[at].process.as_ref().filter(|one| one.serves())?;
+            let process =
+                self.world.hosts[at].process.as_ref().filter(|process| process.serves())?;
             Some((
                 process.settings.cluster_id,
                 process.engine.seen().leader,
@@ -122,7 +132,7 @@ impl Operator {
             .collect()
     }
 
-    /// Of several clusters that serve, the operator keeps the largest.
+    /// The hosts of the largest serving cluster, which is the one that the operator keeps.
     pub(super) fn main_cluster(&self) -> Vec<usize> {
         self.hosts()
             .into_iter()
@@ -131,36 +141,39 @@ impl Operator {
             .unwrap_or_default()
     }
 
-    /// Whether a running host dials a member elsewhere than at the address of its machine.
+    /// Whether host `at` still dials a member at that member's old address.
     fn has_outdated_address(&self, at: usize) -> bool {
         let present = self.addresses(&self.hosts());
-        let mut dialled = self.world.hosts[at].process.iter().flat_map(|one| &one.table.peers);
+        let mut dialled =
+            self.world.hosts[at].process.iter().flat_map(|process| &process.table.peers);
         dialled.any(|(id, address)| {
             present.get(id).is_some_and(|now| now != address && name(now) == name(address))
         })
     }
 
-    /// The addresses of running members with data that the settings of a host lack.
+    /// The addresses of the running members that have data, but that the settings of host `at` do
+    /// not list.
     pub(super) fn unnamed_members(&self, at: usize) -> Vec<String> {
         let (world, named) = (&self.world, self.world.hosts[at].env.listed());
         let has_data = |other: &usize| {
-            world.hosts[*other].process.as_ref().is_some_and(|one| !one.commands.is_empty())
+            world.hosts[*other].process.as_ref().is_some_and(|process| !process.commands.is_empty())
         };
         let addresses = self
             .hosts()
             .into_iter()
             .filter(has_data)
             .map(|other| world.hosts[other].listens.clone());
-        addresses.filter(|address| !named.values().any(|one| one == address)).collect()
+        addresses.filter(|address| !named.values().any(|listed| listed == address)).collect()
     }
 
-    /// What `raft-node inspect` and `etcd --check` show, oldest first.
+    /// The volumes with usable data, as `raft-node inspect` and `etcd --check` show them. The
+    /// newest log comes last.
     pub(super) fn survivors(&self) -> Vec<Survivor> {
         let survivor = |at: usize| {
             let (host, own) = (&self.world.hosts[at], self.world.describe(at).own);
             if let Some(data) = host.volume.etcd().filter(|_| !host.volume.has(MARKER)) {
                 let voters =
-                    vec![data.voters().iter().map(|one| one.address().to_owned()).collect()];
+                    vec![data.voters().iter().map(|voter| voter.address().to_owned()).collect()];
                 return Some(Survivor {
                     at,
                     cluster_id: Some(data.cluster_id),
@@ -199,9 +212,9 @@ impl Operator {
     fn is_majority_lost(&self) -> bool {
         let mut survivors = self.survivors();
         let cluster_id = survivors.last().and_then(|newest| newest.cluster_id);
-        survivors.retain(|one| one.cluster_id == cluster_id);
+        survivors.retain(|survivor| survivor.cluster_id == cluster_id);
         let has_data = |address: &&String| {
-            survivors.iter().any(|one| self.world.hosts[one.at].listens == **address)
+            survivors.iter().any(|survivor| self.world.hosts[survivor.at].listens == **address)
         };
         let is_lost = |newest: &Survivor| {
             newest.voters.iter().any(|half| 2 * half.iter().filter(has_data).count() <= half.len())
@@ -213,7 +226,7 @@ impl Operator {
     fn may_remove_from_etcd(&self, at: usize, ids: &[u64]) -> bool {
         let Some(data) = self.world.hosts[at].volume.etcd() else { return false };
         let is_lost = |address: &str| {
-            self.survivors().iter().all(|one| self.world.hosts[one.at].listens != address)
+            self.survivors().iter().all(|survivor| self.world.hosts[survivor.at].listens != address)
         };
         let mut named = data.members.iter().filter(|member| ids.contains(&member.id));
         2 * ids.len() < data.voters().len() && named.all(|member| is_lost(member.address()))

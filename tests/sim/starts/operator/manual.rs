@@ -20,16 +20,16 @@ pub(super) struct Procedure {
     steps: &'static [Step],
 }
 
-/// What the operator keeps in mind from one step to the next.
+/// The state that a procedure carries from one step to the next.
 #[derive(Default)]
 pub(super) struct Notes {
     /// The hosts that the procedure is about.
     pub hosts: Vec<usize>,
-    /// The hosts that the present step reaches. A careless operator misses some.
+    /// The hosts on which the current step is performed. A careless operator misses some.
     pub reached: Vec<usize>,
     pub chosen: Option<usize>,
     pub code: Option<String>,
-    /// In place of the manual's.
+    /// Overrides the revision bump that the manual recommends.
     pub bump: Option<Bump>,
     pub backup: u64,
     /// The hosts that had `RAFT_BOOTSTRAP=never`.
@@ -38,11 +38,11 @@ pub(super) struct Notes {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Slip {
-    /// The operator stops reading after the step.
+    /// The operator abandons the procedure after the step.
     Abandon,
     Skip,
     Repeat,
-    /// The step reaches some hosts long before the others.
+    /// The operator performs the step on some hosts long before the others.
     Stagger,
     /// All machines reboot after the step.
     Reboot,
@@ -93,7 +93,7 @@ pub(super) const NEW_ADDRESSES: Procedure = Procedure {
     steps: &[set_new_addresses, start_with_overrides, update_members, unset_overrides],
 };
 
-pub fn procedures_have_the_steps_of_the_manual() -> Outcome {
+pub fn simulated_procedures_have_as_many_steps_as_the_manual() -> Outcome {
     for Procedure { page, heading, steps } in
         [LOSS_OF_A_MAJORITY, VOLUME_SNAPSHOTS, RESTORE, REPLACEMENT, NEW_ADDRESSES]
     {
@@ -114,7 +114,8 @@ impl Operator {
         Notes { hosts: self.hosts(), backup: self.world.backups.len() as u64, ..Notes::default() }
     }
 
-    /// Unless the operator is careful, every second procedure has a slip at one of its steps.
+    /// Performs the steps of `procedure`. Unless the operator is careful, there is a 50 % chance of
+    /// a mistake at one step.
     pub(super) fn follow(&mut self, procedure: &Procedure, mut notes: Notes) -> Outcome {
         let rng = &mut self.world.rng;
         let slip =
@@ -123,7 +124,7 @@ impl Operator {
         for (number, step) in (1..).zip(procedure.steps) {
             let slip = Some(slip).filter(|_| number == slip_at && !self.is_careful);
             self.world
-                .tell(|| format!("operator: {}, step {number}, slip {slip:?}", procedure.heading));
+                .trace(|| format!("operator: {}, step {number}, slip {slip:?}", procedure.heading));
             notes.reached.clone_from(&notes.hosts);
             match slip {
                 Some(Slip::Skip) => continue,
@@ -159,7 +160,7 @@ impl Operator {
             .collect()
     }
 
-    /// Makes the machines that exist the initial members, in the settings of one of them.
+    /// Changes the settings of host `at` to list all hosts in service as the initial members.
     pub(super) fn list_present_members(&mut self, at: usize) {
         let mut peers = Addresses::new();
         for other in self.hosts() {
@@ -169,7 +170,10 @@ impl Operator {
             peers.extend(self.addresses(&[other]));
         }
         let env = &mut self.world.hosts[at].env;
-        (env.peers, env.join, env.replaces, env.is_replica) = (peers, Vec::new(), None, false);
+        env.peers = peers;
+        env.join = Vec::new();
+        env.replaces = None;
+        env.is_replica = false;
         self.before_mistake.clear();
     }
 
@@ -180,10 +184,9 @@ impl Operator {
             Deployment::Variables => {
                 env.peers.iter().any(|(id, address)| present.get(id) != Some(address))
             }
-            _ => env
-                .listed()
-                .values()
-                .any(|one| self.hosts().iter().all(|at| self.world.hosts[*at].listens != *one)),
+            _ => env.listed().values().any(|address| {
+                self.hosts().iter().all(|at| self.world.hosts[*at].listens != *address)
+            }),
         }
     }
 
@@ -201,8 +204,11 @@ fn stop_and_copy(operator: &mut Operator, notes: &mut Notes) -> Outcome {
 }
 
 fn choose_newest(operator: &mut Operator, notes: &mut Notes) -> Outcome {
-    notes.chosen =
-        operator.survivors().iter().map(|one| one.at).rfind(|at| notes.hosts.contains(at));
+    notes.chosen = operator
+        .survivors()
+        .iter()
+        .map(|survivor| survivor.at)
+        .rfind(|at| notes.hosts.contains(at));
     operator.wait(0)
 }
 
@@ -244,7 +250,7 @@ fn empty_the_others(operator: &mut Operator, notes: &mut Notes) -> Outcome {
     for at in notes.reached.iter().filter(|at| **at != chosen) {
         operator.move_data_away(*at);
         let env = &mut operator.world.hosts[*at].env;
-        if !env.listed().values().any(|one| *one == address) {
+        if !env.listed().values().any(|listed| *listed == address) {
             env.join.push(address.clone());
         }
         if env.deployment == Deployment::Flags {
@@ -255,7 +261,8 @@ fn empty_the_others(operator: &mut Operator, notes: &mut Notes) -> Outcome {
     operator.wait(1500)
 }
 
-/// A `StatefulSet` brings its lost pods back by itself.
+/// Removes the lost members, and grows the cluster back to three. Skipped for a `StatefulSet`,
+/// which recreates its pods by itself.
 fn refill(operator: &mut Operator, notes: &mut Notes) -> Outcome {
     let is_led = |at: &usize| operator.world.leader() == Some(*at) && !operator.is_set_of_pods();
     let Some(chosen) = notes.chosen.filter(is_led) else { return Ok(()) };
@@ -281,7 +288,7 @@ fn start_chosen_first(operator: &mut Operator, notes: &mut Notes) -> Outcome {
     operator.wait(1500)
 }
 
-/// The simulated clients cache nothing.
+/// Does nothing, because the simulated clients have no caches to reset.
 fn restart_clients(operator: &mut Operator, _: &mut Notes) -> Outcome {
     operator.wait(0)
 }
@@ -301,7 +308,8 @@ fn copy_backup(operator: &mut Operator, notes: &mut Notes) -> Outcome {
     operator.wait(0)
 }
 
-/// The chart restores into a new release.
+/// Updates an outdated list of initial members, and unsets `RAFT_FORCE_NEW_CLUSTER`. With the
+/// chart, a restore installs a new release instead of updating the list.
 fn prepare_settings(operator: &mut Operator, notes: &mut Notes) -> Outcome {
     let is_outdated = notes.hosts.iter().any(|at| operator.lists_lost_member(*at))
         || !notes.hosts.iter().any(|at| operator.is_initial(*at));
@@ -358,7 +366,8 @@ fn stop_for_good(operator: &mut Operator, notes: &mut Notes) -> Outcome {
     operator.wait(0)
 }
 
-/// The new machine may get the address of the dead one, and the id to replace may be mistyped.
+/// Starts the replacement host. A careless operator may reuse the dead host's address, or name the
+/// wrong member to replace.
 fn start_replacement(operator: &mut Operator, notes: &mut Notes) -> Outcome {
     let (Some(old), hosts) = (notes.chosen, operator.hosts()) else { return Ok(()) };
     let is_reused =

@@ -1,8 +1,8 @@
-//! An operator who does ordinary things at random, and then obeys each remedy literally. The
-//! [`manual`] has the procedures. The invariants are in [`ledger`](super::ledger) and
-//! [`splits`](super::splits).
+//! A simulated operator who performs routine operations at random, and then follows the remedy in
+//! each error message literally. [`manual`] has the documented procedures. The invariants are in
+//! [`ledger`](super::ledger) and [`splits`](super::splits).
 //!
-//! `OPERATOR_SEEDS=FIRST..END` names the seeds. With a single one, the run is printed.
+//! `OPERATOR_SEEDS=FIRST..END` selects the seeds. A run with a single seed prints its events.
 
 mod deeds;
 mod disasters;
@@ -29,25 +29,26 @@ use super::machine::process::LATEST;
 use super::machine::volume::Volume;
 use super::world::{Color, World};
 
-pub use manual::procedures_have_the_steps_of_the_manual;
+pub use manual::simulated_procedures_have_as_many_steps_as_the_manual;
 pub use power_cuts::start_survives_a_power_cut_at_every_operation;
 
-/// The seeds of a whole sweep.
+/// The number of seeds in a full run.
 const SEEDS: u64 = 600;
-/// How many remedies may be needed.
+/// A run fails if the recovery needs more remedies than this.
 const REMEDIES_MAX: usize = 20;
-/// How long the operator watches before reading the logs. Longer than any wait of the survey.
+/// How long the operator waits for the cluster to recover before reading the logs. This exceeds
+/// every wait in the survey.
 const TIMEOUT_MS: u64 = 6000;
-/// How often the logs may offer nothing to do.
+/// A run fails if the logs offer no applicable remedy for more than this many rounds in a row.
 const IDLE_ROUNDS_MAX: usize = 3;
 
-/// How the cluster begins.
+/// How the cluster is first installed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Installation {
     Variables,
-    /// `raft-node etcd`.
+    /// `raft-node etcd`, configured with etcd's flags.
     Flags,
-    /// etcd, whose flags `raft-node etcd` gets later.
+    /// etcd itself, which is later migrated to `raft-node etcd` with the same flags.
     Etcd,
     Pods,
     /// Bitnami's chart, which this project's chart takes over later.
@@ -59,17 +60,17 @@ struct Operator {
     deployment: Deployment,
     /// The hosts that are lost for good, or out of service.
     gone: BTreeSet<usize>,
-    /// Those of them that may boot again.
+    /// The hosts in `gone` that may boot again.
     away: BTreeSet<usize>,
     /// The latest snapshot of each host's volume.
     snapshots: BTreeMap<usize, Volume>,
-    /// Whether the operator follows procedures without a slip.
+    /// Whether the operator follows procedures without mistakes.
     is_careful: bool,
-    /// The settings before a mistake that no message has pointed out yet.
+    /// The hosts' settings from before a configuration mistake that is not yet corrected.
     before_mistake: Vec<(usize, Env)>,
-    /// The hosts that were added by such a mistake.
+    /// The hosts that were mistakenly started as additional initial members.
     misstarted: Vec<usize>,
-    /// The host that has said that most voters were rolled back.
+    /// The host that reported that a majority of the voters was rolled back.
     outvoted: Option<usize>,
 }
 
@@ -82,20 +83,21 @@ fn seeds() -> Range<u64> {
     named.unwrap_or_else(|_| sweep::seeds(SEEDS))
 }
 
-fn failure(seed: u64, is_told: bool) -> Option<String> {
-    let outcome = catch_unwind(|| Operator::run(seed, is_told)).unwrap_or(Err("a panic".into()));
+fn failure(seed: u64, is_traced: bool) -> Option<String> {
+    let outcome = catch_unwind(|| Operator::run(seed, is_traced)).unwrap_or(Err("a panic".into()));
     outcome.err().map(|why| format!("seed {seed}: {}", why.message().unwrap_or_default()))
 }
 
 pub fn obeying_the_remedies_ends_with_one_cluster() -> Result<(), Failed> {
-    let is_told = seeds().count() == 1;
-    let failures: Vec<_> = seeds().filter_map(|seed| failure(seed, is_told)).collect();
+    let is_traced = seeds().count() == 1;
+    let failures: Vec<_> = seeds().filter_map(|seed| failure(seed, is_traced)).collect();
     if failures.is_empty() { Ok(()) } else { Err(failures.join("\n").into()) }
 }
 
-/// Each mutant undoes the mend of a fault that people have met.
-#[allow(clippy::print_stderr, reason = "the first seed that finds each mutant")]
-pub fn random_seeds_find_the_known_faults() -> Result<(), Failed> {
+/// Each mutant reverts the fix of a bug that was seen in practice. Some seed must then fail with
+/// the expected text, which is usually the number of an invariant.
+#[allow(clippy::print_stderr, reason = "prints the first seed that detects each mutant")]
+pub fn operator_simulation_detects_the_mutants_of_known_bugs() -> Result<(), Failed> {
     let mut survivors = Vec::new();
     for (mutant, expected) in [
         (Mutant::RevertedCopyDisplaces, ": 1: "),
@@ -124,21 +126,22 @@ pub fn random_seeds_find_the_known_faults() -> Result<(), Failed> {
     if survivors.is_empty() { Ok(()) } else { Err(format!("{survivors:?} survive").into()) }
 }
 
-/// For the search for mutants.
+/// Runs seeds until one fails. The mutant runner uses this to detect mutants.
 pub fn first_failure() -> Result<(), Failed> {
     (0..SEEDS).find_map(|seed| failure(seed, false)).map_or(Ok(()), |why| Err(why.into()))
 }
 
 impl Operator {
-    fn run(seed: u64, is_told: bool) -> Result<(), Failed> {
+    fn run(seed: u64, is_traced: bool) -> Result<(), Failed> {
         use Installation::{Etcd, EtcdPods, Flags, Pods, Variables};
         let mut rng = Rng::new(seed, 1);
         let installation =
             rng.pick(&[Variables, Variables, Variables, Flags, Etcd, Pods, EtcdPods]);
         let mut operator =
-            Self::install(seed, installation, rng.pick(&[1, 2, 3, 3, 3, 3, 3, 5]), is_told)?;
+            Self::install(seed, installation, rng.pick(&[1, 2, 3, 3, 3, 3, 3, 5]), is_traced)?;
         if installation == Variables && rng.one_in(2) {
-            // As docs/production.md has it.
+            // Set `RAFT_BOOTSTRAP=never` once the cluster has formed, as docs/production.md
+            // advises.
             for host in &mut operator.world.hosts {
                 host.env.formation = Some(Formation::Never);
             }
@@ -161,11 +164,13 @@ impl Operator {
         seed: u64,
         installation: Installation,
         size: usize,
-        is_told: bool,
+        is_traced: bool,
     ) -> Result<Self, Failed> {
         let mut world = World::new(seed, 0);
-        (world.ledger.is_kept, world.is_told, world.write_odds) = (true, is_told, 4);
-        world.tell(|| format!("{size} members: {installation:?}"));
+        world.ledger.is_enabled = true;
+        world.is_traced = is_traced;
+        world.write_odds = 4;
+        world.trace(|| format!("{size} members: {installation:?}"));
         let deployment = match installation {
             Installation::Variables => Deployment::Variables,
             Installation::Flags | Installation::Etcd => Deployment::Flags,
@@ -192,7 +197,8 @@ impl Operator {
         }
         for at in 0..size {
             let env = &mut operator.world.hosts[at].env;
-            (env.deployment, env.takes_over) = (deployment, installation == Installation::EtcdPods);
+            env.deployment = deployment;
+            env.takes_over = installation == Installation::EtcdPods;
             operator.world.run_program(
                 at,
                 matches!(installation, Installation::Etcd | Installation::EtcdPods),
@@ -215,7 +221,7 @@ impl Operator {
         self.wait(ms)
     }
 
-    /// Waits for at most `ms`, until the operator sees what `is_done` asks for.
+    /// Waits until `is_done` holds, for at most `ms`. A timeout is not an error.
     fn watch(&mut self, ms: u64, is_done: impl Fn(&Self) -> bool) -> Result<(), Failed> {
         (0..ms / 200).try_for_each(|_| if is_done(self) { Ok(()) } else { self.wait(200) })
     }
@@ -232,12 +238,12 @@ impl Operator {
     }
 
     fn retire(&mut self, at: usize) {
-        self.world.tell(|| format!("operator: retires {at}"));
+        self.world.trace(|| format!("operator: retires {at}"));
         self.world.kill(at);
         self.gone.insert(at);
     }
 
-    /// What the log of a host, or `doctor`, says about it.
+    /// The problem that the host's log or `doctor` reports, if any.
     fn notice(&self, at: usize) -> Option<Cause> {
         let host = &self.world.hosts[at];
         let Some(process) = &host.process else { return host.notice.clone() };
@@ -250,7 +256,7 @@ impl Operator {
         }
     }
 
-    /// Whether all hosts in service have one leader.
+    /// Whether all hosts in service serve under the same leader, and no copy is stuck in startup.
     fn is_whole(&self) -> bool {
         let (world, hosts) = (&self.world, self.hosts());
         let has_copies =
@@ -259,8 +265,9 @@ impl Operator {
     }
 
     fn recover(&mut self, remedies_max: usize) -> Result<(), Failed> {
-        self.world.tell(|| "operator: wants raft-node on all hosts".into());
-        (self.world.is_writing, self.is_careful) = (true, true);
+        self.world.trace(|| "operator: wants raft-node on all hosts".into());
+        self.world.is_writing = true;
+        self.is_careful = true;
         for at in self.hosts() {
             if self.world.hosts[at].runs_etcd {
                 self.world.run_program(at, false);
@@ -270,12 +277,15 @@ impl Operator {
         }
         let (mut remedies, mut idle_rounds) = (0, 0);
         while !self.stays_whole()? {
-            if self.obey_one(idle_rounds > 0)? || (idle_rounds > 1 && self.retire_stray_machines())
+            if self.obey_one(idle_rounds > 0)?
+                || (idle_rounds > 1 && self.retire_machines_outside_the_cluster())
             {
-                (remedies, idle_rounds) = (remedies + 1, 0);
+                remedies += 1;
+                idle_rounds = 0;
             } else {
                 idle_rounds += 1;
-                // No member misses a stopped machine that its cluster does not list.
+                // Start the stopped hosts unprompted. No message asks for a host that the serving
+                // cluster does not list.
                 if self.world.leader().is_some() {
                     self.act(0, &Action::StartOthers)?;
                 }
@@ -293,7 +303,8 @@ impl Operator {
         self.wait(0)
     }
 
-    /// Whether the cluster becomes whole in time, and stays so while all members survey each other.
+    /// Whether all hosts serve under one leader within `TIMEOUT_MS`, and still do after they have
+    /// had time to survey each other.
     fn stays_whole(&mut self) -> Result<bool, Failed> {
         for _ in 0..TIMEOUT_MS / 200 {
             self.wait(200)?;

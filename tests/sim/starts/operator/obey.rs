@@ -1,5 +1,5 @@
-//! Carries out remedies. The operator takes the first choice whose condition holds and that changes
-//! anything.
+//! Carries out the remedies in error messages. The operator takes the first choice whose condition
+//! holds and whose actions would have an effect.
 
 use libtest_mimic::Failed;
 use raft_node::node::survey::Formation;
@@ -14,9 +14,9 @@ use super::Operator;
 use super::manual::{LOSS_OF_A_MAJORITY, RESTORE};
 
 impl Operator {
-    /// Obeys the log of one host, in any order. False if no log says anything to do. The operator
-    /// attends to a member that serves only after having `waited`, since a conflict may end by
-    /// itself.
+    /// Follows the remedy in the log of one random host. Returns false if no log has an applicable
+    /// remedy. Serving members are skipped unless the operator has `waited`, because their
+    /// conflicts may resolve by themselves.
     pub(super) fn obey_one(&mut self, waited: bool) -> Result<bool, Failed> {
         let copies = (0..self.world.hosts.len()).filter(|at| self.world.hosts[*at].is_copy);
         let mut hosts: Vec<_> =
@@ -43,7 +43,7 @@ impl Operator {
         let Some(choice) = choices.find(|choice| self.is_open(at, choice)) else {
             return Ok(false);
         };
-        self.world.tell(|| {
+        self.world.trace(|| {
             format!(
                 "operator: reads at {at}: {}\n  and does {:?}",
                 cause.explain(&config),
@@ -54,10 +54,13 @@ impl Operator {
             self.outvoted = Some(at);
         }
         choice.actions.iter().try_for_each(|action| self.act(at, action))?;
-        // Members that have exited get another try, now that something has changed.
+        // Restart the members that have exited, because the remedy may have fixed their problem
+        // too.
         for other in self.hosts() {
             let host = &self.world.hosts[other];
-            if !host.is_wanted && host.notice.as_ref().is_some_and(|one| *one != Cause::Removed) {
+            if !host.is_wanted
+                && host.notice.as_ref().is_some_and(|notice| *notice != Cause::Removed)
+            {
                 self.world.start(other);
             }
         }
@@ -72,7 +75,8 @@ impl Operator {
                 env.join.clone_from(contacts);
             }
             Action::TakeId(id) => {
-                (env.peers, env.replaces) = (<_>::default(), None);
+                env.peers.clear();
+                env.replaces = None;
                 let unused = self.unused_id();
                 self.world.hosts[at].id = id.unwrap_or(unused);
             }
@@ -111,7 +115,7 @@ impl Operator {
         Ok(())
     }
 
-    /// The actions that concern other hosts than the one `at` which they were read.
+    /// Performs an action that host `at` recommended, but that affects other hosts.
     fn act_elsewhere(&mut self, at: usize, action: &Action) -> Result<(), Failed> {
         let hosts = self.hosts();
         match action {
@@ -134,7 +138,8 @@ impl Operator {
                     }
                     let join = vec![self.world.hosts[at].listens.clone()];
                     let env = &mut self.world.hosts[new].env;
-                    (env.peers, env.join) = (<_>::default(), join);
+                    env.peers.clear();
+                    env.join = join;
                 }
             }
             Action::StartOthers | Action::RunEtcd | Action::Migrate => {
@@ -153,7 +158,7 @@ impl Operator {
                     hosts.into_iter().find(|other| self.world.hosts[*other].listens == *address);
                 let there = there.ok_or("no host has that address")?;
                 self.world.kill(there);
-                // The command's own refusal has the member replaced.
+                // If the command refuses, replace the member, as its error message advises.
                 if !self.world.revert(there) {
                     self.act(there, &Action::MoveDataAway)?;
                     self.act(there, &Action::JoinOnly(Vec::new()))?;
@@ -172,11 +177,13 @@ impl Operator {
         Ok(())
     }
 
-    /// From the cluster of the host `at`, which is etcd's if no member runs there.
+    /// Removes members `ids` from the cluster of host `at`. If no raft-node member of that cluster
+    /// serves, removes them from etcd.
     fn remove_members(&mut self, at: usize, ids: &[u64]) -> Result<(), Failed> {
         let cluster_of =
-            |one: usize| Some(self.world.hosts[one].process.as_ref()?.settings.cluster_id);
-        let is_peer = |one: &usize| self.world.serves(*one) && cluster_of(*one) == cluster_of(at);
+            |host: usize| Some(self.world.hosts[host].process.as_ref()?.settings.cluster_id);
+        let is_peer =
+            |host: &usize| self.world.serves(*host) && cluster_of(*host) == cluster_of(at);
         let via = self.hosts().into_iter().find(is_peer);
         for id in ids.iter().copied().filter_map(NodeId::new) {
             self.wait(500)?;
@@ -188,12 +195,12 @@ impl Operator {
         Ok(())
     }
 
-    /// The hosts that get a setting of the host `at`. Pods have one template.
+    /// The hosts that share the settings of host `at`. All pods share one template.
     fn sharing_settings(&self, at: usize) -> Vec<usize> {
         if self.is_set_of_pods() { (0..self.world.hosts.len()).collect() } else { vec![at] }
     }
 
-    /// A process reads its variables at its next start.
+    /// Sets or unsets `RAFT_FORCE_NEW_CLUSTER`. The change takes effect at the host's next start.
     pub(super) fn set_force(&mut self, at: usize, code: Option<&str>) {
         self.world.ledger.may_diverge |= code.is_some();
         self.world.splits.decided_at = self.world.now;
@@ -205,10 +212,12 @@ impl Operator {
     pub(super) fn set_restore(&mut self, at: usize, backup: u64, bump: Bump) {
         for other in self.sharing_settings(at) {
             let env = &mut self.world.hosts[other].env;
-            (env.restore, env.bump) = (Some(backup), bump);
+            env.restore = Some(backup);
+            env.bump = bump;
         }
         let world = &mut self.world;
-        (world.ledger.may_diverge, world.splits.decided_at) = (true, world.now);
+        world.ledger.may_diverge = true;
+        world.splits.decided_at = world.now;
         world.ledger.may_repeat_revisions |= bump != Bump::Auto;
         world.splits.is_ahead_of_clock |= bump == Bump::Number && backup > 1;
     }
@@ -219,10 +228,10 @@ impl Operator {
         }
     }
 
-    /// Gives the host the settings of the first one that restores.
+    /// Gives host `at` the restore settings of the first host that has `RAFT_RESTORE` set.
     fn align_restore(&mut self, at: usize) {
         let envs: Vec<_> =
-            self.hosts().into_iter().map(|one| self.world.hosts[one].env.clone()).collect();
+            self.hosts().into_iter().map(|host| self.world.hosts[host].env.clone()).collect();
         let (backup, bump) =
             envs.iter().find_map(|env| Some((env.restore?, env.bump))).unwrap_or((1, Bump::Auto));
         self.set_restore(at, backup, bump);
@@ -237,9 +246,10 @@ impl Operator {
         let size = self.hosts().len() as u64;
         self.deployment = Deployment::Pod { initial_replicas: size, uid: self.world.now };
         for host in &mut self.world.hosts {
-            (host.env.deployment, host.env.takes_over) = (self.deployment, false);
+            host.env.deployment = self.deployment;
+            host.env.takes_over = false;
         }
-        // The claims of the old release are not those of the new one.
+        // Discard the volume snapshots, because they belong to the old release's claims.
         self.snapshots.clear();
     }
 
@@ -254,27 +264,28 @@ impl Operator {
         NodeId::new(100 + self.world.count).expect("positive")
     }
 
-    /// Leaves the host stopped.
+    /// Moves the host's data aside, and leaves the host stopped with an empty volume.
     pub(super) fn move_data_away(&mut self, at: usize) {
         self.world.keep_data(at);
         self.world.wipe(at);
         self.world.kill(at);
     }
 
-    /// "What cannot be detected" in docs/recovery.md: no message helps with machines that run
-    /// beside the cluster, and never meet it as members. Returns whether there were any.
-    pub(super) fn retire_stray_machines(&mut self) -> bool {
+    /// Retires the machines that run outside the main cluster and never contact it as members. No
+    /// error message reports them (see "What cannot be detected" in docs/recovery.md). Returns
+    /// whether there were any.
+    pub(super) fn retire_machines_outside_the_cluster(&mut self) -> bool {
         let (main, world) = (self.main_cluster(), &self.world);
-        let is_misplaced = |at: &usize| {
-            let is_unmet = || main.iter().all(|one| !world.are_in_contact(*at, *one));
+        let is_outside = |at: &usize| {
+            let is_unmet = || main.iter().all(|member| !world.are_in_contact(*at, *member));
             let runs_apart = world.hosts[*at].process.is_some() && !main.contains(at);
             runs_apart && !main.is_empty() && (world.serves(*at) || is_unmet())
         };
-        let misplaced: Vec<_> = self.hosts().into_iter().filter(is_misplaced).collect();
-        for at in &misplaced {
+        let outside: Vec<_> = self.hosts().into_iter().filter(is_outside).collect();
+        for at in &outside {
             self.retire(*at);
         }
-        !misplaced.is_empty()
+        !outside.is_empty()
     }
 
     fn move_part_away(&mut self, at: usize, action: &Action) {

@@ -1,5 +1,5 @@
-//! Each kind of start, with a power cut at each of its file operations in turn. No message may need
-//! an operator afterwards.
+//! Cuts the power at each file operation of each kind of start. The cluster must then recover
+//! without an operator's help.
 
 use harness::sweep;
 use libtest_mimic::Failed;
@@ -7,12 +7,12 @@ use libtest_mimic::Failed;
 use super::manual::RESTORE;
 use super::{Installation, Operator};
 
-/// More file operations than the starts of any story have.
+/// An upper bound on the number of startup file operations in one scenario.
 const OPERATIONS_MAX: u64 = 1000;
 
-type Story = fn(&mut Operator) -> Result<(), Failed>;
+type Scenario = fn(&mut Operator) -> Result<(), Failed>;
 
-const STORIES: [(&str, Installation, Story); 10] = [
+const SCENARIOS: [(&str, Installation, Scenario); 10] = [
     ("join", Installation::Variables, |operator| operator.add(false)),
     ("lost disk", Installation::Flags, lose_disk),
     ("lost claim", Installation::Pods, lose_disk),
@@ -27,10 +27,10 @@ const STORIES: [(&str, Installation, Story); 10] = [
         operator.remove(2)?;
         operator.add(false)
     }),
-    ("import", Installation::Etcd, swap),
+    ("import", Installation::Etcd, migrate),
     ("takeover with a removed pod", Installation::EtcdPods, |operator| {
         operator.remove_from_etcd(2);
-        swap(operator)
+        migrate(operator)
     }),
 ];
 
@@ -43,26 +43,28 @@ fn restore(operator: &mut Operator) -> Result<(), Failed> {
     operator.follow(&RESTORE, operator.notes())
 }
 
-fn swap(operator: &mut Operator) -> Result<(), Failed> {
+fn migrate(operator: &mut Operator) -> Result<(), Failed> {
     operator.hosts().into_iter().for_each(|at| operator.world.run_program(at, false));
     operator.wait(0)
 }
 
-/// Returns whether the story had so many operations.
-fn run(installation: Installation, story: Story, operation: u64) -> Result<bool, Failed> {
+/// Runs `scenario` with a power cut at file operation number `operation`. Returns false if the
+/// scenario ended before that operation.
+fn run(installation: Installation, scenario: Scenario, operation: u64) -> Result<bool, Failed> {
     let mut operator = Operator::install(1, installation, 3, false)?;
-    (operator.is_careful, operator.world.power_cut_in) = (true, Some(operation));
-    story(&mut operator)?;
+    operator.is_careful = true;
+    operator.world.power_cut_in = Some(operation);
+    scenario(&mut operator)?;
     operator.recover(0)?;
     Ok(operator.world.power_cut_in.is_none())
 }
 
 pub fn start_survives_a_power_cut_at_every_operation() -> Result<(), Failed> {
-    // A sample skips operations evenly.
+    // A shortened run tests only every `stride`-th operation.
     let stride = OPERATIONS_MAX / sweep::seeds(OPERATIONS_MAX).end;
-    for (name, installation, story) in STORIES {
+    for (name, installation, scenario) in SCENARIOS {
         let mut operation = 0;
-        while run(installation, story, operation).map_err(|why| {
+        while run(installation, scenario, operation).map_err(|why| {
             format!("{name}, operation {operation}: {}", why.message().unwrap_or_default())
         })? {
             operation += stride;
