@@ -9,16 +9,16 @@ use serde_json::Value;
 
 use crate::components;
 
-/// Seeds that a bug of a single component may survive.
+/// The maximum number of seeds that a component test gets to detect a mutant.
 const COMPONENT_SEEDS: u64 = 2000;
 
-/// Seeds that each component runs through without a bug.
+/// The number of seeds with which each component is tested without a mutant.
 const COMPONENT_SEEDS_SOUND: u64 = 500;
 
-/// How a bug was found.
+/// How a mutant was detected.
 #[derive(Clone, Debug)]
 pub struct Kill {
-    /// The check that found it, and the effort that it took.
+    /// The check that detected the mutant, and the number of seeds or states that it needed.
     pub by: String,
     /// The observed failure.
     pub how: String,
@@ -27,7 +27,7 @@ pub struct Kill {
 /// The figures of all long runs.
 #[derive(Debug, Default)]
 pub struct Figures {
-    /// What the simulation counted.
+    /// The simulation's counters, by name.
     pub counts: BTreeMap<String, u64>,
     /// Simulated time.
     pub hours: f64,
@@ -35,7 +35,7 @@ pub struct Figures {
     pub sweep_seconds: f64,
     /// Unique states of the model.
     pub states: u64,
-    /// Steps between them.
+    /// Transitions between the model's states.
     pub transitions: u64,
     /// The duration of the model search.
     pub model_seconds: f64,
@@ -43,7 +43,7 @@ pub struct Figures {
     pub violations: u64,
     /// How often each marked path was taken.
     pub marks: BTreeMap<String, u64>,
-    /// Each bug, with all checks that found it.
+    /// Each detected mutant, with all checks that detected it.
     pub kills: BTreeMap<Mutant, Vec<Kill>>,
 }
 
@@ -106,7 +106,7 @@ impl Figures {
                 components::rebuild::check(seed),
                 components::users::check(seed),
             ];
-            self.violations += checked.iter().filter(|one| one.is_err()).count() as u64;
+            self.violations += checked.iter().filter(|result| result.is_err()).count() as u64;
         }
         for (mark, hits) in testpoints::take_hits() {
             *self.marks.entry(mark.name().to_owned()).or_default() += hits;
@@ -141,7 +141,7 @@ impl Figures {
                 continue;
             };
             let by = match row["seeds"].as_u64() {
-                None | Some(0) => "simulation, a trial of its own".to_owned(),
+                None | Some(0) => "simulation, dedicated test".to_owned(),
                 Some(seeds) => format!("simulation, {seeds} seeds"),
             };
             self.note(mutant, Kill { by, how: how.into() });
@@ -172,13 +172,13 @@ impl Figures {
         }
         for mark in Mark::ALL {
             if self.marks.get(mark.name()).is_none_or(|hits| *hits == 0) {
-                faults.push(format!("{} was never met: {}", mark.name(), mark.what()));
+                faults.push(format!("{} was never hit: {}", mark.name(), mark.what()));
             }
         }
         faults
     }
 
-    /// A readable table of every bug, and the check that found it first.
+    /// A table of every mutant, with the checks that detected it and the first check's message.
     pub fn table_of_mutants(&self) -> String {
         let mut table = String::new();
         for mutant in Mutant::ALL {
@@ -187,13 +187,14 @@ impl Figures {
             let by = if by.is_empty() { "SURVIVES".to_owned() } else { by.join("; ") };
             let how = kills.first().map_or("", |kill| kill.how.as_str());
             let how = how.lines().next().unwrap_or_default();
-            writeln!(table, "{:26} {by}: {how}", mutant.name()).expect("strings take everything");
+            writeln!(table, "{:26} {by}: {how}", mutant.name())
+                .expect("writing to a string cannot fail");
         }
         table
     }
 }
 
-/// The mutants that a single component shows, in the form of the model's report.
+/// Reports the mutants that the component tests detect, in the format of the model's report.
 pub fn components_report() -> Value {
     let found = Mutant::ALL.iter().filter_map(|mutant| {
         let kill = components::killed(*mutant, COMPONENT_SEEDS)?;
@@ -225,9 +226,9 @@ fn entries(map: &Value) -> impl Iterator<Item = (String, u64)> {
     all.map(|(name, count)| (name.clone(), count.as_u64().unwrap_or_default()))
 }
 
-/// The reports of sweeps, of which there may be several, over different seeds.
+/// The file names of the sweep reports in `folder`. Each report covers different seeds.
 fn sweeps(folder: &Path) -> Result<Vec<String>, String> {
-    let unreadable = |error| format!("{}: {error} (`just proof` makes it)", folder.display());
+    let unreadable = |error| format!("{}: {error} (run `just proof` first)", folder.display());
     let entries = std::fs::read_dir(folder).map_err(unreadable)?;
     let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     let mut sweeps: Vec<String> = names.filter(|name| name.starts_with("sweep")).collect();
@@ -238,22 +239,25 @@ fn sweeps(folder: &Path) -> Result<Vec<String>, String> {
 fn json(folder: &Path, name: &str) -> Result<Value, String> {
     let path = folder.join(name);
     let text = std::fs::read_to_string(&path)
-        .map_err(|error| format!("{}: {error} (`just proof` makes it)", path.display()))?;
+        .map_err(|error| format!("{}: {error} (run `just proof` first)", path.display()))?;
     serde_json::from_str(&text).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-/// A test: if all bugs but one are found and all marks but one met, exactly those two are reported.
-pub fn tells_a_survivor() -> Result<(), String> {
+/// Tests that the verdict reports exactly the one surviving mutant and the one missed mark.
+pub fn survivor_and_missed_mark_are_reported() -> Result<(), String> {
     let mut figures = Figures { hours: 1.0, states: 1, ..Figures::default() };
     for mutant in &Mutant::ALL[1..] {
-        figures.note(*mutant, Kill { by: "a test".into(), how: "it must".into() });
+        figures.note(*mutant, Kill { by: "a test".into(), how: "a failure".into() });
     }
     figures.marks = Mark::ALL[1..].iter().map(|mark| (mark.name().to_owned(), 1)).collect();
     let faults = [figures.faults(), figures.coverage_gaps()].concat();
-    let told = |name: &str| faults.iter().filter(|fault| fault.starts_with(name)).count();
-    if faults.len() == 2 && told(Mutant::ALL[0].name()) == 1 && told(Mark::ALL[0].name()) == 1 {
+    let reported = |name: &str| faults.iter().filter(|fault| fault.starts_with(name)).count();
+    if faults.len() == 2
+        && reported(Mutant::ALL[0].name()) == 1
+        && reported(Mark::ALL[0].name()) == 1
+    {
         Ok(())
     } else {
-        Err(format!("told instead: {faults:?}"))
+        Err(format!("expected one surviving mutant and one missed mark, got {faults:?}"))
     }
 }

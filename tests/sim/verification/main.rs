@@ -1,15 +1,15 @@
-//! The result of a long run: combines what the simulation, the model and the tests of single
-//! components found, and decides whether it is sufficient.
+//! Judges a long verification run. It combines the results of the simulation, the model checker and
+//! the component tests, and decides whether they are sufficient.
 //!
 //! ```text
 //! cargo test --test verification -- verdict --from target/proof
 //! ```
 //!
-//! It prints what found each mutant, and writes `report.md` into the same folder.
+//! It prints the checks that detected each mutant, and writes `report.md` into the same folder.
 
-#![allow(clippy::print_stdout, clippy::print_stderr, reason = "a verdict is for reading")]
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "this tool prints a report")]
 
-#[allow(dead_code, reason = "shared with the tests of the judges themselves")]
+#[allow(dead_code, reason = "shared with the suite `sim`")]
 #[path = "../components/mod.rs"]
 mod components;
 
@@ -27,7 +27,8 @@ use figures::Figures;
 /// The verdict on a long run.
 #[derive(Debug, Parser)]
 enum Command {
-    /// Fails unless every mutant was found, every mark was met and no invariant was violated
+    /// Fails unless every mutant was detected, every coverage mark was hit and no invariant was
+    /// violated
     Verdict {
         /// The folder with `sweep*.json`, `model.json` and `mutants-{model,components,sim}.json`
         #[arg(long)]
@@ -36,7 +37,7 @@ enum Command {
         #[arg(long)]
         mutants_only: bool,
     },
-    /// Turns on each mutant of a single component, and says which are found
+    /// Runs the component tests with each of their mutants, and reports which are detected
     Components {
         /// The file for the result
         #[arg(long)]
@@ -50,13 +51,13 @@ fn main() -> ExitCode {
     }
     let arguments = Arguments::from_args();
     let trials = vec![Trial::test("a_mutant_that_survives_fails_the_verdict", || {
-        Ok(figures::tells_a_survivor()?)
+        Ok(figures::survivor_and_missed_mark_are_reported()?)
     })];
     libtest_mimic::run(&arguments, trials).exit_code()
 }
 
 fn run(command: &Command) -> ExitCode {
-    // An assertion that a mutant violates is a finding, not a failure of this tool.
+    // Silence panics: a mutant that trips an assertion is an expected result, not a tool failure.
     std::panic::set_hook(Box::new(|_| {}));
     let done = match command {
         Command::Verdict { from, mutants_only } => verdict(from, *mutants_only),

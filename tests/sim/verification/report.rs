@@ -1,5 +1,5 @@
-//! The report of a long run, in Markdown: what was simulated and searched, what found each mutant,
-//! and how often each coverage mark was met.
+//! The Markdown report of a long run: what was simulated and searched, which checks detected each
+//! mutant, and how often each coverage mark was hit.
 
 use std::fmt::Write as _;
 
@@ -7,12 +7,12 @@ use raft_node::testpoints::{Mark, Mutant};
 
 use crate::figures::{Figures, grouped};
 
-/// What the simulation counts, and what the report calls it.
+/// The rows of the report: a label, and the simulation counters that are summed for it.
 const COUNTS: [(&str, &[&str]); 18] = [
     ("seeds", &["seeds"]),
     ("elections won", &["elections"]),
     ("entries committed", &["commits"]),
-    ("operations of clients judged", &["operations_checked"]),
+    ("client operations checked", &["operations_checked"]),
     ("states of two members compared", &["states_compared"]),
     ("messages", &["messages"]),
     (
@@ -24,11 +24,11 @@ const COUNTS: [(&str, &[&str]); 18] = [
     ("processes killed", &["kills"]),
     ("power cuts", &["power_cuts"]),
     ("processes stopped or paused", &["stops", "pauses"]),
-    ("clocks that jumped or went wrong", &["clock_faults"]),
+    ("clock jumps and wrong clock rates", &["clock_faults"]),
     ("disks slow, hung or full", &["slow_disks", "hung_disks", "disks_full"]),
     ("errors of reads and writes", &["write_errors", "read_errors"]),
     (
-        "bits rotten, writes lost or misdirected",
+        "bits flipped, writes lost or misdirected",
         &["bits_rotten", "writes_lost", "writes_misdirected"],
     ),
     ("snapshots written", &["snapshots_saved"]),
@@ -39,7 +39,7 @@ const COUNTS: [(&str, &[&str]); 18] = [
 pub fn markdown(figures: &Figures) -> String {
     let mut out = String::new();
     let mut row = |what: &str, figure: String| {
-        writeln!(out, "| {what} | {figure} |").expect("strings take everything");
+        writeln!(out, "| {what} | {figure} |").expect("writing to a string cannot fail");
     };
     row("figure", String::new());
     row("---", "---:".to_owned());
@@ -51,7 +51,7 @@ pub fn markdown(figures: &Figures) -> String {
         row(what, grouped(sum));
     }
     row("unique states of the model", grouped(figures.states));
-    row("steps between them", grouped(figures.transitions));
+    row("transitions of the model", grouped(figures.transitions));
     row("mutants found", found(figures));
     row("violations", figures.violations.to_string());
     out.push_str("\n| mutant | what it does | found by |\n| --- | --- | --- |\n");
@@ -60,13 +60,13 @@ pub fn markdown(figures: &Figures) -> String {
         let by: Vec<&str> = kills.iter().map(|kill| kill.by.as_str()).collect();
         let by = if by.is_empty() { "nothing".to_owned() } else { by.join("; ") };
         writeln!(out, "| `{}` | {} | {by} |", mutant.name(), mutant.what())
-            .expect("strings take everything");
+            .expect("writing to a string cannot fail");
     }
     out.push_str("\n| mark | what it means | met |\n| --- | --- | ---: |\n");
     for mark in Mark::ALL {
         let met = figures.marks.get(mark.name()).copied().unwrap_or_default();
         writeln!(out, "| `{}` | {} | {} |", mark.name(), mark.what(), grouped(met))
-            .expect("strings take everything");
+            .expect("writing to a string cannot fail");
     }
     out
 }
