@@ -1,4 +1,4 @@
-//! The settings of a host, as its operator sees them, and as the production parser reads them.
+//! The settings of a host, and their conversion to variables for the production parser.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -19,8 +19,8 @@ type Variables = Vec<(&'static str, String)>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deployment {
     Variables,
-    /// `raft-node etcd`. A member's name is the host of its address, and `Formation::Never` stands
-    /// for `--initial-cluster-state=existing`.
+    /// Runs `raft-node etcd` with etcd's flags. A member's name is the host part of its address,
+    /// and `Formation::Never` stands for `--initial-cluster-state=existing`.
     Flags,
     Pod {
         initial_replicas: u64,
@@ -28,7 +28,7 @@ pub enum Deployment {
     },
 }
 
-/// `RAFT_RESTORE_BUMP_REVISION`.
+/// The value of `RAFT_RESTORE_BUMP_REVISION`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bump {
     None,
@@ -46,14 +46,14 @@ pub struct Env {
     pub overrides: Addresses,
     pub replaces: Option<NodeId>,
     pub is_replica: bool,
-    /// In place of the world's.
+    /// Overrides `World::formation` for this host.
     pub formation: Option<Formation>,
-    /// The number of the backup to begin with.
+    /// The number of the backup that `RAFT_RESTORE` names.
     pub restore: Option<u64>,
     pub bump: Bump,
-    /// Whether a pod continues on the claim of Bitnami's chart.
+    /// Whether the pod takes over a volume claim from Bitnami's etcd chart.
     pub takes_over: bool,
-    /// `RAFT_FORCE_NEW_CLUSTER`.
+    /// The value of `RAFT_FORCE_NEW_CLUSTER`.
     pub force: Option<String>,
 }
 
@@ -80,13 +80,13 @@ impl Env {
         matches!(self.deployment, Deployment::Pod { .. })
     }
 
-    /// `--initial-cluster`.
+    /// All members that the settings name, as `--initial-cluster` would list them.
     pub fn listed(&self) -> Addresses {
         let all = self.peers.values().chain(&self.join).chain([&self.advertise]);
         all.map(|address| (id_of(address), address.clone())).collect()
     }
 
-    /// The error is the parser's.
+    /// Parses these settings with the production parser. On failure, returns its error message.
     pub fn config(&self, id: NodeId, formation: Formation) -> Result<Rc<NodeConfig>, String> {
         let formation =
             if self.takes_over { Formation::Never } else { self.formation.unwrap_or(formation) };
@@ -121,7 +121,8 @@ impl Env {
             ]),
             Deployment::Flags => {
                 let listed = self.listed();
-                let joins = |one: &&str| formation == Formation::Never && *one != self.advertise;
+                let joins =
+                    |address: &&str| formation == Formation::Never && *address != self.advertise;
                 let join: Vec<_> = listed.values().map(String::as_str).filter(joins).collect();
                 variables.extend(auto);
                 variables.extend([
@@ -145,7 +146,8 @@ impl Env {
     }
 }
 
-/// Seeds repeat the same settings, and parsing them would take much of a sweep.
+/// Parses `variables`, with a cache. Seeds repeat the same settings, and parsing them each time
+/// would take much of the test's run time.
 fn parse(variables: Variables) -> Result<Rc<NodeConfig>, String> {
     const CACHED_MAX: usize = 10_000;
     thread_local! {

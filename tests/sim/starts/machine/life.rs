@@ -1,4 +1,5 @@
-//! The life of a process: the production start, the member that it leads to, and the supervisor.
+//! The lifecycle of a process: the production startup code, the running member, and restarts by the
+//! supervisor.
 
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
@@ -27,11 +28,11 @@ use super::platform::{Link, SimPlatform};
 use super::process::{Process, Role, TICK_MS};
 use super::volume::DATA_DIR;
 
-/// The start of 2027, as the time since 1970.
+/// The Unix time at which the simulation begins: the start of 2027.
 const BEGINNING: Duration = Duration::from_hours(499_656);
 /// How long a supervisor waits after an exit.
 const RESTART_TICKS: u64 = 50;
-/// More calls than any start makes without a pause.
+/// A start that makes this many calls without sleeping is assumed to be in an endless loop.
 const CALLS_MAX: usize = 100;
 
 pub struct Life {
@@ -46,7 +47,7 @@ pub struct Rebuild {
     pub has_writes: bool,
 }
 
-/// The order of the phases, as in `app::starter`.
+/// Runs the startup phases in the same order as `app::starter`.
 async fn live(
     config: Rc<NodeConfig>,
     platform: SimPlatform,
@@ -84,7 +85,7 @@ impl World {
         Description::read(&self.hosts[at].volume, &self.config(at).expect("valid")).expect(SOUND)
     }
 
-    /// Lets the start of a host take the steps that need no pause.
+    /// Advances the startup of host `at` until it has to wait, or exits.
     pub fn try_start(&mut self, at: usize) {
         let listens = &self.hosts[at].listens;
         if self.hosts.iter().any(|host| host.process.is_some() && host.listens == *listens) {
@@ -110,14 +111,15 @@ impl World {
                 call(self);
             }
         }
-        panic!("the start of host {at} goes in a circle");
+        panic!("the start of host {at} loops without sleeping");
     }
 
-    /// Runs `work` on the volume of a host. `None` if the power has failed, and the host reboots.
+    /// Runs `work`, during which the host may lose power. If it does, reboots the host and returns
+    /// `None`.
     pub fn risk_power_cut<T>(&mut self, at: usize, work: impl FnOnce() -> T) -> Option<T> {
         let result = self.hosts[at].volume.with_countdown(&mut self.power_cut_in, work);
         if result.is_none() {
-            self.tell(|| format!("{at} loses power"));
+            self.trace(|| format!("{at} loses power"));
             self.kill(at);
             self.start(at);
         }
@@ -128,7 +130,7 @@ impl World {
         let host = &self.hosts[at];
         host.volume.disk().kill();
         let (link, rebuild) = (Rc::default(), Rc::default());
-        // A backup that nobody has saved holds one write.
+        // If the test has not saved the named backup, create one that holds a single write.
         let backup = host.env.restore.map(|number| {
             let unsaved =
                 || store::backup(&store::load(&store::save(&<_>::default()), &[1]), number);
@@ -140,13 +142,14 @@ impl World {
             link: Rc::clone(&link),
             rng: Rng::new(self.rng.next(), 0),
             backup: backup.unwrap_or_default(),
-            is_slow: self.ledger.is_kept,
+            is_slow: self.ledger.is_enabled,
         };
         let future = Box::pin(live(self.config(at)?, platform, Rc::clone(&rebuild)));
         Ok(Life { link, rebuild, future })
     }
 
-    /// systemd does not restart a member after the exit code 78. Kubernetes does.
+    /// Handles a failed start like a supervisor. systemd does not restart a member after exit code
+    /// 78 (configuration error), but Kubernetes does.
     fn exit(&mut self, at: usize, failure: PhaseFailure) {
         let cause = match failure {
             PhaseFailure::Refused(cause) => *cause,
@@ -163,7 +166,7 @@ impl World {
 
     pub fn notify(&mut self, at: usize, cause: Cause) {
         if self.hosts[at].notice.as_ref() != Some(&cause) {
-            self.tell(|| format!("{at} says {cause:?}"));
+            self.trace(|| format!("{at} reports {cause:?}"));
             self.check_notice(at, &cause);
             self.hosts[at].notice = Some(cause);
         }
@@ -178,7 +181,7 @@ impl World {
     ) {
         let Opened { replayed, directories, bootstrap, survey } = opened;
         let (id, cluster_id) = (survey.id, survey.cluster_id);
-        self.tell(|| format!("{at} opens as {id} of {cluster_id:x} at {}", replayed.wal.last()));
+        self.trace(|| format!("{at} opens as {id} of {cluster_id:x} at {}", replayed.wal.last()));
         let addresses = bootstrap.peers.into_iter().collect();
         let mut engine = self.plan.engine(
             (id, directories.own()),
@@ -200,7 +203,8 @@ impl World {
             config,
         };
         let process = Process::new(replayed, directories, engine, survey, role, self.now);
-        (self.hosts[at].process, self.hosts[at].notice) = (Some(process), None);
+        self.hosts[at].process = Some(process);
+        self.hosts[at].notice = None;
         self.check_opening(at);
     }
 }

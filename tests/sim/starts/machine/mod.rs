@@ -1,5 +1,5 @@
-//! One host: its settings and its volume, the platform on which the production start runs, and the
-//! member that results.
+//! One simulated host: its settings, its volume, the platform for the production startup code, and
+//! the running member.
 
 pub mod env;
 pub mod life;

@@ -1,5 +1,5 @@
-//! The platform of a simulated start. The start is a future that the world polls, and each of its
-//! calls to a peer is a closure that the world runs between two polls.
+//! The simulated `Platform` for the startup code. Startup is a future that the `World` polls. Each
+//! call to a peer is queued as a closure, which the `World` runs between two polls.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -32,7 +32,7 @@ use super::volume::Volume;
 
 type Call = Box<dyn FnOnce(&mut World)>;
 
-/// What a start and the world share.
+/// The state that a startup future shares with the `World`.
 #[derive(Default)]
 pub struct Link {
     pub now: Duration,
@@ -42,14 +42,14 @@ pub struct Link {
 }
 
 pub struct SimPlatform {
-    /// The host.
+    /// The host's index in `World::hosts`.
     pub at: usize,
     pub volume: Volume,
     pub link: Rc<RefCell<Link>>,
     pub rng: Rng,
-    /// The file in `RAFT_RESTORE`.
+    /// The content of the file that `RAFT_RESTORE` names.
     pub backup: Bytes,
-    /// Whether answers and replays take time, so that starts overtake each other.
+    /// Whether responses and log replays get random delays, so that concurrent starts interleave.
     pub is_slow: bool,
 }
 
@@ -167,7 +167,8 @@ impl Platform for SimPlatform {
         join_target: &HostPort,
         request: JoinRequest,
     ) -> Result<JoinReply, Declined> {
-        let (is_replica, join_target) = (*applicant == Applicant::Replica, join_target.clone());
+        let is_replica = *applicant == Applicant::Replica;
+        let join_target = join_target.clone();
         let reply =
             self.call(move |world, at| world.admit(at, &join_target, &request, is_replica)).await;
         reply.map_err(|why| Declined { why, text: format!("{why:?}") })

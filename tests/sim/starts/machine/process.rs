@@ -24,14 +24,14 @@ use super::volume::Volume;
 /// The length of a tick, which is also the delay of every message.
 pub const TICK_MS: u64 = 10;
 
-/// Stands for the commit index, whatever that is.
+/// A placeholder index that selects the current commit index.
 pub const LATEST: Index = Index(u64::MAX);
 
-/// What a process did in a step.
+/// The outputs of one step of a process.
 #[derive(Default)]
 pub struct Output {
     pub messages: Vec<Message>,
-    /// Writes, and their revisions.
+    /// The writes acknowledged to clients, each with its revision.
     pub acknowledged: Vec<(Write, i64)>,
     /// The peers that need a snapshot.
     pub lagging: Vec<NodeId>,
@@ -55,8 +55,8 @@ pub struct Process {
     pub began: u64,
     pub has_had_leader: bool,
     pub role: Role,
-    /// The host whose report has stopped this process, and whether the process served then.
-    pub responder: Option<(usize, bool)>,
+    /// The sender of the report that made the survey stop this process.
+    pub reporter: Option<Reporter>,
     pub settings: Settings,
     /// The latest survey of each address.
     pub surveys: BTreeMap<String, Surveyed>,
@@ -65,17 +65,25 @@ pub struct Process {
     syncs: VecDeque<(u64, PersistSeq)>,
 }
 
-/// What a survey has found at an address.
+/// The sender of a report that stopped a process.
+#[derive(Clone, Copy)]
+pub struct Reporter {
+    pub host: usize,
+    /// Whether the stopped process was serving as a voter, and the report was not merely relayed.
+    pub stops_serving_voter: bool,
+}
+
+/// The result of the latest survey of an address.
 pub struct Surveyed {
     pub tick: u64,
-    /// The surveys of this address so far.
+    /// The number of surveys of this address so far.
     pub count: u64,
     pub occupant: Option<Occupant>,
-    /// Since when `occupant` is out of date.
+    /// The tick since which `occupant` has been stale.
     pub stale_since: Option<u64>,
 }
 
-/// A process, and a sample of what it reports.
+/// The process at an address, with some fields of its survey report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Occupant {
     pub process: u64,
@@ -83,13 +91,13 @@ pub struct Occupant {
     pub reached: BTreeSet<NodeId>,
 }
 
-/// What a process keeps from its start.
+/// The results of startup that the running process still needs.
 pub struct Role {
     pub token: Option<Token>,
     pub config: Rc<NodeConfig>,
-    /// Until they are retired.
+    /// etcd's files on the volume. `None` once they are retired.
     pub etcd_files: Option<EtcdFiles<Volume>>,
-    /// The cluster that its settings form from empty directories.
+    /// The id of the cluster that the member's settings would form from empty directories.
     pub plain: Option<u64>,
     pub imported: Option<Outcome>,
 }
@@ -117,7 +125,7 @@ impl Process {
             applied: SnapshotMeta { last: applied, config: replayed.config },
             began: now,
             has_had_leader: false,
-            responder: None,
+            reporter: None,
             settings,
             role,
             engine,
@@ -145,7 +153,7 @@ impl Process {
         engine.seen().leader.is_some() && engine.caught_up() && !engine.lacks_data()
     }
 
-    /// Whether it serves, as a voter.
+    /// Whether the member serves and is a voter.
     pub fn is_ready(&self) -> bool {
         self.serves() && self.engine.raft().membership().is_voter(self.settings.id)
     }
@@ -154,16 +162,17 @@ impl Process {
         self.commands.contains(&write)
     }
 
-    /// Passes on to the engine what has been decided so far.
+    /// Passes the survey's current decision on participation in Raft to the engine.
     pub fn follow(&mut self, now: u64) {
         let local = self.local(LATEST, now);
         self.survey.check(&local);
         self.participation = self.survey.participation(&local);
-        let (floor, newcomers) = (self.survey.floor(&local), self.survey.newcomers(&local));
+        let floor = self.survey.floor(&local);
+        let newcomers = self.survey.newcomers(&local);
         self.engine.handle(Event::Participate { extent: self.participation, floor, newcomers });
     }
 
-    /// A tick, and everything that follows from it and from the events before it.
+    /// Ticks the engine, and performs all pending effects, including those of earlier events.
     pub fn step(&mut self, now: u64, sync_ticks: u64) -> Output {
         let mut output = Output::default();
         self.engine.handle(Event::Tick);
@@ -186,7 +195,10 @@ impl Process {
             Effect::Send(message) => {
                 let campaigns = matches!(message.body, Body::RequestVote { .. });
                 let is_following = self.participation == Participation::Following;
-                assert!(!(campaigns && is_following), "an empty member campaigns beside data");
+                assert!(
+                    !(campaigns && is_following),
+                    "an empty member campaigns although a peer has data"
+                );
                 out.messages.push(message);
             }
             Effect::Persist(batch) => {
@@ -209,9 +221,11 @@ impl Process {
                 self.report_applied();
             }
             Effect::Restore(meta) => {
-                let reader = self.snapshots.take_received().expect("it was received");
-                self.machine = replay::load(reader, || true).expect(SOUND).expect("it is whole");
-                (self.commands, self.applied) = (store::writes_in(&self.machine), meta);
+                let reader = self.snapshots.take_received().expect("a snapshot was received");
+                self.machine =
+                    replay::load(reader, || true).expect(SOUND).expect("the snapshot loads fully");
+                self.commands = store::writes_in(&self.machine);
+                self.applied = meta;
                 self.report_applied();
             }
             Effect::Peers(table) => {

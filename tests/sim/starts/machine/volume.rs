@@ -30,25 +30,26 @@ enum Node {
     Directory,
     DataDirectory(SimDisk),
     File(Vec<u8>),
-    /// Stands for etcd's log too.
+    /// etcd's database and log, modelled as one file.
     Database(Arc<EtcdData>),
 }
 
 type Tree = BTreeMap<PathBuf, Node>;
 
-/// Clones share the files.
+/// A handle to a simulated volume. Cloned handles share the same files.
 #[derive(Clone)]
 pub struct Volume(Arc<Mutex<State>>);
 
 struct State {
     tree: Tree,
-    /// The tree before each change that is not durable.
+    /// A copy of the tree from before each unsynced change. A power cut may revert to any of them.
     unsynced: Vec<Tree>,
     rng: Rng,
     log_sizes: Options,
-    /// How many more operations succeed, if the power is to fail.
+    /// The number of operations left before a scheduled power cut.
     countdown: Option<u64>,
-    /// The disk that shares the countdown, and its count of operations when it got the countdown.
+    /// The disk on which the power cut is scheduled, and its operation count at the time of
+    /// scheduling.
     armed: Option<(SimDisk, u64)>,
     is_powered: bool,
 }
@@ -125,7 +126,7 @@ impl Volume {
         self.0.lock().expect("a panic ends the run")
     }
 
-    /// An independent copy.
+    /// Returns an independent copy of the volume.
     pub fn fork(&self) -> Self {
         let mut state = self.state();
         let copy = Self::new(state.rng.next(), state.log_sizes);
@@ -137,7 +138,7 @@ impl Volume {
         copy
     }
 
-    /// The data directory, or an empty stand-in.
+    /// The disk of the data directory, or a new empty disk if that directory does not exist.
     pub fn disk(&self) -> SimDisk {
         self.state().disk().unwrap_or_else(|| SimDisk::new(0))
     }
@@ -149,7 +150,7 @@ impl Volume {
         }
     }
 
-    /// Also those that were set aside.
+    /// All etcd databases on the volume, including those that were moved aside.
     pub fn etcd_databases(&self) -> Vec<Arc<EtcdData>> {
         let database = |node: &Node| match node {
             Node::Database(data) => Some(Arc::clone(data)),
@@ -236,7 +237,7 @@ impl FileSystem for Volume {
     fn read_dir(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
         let state = self.state();
         state.get(path)?;
-        Ok(state.tree.keys().filter(|one| one.parent() == Some(path)).cloned().collect())
+        Ok(state.tree.keys().filter(|known| known.parent() == Some(path)).cloned().collect())
     }
 
     fn replace(&self, path: &Path, _: u32, content: &[u8]) -> io::Result<()> {
