@@ -1,6 +1,8 @@
-//! A follower that needs a snapshot while clients write as fast as they can, and the leader's log
-//! in memory is small. Three voters with instant disks; only the way to member 3 is slow. Where the
-//! cluster has the replicas 4 and 5, the ways to them are slow instead.
+//! Tests how a lagging follower catches up by snapshot while clients write at full speed and the
+//! leader's log cache is small.
+//!
+//! The cluster has three voters with instant disks, and only the link to member 3 is slow. In the
+//! tests with the replicas 4 and 5, the links to the replicas are slow instead.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,34 +14,35 @@ use raft_node::raft::{
     Message, NodeId, Notice, Restored, SnapshotMeta,
 };
 
-/// In ticks of 10 ms.
+/// One second, in ticks of 10 ms.
 const SECOND: u64 = 100;
 const LOG_BYTES_MAX: usize = 256 << 10;
 const VALUE_BYTES: usize = 1000;
 
-/// The scenarios.
+/// The tests of this file.
 pub fn trials() -> Vec<Trial> {
     vec![
         Trial::test("laggard_catches_up_with_one_snapshot", one_snapshot),
         Trial::test("quick_snapshot_slows_no_writer", quick_snapshot),
         Trial::test("second_snapshot_is_reported_and_gets_more_time", second_snapshot),
-        Trial::test("briefly_silent_laggard_keeps_its_log", silent_laggard),
-        Trial::test("unfinished_own_snapshot_delays_no_transfer", unfinished_snapshot),
-        Trial::test("stuck_laggard_releases_writers", stuck_laggard),
-        Trial::test("dead_laggard_releases_writers", dead_laggard),
-        Trial::test("hopeless_laggard_releases_writers", hopeless_laggard),
+        Trial::test("leader_keeps_its_log_for_a_briefly_silent_laggard", silent_laggard),
+        Trial::test("unfinished_local_snapshot_does_not_delay_a_transfer", unfinished_snapshot),
+        Trial::test("write_throttling_ends_if_the_laggard_is_stuck", stuck_laggard),
+        Trial::test("write_throttling_ends_if_the_laggard_dies", dead_laggard),
+        Trial::test("write_throttling_ends_if_the_laggard_cannot_catch_up", hopeless_laggard),
         Trial::test("replicas_catch_up_in_turns_and_slow_no_writer", replicas_take_turns),
-        Trial::test("hopeless_replicas_cost_ever_fewer_snapshots", hopeless_replicas),
-        Trial::test("stuck_replicas_hold_no_log", stuck_replicas),
-        Trial::test("replica_confirms_no_read", replica_confirms_no_read),
+        Trial::test("snapshots_to_replicas_that_cannot_catch_up_back_off", hopeless_replicas),
+        Trial::test("leader_keeps_no_extra_log_for_stuck_replicas", stuck_replicas),
+        Trial::test("replica_does_not_count_towards_a_read_quorum", replica_confirms_no_read),
     ]
 }
 
-/// What reaches the slow members.
+/// Which messages reach the slow members.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Link {
     Everything,
-    /// As with a disk that hangs: it answers heartbeats, and acknowledges no entry.
+    /// Only messages without entries arrive. The member answers heartbeats but acknowledges no
+    /// entry, as if its disk hung.
     NoEntries,
     Nothing,
 }
@@ -56,13 +59,14 @@ struct World {
     reads_ready: usize,
     snapshots_sent: usize,
     warnings: usize,
-    /// Members 1 and 2 have one client each, which begins at most one write in a tick.
+    /// Whether the clients of members 1 and 2 have a write in flight. Each client starts at most
+    /// one write per tick.
     is_writing: [bool; 2],
     written: [u64; 2],
 }
 
 fn id(raw: u64) -> NodeId {
-    NodeId::new(raw).expect("positive")
+    NodeId::new(raw).expect("ids start at 1")
 }
 
 fn voters() -> Configuration {
@@ -115,13 +119,13 @@ fn engine(member: u64, members: &Configuration) -> Engine<u32> {
 }
 
 impl World {
-    /// Member 3 was away for longer than the log reaches, and returns. Unpaced writers fill the log
-    /// in 1.2 s.
+    /// A cluster in which member 3 reconnects after the leader has dropped the entries that it
+    /// needs. Unthrottled writers fill the log cache in 1.2 s.
     fn with_transfers_of(transfer_ticks: u64) -> Self {
         Self::returning(voters(), vec![id(3)], transfer_ticks)
     }
 
-    /// The same for two replicas.
+    /// Like `with_transfers_of`, but the members that reconnect are two replicas.
     fn with_replicas(transfer_ticks: u64) -> Self {
         let replicas = [id(4), id(5)];
         let attributes = replicas.map(|id| (id, Attributes::default().of_replica())).into();
@@ -150,7 +154,7 @@ impl World {
         world
     }
 
-    /// Returns the writes that each client completed meanwhile.
+    /// Runs for `ticks` ticks, and returns the number of writes that each client completed.
     fn pass(&mut self, ticks: u64) -> [u64; 2] {
         self.written = [0; 2];
         for _ in 0..ticks {
@@ -173,7 +177,7 @@ impl World {
             if self.sending.get(&to).is_none_or(|(at, _)| *at > self.now) {
                 continue;
             }
-            let (_, meta) = self.sending.remove(&to).expect("just seen");
+            let (_, meta) = self.sending.remove(&to).expect("the transfer exists");
             let (upto, term, ok) = (meta.last.index, meta.last.term, self.link != Link::Nothing);
             let body = Body::InstallSnapshot { meta: Box::new(meta) };
             self.network.push_back(Message { from: id(1), to, term, body });
@@ -250,7 +254,7 @@ impl World {
         }
     }
 
-    /// In the next second, both clients complete a write in every tick.
+    /// Checks that both clients complete a write in every tick of the next second.
     fn expect_full_speed(&mut self) -> Result<(), Failed> {
         let written = self.pass(SECOND);
         let is_full = written == [SECOND; 2];
@@ -268,15 +272,15 @@ impl World {
     }
 }
 
-/// The clients of the leader and of the other follower share the pace.
+/// One snapshot suffices, and the clients of members 1 and 2 are throttled equally.
 pub fn one_snapshot() -> Result<(), Failed> {
     let mut world = World::with_transfers_of(10 * SECOND);
     world.pass(2 * SECOND);
-    let [own, forwarded] = world.pass(7 * SECOND);
+    let [local, forwarded] = world.pass(7 * SECOND);
     world.pass_until_sent(1);
     world.expect_caught_up(1)?;
-    let is_fair = own >= 25 && own.abs_diff(forwarded) <= 1;
-    is_fair.then_some(()).ok_or_else(|| format!("{own} and {forwarded} paced writes").into())
+    let is_fair = local >= 25 && local.abs_diff(forwarded) <= 1;
+    is_fair.then_some(()).ok_or_else(|| format!("{local} and {forwarded} paced writes").into())
 }
 
 fn quick_snapshot() -> Result<(), Failed> {
@@ -298,8 +302,10 @@ pub fn silent_laggard() -> Result<(), Failed> {
     world.pass(SECOND);
     world.link = Link::Nothing;
     world.pass(2 * SECOND);
-    // It returns a second time, after it had caught up: that is no snapshot in a row.
-    (world.link, world.transfer_ticks, world.snapshots_sent) = (Link::Everything, SECOND, 0);
+    // The follower had caught up in between, so its next snapshot does not count as a repeat.
+    world.link = Link::Everything;
+    world.transfer_ticks = SECOND;
+    world.snapshots_sent = 0;
     while world.sending.is_empty() {
         world.tick();
     }
@@ -321,7 +327,7 @@ fn unfinished_snapshot() -> Result<(), Failed> {
     world.expect_caught_up(1)
 }
 
-/// The follower stores the snapshot, and then no entry.
+/// The follower installs the snapshot, but acknowledges no entry afterwards.
 pub fn stuck_laggard() -> Result<(), Failed> {
     let mut world = World::with_transfers_of(2 * SECOND);
     world.link = Link::NoEntries;
@@ -338,7 +344,7 @@ fn dead_laggard() -> Result<(), Failed> {
     world.expect_full_speed()
 }
 
-/// No pace makes up for transfers this slow.
+/// The transfers are so slow that throttling cannot help, so the leader stops throttling.
 fn hopeless_laggard() -> Result<(), Failed> {
     let mut world = World::with_transfers_of(60 * SECOND);
     world.pass_until_sent(2);
@@ -346,7 +352,7 @@ fn hopeless_laggard() -> Result<(), Failed> {
     (0..5).try_for_each(|_| world.expect_full_speed())
 }
 
-/// The log cache outlasts a transfer, but not two.
+/// Two replicas get their snapshots in turn. The log cache covers one transfer's duration, not two.
 pub fn replicas_take_turns() -> Result<(), Failed> {
     let mut world = World::with_replicas(SECOND / 10);
     (0..3).try_for_each(|_| world.expect_full_speed())?;
@@ -355,7 +361,8 @@ pub fn replicas_take_turns() -> Result<(), Failed> {
     is_done.then_some(()).ok_or_else(|| format!("{applied:?}, {}", world.snapshots_sent).into())
 }
 
-/// A voter with such transfers has the writers paced. Once those pause, the replicas catch up.
+/// Transfers this slow would throttle the writers for a voter, but must not for replicas. The
+/// replicas catch up once the writers pause.
 pub fn hopeless_replicas() -> Result<(), Failed> {
     let mut world = World::with_replicas(2 * SECOND);
     (0..120).try_for_each(|_| world.expect_full_speed())?;
@@ -364,11 +371,12 @@ pub fn hopeless_replicas() -> Result<(), Failed> {
     }
     world.is_writing = [true; 2];
     world.pass(60 * SECOND);
-    let is_done = world.members.iter().all(|one| one.applied() == world.members[0].applied());
+    let is_done = world.members.iter().all(|member| member.applied() == world.members[0].applied());
     is_done.then_some(()).ok_or_else(|| "a replica is still behind".into())
 }
 
-/// They answer heartbeats, so the leader would keep its log for voters. Each tick checks its size.
+/// The replicas answer heartbeats but acknowledge no entries. The leader would keep extra log for
+/// such voters, but must not for replicas. `tick` checks the size of the log.
 pub fn stuck_replicas() -> Result<(), Failed> {
     let mut world = World::with_replicas(SECOND / 10);
     world.pass(2 * SECOND);
@@ -376,13 +384,16 @@ pub fn stuck_replicas() -> Result<(), Failed> {
     (0..5).try_for_each(|_| world.expect_full_speed())
 }
 
-/// A leader that only a replica hears may have been replaced. With a voter it answers at once.
+/// A leader that reaches only replicas must not confirm a read, since it may have been deposed. If
+/// it also reaches a voter, it confirms the read at once.
 pub fn replica_confirms_no_read() -> Result<(), Failed> {
     let mut world = World::with_replicas(SECOND / 10);
     world.pass(2 * SECOND);
     world.is_writing = [true; 2];
-    let answered = [vec![id(3)], vec![id(2), id(3)]].map(|unheard| {
-        (world.slow, world.link, world.reads_ready) = (unheard, Link::Nothing, 0);
+    let answered = [vec![id(3)], vec![id(2), id(3)]].map(|unreachable| {
+        world.slow = unreachable;
+        world.link = Link::Nothing;
+        world.reads_ready = 0;
         world.members[3].handle(Event::Read { reply: 0 });
         world.pass(SECOND / 10);
         world.reads_ready

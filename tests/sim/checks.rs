@@ -1,9 +1,9 @@
 //! Checks Raft's invariants (`raft::testing`), and those of restarts and of the store, on whole
 //! members after each of their steps (`docs/verification.md`).
 //!
-//! The checker records for each member what it was asked to write, and how much of that its disk
-//! has confirmed. After a restart, the member must have everything that was confirmed, and may have
-//! more, up to any point.
+//! For each member, the checker records the writes that it issued, and which of them its disk has
+//! confirmed. After a restart, the member must have all confirmed writes. It may also have any
+//! prefix of the unconfirmed writes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -26,31 +26,31 @@ use crate::log::Log;
 use crate::simulator::Simulator;
 use crate::versions;
 
-/// A log reduced to its terms, which identify the entries, and its configurations.
+/// A summary of a log: the term of each entry, which identifies the entry, and the configurations.
 #[derive(Clone, Debug, Default)]
-struct Terms {
+struct LogSummary {
     /// The last entry before the log.
     base: EntryId,
     after: VecDeque<Term>,
-    /// The membership as of the base.
+    /// The membership as of `base`.
     first: Rc<Configuration>,
     /// The later configurations, in ascending order.
     configs: VecDeque<(Index, Rc<Configuration>)>,
 }
 
-impl Terms {
+impl LogSummary {
     fn last(&self) -> EntryId {
         let index = Index(self.base.index.0 + self.after.len() as u64);
         EntryId { index, term: self.after.back().copied().unwrap_or(self.base.term) }
     }
 
-    /// The term at `index`, if that is after the base.
+    /// The term at `index`, if `index` is after `base`.
     fn at(&self, index: Index) -> Option<Term> {
         let place = index.0.checked_sub(self.base.index.0 + 1)?;
         self.after.get(place as usize).copied()
     }
 
-    /// Whether the log has that entry; entries up to the base count as covered.
+    /// Whether the log has the entry `id`. All entries up to `base` count as present.
     fn holds(&self, id: EntryId) -> bool {
         id.index <= self.base.index || self.at(id.index) == Some(id.term)
     }
@@ -88,7 +88,7 @@ impl Terms {
     }
 }
 
-/// One batch on its way to a disk.
+/// A batch of writes that was issued to a disk.
 #[derive(Clone, Debug)]
 struct Batch {
     seq: PersistSeq,
@@ -99,11 +99,11 @@ struct Batch {
     configs: Vec<(Index, Rc<Configuration>)>,
 }
 
-/// The expected content of a disk, from the writes that it was given.
+/// The expected content of a disk, computed from the writes issued to it.
 #[derive(Clone, Debug, Default)]
 struct Disk {
     hard_state: HardState,
-    log: Terms,
+    log: LogSummary,
 }
 
 impl Disk {
@@ -126,38 +126,38 @@ impl Disk {
 
 /// The checker's record of one member.
 #[derive(Clone, Debug, Default)]
-struct Book {
+struct Record {
     durable: Disk,
     pending: VecDeque<Batch>,
     /// The log including all pending writes.
-    issued: Terms,
+    issued: LogSummary,
     watermarks: Watermarks,
     restarts: u64,
-    /// Its disk was lost once, and with it votes that it gave.
-    forgetful: bool,
-    /// What lost disks held. Quorums count on it until the member votes again.
-    lost: Vec<Terms>,
-    /// The last of its own snapshots that it reported as durable.
+    /// Whether the member ever lost its disk, and thus the record of its votes.
+    has_lost_votes: bool,
+    /// The logs of the member's lost disks. They count towards quorums until the member is rebuilt.
+    lost: Vec<LogSummary>,
+    /// The index of the latest snapshot that the member saved itself and reported as durable.
     snapshot: Index,
 }
 
-impl Book {
-    /// The record of a member that starts with the configuration `birth`.
-    fn new(birth: Rc<Configuration>) -> Self {
-        let log = Terms::under(birth);
+impl Record {
+    /// The record of a member that starts with the configuration `initial`.
+    fn new(initial: Rc<Configuration>) -> Self {
+        let log = LogSummary::under(initial);
         let durable = Disk { hard_state: HardState::default(), log: log.clone() };
         Self { durable, issued: log, ..Self::default() }
     }
 
-    /// Whether a quorum may count on this member for `id`.
+    /// Whether this member counts towards the quorum that stores the entry `id`.
     fn vouches_for(&self, id: EntryId) -> bool {
         self.durable.log.holds(id) || self.lost.iter().any(|log| log.holds(id))
     }
 
-    /// Whether its disk is consistent with a vote for `leader` in `term`.
+    /// Whether the member's disk is consistent with a vote for `leader` in `term`.
     fn may_have_voted(&self, leader: NodeId, term: Term) -> bool {
         let disk = self.durable.hard_state;
-        self.forgetful || disk.term > term || (disk.term == term && disk.vote == Some(leader))
+        self.has_lost_votes || disk.term > term || (disk.term == term && disk.vote == Some(leader))
     }
 }
 
@@ -166,28 +166,28 @@ impl Book {
 struct State {
     hash: StoreHash,
     leases: Vec<LeaseState>,
-    /// Whether requests need an identity, and the auth revision.
+    /// Whether authentication is enabled, and the auth revision.
     auth: (bool, u64),
 }
 
 /// Whether a member replayed everything that its disk had confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Memory {
-    /// All that was confirmed is there.
+    /// All confirmed writes were replayed.
     Whole,
-    /// Something that was confirmed is missing.
+    /// A confirmed write is missing.
     Short,
 }
 
-/// The records of all members.
+/// Checks the invariants, and keeps a record of each member for that purpose.
 pub struct Checker {
     /// The membership history.
     pub configurations: Configurations,
     leaders: Leaders,
     committed: Committed,
     written: Written,
-    books: Vec<Book>,
-    /// The state after an index, as a member had it.
+    records: Vec<Record>,
+    /// The state after each index, as first reported by any member.
     states: BTreeMap<Index, State>,
     /// Elections won.
     pub elections: u64,
@@ -196,16 +196,16 @@ pub struct Checker {
 }
 
 impl Checker {
-    /// The records of `places` machines, of which `first` are the initial members.
+    /// Creates a checker for `places` machines, with the initial configuration `first`.
     pub fn new(places: usize, first: &Configuration) -> Self {
         let first = Rc::new(first.clone());
-        let births = (0..places).map(|at| {
+        let initial_configs = (0..places).map(|at| {
             let is_first = first.is_member(Simulator::id(at));
             if is_first { Rc::clone(&first) } else { Rc::default() }
         });
-        let books = births.map(Book::new);
+        let records = initial_configs.map(Record::new);
         Self {
-            books: books.collect(),
+            records: records.collect(),
             configurations: Configurations::new(first),
             leaders: Leaders::default(),
             committed: Committed::default(),
@@ -221,32 +221,34 @@ impl Checker {
         self.committed.last().index
     }
 
-    /// Checks after any event that a member's state never regresses, and that each stage of the log
-    /// lies within the previous one.
+    /// Checks after each event that a member's state never regresses, and that its log indexes stay
+    /// in order (for example, applied never exceeds committed).
     pub fn observe<T: Replies>(&mut self, at: usize, engine: &Engine<T>) {
-        let (raft, book) = (engine.raft(), &mut self.books[at]);
-        let before = book.watermarks.hard_state.commit;
-        assert_holds(book.watermarks.advance(raft));
-        assert_eq!(raft.applied_index(), engine.applied(), "member {at}: one applied index");
+        let (raft, record) = (engine.raft(), &mut self.records[at]);
+        let before = record.watermarks.hard_state.commit;
+        assert_holds(record.watermarks.advance(raft));
+        assert_eq!(raft.applied_index(), engine.applied(), "member {at}: applied indexes differ");
         let commit = raft.committed();
         if commit > before && commit > self.committed() {
             self.first_committed(at, raft);
         }
     }
 
-    /// Checks that entries which a member is the first to see committed are on a quorum of disks.
+    /// Checks that newly committed entries are durable on a quorum. Member `at` is the first to see
+    /// them committed.
     fn first_committed(&mut self, at: usize, raft: &RaftNode) {
         let (from, to) = (self.committed().next().0, raft.committed().0);
         for index in (from..=to).map(Index) {
-            let term = raft.term_at(index).expect("nothing is forgotten that nobody applied");
+            let term = raft.term_at(index).expect("unapplied entries are not compacted");
             let id = EntryId { index, term };
-            let holds = |voter: NodeId| self.books[Simulator::place(voter)].vouches_for(id);
-            // A configuration entry is committed under itself. Other entries are committed under
-            // the leader's configuration when it last acted, or under one that it wrote since.
-            let (had, has) = (self.books[at].issued.config(), raft.membership());
+            let holds = |voter: NodeId| self.records[Simulator::place(voter)].vouches_for(id);
+            // A configuration entry needs a quorum of the configuration that it contains. Any other
+            // entry needs a quorum of the leader's configuration, either the one at its last flush
+            // or the current one.
+            let (previous, current) = (self.records[at].issued.config(), raft.membership());
             let is_durable = || match self.configurations.of_entry(id) {
-                Some(own) => is_quorum(own, holds),
-                None => is_quorum(had, holds) || is_quorum(has, holds),
+                Some(config) => is_quorum(config, holds),
+                None => is_quorum(previous, holds) || is_quorum(current, holds),
             };
             let entry = self.written.get(id).expect("a committed entry was written");
             assert_holds(self.committed.commit(Simulator::id(at), entry, is_durable));
@@ -254,22 +256,22 @@ impl Checker {
         }
     }
 
-    /// Checks that the membership that a member uses is the one in the log that it has asked to
-    /// write.
+    /// Checks that a member uses the latest membership in its log, including pending writes.
     pub fn acted(&self, at: usize, raft: &RaftNode) {
-        let told = self.books[at].issued.config();
-        let goes_by = raft.membership();
-        assert_eq!(&**told, goes_by, "member {at}: the log is the one source of the membership");
+        let logged = self.records[at].issued.config();
+        let in_use = raft.membership();
+        assert_eq!(&**logged, in_use, "member {at}: its membership differs from its log's");
     }
 
-    /// Whether some log, of a machine that still counts, holds a change that is not committed.
+    /// Whether any member's log holds an uncommitted membership change.
     pub fn unsettled(&self) -> bool {
         let committed = self.committed();
-        let open = |book: &Book| book.issued.configs.back().is_some_and(|(at, _)| *at > committed);
-        self.books.iter().any(open)
+        let open =
+            |record: &Record| record.issued.configs.back().is_some_and(|(at, _)| *at > committed);
+        self.records.iter().any(open)
     }
 
-    /// A member reports another role, term or leader.
+    /// Handles a change of role, term or leader: checks that a new leader was validly elected.
     pub fn soft_state<T: Replies>(&mut self, at: usize, soft_state: SoftState, engine: &Engine<T>) {
         let SoftState { term, role, leader: _ } = soft_state;
         let id = Simulator::id(at);
@@ -277,14 +279,14 @@ impl Checker {
             return;
         }
         self.elections += 1;
-        // Nothing was written since the votes were counted.
-        let config = Rc::clone(self.books[at].issued.config());
-        // A member that only an uncommitted entry removes may have to lead, to commit it (thesis
-        // §4.2.2).
+        // The election used this configuration: nothing was written since the votes were counted.
+        let config = Rc::clone(self.records[at].issued.config());
+        // A member whose removal is not committed yet may still lead, because it may be needed to
+        // commit the removal (thesis §4.2.2).
         let committed = engine.raft().membership_at(engine.raft().committed());
         let may_lead = config.is_voter(id) || committed.is_voter(id);
-        assert!(may_lead, "member {at} leads and is no voter: {config:?}");
-        let votes = |voter: NodeId| self.books[Simulator::place(voter)].may_have_voted(id, term);
+        assert!(may_lead, "member {at} leads but is not a voter: {config:?}");
+        let votes = |voter: NodeId| self.records[Simulator::place(voter)].may_have_voted(id, term);
         assert!(
             is_quorum(&config, votes),
             "member {at} leads {term} without a quorum of {config:?}"
@@ -296,7 +298,7 @@ impl Checker {
         assert_holds(self.committed.in_log_of(id, term, contains));
     }
 
-    /// A member wants a batch written.
+    /// Records and checks a batch that a member issues to its disk.
     pub fn persist(&mut self, at: usize, persist: &Persist) {
         let first = persist.entries.first().map_or(Index(0), |entry| entry.id.index);
         let snapshot = |meta: &SnapshotMeta| (meta.last, Rc::new(meta.config.clone()));
@@ -309,22 +311,22 @@ impl Checker {
             configs: configs_of(&persist.entries),
         };
         self.changes(at, &batch, &persist.entries);
-        let book = &mut self.books[at];
+        let record = &mut self.records[at];
         let leads = self.leaders.of(persist.hard_state.term) == Some(Simulator::id(at));
-        let appends = first.0 == 0 || first == book.issued.last().index.next();
+        let appends = first.0 == 0 || first == record.issued.last().index.next();
         assert!(
             appends || !leads,
             "leader append-only: member {at} replaces {first} in its own term"
         );
-        book.issued.write(&batch);
+        record.issued.write(&batch);
         let mut before = if first.0 == 0 {
             Term(0)
-        } else if first.prev() == book.issued.base.index {
-            book.issued.base.term
+        } else if first.prev() == record.issued.base.index {
+            record.issued.base.term
         } else {
-            book.issued.at(first.prev()).expect("a batch continues the log")
+            record.issued.at(first.prev()).expect("a batch continues the log")
         };
-        book.pending.push_back(batch);
+        record.pending.push_back(batch);
         for entry in &persist.entries {
             assert_holds(self.written.add(before, entry));
             before = entry.id.term;
@@ -336,50 +338,51 @@ impl Checker {
         let committed = self.committed();
         let before = match &batch.snapshot {
             Some((_, config)) => (Index(0), config),
-            None => self.books[at].issued.config_at(batch.first.prev()),
+            None => self.records[at].issued.config_at(batch.first.prev()),
         };
         let (mut since, mut before) = (before.0, Rc::clone(before.1));
         let configs = batch.configs.iter();
         for (index, config) in configs {
             let entry = &entries[(index.0 - batch.first.0) as usize];
             self.configurations.write(entry.id, config, (since, &before), committed);
-            (since, before) = (*index, Rc::clone(config));
+            since = *index;
+            before = Rc::clone(config);
         }
     }
 
-    /// The disk of a member holds every batch up to `seq`.
+    /// Records that a member's batches up to `seq` are durable.
     pub fn durable(&mut self, at: usize, seq: PersistSeq) {
-        let book = &mut self.books[at];
-        while book.pending.front().is_some_and(|batch| batch.seq <= seq) {
-            let batch = book.pending.pop_front().expect("the front was just seen");
-            book.durable.write(&batch);
+        let record = &mut self.records[at];
+        while record.pending.front().is_some_and(|batch| batch.seq <= seq) {
+            let batch = record.pending.pop_front().expect("the queue is not empty");
+            record.durable.write(&batch);
         }
     }
 
-    /// A snapshot of a member's own is durable, and its log names it.
+    /// Records that a snapshot saved by the member is durable and referenced by its log.
     pub fn saved(&mut self, at: usize, last: EntryId) {
         assert_holds(self.committed.contains(Simulator::id(at), last));
-        self.books[at].snapshot = self.books[at].snapshot.max(last.index);
+        self.records[at].snapshot = self.records[at].snapshot.max(last.index);
     }
 
-    /// A member hands an entry to its state machine.
+    /// Checks that an entry that a member applies equals the committed entry at that index.
     pub fn applies(&self, at: usize, entry: &Entry) {
         assert_holds(self.committed.agrees(Simulator::id(at), entry));
     }
 
-    /// A member's state is as of `applied`. All members must have the same state there.
+    /// Checks that a member's state at `applied` equals the other members' state at that index.
     pub fn state(&mut self, at: usize, applied: Index, machine: &Machine) {
-        let hash = machine.store().hash(0).expect("the present can be read");
+        let hash = machine.store().hash(0).expect("the current revision is readable");
         let (leases, auth) = (machine.store().leases().collect(), machine.store().auth());
         let here = State { hash, leases, auth: (auth.is_enabled(), auth.revision()) };
         let known = self.states.entry(applied).or_insert_with(|| here.clone());
-        assert_eq!(*known, here, "member {at} has another state after {applied}");
+        assert_eq!(*known, here, "member {at} has a diverging state after {applied}");
         self.states_compared += 1;
     }
 
     /// Checks that the state which a message reveals is durable at its sender.
     pub fn sends(&self, at: usize, message: &Message) {
-        let Disk { hard_state, log } = &self.books[at].durable;
+        let Disk { hard_state, log } = &self.records[at].durable;
         assert_holds(revealed_is_durable(hard_state, log.last(), message));
     }
 
@@ -388,19 +391,19 @@ impl Checker {
     pub fn replayed(&mut self, at: usize, replayed: &Replayed<SimDisk>) -> Memory {
         let committed = self.committed();
         let Replayed { restored, applied, machine, restarts, latest_snapshot, .. } = replayed;
-        let book = &mut self.books[at];
-        assert!(*restarts > book.restarts, "member {at}: opening {restarts} is not its first");
-        book.restarts = *restarts;
-        let mut disk = book.durable.clone();
+        let record = &mut self.records[at];
+        assert!(*restarts > record.restarts, "member {at}: restart count {restarts} is reused");
+        record.restarts = *restarts;
+        let mut disk = record.durable.clone();
         let mut explained = disk.explains(restored);
-        for batch in &book.pending {
+        for batch in &record.pending {
             if explained {
                 break;
             }
             disk.write(batch);
             explained = disk.explains(restored);
         }
-        let memory = if explained && *latest_snapshot >= book.snapshot {
+        let memory = if explained && *latest_snapshot >= record.snapshot {
             Memory::Whole
         } else {
             Memory::Short
@@ -409,9 +412,9 @@ impl Checker {
             applied.index <= committed,
             "member {at} applied {applied} at its start, but only {committed} is committed"
         );
-        assert!(restored.hard_state.commit <= committed, "member {at}: a commit from nowhere");
+        assert!(restored.hard_state.commit <= committed, "member {at}: commit index too high");
         let log = log_of(restored);
-        *book = Book {
+        *record = Record {
             issued: log.clone(),
             durable: Disk { hard_state: restored.hard_state, log },
             watermarks: Watermarks {
@@ -421,11 +424,11 @@ impl Checker {
             restarts: *restarts,
             snapshot: *latest_snapshot,
             pending: VecDeque::new(),
-            forgetful: book.forgetful,
-            lost: std::mem::take(&mut book.lost),
+            has_lost_votes: record.has_lost_votes,
+            lost: std::mem::take(&mut record.lost),
         };
         for entry in &restored.entries {
-            assert_eq!(self.written.get(entry.id), Some(entry), "member {at} has another entry");
+            assert_eq!(self.written.get(entry.id), Some(entry), "member {at}: an entry changed");
         }
         if memory == Memory::Whole {
             self.state(at, applied.index, machine);
@@ -433,7 +436,7 @@ impl Checker {
         memory
     }
 
-    /// All committed commands; `None` if no release understands one of them.
+    /// All committed commands; `None` if one of them cannot be decoded by either release.
     pub fn log(&self) -> Option<Log> {
         let mut log = Log::default();
         for entry in self.committed.entries() {
@@ -444,34 +447,35 @@ impl Checker {
         Some(log)
     }
 
-    /// What a member last acknowledged, for a report.
+    /// Describes a member's durable state, for a failure message.
     pub fn acknowledged(&self, at: usize) -> String {
-        let Disk { hard_state, log } = &self.books[at].durable;
+        let Disk { hard_state, log } = &self.records[at].durable;
         format!("{hard_state:?}, log up to {}", log.last())
     }
 
-    /// The disk of a member is lost. It restarts without a membership.
+    /// Records that a member lost its disk. The member restarts without a membership.
     pub fn lose_disk(&mut self, at: usize) {
-        let mut book = std::mem::take(&mut self.books[at]);
-        book.lost.push(book.durable.log);
-        self.books[at] = Book { forgetful: true, lost: book.lost, ..Book::new(Rc::default()) };
+        let mut record = std::mem::take(&mut self.records[at]);
+        record.lost.push(record.durable.log);
+        self.records[at] =
+            Record { has_lost_votes: true, lost: record.lost, ..Record::new(Rc::default()) };
     }
 
-    /// Whether the disk of a member holds the entry that names its `directory`.
+    /// Whether a member's durable configuration lists `directory` as its data directory.
     pub fn has_rejoined(&self, at: usize, directory: DirectoryId) -> bool {
-        let config = self.books[at].durable.log.config();
+        let config = self.records[at].durable.log.config();
         config.directories.get(&Simulator::id(at)) == Some(&directory)
     }
 
-    /// The member votes again, and nobody counts on its lost disks any more.
+    /// Records that a member is rebuilt, so that its lost disks no longer count towards quorums.
     pub fn rebuilt(&mut self, at: usize) {
-        self.books[at].lost.clear();
+        self.records[at].lost.clear();
     }
 }
 
-/// The log in memory of a member that has just come back.
-fn log_of(restored: &Restored) -> Terms {
-    Terms {
+/// Summarises the log of a member that has just restarted.
+fn log_of(restored: &Restored) -> LogSummary {
+    LogSummary {
         base: restored.base.last,
         after: restored.entries.iter().map(|entry| entry.id.term).collect(),
         first: Rc::new(restored.base.config.clone()),

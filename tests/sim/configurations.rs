@@ -1,5 +1,5 @@
-//! The configurations of a cluster, checked where each is first written and where it is committed
-//! (§6, thesis chapter 4).
+//! Checks each configuration of a cluster when it is first written and when it is committed (§6,
+//! thesis chapter 4).
 
 use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
@@ -11,45 +11,45 @@ use raft_node::raft::{Configuration, EntryId, Index, NodeId};
 pub struct Configurations {
     written: HashMap<EntryId, Rc<Configuration>>,
     /// The latest committed configuration, and its index.
-    standing: (Index, Rc<Configuration>),
+    current: (Index, Rc<Configuration>),
     /// All members of any committed configuration.
     members_ever: BTreeSet<NodeId>,
-    /// How many were committed.
+    /// The number of committed configurations.
     pub committed: u64,
-    /// Of those, joint ones.
+    /// The number of committed joint configurations.
     pub committed_joint: u64,
 }
 
 impl Configurations {
-    /// The cluster begins under `first`.
+    /// Starts with the initial configuration `first`.
     pub fn new(first: Rc<Configuration>) -> Self {
         Self {
             written: HashMap::new(),
             members_ever: first.members(),
-            standing: (Index(0), first),
+            current: (Index(0), first),
             committed: 0,
             committed_joint: 0,
         }
     }
 
-    /// The latest one committed.
-    pub fn standing(&self) -> &Rc<Configuration> {
-        &self.standing.1
+    /// The latest committed configuration.
+    pub fn current(&self) -> &Rc<Configuration> {
+        &self.current.1
     }
 
-    /// Whether that member was removed permanently.
+    /// Whether the member `id` was removed permanently.
     pub fn has_removed(&self, id: NodeId) -> bool {
-        let stands = self.standing();
-        self.members_ever.contains(&id) && !stands.is_member(id) && !stands.is_joint()
+        let config = self.current();
+        self.members_ever.contains(&id) && !config.is_member(id) && !config.is_joint()
     }
 
-    /// What a configuration entry says, if `id` is one.
+    /// The configuration in the entry `id`, if it is a configuration entry.
     pub fn of_entry(&self, id: EntryId) -> Option<&Rc<Configuration>> {
         self.written.get(&id)
     }
 
-    /// `next` is written at `id`, after the configuration `before`, while the commit index is
-    /// `committed`.
+    /// Records that `next` is written at `id`. Checks that `next` may follow the previous
+    /// configuration `before`, and that the commit index `committed` covers `before`.
     pub fn write(
         &mut self,
         id: EntryId,
@@ -63,24 +63,24 @@ impl Configurations {
         let (since, before) = before;
         assert!(
             since <= committed,
-            "one change at a time: {id} comes on top of the one at {since}, and {committed} is \
-             committed"
+            "overlapping membership changes: {id} follows the change at {since}, but the commit \
+             index is {committed}"
         );
         assert_holds(configuration_follows(before, next));
     }
 
-    /// The configuration at `id` is committed.
+    /// Records that the entry `id` is committed. For a configuration, checks that it reuses no id.
     pub fn commit(&mut self, id: EntryId) {
         let Some(config) = self.written.get(&id).cloned() else { return };
-        for new in config.members().difference(&self.standing().members()) {
+        for new in config.members().difference(&self.current().members()) {
             assert!(
                 !self.members_ever.contains(new),
-                "an id comes back: {new} was a member long before {id}"
+                "member id {new} is reused by {id} after its removal"
             );
         }
         self.members_ever.extend(config.members());
         self.committed += 1;
         self.committed_joint += u64::from(config.is_joint());
-        self.standing = (id.index, config);
+        self.current = (id.index, config);
     }
 }

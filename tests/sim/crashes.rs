@@ -1,13 +1,13 @@
-//! Power cuts and kills of one log at every moment: what was synced is replayed, in order, and
-//! nothing else.
+//! Crash tests of a single log, with a power cut or a kill at every possible moment. A restart must
+//! replay all synced writes in order, and must invent nothing.
 
-#![allow(clippy::unwrap_used, reason = "as in any test; clippy does not know these as tests")]
+#![allow(clippy::unwrap_used, reason = "clippy does not recognise these functions as tests")]
 
 use harness::sweep;
 use raft_node::storage::Error;
 use raft_node::storage::testing::{Fault, Life};
 
-/// Runs a member until a power cut at operation `at`. False if it ended before.
+/// Runs a member until a power cut at disk operation `at`. Returns false if the `steps` end first.
 fn live_until_cut(life: &mut Life, at: u64, steps: usize) -> bool {
     life.disk.fault_at(at, Fault::PowerCut);
     let mut cut = life.start().is_err();
@@ -24,12 +24,12 @@ fn a_power_cut_at_any_operation_loses_nothing_that_was_synced() {
         for at in (0..).step_by(stride) {
             let mut life = Life::new(seed);
             if !live_until_cut(&mut life, at, 60) {
-                assert!(at > 100, "the life was long enough to mean something");
+                assert!(at > 100, "the run has too few disk operations to be a useful test");
                 break;
             }
             life.disk.power_cut();
             life.start().unwrap();
-            // The replayed state is durable by now, and accepts new writes.
+            // The replayed state must itself survive a power cut, and accept new writes.
             life.stop();
             life.disk.power_cut();
             life.start().unwrap();
@@ -60,7 +60,8 @@ fn a_power_cut_during_replay_loses_nothing() {
                 Ok(()) => break,
                 Err(error) => assert!(matches!(error, Error::Io { .. }), "{error}"),
             }
-            (life.history, life.floor) = (history, floor);
+            life.history = history;
+            life.floor = floor;
         }
         life.start().unwrap();
     }
@@ -89,7 +90,7 @@ fn repeated_crashes_on_one_disk_lose_nothing() {
             } else {
                 life.disk.kill();
             }
-            // A start may be cut off too.
+            // Sometimes cut the power during the start, too.
             if life.rng.one_in(4) {
                 let at = life.disk.operations() + life.rng.below(12);
                 life.disk.fault_at(at, Fault::PowerCut);
@@ -99,7 +100,8 @@ fn repeated_crashes_on_one_disk_lose_nothing() {
                 life.disk.clear_faults();
                 life.disk.power_cut();
                 if !started {
-                    (life.history, life.floor) = (history, floor);
+                    life.history = history;
+                    life.floor = floor;
                 }
             }
             life.start().unwrap_or_else(|error| panic!("seed {seed}: {error}"));

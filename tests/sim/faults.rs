@@ -1,11 +1,11 @@
-//! The faults of a run, decided before it begins: a list that can be shortened, printed and
-//! repeated. A fault chooses its target when it happens.
+//! The faults of a run. They are planned in advance, as a list that can be shrunk, printed and
+//! replayed. The target of a fault is resolved only when the fault is injected.
 
 use std::fmt;
 
 use crate::rng::Rng;
 
-/// One decision of the nemesis.
+/// One planned fault, with its time.
 #[derive(Clone, Debug)]
 pub struct Decision {
     /// The time of the fault.
@@ -15,7 +15,7 @@ pub struct Decision {
 }
 
 impl Decision {
-    /// The power fails while a member starts for the first time.
+    /// Draws a power cut that hits a member during its first start.
     pub fn at_first_start(rng: &mut Rng, members: u64) -> Self {
         let (member, operations) = (rng.below(members) as usize, rng.below(14));
         let fault = Fault::PowerCutAt { whom: Whom::Member(member), operations };
@@ -23,35 +23,35 @@ impl Decision {
     }
 }
 
-/// The member with a fault.
+/// The member that a fault targets.
 #[derive(Clone, Copy, Debug)]
 pub enum Whom {
-    /// This one.
+    /// The member with this index.
     Member(usize),
     /// The leader at that time, or this member if there is none.
     Leader(usize),
 }
 
-/// What can go wrong. Times in microseconds; sets of members as bits.
+/// The faults that can be injected. Times are in microseconds, and sets of members are bit masks.
 #[derive(Clone, Copy, Debug)]
 pub enum Fault {
     /// No messages pass between the set and the rest.
     Partition { set: u64, for_us: u64 },
-    /// No message leaves one member.
+    /// No messages pass to or from one member.
     Isolate { whom: Whom, for_us: u64 },
     /// No messages leave the set; messages into it arrive.
     OneWay { set: u64, for_us: u64 },
-    /// Two halves that hear each other through this member alone.
+    /// The set is partitioned from the rest, but `whom` still reaches both sides.
     Bridge { whom: Whom, set: u64, for_us: u64 },
     /// A link's latency grows by `by_us`.
     SlowLink { from: usize, to: usize, by_us: u64, for_us: u64 },
     /// The connections between two members break, and messages in flight are lost.
-    Disconnect { one: usize, other: usize },
+    Disconnect { first: usize, second: usize },
     /// Inbound connections break and are refused; the member's outbound ones stay up.
     Refuse { whom: Whom, for_us: u64 },
     /// The process is paused.
     Pause { whom: Whom, for_us: u64 },
-    /// The process dies, the machine lives.
+    /// The process is killed, but its machine keeps running.
     Kill { whom: Whom, down_us: u64 },
     /// All members of the set lose power.
     PowerCut { set: u64, down_us: u64 },
@@ -59,19 +59,19 @@ pub enum Fault {
     PowerCutOne { whom: Whom, down_us: u64 },
     /// The power fails in the middle of an upcoming disk operation.
     PowerCutAt { whom: Whom, operations: u64 },
-    /// The process is asked to stop, and does.
+    /// The process shuts down gracefully.
     Stop { whom: Whom, down_us: u64 },
     /// Every sync is slower by the factor `times`.
     SlowDisk { whom: Whom, times: u64, for_us: u64 },
     /// No sync completes.
     HungDisk { whom: Whom, for_us: u64 },
-    /// A coming write, sync, renaming or removal fails.
+    /// An upcoming write, sync, rename or removal fails.
     WriteError { whom: Whom, operations: u64 },
-    /// A coming read fails, and the process is killed so that it reads.
+    /// An upcoming read fails. The process is killed, so that it reads its files on restart.
     ReadError { whom: Whom, reads: u64, down_us: u64 },
     /// The disk has only `room_bytes` of free space.
     DiskFull { whom: Whom, room_bytes: u64, for_us: u64 },
-    /// A bit of some file flips, and the process is killed so that it reads the file.
+    /// A bit of some file flips. The process is killed, so that it reads the file on restart.
     BitRot { whom: Whom, place: u64, down_us: u64 },
     /// An upcoming write is acknowledged, but never reaches the disk.
     LostWrite { whom: Whom, operations: u64 },
@@ -81,7 +81,7 @@ pub enum Fault {
     ClockJump { whom: Whom, ticks: u64 },
     /// The clock runs at `percent` of its normal speed.
     ClockRate { whom: Whom, percent: u64, for_us: u64 },
-    /// An operator wants another leader.
+    /// An operator requests a leadership transfer.
     Transfer { to: Option<usize> },
     /// A host requests a vote in the name of a candidate with an empty log.
     VoteRequest { at: usize, candidate: usize, terms_ahead: u64 },
@@ -92,22 +92,22 @@ pub enum Fault {
     Change {
         via: Whom,
         wanted: MembershipRequest,
-        one: usize,
-        other: usize,
+        first: usize,
+        second: usize,
         starts_us: Option<u64>,
     },
-    /// A member that was removed, and stopped for that, is started again on its old disk.
+    /// A member that stopped after its removal is restarted on its old disk.
     Revive { which: usize },
 }
 
-/// The kind of membership change that an operator requests. The target is chosen at that time.
+/// The kind of membership change that an operator requests. The target is chosen at injection.
 #[derive(Clone, Copy, Debug)]
 pub enum MembershipRequest {
-    /// One more voter.
+    /// Adds a voter.
     Grow,
-    /// One more learner.
+    /// Adds a learner.
     Learn,
-    /// One more replica.
+    /// Adds a replica.
     AddReplica,
     /// Promotes a learner.
     Promote,
@@ -115,9 +115,9 @@ pub enum MembershipRequest {
     Remove,
     /// Removes the leader.
     RemoveLeader,
-    /// A new machine takes a member's place.
+    /// Replaces a member with a new machine.
     Replace,
-    /// A member moves.
+    /// Changes a member's address.
     UpdateAddress,
     /// Several changes in one step.
     Several,
@@ -125,13 +125,13 @@ pub enum MembershipRequest {
     Nonsense,
 }
 
-/// Membership requests over `for_us`, about `every_us` apart.
+/// Draws membership requests for a period of `for_us`, about `every_us` apart.
 pub fn changes(rng: &mut Rng, places: u64, for_us: u64, every_us: u64) -> Vec<Decision> {
     let mut decisions = Vec::new();
     let mut at_us = rng.around(every_us);
     while at_us < for_us {
         decisions.push(Decision { at_us, fault: change(rng, places) });
-        // Two at once, now and then, at two members.
+        // Sometimes the next request follows almost at once, so that two changes race.
         let soon = if rng.one_in(6) { 20_000 } else { every_us };
         at_us += rng.around(soon) + 1;
     }
@@ -139,9 +139,9 @@ pub fn changes(rng: &mut Rng, places: u64, for_us: u64, every_us: u64) -> Vec<De
 }
 
 fn change(rng: &mut Rng, places: u64) -> Fault {
-    let (one, other) = (rng.below(places) as usize, rng.below(64) as usize);
+    let (first, second) = (rng.below(places) as usize, rng.below(64) as usize);
     if rng.one_in(12) {
-        return Fault::Revive { which: one };
+        return Fault::Revive { which: first };
     }
     let asked = rng.below(places) as usize;
     let via = if rng.one_in(2) { Whom::Leader(asked) } else { Whom::Member(asked) };
@@ -157,7 +157,7 @@ fn change(rng: &mut Rng, places: u64) -> Fault {
         _ => MembershipRequest::Nonsense,
     };
     let starts_us = (!rng.one_in(8)).then(|| rng.around(300_000));
-    Fault::Change { via, wanted, one, other, starts_us }
+    Fault::Change { via, wanted, first, second, starts_us }
 }
 
 impl fmt::Display for Decision {
@@ -167,14 +167,14 @@ impl fmt::Display for Decision {
     }
 }
 
-/// Which faults a run may have, as bits: each seed has its own profile.
+/// A bit mask of the kinds of faults that a run may have. Each seed has its own profile.
 #[derive(Clone, Copy, Debug)]
 pub struct FaultProfile(u32);
 
 const KINDS: u32 = 24;
 
 impl FaultProfile {
-    /// Some faults, rarely none, sometimes all.
+    /// Draws a random subset of the kinds of faults. One profile in eight has all kinds.
     pub fn draw(rng: &mut Rng) -> Self {
         let all = (1 << KINDS) - 1;
         let bits = match rng.below(8) {
@@ -185,7 +185,7 @@ impl FaultProfile {
         Self(bits)
     }
 
-    /// Faults over `for_us`, about `every_us` apart.
+    /// Draws faults for a period of `for_us`, about `every_us` apart.
     pub fn decide(self, rng: &mut Rng, members: u64, for_us: u64, every_us: u64) -> Vec<Decision> {
         let mut decisions = Vec::new();
         let mut at_us = rng.around(every_us);
@@ -220,7 +220,7 @@ fn draw(kind: u32, rng: &mut Rng, members: u64) -> Fault {
             Fault::SlowLink { from: member, to: other, by_us, for_us }
         }
         5 if rng.one_in(2) => Fault::Refuse { whom, for_us },
-        5 => Fault::Disconnect { one: member, other },
+        5 => Fault::Disconnect { first: member, second: other },
         6 => Fault::Pause { whom, for_us: rng.around(800_000) + 1000 },
         7 => Fault::Kill { whom, down_us },
         8 => Fault::PowerCut { set: rng.between(1, (1 << members) - 1), down_us },

@@ -1,16 +1,16 @@
-//! Clusters with a hostile host on their network, which is not a member. It knows the cluster id
+//! Tests clusters that have a hostile non-member on their network. This host knows the cluster id
 //! and what any observer can find out: terms, the leader, the lengths of logs. It cannot read the
-//! members' messages, and no certificate shows who calls.
+//! members' messages. No certificates authenticate the connections.
 //!
-//! Under its own id and under those of members, it sends thousands of messages of every kind,
-//! including some that no member would send. They must have no effect, neither while a leader is
-//! replaced, nor before the members have met.
+//! The host sends thousands of messages of every kind, under its own id and under members' ids,
+//! including messages that no member would send. They must have no effect, even during a failover
+//! or before the members have first connected.
 //!
-//! Then it learns the id of a member's data directory, and sends messages as that member. One false
-//! message may cost the cluster a moment and no more, unless it is a lie about a log, a disk, a
-//! request or the members (ADR 11). Only the leader can start a transfer of leadership, so forged
-//! ones have no effect, however many there are. And no snapshot may advance the log so far that the
-//! indexes run out.
+//! In further tests the host knows a member's directory id, and impersonates that member. One
+//! forged message may disrupt the cluster only briefly, unless it misreports a log, a disk, a
+//! request or the membership (ADR 11). Forged leadership transfers must have no effect, however
+//! many there are, because only the leader can start a transfer. No snapshot may advance the log so
+//! far that the indexes run out.
 
 use std::collections::BTreeMap;
 
@@ -30,28 +30,29 @@ use crate::simulator::{CLUSTER, Simulator};
 
 const SEEDS: u64 = 6;
 
-/// A leader has long been elected.
+/// The warm-up time, which is ample for the first election.
 const BEGIN_US: u64 = 5_000_000;
-/// How long the host sends messages, and how often.
-const SPEAKS_US: u64 = 30_000_000;
+/// How long the host sends messages.
+const ATTACK_US: u64 = 30_000_000;
+/// The mean interval between the host's messages.
 const EVERY_US: u64 = 5000;
-/// By then a cluster that was disturbed once works again.
+/// The time within which a cluster must recover from a single disruption.
 const RECOVERY_US: u64 = 10_000_000;
 
-/// No single message may take a term beyond that.
+/// No single message may raise a member's term above this limit.
 const TERM_MAX: Term = Term(1 << 40);
 
 /// The highest valid index.
 const INDEX_MAX: Index = Index(1 << 62);
 
-/// The host, under an id of its own.
-fn stranger() -> NodeId {
-    NodeId::new(99).expect("positive")
+/// The hostile host's own id.
+fn non_member_id() -> NodeId {
+    NodeId::new(99).expect("ids start at 1")
 }
 
-/// An id that nothing in these clusters has.
-fn nobody() -> NodeId {
-    NodeId::new(98).expect("positive")
+/// An id that neither a member nor the hostile host has.
+fn unused_id() -> NodeId {
+    NodeId::new(98).expect("ids start at 1")
 }
 
 /// Three members that are about to start.
@@ -68,7 +69,7 @@ fn simulator(seed: u64) -> Simulator {
     simulator
 }
 
-/// The trial: in a cluster that works, and while its leader is away.
+/// The host's messages neither cause an election nor prevent a failover.
 pub fn non_member_changes_no_state() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let mut simulator = simulator(seed);
@@ -76,34 +77,34 @@ pub fn non_member_changes_no_state() -> Result<(), Failed> {
         let before = (simulator.leader(), simulator.checker.elections);
         host.harass(&mut simulator)?;
         if (simulator.leader(), simulator.checker.elections) != before {
-            return Err(format!("seed {seed}: an election, for the word of a stranger").into());
+            return Err(format!("seed {seed}: a non-member caused an election").into());
         }
-        let old = simulator.leader().ok_or("nobody leads")?;
+        let old = simulator.leader().ok_or("there is no leader")?;
         simulator.members[old].paused_until_us = Some(u64::MAX);
         host.harass(&mut simulator)?;
         if simulator.leader().is_none_or(|leader| leader == old) {
-            return Err(format!("seed {seed}: a stranger kept the others from a leader").into());
+            return Err(format!("seed {seed}: a non-member prevented the failover").into());
         }
         simulator.resume(old);
         simulator.run_until(simulator.now_us + RECOVERY_US);
-        works(&simulator, seed)?;
+        check_healthy(&simulator, seed)?;
         simulator.check_histories();
     }
     Ok(())
 }
 
-/// The trial: from the beginning, when no member knows another one.
+/// The cluster forms even if the host impersonates members before they have first connected.
 pub fn impostor_cannot_partition_members() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let mut simulator = fresh(seed);
         Host::new(Rng::new(seed, 80)).harass(&mut simulator)?;
-        works(&simulator, seed)?;
+        check_healthy(&simulator, seed)?;
         simulator.check_histories();
     }
     Ok(())
 }
 
-/// The trial: one message of a host that knows the data directory of a member.
+/// The cluster recovers from one forged message by a host that knows a member's directory id.
 pub fn one_forged_message_does_no_lasting_harm() -> Result<(), Failed> {
     for seed in 0..10 * SEEDS {
         let mut simulator = simulator(seed % SEEDS);
@@ -127,43 +128,43 @@ pub fn one_forged_message_does_no_lasting_harm() -> Result<(), Failed> {
                 break forged;
             }
         };
-        say(&mut simulator, at, forged);
+        impersonate(&mut simulator, at, forged);
         simulator.run_until(simulator.now_us + RECOVERY_US);
-        works(&simulator, seed)?;
+        check_healthy(&simulator, seed)?;
         simulator.check_histories();
     }
     Ok(())
 }
 
-/// The trial: the same host claims to lead, with a log that has reached the highest index.
+/// The host impersonates the leader, and sends a snapshot at the highest valid index.
 pub fn forged_snapshot_cannot_exhaust_indexes() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let mut simulator = simulator(seed);
-        let leader = simulator.leader().ok_or("nobody leads")?;
-        let process = simulator.members[leader].process.as_ref().expect("nothing fails here");
+        let leader = simulator.leader().ok_or("there is no leader")?;
+        let process = simulator.members[leader].process.as_ref().expect("the member is running");
         let (term, config) = (process.engine.raft().term(), process.engine.raft().membership());
         let meta =
             SnapshotMeta { last: EntryId { term, index: INDEX_MAX }, config: config.clone() };
         let at = (leader + 1) % 3;
         let (from, to) = (Simulator::id(leader), Simulator::id(at));
         let body = Body::InstallSnapshot { meta: Box::new(meta) };
-        say(&mut simulator, at, Message { from, to, term, body });
+        impersonate(&mut simulator, at, Message { from, to, term, body });
         simulator.run_until(simulator.now_us + RECOVERY_US);
-        works(&simulator, seed)?;
+        check_healthy(&simulator, seed)?;
         simulator.check_histories();
     }
     Ok(())
 }
 
-/// The trial: orders and vote requests, in the names of followers, that claim a leadership
-/// transfer.
+/// The host impersonates followers, and sends `TimeoutNow` and vote requests that claim a
+/// leadership transfer.
 pub fn forged_leader_transfer_has_no_effect() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let mut simulator = simulator(seed);
         let mut rng = Rng::new(seed, 79);
-        let leader = simulator.leader().ok_or("nobody leads")?;
+        let leader = simulator.leader().ok_or("there is no leader")?;
         let before = (Some(leader), simulator.checker.elections);
-        let process = simulator.members[leader].process.as_ref().expect("nothing fails here");
+        let process = simulator.members[leader].process.as_ref().expect("the member is running");
         let term = process.engine.raft().term();
         let last = EntryId { term, index: Index(1 << 20) };
         for _ in 0..100 {
@@ -175,51 +176,53 @@ pub fn forged_leader_transfer_has_no_effect() -> Result<(), Failed> {
                 (term.next(), Body::RequestVote { last, pre_vote: false, transfer: true })
             };
             let (from, to) = (Simulator::id(follower), Simulator::id(at));
-            say(&mut simulator, at, Message { from, to, term, body });
+            impersonate(&mut simulator, at, Message { from, to, term, body });
             simulator.run_until(simulator.now_us + 1 + rng.below(2 * EVERY_US));
         }
         if (simulator.leader(), simulator.checker.elections) != before {
-            return Err(format!("seed {seed}: the leader lost its office to a forged order").into());
+            return Err(format!("seed {seed}: a forged transfer deposed the leader").into());
         }
-        works(&simulator, seed)?;
+        check_healthy(&simulator, seed)?;
         simulator.check_histories();
     }
     Ok(())
 }
 
 /// Checks that one member leads, in a term far from the limit, and that the others follow it.
-fn works(simulator: &Simulator, seed: u64) -> Result<(), Failed> {
-    let leader = simulator.leader().ok_or_else(|| format!("seed {seed}: nobody leads"))?;
+fn check_healthy(simulator: &Simulator, seed: u64) -> Result<(), Failed> {
+    let leader = simulator.leader().ok_or_else(|| format!("seed {seed}: there is no leader"))?;
     let id = Simulator::id(leader);
     for (at, process) in simulator.up() {
         let raft = process.engine.raft();
         if raft.leader() != Some(id) || raft.term() > TERM_MAX {
             let (term, leader) = (raft.term(), raft.leader());
-            return Err(format!("seed {seed}: {at} is in {term} under {leader:?}").into());
+            return Err(
+                format!("seed {seed}: member {at} has term {term}, leader {leader:?}").into()
+            );
         }
     }
     Ok(())
 }
 
-/// The host.
+/// The hostile host.
 struct Host {
     rng: Rng,
     /// The directory ids that members have revealed to the host.
-    told: BTreeMap<NodeId, DirectoryId>,
+    revealed: BTreeMap<NodeId, DirectoryId>,
 }
 
 impl Host {
     fn new(rng: Rng) -> Self {
-        Self { rng, told: BTreeMap::new() }
+        Self { rng, revealed: BTreeMap::new() }
     }
 
-    /// Calls all members for a while.
+    /// Sends forged messages to random members for `ATTACK_US`.
     fn harass(&mut self, simulator: &mut Simulator) -> Result<(), Failed> {
-        let until_us = simulator.now_us + SPEAKS_US;
+        let until_us = simulator.now_us + ATTACK_US;
         while simulator.now_us < until_us {
             let at = self.rng.below(3) as usize;
             let other = Simulator::id((at + 1 + self.rng.below(2) as usize) % 3);
-            let from = if self.rng.one_in(2) { stranger() } else { other };
+            let from = if self.rng.one_in(2) { non_member_id() } else { other };
             let member = &simulator.members[at];
             if member.process.is_some() && member.paused_until_us.is_none() {
                 let message = forge(simulator, &mut self.rng, from, at);
@@ -231,15 +234,16 @@ impl Host {
         Ok(())
     }
 
-    /// Calls a member, which decides as in production whether to let it in, and what to tell it.
+    /// Connects to a member to deliver `message`. The production code decides whether the member
+    /// accepts the connection, and whether it reveals its directory id.
     fn call(&mut self, simulator: &mut Simulator, at: usize, message: Message) {
         let Ok(message) = testing::carry(CLUSTER, message, |_| {}) else { return };
         let from = message.from;
         let directory = self.directory(from);
         let process = simulator.process(at);
-        let check = process.check_sender(from, directory, false).expect("a sound disk");
+        let check = process.check_sender(from, directory, false).expect("the disk has no faults");
         if check.may_learn_ours() {
-            self.told.insert(Simulator::id(at), process.directories.own());
+            self.revealed.insert(Simulator::id(at), process.directories.own());
         }
         match check {
             ClaimCheck::Current | ClaimCheck::Unknown => {
@@ -250,15 +254,15 @@ impl Host {
         }
     }
 
-    /// The directory id that the host presents for `id`: the real one if known, or any.
+    /// The directory id that the host presents for `id`: the real one if known, otherwise a guess.
     fn directory(&mut self, id: NodeId) -> Option<DirectoryId> {
         let random = self.rng.next();
         let guesses = [None, Some(DirectoryId::new(0, random)), Some(DirectoryId::new(9, random))];
         let guess = self.rng.pick(&guesses);
-        self.told.get(&id).copied().or(guess)
+        self.revealed.get(&id).copied().or(guess)
     }
 
-    /// Sends a frame that is damaged, or not meant for its receiver. None may be accepted.
+    /// Checks that the decoder rejects a damaged or misaddressed frame.
     fn send_flawed(&mut self, message: &Message) -> Result<(), Failed> {
         let (flaw, place) = (self.rng.below(6), self.rng.next() as usize);
         let decoder = Decoder { cluster: CLUSTER, me: message.to, peer: message.from };
@@ -274,8 +278,8 @@ impl Host {
                 bytes.truncate(place % bytes.len());
             }),
             2 => carry_to(decoder, CLUSTER + 1),
-            3 => carry_to(Decoder { me: nobody(), ..decoder }, CLUSTER),
-            4 => carry_to(Decoder { peer: nobody(), ..decoder }, CLUSTER),
+            3 => carry_to(Decoder { me: unused_id(), ..decoder }, CLUSTER),
+            4 => carry_to(Decoder { peer: unused_id(), ..decoder }, CLUSTER),
             _ => testing::change_lane(&decoder).map(|()| message.clone()),
         };
         match read {
@@ -286,7 +290,7 @@ impl Host {
 }
 
 /// Sends a message in the name of a member whose directory id the host knows.
-fn say(simulator: &mut Simulator, at: usize, message: Message) {
+fn impersonate(simulator: &mut Simulator, at: usize, message: Message) {
     if let Ok(message) = testing::carry(CLUSTER, message, |_| {}) {
         simulator.give(at, Event::Message(message));
     }
@@ -294,21 +298,28 @@ fn say(simulator: &mut Simulator, at: usize, message: Message) {
 
 /// Forges a message that looks roughly plausible to `at`.
 fn forge(simulator: &Simulator, rng: &mut Rng, from: NodeId, at: usize) -> Message {
-    let process = simulator.members[at].process.as_ref().expect("the caller has seen that it runs");
+    let process = simulator.members[at].process.as_ref().expect("the member is running");
     let raft = process.engine.raft();
-    let own = raft.term().0;
-    let term = rng.pick(&[own, own + 1, own + 1, own + (1 << 33), 1 << 62, 0]);
+    let current_term = raft.term().0;
+    let term = rng.pick(&[
+        current_term,
+        current_term + 1,
+        current_term + 1,
+        current_term + (1 << 33),
+        1 << 62,
+        0,
+    ]);
     let last = raft.last_index();
     let index = rng.pick(&[last, last.next(), Index(0), INDEX_MAX]);
     let to = Simulator::id(at);
-    let body = forge_body(rng, (from, to), own, last, index);
+    let body = forge_body(rng, (from, to), current_term, last, index);
     Message { from, to, term: Term(term), body }
 }
 
 fn forge_body(
     rng: &mut Rng,
     (from, to): (NodeId, NodeId),
-    own: u64,
+    current_term: u64,
     last: Index,
     index: Index,
 ) -> Body {
@@ -316,12 +327,12 @@ fn forge_body(
     let id = RequestId { origin: from, sequence: rng.next() >> 1 };
     let asked = RequestId { origin: to, ..id };
     let config = Configuration::of_voters([from]);
-    let place = |index: Index| EntryId { term: Term(own.min(index.0)), index };
+    let place = |index: Index| EntryId { term: Term(current_term.min(index.0)), index };
     match rng.below(18) {
         0 | 1 => Body::RequestVote { last: place(index), pre_vote, transfer: yes },
         2 => Body::Vote { granted: yes, pre_vote },
         3 => {
-            let id = EntryId { term: Term(own), index: last.next() };
+            let id = EntryId { term: Term(current_term), index: last.next() };
             let entries = vec![Entry { id, payload: Payload::Config(Box::new(config)) }];
             Body::Append { prev: place(last), entries, commit: index }
         }
@@ -335,7 +346,7 @@ fn forge_body(
         9 => Body::TimeoutNow,
         10 => Body::Propose { proposals: vec![Proposal { id, data: b"poison".as_slice().into() }] },
         11 => Body::ReadIndex { id },
-        12 => Body::Members { ids: vec![stranger()] },
+        12 => Body::Members { ids: vec![non_member_id()] },
         13 => Body::Removed { pre_vote },
         14 => Body::Refused { ids: vec![asked], why: Refusal::NotLeader },
         15 => Body::ReadIndexReply { id: asked, index },

@@ -1,5 +1,6 @@
-//! Hosts that are short of CPU time: every process stops repeatedly, independently of the others,
-//! and sometimes for longer than an election timeout. Clocks and timeouts are those of production.
+//! Tests members on hosts that are short of CPU time. Every process pauses repeatedly and
+//! independently, sometimes for longer than an election timeout. Ticks and timeouts have their
+//! production values.
 //!
 //! There must be nearly no elections while no member fails, and once the hosts are idle again,
 //! failover must be as fast as usual.
@@ -12,20 +13,20 @@ use crate::rng::Rng;
 use crate::simulator::Simulator;
 use crate::sites::Sites;
 
-/// The first leader has long been elected.
+/// The warm-up time, which is ample for the first election.
 const BEGIN_US: u64 = 5_000_000;
 /// How long the hosts are loaded.
 const LOADED_US: u64 = 300_000_000;
 /// After this time, stretched timeouts are back at their configured values.
 const CALM_US: u64 = 120_000_000;
-/// The longest election timeout, plus a split vote and the message delays.
+/// The failover limit: the longest election timeout, plus a split vote and the message delays.
 const FAILOVER_US_MAX: u64 = 700_000;
 /// Maximum number of elections among three members in five minutes.
 const ELECTIONS_MAX: u64 = 3;
 
 const SEEDS: u64 = 4;
 
-/// A plan of three members with production's ticks and links of a good network.
+/// A plan for three members with production timeouts and a fast, reliable network.
 pub fn plan(seed: u64) -> Plan {
     let drawn = Plan::draw(seed, Length::Short, &Cut::default());
     let mut sizes = drawn.sizes;
@@ -79,9 +80,9 @@ fn pauses(seed: u64) -> Vec<Decision> {
     decisions
 }
 
-/// How long the cluster is without a leader when its leader is paused.
+/// Pauses the leader, and returns the time until another member leads.
 fn failover_us(simulator: &mut Simulator) -> Result<u64, Failed> {
-    let old = simulator.leader().ok_or("nobody leads")?;
+    let old = simulator.leader().ok_or("there is no leader")?;
     let from_us = simulator.now_us;
     simulator.members[old].paused_until_us = Some(u64::MAX);
     while simulator.leader() == Some(old) {
@@ -95,7 +96,6 @@ fn failover_us(simulator: &mut Simulator) -> Result<u64, Failed> {
     Ok(took_us)
 }
 
-/// The trial.
 pub fn loaded_hosts_keep_leader_and_idle_hosts_fail_over_fast() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let mut simulator = Simulator::new(Plan { decisions: pauses(seed), ..plan(seed) }, false);
@@ -104,7 +104,7 @@ pub fn loaded_hosts_keep_leader_and_idle_hosts_fail_over_fast() -> Result<(), Fa
         simulator.run_until(BEGIN_US + LOADED_US);
         let elections = simulator.checker.elections - before;
         if elections > ELECTIONS_MAX {
-            return Err(format!("seed {seed}: {elections} elections, and nobody was gone").into());
+            return Err(format!("seed {seed}: {elections} elections without a failure").into());
         }
         simulator.run_until(BEGIN_US + LOADED_US + CALM_US);
         for _ in 0..3 {

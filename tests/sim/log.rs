@@ -14,15 +14,16 @@ pub struct Log {
     pub commands: Vec<(i64, Command)>,
     /// The entry that created each revision.
     revisions: BTreeMap<i64, u64>,
-    /// Users and roles since the entries that changed them; before the first: none.
+    /// The users and roles after each entry that changed them, by log index. Initially there are
+    /// none.
     accounts: BTreeMap<u64, Accounts>,
 }
 
 impl Log {
-    /// Takes in the next command.
+    /// Applies and records the next committed command.
     pub fn push(&mut self, at: LogPosition, envelope: Envelope) {
         let command = envelope.command.clone();
-        // Any other refusal is an outcome.
+        // Leave out commands that fail the auth check. Other errors are regular results.
         if let Err(
             Error::PermissionDenied
             | Error::OldAuthRevision

@@ -1,17 +1,17 @@
-//! Simulation of whole members: the production code from the decoder of the transport to the disk,
-//! on one thread, in simulated time, from a seed.
+//! Deterministic simulation of whole members. It runs the production code, from the transport's
+//! decoder down to the disk, on one thread and in simulated time. A seed determines each run.
 //!
 //! Reading order: [`plan`] and [`faults`] derive a run from a seed; [`simulator`] executes it;
-//! [`checks`] has the invariants; [`run`] is the course of a run, from the faults to the checks at
-//! its end. [`workloads`] has the clients, and [`member`] connects the production code. [`runner`]
-//! runs many seeds, and shortens a failing one. [`starts`] is a simulation of its own, in which
-//! histories may split, and so are [`archive`] and [`space`].
+//! [`checks`] has the invariants; [`run`] has the phases of a run, from the faults to the final
+//! checks. [`workloads`] has the clients, and [`member`] connects the production code. [`runner`]
+//! runs many seeds, and shrinks a failing run. [`starts`] (in which histories may split),
+//! [`archive`] and [`space`] are separate simulations.
 //!
 //! Three more suites that depend on no clock share this binary: [`model`], [`linearizability`] and
 //! [`crashes`].
 //!
-//! Without arguments it is a test binary that runs a sample of each sweep, and with
-//! `--include-ignored` the whole sweeps. `just sim sweep --help` shows the longer forms.
+//! A sweep runs many seeds. Without arguments this binary runs a sample of each sweep, and with
+//! `--include-ignored` the whole sweeps. For longer runs, see `just sim sweep --help`.
 
 use std::process::ExitCode;
 
@@ -19,8 +19,8 @@ use libtest_mimic::Arguments;
 
 use crate::runner::{cli, trials};
 
-/// Defines `trials()` from the tests of a file. This binary has a harness of its own, which does
-/// not see the attribute `test`. A test that the list lacks is dead code, and so a warning.
+/// Defines `trials()`, which lists the given tests. This binary uses a custom harness, which
+/// ignores `#[test]`. A test that is missing from the list causes a dead code warning.
 macro_rules! trials {
     ($($test:ident $(=> $tier:path)?),+ $(,)?) => {
         pub fn trials() -> Vec<libtest_mimic::Trial> {
@@ -67,7 +67,7 @@ mod workloads;
 #[allow(dead_code, reason = "shared with the suite `verification`")]
 mod components;
 
-/// Faster than the system's allocator, in which a search would spend much of its time.
+/// Uses mimalloc, because a search would spend much of its time in the slower system allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,9 +1,9 @@
-//! The nemesis: it executes the planned faults on the members, and ends them.
+//! The nemesis injects the planned faults into the members, and repairs them later.
 //!
-//! In one run, fewer disks than a quorum are damaged or lose writes, so that a quorum of good
-//! copies is left. A member that finds its disk damaged stays down. In runs with membership
-//! changes, the current configuration determines the quorum (see `changes`). Whatever happens
-//! within these limits, no data may be lost, and no client may get a wrong response.
+//! The nemesis damages a disk, or makes it lose writes, only if a quorum of intact disks remains. A
+//! member that finds its disk damaged stays down until it is readmitted. In runs with membership
+//! changes, the current configuration determines the quorum (see `changes`). Within these limits,
+//! no data may be lost, and no client may get a wrong response.
 
 use std::io::ErrorKind;
 
@@ -12,10 +12,11 @@ use raft_node::raft::{Body, EntryId, Message, Term};
 use raft_node::storage::testing::Fault as DiskFault;
 
 use crate::faults::{Fault, Whom};
+use crate::member::Damage;
 use crate::member::processes::Termination;
-use crate::simulator::{Damage, SimEvent, Simulator};
+use crate::simulator::{SimEvent, Simulator};
 
-/// What ends a fault.
+/// An action that ends a fault.
 #[derive(Clone, Debug)]
 pub enum Repair {
     /// These links (from, to) work again.
@@ -43,7 +44,7 @@ impl Simulator {
             return;
         }
         let decision = self.plan.decisions[decision].clone();
-        self.tell(|| format!("-- {:?}", decision.fault));
+        self.print_trace(|| format!("-- {:?}", decision.fault));
         self.trace(11, 0, decision.at_us);
         match decision.fault {
             Fault::Partition { set, for_us } => {
@@ -69,25 +70,25 @@ impl Simulator {
             Fault::SlowLink { from, to, by_us, for_us } => {
                 self.stats.slow_links += 1;
                 self.network.link(from, to).slow_us += by_us;
-                self.later(for_us, Repair::Speed { from, to, by_us });
+                self.schedule_repair(for_us, Repair::Speed { from, to, by_us });
             }
-            Fault::Disconnect { one, other } => {
+            Fault::Disconnect { first, second } => {
                 self.stats.disconnects += 1;
-                self.disconnect(one, other);
+                self.disconnect(first, second);
             }
             Fault::Refuse { whom, for_us } => {
                 let at = self.whom(whom);
                 self.stats.refusals += 1;
                 self.refuse(at);
-                self.later(for_us, Repair::Dialling { at });
+                self.schedule_repair(for_us, Repair::Dialling { at });
             }
             Fault::VoteRequest { at, candidate, terms_ahead } => {
                 self.ask_vote(at, candidate, terms_ahead);
             }
             Fault::Transfer { to } => self.ask_transfer(to),
-            Fault::Change { via, wanted, one, other, starts_us } => {
+            Fault::Change { via, wanted, first, second, starts_us } => {
                 let at = self.whom(via);
-                self.ask_change(at, wanted, (one, other), starts_us);
+                self.ask_change(at, wanted, (first, second), starts_us);
             }
             Fault::Revive { which } => self.revive(which),
             Fault::PowerCut { set, down_us } => {
@@ -99,7 +100,7 @@ impl Simulator {
         }
     }
 
-    /// Faults of one member.
+    /// Injects a fault that affects one member.
     fn inject_at_member(&mut self, fault: Fault) {
         match fault {
             Fault::Pause { whom, for_us } => self.pause(whom, for_us),
@@ -130,21 +131,21 @@ impl Simulator {
                 let at = self.whom(whom);
                 self.stats.clock_faults += 1;
                 self.members[at].clock_percent = percent;
-                self.later(for_us, Repair::Clock { at });
+                self.schedule_repair(for_us, Repair::Clock { at });
             }
             Fault::Wipe { whom } => self.wipe(whom),
             other => self.inject_at_disk(other),
         }
     }
 
-    /// Faults of one disk.
+    /// Injects a fault that affects one disk.
     fn inject_at_disk(&mut self, fault: Fault) {
         match fault {
             Fault::SlowDisk { whom, times, for_us } => {
                 let at = self.whom(whom);
                 self.stats.slow_disks += 1;
                 self.members[at].disk_slow = times;
-                self.later(for_us, Repair::Disk { at });
+                self.schedule_repair(for_us, Repair::Disk { at });
             }
             Fault::HungDisk { whom, for_us } => {
                 let at = self.whom(whom);
@@ -176,28 +177,30 @@ impl Simulator {
                 let disk = &self.members[at].disk;
                 disk.set_capacity(Some(disk.used_bytes() + room_bytes));
                 self.stats.disks_full += 1;
-                self.tell_disk_space(at, true);
-                self.later(for_us, Repair::DiskSpace { at });
+                self.notify_disk_space(at, true);
+                self.schedule_repair(for_us, Repair::DiskSpace { at });
             }
             Fault::BitRot { whom, place, down_us } => self.rot(whom, place, down_us),
             Fault::LostWrite { whom, operations } => {
-                self.lie(whom, operations, DiskFault::LoseWrite);
+                self.inject_silent_fault(whom, operations, DiskFault::LoseWrite);
             }
             Fault::MisdirectedWrite { whom, operations, sectors } => {
-                self.lie(whom, operations, DiskFault::MisdirectWrite { sectors });
+                self.inject_silent_fault(whom, operations, DiskFault::MisdirectWrite { sectors });
             }
-            other => unreachable!("{other:?} is no fault of one disk"),
+            other => unreachable!("{other:?} is not a disk fault"),
         }
     }
 
     fn whom(&self, whom: Whom) -> usize {
         match whom {
-            Whom::Member(at) => self.somebody(at),
-            Whom::Leader(otherwise) => self.leader().unwrap_or_else(|| self.somebody(otherwise)),
+            Whom::Member(at) => self.present_machine(at),
+            Whom::Leader(otherwise) => {
+                self.leader().unwrap_or_else(|| self.present_machine(otherwise))
+            }
         }
     }
 
-    fn later(&mut self, for_us: u64, repair: Repair) {
+    fn schedule_repair(&mut self, for_us: u64, repair: Repair) {
         let era = self.era;
         self.queue.push(self.now_us + for_us, SimEvent::Repair { repair, era });
     }
@@ -208,10 +211,10 @@ impl Simulator {
         let cut: Vec<_> = pairs.filter(|(from, to)| from != to && which(*from, *to)).collect();
         for (from, to) in &cut {
             self.network.link(*from, *to).cuts += 1;
-            self.doubt(*from, *to);
-            self.doubt(*to, *from);
+            self.schedule_keepalive(*from, *to);
+            self.schedule_keepalive(*to, *from);
         }
-        self.later(for_us, Repair::Links(cut));
+        self.schedule_repair(for_us, Repair::Links(cut));
     }
 
     fn pause(&mut self, whom: Whom, for_us: u64) {
@@ -223,7 +226,7 @@ impl Simulator {
         }
         self.stats.pauses += 1;
         member.paused_until_us = Some(until_us);
-        self.later(for_us, Repair::Resume { at, until_us });
+        self.schedule_repair(for_us, Repair::Resume { at, until_us });
     }
 
     fn power_cut(&mut self, at: usize, down_us: u64) {
@@ -233,7 +236,7 @@ impl Simulator {
         }
     }
 
-    /// SIGTERM: leadership is handed over; some time later the process ends.
+    /// Simulates SIGTERM: a leader transfers leadership, and the process exits some time later.
     fn stop(&mut self, whom: Whom, down_us: u64) {
         let at = self.whom(whom);
         let member = &self.members[at];
@@ -249,12 +252,12 @@ impl Simulator {
         let grace_us = self.rng.below(1_000_000);
         self.stopping.insert(at);
         self.queue.push(self.now_us + grace_us, SimEvent::Stopped { at, life });
-        // That ends its current life, so the start belongs to the next one.
+        // The exit increments `life`, so the start event must carry the next value.
         let start = SimEvent::Start { at, life: life + 1 };
         self.queue.push(self.now_us + grace_us + down_us, start);
     }
 
-    /// Empties a directory that every member has met.
+    /// Empties a member's data directory, but only if all other members know its directory id.
     fn wipe(&mut self, whom: Whom) {
         let at = self.whom(whom);
         if !self.may_damage(at) || !self.is_known_to_all(at) {
@@ -276,16 +279,16 @@ impl Simulator {
         disk.fault_at(disk.operations() + operations, fault);
     }
 
-    /// Whether one more disk may be damaged, or this one again.
+    /// Whether the disk of `at` is still intact, and may be damaged without endangering the quorum.
     fn may_damage(&self, at: usize) -> bool {
         if self.members[at].ruined || self.members[at].damage.is_some() {
             return false;
         }
-        if self.plan.changing() && !self.is_of_no_account(at) && !self.is_calm() {
+        if self.plan.changing() && !self.was_removed_permanently(at) && !self.is_calm() {
             return false;
         }
-        let voters = &self.checker.configurations.standing().voters;
-        self.is_of_no_account(at) || self.has_good_quorum(voters, Some(at))
+        let voters = &self.checker.configurations.current().voters;
+        self.was_removed_permanently(at) || self.has_good_quorum(voters, Some(at))
     }
 
     fn rot(&mut self, whom: Whom, place: u64, down_us: u64) {
@@ -296,15 +299,15 @@ impl Simulator {
             return;
         }
         let name = &names[(place % names.len() as u64) as usize];
-        let bits = disk.content(name).expect("it was listed").len() * 8;
+        let bits = disk.content(name).expect("the file was just listed").len() * 8;
         if bits == 0 {
             return;
         }
-        // Mostly where something was written, which is at the front.
+        // Usually flip a bit in the first 4 KiB, because the rest of a file is often blank.
         let most = if place >> 60 == 0 { bits } else { bits.min(8 * 4096) };
         let bit = (place >> 8) as usize % most;
         disk.flip_bit(name, bit);
-        self.tell(|| format!("bit {bit} of {name} of member {at} turns over"));
+        self.print_trace(|| format!("bit {bit} of {name} of member {at} is flipped"));
         let groups_then = Some(self.members[at].groups);
         self.members[at].damage = Some(Damage { operation: None, groups_then });
         self.stats.bits_rotten += 1;
@@ -314,7 +317,7 @@ impl Simulator {
     }
 
     /// Makes an upcoming write silently fail. A later power cut exposes it.
-    fn lie(&mut self, whom: Whom, operations: u64, fault: DiskFault) {
+    fn inject_silent_fault(&mut self, whom: Whom, operations: u64, fault: DiskFault) {
         let at = self.whom(whom);
         if !self.may_damage(at) {
             return;
@@ -327,7 +330,7 @@ impl Simulator {
             _ => self.stats.writes_misdirected += 1,
         }
         let for_us = self.rng.around(3_000_000);
-        self.later(for_us, Repair::Reveal { at });
+        self.schedule_repair(for_us, Repair::Reveal { at });
     }
 
     fn ask_transfer(&mut self, to: Option<usize>) {
@@ -353,7 +356,7 @@ impl Simulator {
         self.give(at, Event::Message(Message { from, to, term, body }));
     }
 
-    /// A fault ends.
+    /// Ends a fault.
     pub fn repair(&mut self, repair: Repair) {
         match repair {
             Repair::Links(cut) => {
@@ -371,15 +374,15 @@ impl Simulator {
             Repair::Disk { at } => self.members[at].disk_slow = 1,
             Repair::DiskSpace { at } => {
                 self.members[at].disk.set_capacity(None);
-                self.tell_disk_space(at, false);
+                self.notify_disk_space(at, false);
             }
             Repair::Clock { at } => self.members[at].clock_percent = 100,
             Repair::Reveal { at } => self.power_cut(at, 500_000),
         }
     }
 
-    /// A member learns whether the free space on its disk is short.
-    fn tell_disk_space(&mut self, at: usize, short: bool) {
+    /// Notifies a member whether its disk is short of space.
+    fn notify_disk_space(&mut self, at: usize, short: bool) {
         let member = &self.members[at];
         if member.process.is_some() && member.paused_until_us.is_none() {
             self.give(at, Event::DiskSpaceShort(short));
@@ -398,13 +401,13 @@ impl Simulator {
             member.disk_hung_until_us = 0;
             member.disk.set_capacity(None);
             member.disk.clear_faults();
-            self.tell_disk_space(at, false);
+            self.notify_disk_space(at, false);
             let member = &mut self.members[at];
             if member.paused_until_us.is_some() {
                 self.resume(at);
             }
             let member = &self.members[at];
-            if member.process.is_none() && self.has_a_place(at) {
+            if member.process.is_none() && self.should_run(at) {
                 let life = member.life;
                 self.queue.push(self.now_us, SimEvent::Start { at, life });
             }

@@ -1,13 +1,13 @@
 //! The links between members, which delay, lose, repeat, reorder and corrupt frames, and break.
 //!
-//! Two members have two connections, one dialled by each, and a port may refuse all that are
-//! dialled to it. The production code decides which of the two a message takes.
+//! Each pair of members has two connections, one dialled by each side. A fault may refuse all
+//! inbound connections of a member. The production code chooses the connection for each message.
 //!
-//! As with certificates, a connection shows who dialled it. Where it does not, two members that
-//! never met recognise each other by their address tokens, after each has dialled the other.
+//! By default a connection authenticates its dialler, as with certificates. Otherwise, two members
+//! authenticate their first contact by address tokens, after each has dialled the other.
 //!
-//! A connection has an epoch: frames that were in flight when it broke never arrive. A corrupted
-//! frame fails its checksum, never reaches a core, and breaks the connection.
+//! A connection's epoch increases when it breaks, and frames of an older epoch never arrive. A
+//! corrupted frame fails its checksum, never reaches the Raft core, and breaks the connection.
 
 use raft_node::node::Event;
 use raft_node::raft::peer_claim::ClaimCheck;
@@ -20,28 +20,28 @@ use crate::simulator::{CLUSTER, SimEvent, Simulator};
 /// One direction of one link.
 #[derive(Clone, Debug, Default)]
 pub struct Link {
-    /// How many faults cut it.
+    /// The number of active faults that cut this link.
     pub cuts: u32,
-    /// How much slower it is.
+    /// The extra latency that faults add.
     pub slow_us: u64,
     /// The epoch of the current connection.
     pub epoch: u32,
-    /// When the last message on it arrives.
+    /// The latest arrival time of the messages sent so far.
     last_us: u64,
 }
 
 /// The connection that one member dialled to another.
 #[derive(Clone, Debug, Default)]
 pub struct Connection {
-    /// The number of faults that refuse it. It is up if there is none.
+    /// The number of active faults that refuse this connection. It is up only at 0.
     refused: u32,
-    /// It broke, and the accepting side has not noticed.
+    /// Whether the connection broke without the accepting side noticing yet.
     unnoticed: bool,
-    /// Counts breakages.
+    /// Incremented whenever the connection breaks.
     epoch: u32,
 }
 
-/// How a message travels.
+/// The connection that carries a message, and the sender's credentials.
 #[derive(Clone, Copy, Debug)]
 pub struct Route {
     /// The member that dialled the connection.
@@ -59,13 +59,13 @@ pub struct Route {
 /// All links and connections.
 #[derive(Clone, Debug)]
 pub struct Network {
-    /// Connections show who dialled them.
+    /// Whether connections authenticate their dialler, as with certificates.
     pub certified: bool,
     members: usize,
     links: Vec<Link>,
-    /// Indexed by dialler and acceptor.
+    /// All connections, indexed by dialler and acceptor.
     connections: Vec<Connection>,
-    /// On whose connection a member last heard a peer.
+    /// For each member and peer, the connection on which the peer's last message arrived.
     heard: Vec<Dialled>,
 }
 
@@ -82,7 +82,7 @@ impl Network {
         }
     }
 
-    /// The link from one to another.
+    /// The link from member `from` to member `to`.
     pub fn link(&mut self, from: usize, to: usize) -> &mut Link {
         &mut self.links[from * self.members + to]
     }
@@ -96,12 +96,12 @@ impl Network {
         &mut self.connections[by * self.members + to]
     }
 
-    /// Whether `by` cannot reach `to` by a connection of its own.
+    /// Whether connections that `by` dials to `to` are refused.
     pub fn refuses(&self, by: usize, to: usize) -> bool {
         self.connections[by * self.members + to].refused > 0
     }
 
-    /// Whether `at` believes that its connection with `peer` is up.
+    /// Whether the connection with `peer` appears up to `at`, which may not have noticed a break.
     fn seems_open(&self, at: usize, peer: usize, dialled: Dialled) -> bool {
         match dialled {
             Dialled::Here => !self.refuses(at, peer),
@@ -179,7 +179,7 @@ impl Simulator {
         }
         if self.rng.per_million(plan.encode) {
             let copy = testing::carry(CLUSTER, message.clone(), |_| {});
-            assert_eq!(copy.as_ref(), Ok(&message), "a message is not what the wire made of it");
+            assert_eq!(copy.as_ref(), Ok(&message), "encoding and decoding changed a message");
             self.stats.encoded += 1;
         }
         self.convey(from, to, message);
@@ -233,23 +233,23 @@ impl Simulator {
         self.disconnect(from, to);
     }
 
-    /// The connections between two break, and both notice.
-    pub fn disconnect(&mut self, one: usize, other: usize) {
-        for (from, to) in [(one, other), (other, one)] {
+    /// Breaks the connections between two members, and notifies both.
+    pub fn disconnect(&mut self, first: usize, second: usize) {
+        for (from, to) in [(first, second), (second, first)] {
             self.network.link(from, to).epoch += 1;
-            self.tell_loss(to, from);
+            self.notify_loss(to, from);
         }
     }
 
     /// Lets a member notice soon that its connection with `peer` broke.
-    pub fn tell_loss(&mut self, at: usize, peer: usize) {
+    pub fn notify_loss(&mut self, at: usize, peer: usize) {
         let at_us = self.now_us + self.plan.links.latency_us + self.rng.below(3000);
         let life = self.members[at].life;
         self.queue.push(at_us, SimEvent::Lost { at, life, peer });
     }
 
-    /// Refuses all connections to `at`, and breaks existing inbound ones. The diallers notice at
-    /// once, `at` only after a silence.
+    /// Refuses new connections to `at`, and breaks its existing inbound connections. The diallers
+    /// notice at once, but `at` notices only after the keepalive timeout.
     pub fn refuse(&mut self, at: usize) {
         for peer in (0..self.members.len()).filter(|peer| *peer != at) {
             let connection = self.network.connection(peer, at);
@@ -258,20 +258,20 @@ impl Simulator {
             connection.unnoticed = true;
             let epoch = connection.epoch;
             if self.network.refuses(at, peer) {
-                self.tell_loss(peer, at);
+                self.notify_loss(peer, at);
             }
             let at_us = self.now_us + self.plan.links.keepalive_us;
             self.queue.push(at_us, SimEvent::Unheard { at, peer, epoch });
         }
     }
 
-    /// `at` notices a broken connection after a silence.
+    /// Handles the keepalive timeout after which `at` notices a broken inbound connection.
     pub fn notice_breakage(&mut self, at: usize, peer: usize, epoch: u32) {
         let connection = self.network.connection(peer, at);
         if connection.epoch == epoch && std::mem::take(&mut connection.unnoticed) {
             let lost = self.network.refuses(at, peer);
             if lost {
-                self.tell_loss(at, peer);
+                self.notify_loss(at, peer);
             }
         }
     }
@@ -281,22 +281,22 @@ impl Simulator {
         for peer in (0..self.members.len()).filter(|peer| *peer != at) {
             let connection = self.network.connection(peer, at);
             connection.refused = connection.refused.saturating_sub(1);
-            let stands = connection.refused == 0;
-            // A peer that is dialled again knows that the previous connection broke.
-            if stands && std::mem::take(&mut connection.unnoticed) {
-                self.tell_loss(at, peer);
+            let is_up = connection.refused == 0;
+            // The new connection from `peer` shows `at` that the previous connection broke.
+            if is_up && std::mem::take(&mut connection.unnoticed) {
+                self.notify_loss(at, peer);
             }
         }
     }
 
-    /// Schedules a keepalive check at both ends.
-    pub fn doubt(&mut self, at: usize, peer: usize) {
+    /// Schedules the keepalive timeout of `at` for its connection with `peer`.
+    pub fn schedule_keepalive(&mut self, at: usize, peer: usize) {
         let at_us = self.now_us + self.plan.links.keepalive_us + self.rng.below(100_000);
         let peer_life = self.members[peer].life;
         self.queue.push(at_us, SimEvent::Silence { at, peer, peer_life });
     }
 
-    /// A message arrives, if its connection is still up.
+    /// Delivers a message, if its connection is still up.
     pub fn arrive(&mut self, message: Message, route: Route) {
         let (from, to) = (Self::place(message.from), Self::place(message.to));
         let dialled = from + to - route.dialler;
@@ -331,13 +331,13 @@ impl Simulator {
         self.network.heard[place] =
             if route.dialler == to { Dialled::Here } else { Dialled::There };
         self.trace(2, to, message.term.0);
-        self.tell(|| format!("{from} to {to}, in {}: {:?}", message.term, message.body));
+        self.print_trace(|| format!("{from} to {to}, in {}: {:?}", message.term, message.body));
         self.give(to, Event::Message(message));
     }
 
-    /// Two members that have not met dial each other, so that each learns the other's token.
-    pub fn exchange_tokens(&mut self, one: usize, other: usize) {
-        for (from, to) in [(one, other), (other, one)] {
+    /// Lets two members dial each other for the first time, so that each learns the other's token.
+    pub fn exchange_tokens(&mut self, first: usize, second: usize) {
+        for (from, to) in [(first, second), (second, first)] {
             let dialled = &self.members[to];
             let answers = dialled.paused_until_us.is_none()
                 && self.network.passes(from, to)
@@ -350,7 +350,7 @@ impl Simulator {
         }
     }
 
-    /// A member learns that a connection broke.
+    /// Notifies `at` that its connection with `peer` broke.
     pub fn notice_loss(&mut self, at: usize, life: u32, peer: usize) {
         if self.lives(at, life) {
             self.trace(3, at, peer as u64);
@@ -358,14 +358,14 @@ impl Simulator {
         }
     }
 
-    /// A keepalive times out, unless the peer is up and reachable. Connections dialled by a process
-    /// that has since ended break; those of its successor stay up.
+    /// Handles a keepalive timeout: `at` loses `peer`, unless the same process is still up and
+    /// reachable. If the peer has restarted, the connections of its new process stay up.
     pub fn notice_silence(&mut self, at: usize, peer: usize, peer_life: u32) {
         let lives = self.lives(peer, peer_life);
         if lives && self.network.passes(at, peer) && self.network.passes(peer, at) {
             return;
         }
-        self.tell_loss(at, peer);
+        self.notify_loss(at, peer);
         if lives {
             self.network.link(peer, at).epoch += 1;
             // The peer notices only through its own keepalive.

@@ -28,7 +28,7 @@ pub mod stream {
     pub const MEMBERSHIP: u64 = 5;
     /// Whether members are far from each other.
     pub const DISTANCE: u64 = 6;
-    /// The keepers of leases: two streams.
+    /// The lease clients. They use two streams.
     pub const LEASES: u64 = 7;
     /// The watchers: two streams.
     pub const WATCHES: u64 = 9;
@@ -45,21 +45,21 @@ pub mod stream {
 pub struct Plan {
     /// The seed that the plan was drawn from.
     pub seed: u64,
-    /// How many members it begins with.
+    /// The number of initial members.
     pub members: usize,
-    /// How many machines wait to join; none where the members are fixed.
+    /// The number of machines that may join later; 0 if the membership is fixed.
     pub joiners: usize,
-    /// No member is removed on purpose at this number of voters.
+    /// Operators request no removal while the cluster has at most this many voters.
     pub voters_min: usize,
-    /// Replicas, which count among the joiners, and priorities.
+    /// The replicas and the leader priorities. Replicas are included in `joiners`.
     pub sites: Sites,
-    /// How long faults go on.
+    /// The duration of the fault phase.
     pub faulty_us: u64,
     /// The planned faults.
     pub decisions: Vec<Decision>,
     /// The length of a tick on a correct clock.
     pub tick_us: u64,
-    /// The core's timeouts, in ticks.
+    /// The heartbeat interval.
     pub heartbeat_ticks: u32,
     /// The shortest election timeout.
     pub election_ticks_min: u32,
@@ -73,24 +73,24 @@ pub struct Plan {
     pub pace: Pace,
     /// What the clients do.
     pub workload: Workload,
-    /// What the keepers of leases do.
+    /// The parameters of the lease clients.
     pub keeping: Keeping,
     /// What the watchers do.
     pub watching: Watching,
-    /// Who administers users and roles; none where everybody may do anything.
+    /// The parameters of the clients that administer users and roles; `None` in runs without auth.
     pub administering: Option<Administering>,
 }
 
 /// Limits that are large in production and small here, so that they are reached.
 #[derive(Clone, Copy, Debug)]
 pub struct Sizes {
-    /// The log's files.
+    /// The settings of the log's segment files.
     pub options: Options,
-    /// Log kept in memory.
+    /// The size of the log cache.
     pub cache_bytes: usize,
     /// The minimum log size that triggers a snapshot.
     pub snapshot_log_bytes: u64,
-    /// Entries in one append.
+    /// The maximum size of the entries in one append.
     pub append_bytes: usize,
     /// Appends in flight to one follower.
     pub inflight_messages: usize,
@@ -98,11 +98,11 @@ pub struct Sizes {
     pub inflight_bytes: usize,
     /// Uncommitted bytes that a leader accepts.
     pub uncommitted_bytes: usize,
-    /// Bytes handed out for application.
+    /// The maximum size of the committed entries in one `Ready`.
     pub ready_bytes: usize,
-    /// Requests that wait.
+    /// The maximum number of pending proposals, and of pending reads.
     pub requests: usize,
-    /// A piece of a snapshot on the wire.
+    /// The size of one piece of a snapshot transfer.
     pub piece_bytes: usize,
 }
 
@@ -113,17 +113,17 @@ pub struct Links {
     pub latency_us: u64,
     /// Additional random latency.
     pub jitter_us: u64,
-    /// Messages may overtake each other.
+    /// Whether messages may overtake each other.
     pub reorder: bool,
-    /// Messages lost.
+    /// The probability that a message is lost.
     pub lose: u32,
-    /// Messages that arrive twice.
+    /// The probability that a message arrives twice.
     pub duplicate: u32,
-    /// Frames damaged on the way.
+    /// The probability that a frame is corrupted.
     pub corrupt: u32,
-    /// Intact frames that are passed through the codec.
+    /// The probability that an intact message is encoded and decoded, to test the codec.
     pub encode: u32,
-    /// How long silence lasts until a connection is taken for dead.
+    /// The keepalive timeout, after which a silent connection counts as dead.
     pub keepalive_us: u64,
 }
 
@@ -138,7 +138,7 @@ pub struct Pace {
     pub apply_us: u64,
     /// The time to save a chunk of a snapshot.
     pub save_us: u64,
-    /// The probability, per million, that a driver turn takes in more events before it acts.
+    /// The probability, per million, that the driver waits for more events before it flushes.
     pub coalesce: u32,
 }
 
@@ -147,15 +147,15 @@ pub struct Pace {
 pub struct Workload {
     /// The number of clients.
     pub clients: usize,
-    /// Between two bursts of one client.
+    /// The mean pause between two bursts of one client.
     pub pause_us: u64,
-    /// Requests in a burst.
+    /// The mean number of requests in a burst.
     pub burst: u64,
-    /// Between two requests of a burst.
+    /// The mean pause between two requests of a burst.
     pub think_us: u64,
     /// How long a client waits for an answer.
-    pub patience_us: u64,
-    /// Different keys.
+    pub timeout_us: u64,
+    /// The number of distinct keys.
     pub keys: u64,
     /// The longest value.
     pub value_bytes: u64,
@@ -165,7 +165,7 @@ pub struct Workload {
     pub requests_max: usize,
 }
 
-/// How long runs go on.
+/// The duration of a run, in simulated time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Length {
     /// For a test: about a minute.
@@ -177,11 +177,11 @@ pub enum Length {
 /// The part of a plan that remains during shrinking.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cut {
-    /// The decisions that stay, by number; `None`: all.
+    /// The indexes of the planned faults to keep; `None` keeps all.
     pub keep: Option<Vec<usize>>,
-    /// How long faults go on.
+    /// Overrides the duration of the fault phase.
     pub faulty_us: Option<u64>,
-    /// How many requests there are.
+    /// Overrides the maximum number of requests.
     pub requests_max: Option<usize>,
 }
 
@@ -209,7 +209,8 @@ impl Plan {
         let election_ticks_min = heartbeat_ticks * rng.between(2, 4) as u32 + 1;
         let election_ticks_max = election_ticks_min + rng.between(1, 8) as u32;
         let mut sizes = sizes(&mut rng);
-        // If normal conditions looked like faults, the run would prove nothing about healing.
+        // Keep normal latencies well below the election timeout. Otherwise they would act as
+        // faults, and the run could not check recovery.
         let timeout_us = heartbeat_us / u64::from(heartbeat_ticks) * u64::from(election_ticks_min);
         let mut links = links(&mut rng, timeout_us / 15);
         let pace = pace(&mut rng, timeout_us / 20);
@@ -277,18 +278,18 @@ impl Plan {
         self.members + self.joiners
     }
 
-    /// Whether members come and go.
+    /// Whether the run has membership changes.
     pub fn changing(&self) -> bool {
         self.joiners > 0
     }
 
     /// The configured addresses of the initial members.
     pub fn first_addresses(&self) -> BTreeMap<NodeId, String> {
-        let id = |at: usize| NodeId::new(at as u64 + 1).expect("counted from one");
+        let id = |at: usize| NodeId::new(at as u64 + 1).expect("ids start at 1");
         (0..self.members).map(|at| (id(at), address(at, 0))).collect()
     }
 
-    /// The settings of a member in one of its lives.
+    /// The engine settings for one start of a member.
     pub fn engine(
         &self,
         (id, directory): (NodeId, DirectoryId),
@@ -311,7 +312,7 @@ impl Plan {
                 append_bytes_max: sizes.append_bytes,
                 inflight_messages_max: sizes.inflight_messages,
                 inflight_bytes_max: sizes.inflight_bytes,
-                // Each member submits its share.
+                // Scale the limit by the cluster size, because every member submits proposals.
                 uncommitted_bytes_max: sizes.uncommitted_bytes * self.members,
                 reads_pending_max: sizes.requests,
                 ready_bytes_max: sizes.ready_bytes,
@@ -338,17 +339,17 @@ impl Plan {
     }
 }
 
-/// Where a machine is reached; each has several addresses.
+/// The address number `which` of machine `at`. Each machine has several addresses.
 pub fn address(at: usize, which: usize) -> String {
     format!("machine{at}:{}", 5001 + which)
 }
 
-/// A run whose members come and go.
+/// The parameters of a run with membership changes.
 struct Changing {
     members: usize,
     joiners: usize,
     voters_min: usize,
-    /// Between two requests.
+    /// The mean interval between two membership requests.
     every_us: u64,
 }
 
@@ -404,8 +405,8 @@ fn links(rng: &mut Rng, most_us: u64) -> Links {
     }
 }
 
-/// Makes members distant: a round trip takes most of an election timeout, and a follower's read
-/// more than one. Such latency needs large in-flight windows.
+/// Simulates distant members: a round trip takes up to 85 % of an election timeout, so a follower's
+/// read can exceed the timeout. Also enlarges the in-flight windows to suit that latency.
 fn go_far(rng: &mut Rng, timeout_us: u64, links: &mut Links, sizes: &mut Sizes) {
     let round_trip_us = timeout_us * rng.pick(&[30, 60, 85]) / 100;
     links.latency_us = round_trip_us * 45 / 100;
@@ -439,7 +440,7 @@ fn workload(rng: &mut Rng, length: Length) -> Workload {
         pause_us: rng.between(low, high) * 1_000_000,
         burst: rng.between(3, 40),
         think_us: rng.pick(&[100, 5000, 50_000]),
-        patience_us: rng.between(300, 8000) * 1000,
+        timeout_us: rng.between(300, 8000) * 1000,
         keys: rng.between(1, 12),
         value_bytes: rng.pick(&[8, 100, 1500]),
         reads: rng.between(10, 70),

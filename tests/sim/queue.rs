@@ -1,5 +1,4 @@
-//! The events of a run, in order of time; those at the same time in the order in which they were
-//! added.
+//! The event queue of a run, ordered by time. Simultaneous events keep their insertion order.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -18,13 +17,13 @@ impl<T> Queue<T> {
         Self { heap: BinaryHeap::new(), slots: Vec::new(), free: Vec::new(), planned: 0 }
     }
 
-    /// Schedules `what` for `at_us`.
-    pub fn push(&mut self, at_us: u64, what: T) {
+    /// Schedules `event` for `at_us`.
+    pub fn push(&mut self, at_us: u64, event: T) {
         let slot = if let Some(slot) = self.free.pop() {
-            self.slots[slot as usize] = Some(what);
+            self.slots[slot as usize] = Some(event);
             slot
         } else {
-            self.slots.push(Some(what));
+            self.slots.push(Some(event));
             (self.slots.len() - 1) as u32
         };
         self.planned += 1;
@@ -39,8 +38,8 @@ impl<T> Queue<T> {
     /// Removes the next event.
     pub fn pop(&mut self) -> Option<(u64, T)> {
         let Reverse((at_us, _, slot)) = self.heap.pop()?;
-        let what = self.slots[slot as usize].take().expect("a planned thing is in its slot");
+        let event = self.slots[slot as usize].take().expect("a scheduled event is in its slot");
         self.free.push(slot);
-        Some((at_us, what))
+        Some((at_us, event))
     }
 }

@@ -22,7 +22,7 @@ impl Rng {
         word ^ (word >> 31)
     }
 
-    /// A number below `bound`; 0 if that is 0.
+    /// A number below `bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         if bound == 0 { 0 } else { self.next() % bound }
     }
@@ -42,7 +42,8 @@ impl Rng {
         parts > 0 && self.below(1_000_000) < u64::from(parts)
     }
 
-    /// A time of that mean, now and then much longer: roughly exponential, in integers alone.
+    /// A roughly exponentially distributed number with the given mean. Uses only integer
+    /// arithmetic.
     pub fn around(&mut self, mean: u64) -> u64 {
         let halvings = u64::from(self.next().trailing_zeros());
         let step = mean * 7 / 10;

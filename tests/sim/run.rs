@@ -1,5 +1,6 @@
-//! The course of one run: first faults; then all of them are healed; then the cluster must work and
-//! agree, every request must have its reply, and the checkers must accept the clients' history.
+//! The phases of one run. First faults are injected, and then all are healed. After that the
+//! cluster must serve and converge, every request must have a response, and the checkers must
+//! accept the clients' history.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -15,7 +16,7 @@ use crate::runner::stats::Stats;
 use crate::simulator::Simulator;
 use crate::workloads::clients::What;
 
-/// More than enough for the disks and the queues of a run in which nothing is wrong.
+/// A generous allowance for the disk and queueing delays of a request in a healthy cluster.
 const SERVICE_US: u64 = 5_000_000;
 
 /// The result of one seed.
@@ -23,9 +24,9 @@ const SERVICE_US: u64 = 5_000_000;
 pub struct Report {
     /// The counts of events.
     pub stats: Stats,
-    /// The same in two runs of one seed.
+    /// A hash of the trace. Two runs of the same seed must have the same hash.
     pub trace_hash: u64,
-    /// Rare paths that were taken.
+    /// How often each coverage mark was hit.
     pub hits: BTreeMap<Mark, u64>,
     /// The violation, and where it was detected.
     pub violation: Option<String>,
@@ -61,7 +62,7 @@ impl Run {
         let mut simulator = None;
         let outcome = quietly(AssertUnwindSafe(|| {
             let simulator = simulator.insert(Simulator::new(plan, self.verbose));
-            live(simulator);
+            run_phases(simulator);
         }));
         testpoints::set_mutant(None);
         report.hits = testpoints::take_hits();
@@ -85,32 +86,36 @@ impl Run {
     }
 }
 
-fn live(simulator: &mut Simulator) {
+fn run_phases(simulator: &mut Simulator) {
     simulator.run_until(simulator.plan.faulty_us);
-    simulator.tell(|| "== everything heals".to_owned());
+    simulator.print_trace(|| "== everything heals".to_owned());
     simulator.heal();
     let election_us = simulator.plan.election_us();
-    let patience_us = 60 * election_us + 30_000_000;
-    simulator.disks_are_rebuilt(simulator.now_us + patience_us);
-    simulator.work_again(patience_us);
-    simulator.priorities_settle(simulator.now_us + patience_us);
-    simulator.agree(simulator.now_us + patience_us);
-    simulator.watches_catch_up(simulator.now_us + patience_us);
+    let timeout_us = 60 * election_us + 30_000_000;
+    simulator.disks_are_rebuilt(simulator.now_us + timeout_us);
+    simulator.check_all_serve(timeout_us);
+    simulator.priorities_settle(simulator.now_us + timeout_us);
+    simulator.check_convergence(simulator.now_us + timeout_us);
+    simulator.watches_catch_up(simulator.now_us + timeout_us);
     simulator.leases_run_out();
-    simulator.leader_not_dialled();
-    simulator.owe_nothing();
+    simulator.check_leader_refusing_connections();
+    simulator.check_all_answered();
     simulator.check_histories();
 }
 
 impl Simulator {
-    /// Checks that every member that can run answers a write and a read. It fails after
-    /// `patience_us` without progress: with windows of one entry, a machine that starts only now is
-    /// slow. Unanswered requests are retried with backoff: with a log cache of a few entries, the
-    /// retries of lagging members would outrun the snapshots that they need. The retries themselves
-    /// advance the log, so a run in which one is never answered must also end.
-    fn work_again(&mut self, patience_us: u64) {
-        let hopeless_us = self.now_us + 20 * patience_us;
-        let (mut deadline_us, mut behind) = (self.now_us + patience_us, self.furthest_behind());
+    /// Checks that every member with a usable disk answers a write and a read.
+    ///
+    /// The check fails after `timeout_us` without progress. Progress extends the deadline, because
+    /// a new member catches up slowly with an in-flight window of one entry. The retries themselves
+    /// advance the log, so the total time is limited too.
+    ///
+    /// Failed requests are retried with backoff. Otherwise, with a tiny log cache, the retries
+    /// would advance the log faster than snapshots can bring lagging members up to date.
+    fn check_all_serve(&mut self, timeout_us: u64) {
+        let final_deadline_us = self.now_us + 20 * timeout_us;
+        let mut deadline_us = self.now_us + timeout_us;
+        let mut behind = self.furthest_behind();
         let mut wanted: Vec<(usize, bool, Option<CallId>)> =
             self.sound().into_iter().flat_map(|at| [(at, false, None), (at, true, None)]).collect();
         let (mut again_us, mut wait_us) = (self.now_us, 200_000);
@@ -118,17 +123,17 @@ impl Simulator {
         while !wanted.is_empty() {
             let before = std::mem::replace(&mut behind, self.furthest_behind());
             if behind > before {
-                deadline_us = hopeless_us.min(self.now_us + patience_us);
+                deadline_us = final_deadline_us.min(self.now_us + timeout_us);
             }
             assert!(
                 self.now_us < deadline_us,
                 "liveness: {} requests to healed members are unanswered: {wanted:?}; {}",
                 wanted.len(),
-                self.standing()
+                self.describe_members()
             );
             let again = self.now_us >= again_us;
             if again {
-                wait_us = (wait_us * 3 / 2).min(patience_us / 3);
+                wait_us = (wait_us * 3 / 2).min(timeout_us / 3);
                 again_us = self.now_us + wait_us;
             }
             for (at, reads, call_id) in wanted.iter_mut().filter(|_| again) {
@@ -156,7 +161,7 @@ impl Simulator {
     }
 
     /// Checks that all members converge to the same state before `deadline_us`.
-    fn agree(&mut self, deadline_us: u64) {
+    fn check_convergence(&mut self, deadline_us: u64) {
         loop {
             let sound = self.sound();
             let members = || self.up().filter(|(at, _)| sound.contains(at)).map(|(_, p)| p);
@@ -164,32 +169,37 @@ impl Simulator {
             let last: Vec<Index> = members().map(|p| p.engine.raft().last_index()).collect();
             let leaders: Vec<_> = members().map(|p| p.engine.raft().leader()).collect();
             let is_member = |id: NodeId| sound.contains(&Self::place(id));
-            let led = leaders.iter().all(|one| one.is_some_and(is_member) && *one == leaders[0]);
-            let standing = self.checker.configurations.standing();
+            let led =
+                leaders.iter().all(|leader| leader.is_some_and(is_member) && *leader == leaders[0]);
+            let current = self.checker.configurations.current();
             let ready = members().all(|p| p.engine.caught_up());
-            let agreed = members().all(|p| p.engine.raft().membership() == &**standing);
+            let agreed = members().all(|p| p.engine.raft().membership() == &**current);
             let stay = sound.is_disjoint(&self.stopping);
-            let settled = stay && applied.len() == sound.len() && self.is_final(standing);
+            let settled = stay && applied.len() == sound.len() && self.is_final(current);
             let all = led && ready && agreed && settled;
             if all && applied.iter().chain(&last).all(|index| *index == applied[0]) {
                 break;
             }
-            assert!(self.now_us < deadline_us, "convergence: {}", self.standing());
+            assert!(
+                self.now_us < deadline_us,
+                "the members do not converge: {}",
+                self.describe_members()
+            );
             self.run_until(self.now_us + 50_000);
         }
         self.changes_hold();
         for at in self.sound() {
-            let process = self.members[at].process.as_ref().expect("it is up");
-            let machine = process.machine.read().expect("nobody panics with the lock held");
+            let process = self.members[at].process.as_ref().expect("the member is running");
+            let machine = process.machine.read().expect("the lock is not poisoned");
             self.checker.state(at, process.applied(), &machine);
         }
     }
 
-    /// Nobody can dial the leader, which dials everybody: the followers serve all the same, or
-    /// another member leads soon.
-    fn leader_not_dialled(&mut self) {
+    /// Checks that all members keep serving while the leader refuses inbound connections. Either
+    /// the followers use the connections that the leader dialled, or another member soon leads.
+    fn check_leader_refusing_connections(&mut self) {
         let Some(leader) = self.leader() else { return };
-        self.tell(|| format!("== nobody can dial {leader}"));
+        self.print_trace(|| format!("== nobody can dial {leader}"));
         self.refuse(leader);
         let round_trip_us = 2 * (self.plan.links.latency_us + self.plan.links.jitter_us);
         let limit_us = 2 * self.plan.election_us() + 20 * round_trip_us + SERVICE_US;
@@ -215,26 +225,27 @@ impl Simulator {
             }
             assert!(
                 self.now_us < deadline_us,
-                "liveness: member {at} does not serve, and nobody can dial the leader; {}",
-                self.standing()
+                "liveness: member {at} does not serve while the leader refuses connections; {}",
+                self.describe_members()
             );
         }
     }
 
     /// Checks that every request that a live member accepted was answered by its deadline.
-    fn owe_nothing(&mut self) {
-        // A member that was removed without its disk goes on asking to be taken back.
+    fn check_all_answered(&mut self) {
+        // Check only the requests made so far: a removed member that lost its disk keeps sending
+        // rejoin requests.
         let asked = CallId(self.requests.len());
         self.run_until(self.now_us + 8_000_000);
         for (at, process) in self.up() {
             let owed: Vec<_> = process.open.range(..asked).collect();
-            assert!(owed.is_empty(), "member {at} still owes {owed:?}");
-            assert_eq!(process.engine.proposals_pending(), 0, "member {at} keeps proposals");
+            assert!(owed.is_empty(), "member {at} never answered {owed:?}");
+            assert_eq!(process.engine.proposals_pending(), 0, "member {at} leaks proposals");
         }
     }
 
-    /// The progress of the member that lags most. Removed members that never learn of their removal
-    /// make no progress, and are ignored.
+    /// The lowest applied index of the current members. Removed members are ignored, because they
+    /// make no progress and may never learn of their removal.
     fn furthest_behind(&self) -> u64 {
         let sound = self.sound();
         let counts = self.up().filter(|(at, _)| sound.contains(at));
@@ -246,13 +257,13 @@ impl Simulator {
     pub fn check_histories(&mut self) {
         self.stats.operations_checked = self.history.operations.len() as u64;
         let log = self.checker.log();
-        self.tell(|| format!("the log is known: {}", log.is_some()));
+        self.print_trace(|| format!("the log is known: {}", log.is_some()));
         for operation in &self.history.operations {
             let Request::Write(command) = &operation.request else { continue };
             let there =
                 log.iter().flat_map(|log| &log.commands).any(|(_, logged)| logged == command);
             if there && matches!(operation.outcome, Outcome::NoEffect { .. }) {
-                self.tell(|| format!("denied, and in the log: {operation:?}"));
+                self.print_trace(|| format!("refused, but found in the log: {operation:?}"));
             }
         }
         if let Some(log) = &log {
@@ -263,8 +274,8 @@ impl Simulator {
             let commands = log.as_ref().map(|log| &log.commands[..]);
             revisions::check(&self.history, commands).expect_linearizable();
         }
-        // Many writes with unknown outcome may exhaust the search. The checker by revisions has
-        // already accepted the history; such cases are counted.
+        // The register checker's search may give up if many writes have an unknown outcome. Only
+        // count such cases, since the revision checker has already accepted the history.
         match register::check(&self.history) {
             Verdict::Undecided(_) => self.stats.searches_undecided += 1,
             verdict @ (Verdict::Linearizable | Verdict::Violation(_)) => {
@@ -273,9 +284,9 @@ impl Simulator {
         }
     }
 
-    /// The state of every member, for a report.
-    fn standing(&self) -> String {
-        let one = |(at, process): (usize, &Process)| {
+    /// Describes the state of every running member, for a failure message.
+    fn describe_members(&self) -> String {
+        let describe = |(at, process): (usize, &Process)| {
             let raft = process.engine.raft();
             format!(
                 "{at}: {:?} in {} of {:?}, log {} to {}, committed {}, applied {}",
@@ -288,8 +299,8 @@ impl Simulator {
                 process.applied(),
             )
         };
-        let lines: Vec<String> = self.up().map(one).collect();
-        format!("{}; under {:?}", lines.join("; "), self.checker.configurations.standing())
+        let lines: Vec<String> = self.up().map(describe).collect();
+        format!("{}; under {:?}", lines.join("; "), self.checker.configurations.current())
     }
 }
 
@@ -302,8 +313,8 @@ pub fn silence_panics() {
     let loud = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
         let caught = QUIET.with_borrow_mut(|quiet| {
-            let Some(told) = quiet else { return false };
-            told.push(info.to_string());
+            let Some(messages) = quiet else { return false };
+            messages.push(info.to_string());
             true
         });
         if !caught {
@@ -312,10 +323,10 @@ pub fn silence_panics() {
     }));
 }
 
-/// Runs `work`; a panic becomes its message.
+/// Runs `work`, and returns the message of a panic as an error instead of printing it.
 fn quietly(work: impl FnOnce() + panic::UnwindSafe) -> Result<(), String> {
     QUIET.set(Some(Vec::new()));
     let outcome = panic::catch_unwind(work);
-    let told = QUIET.take().unwrap_or_default();
-    outcome.map_err(|_| told.first().cloned().unwrap_or_else(|| "a panic".to_owned()))
+    let messages = QUIET.take().unwrap_or_default();
+    outcome.map_err(|_| messages.first().cloned().unwrap_or_else(|| "a panic".to_owned()))
 }

@@ -18,6 +18,7 @@ use raft_node::storage::testing::SimDisk;
 use tokio::runtime::Runtime;
 
 use crate::checks::Checker;
+use crate::member::Member;
 use crate::member::process::{CallId, Process};
 use crate::member::service;
 use crate::member::transfers::Transfer;
@@ -34,10 +35,11 @@ use crate::workloads::leases::{Keeper, Promises};
 use crate::workloads::users;
 use crate::workloads::watches::{Watch, Watcher};
 
-/// The name of every simulated cluster.
+/// The cluster id of every simulated cluster.
 pub const CLUSTER: u64 = 0x51_4d_55_4c_41_54_45_44;
 
-/// A simulated event. An event of a process carries its `life`, and is dropped when that life ends.
+/// A simulated event. `at` is the index of a member. `life` identifies one process of that member,
+/// and the event is dropped if that process has ended.
 pub enum SimEvent {
     /// The clock of a member ticks.
     Tick { at: usize, life: u32 },
@@ -45,37 +47,37 @@ pub enum SimEvent {
     Arrive { message: Message, route: Route },
     /// A member notices that a connection broke.
     Lost { at: usize, life: u32, peer: usize },
-    /// A keepalive timeout: the connection is declared dead, if it really is.
+    /// A keepalive timeout expires. The connection is reported as lost if the peer is unreachable.
     Silence { at: usize, peer: usize, peer_life: u32 },
-    /// Nothing was heard over a connection that a peer dialled, and that broke at this epoch.
+    /// The keepalive timeout expires for an inbound connection that broke at `epoch`.
     Unheard { at: usize, peer: usize, epoch: u32 },
-    /// The log's sync ends.
+    /// A sync of the log completes.
     Synced { at: usize, life: u32 },
-    /// A blank segment is made.
+    /// The creation of a spare log segment completes.
     Spare { at: usize, life: u32 },
-    /// A log writer that waits for free space checks whether there is some.
+    /// A log writer that is blocked by a full disk checks for free space.
     CheckDiskSpace { at: usize, life: u32 },
-    /// The owner of the state machine takes a step.
+    /// The applier takes a step.
     Applied { at: usize, life: u32 },
     /// The snapshot writer takes a step.
     Saved { at: usize, life: u32 },
     /// A snapshot's next piece arrives.
     Piece { transfer: u64 },
-    /// A part of a member has an event for its engine.
+    /// An event is delivered to a member's engine.
     Give { at: usize, life: u32, event: Event<CallId> },
     /// A client's request arrives.
     Request { at: usize, life: u32, call_id: CallId },
-    /// A read that may proceed executes on the store.
+    /// A read executes on the store, after its read index was applied.
     Look { at: usize, life: u32, call_id: CallId },
-    /// A client has something to do.
+    /// A client sends its next request.
     Wake { client: usize },
-    /// A keeper of a lease has something to do.
+    /// A lease client sends its next request.
     Keep { keeper: usize },
-    /// A watcher looks at its stream.
+    /// A watcher polls its stream.
     LookAtWatch { watcher: usize },
     /// A member's watch hub is notified of new changes.
     Announced { at: usize, life: u32 },
-    /// A client stops waiting.
+    /// A client's request times out.
     GiveUp { client: usize, call_id: CallId },
     /// The nemesis injects a fault.
     Inject { decision: usize },
@@ -83,111 +85,57 @@ pub enum SimEvent {
     Repair { repair: Repair, era: u32 },
     /// A member starts.
     Start { at: usize, life: u32 },
-    /// A member whose disk is lost asks to be taken back.
+    /// A member that lost its disk asks to be readmitted.
     AskToRejoin { at: usize, life: u32 },
-    /// A member that was asked to stop ends.
+    /// A member exits after a graceful shutdown.
     Stopped { at: usize, life: u32 },
-}
-
-/// Injected disk damage that the member must detect.
-#[derive(Clone, Copy, Debug)]
-pub struct Damage {
-    /// The disk operation at which it happens, if it is deferred.
-    pub operation: Option<u64>,
-    /// The number of groups synced when it happened.
-    pub groups_then: Option<u64>,
-}
-
-/// One member: its disk, which survives, and its process, which may not.
-pub struct Member {
-    /// Its id.
-    pub id: NodeId,
-    /// Its disk.
-    pub disk: SimDisk,
-    /// Its process, if it runs.
-    pub process: Option<Process>,
-    /// Counts starts and ends.
-    pub life: u32,
-    /// Its disk is damaged or empty, and the cluster has not readmitted it yet.
-    pub ruined: bool,
-    /// The damage injected into its disk.
-    pub damage: Option<Damage>,
-    /// The end of its pause.
-    pub paused_until_us: Option<u64>,
-    /// The events held back during the pause.
-    pub held: Vec<SimEvent>,
-    /// Ticks that it missed.
-    pub ticks_missed: u32,
-    /// The rate of its clock, in percent.
-    pub clock_percent: u64,
-    /// The factor by which syncs are slowed.
-    pub disk_slow: u64,
-    /// No sync completes before this time.
-    pub disk_hung_until_us: u64,
-    /// The power fails at an upcoming disk operation.
-    pub power_armed: bool,
-    /// The term in which it last spoke as a leader.
-    pub led: Term,
-    /// It was told that it was removed, and stopped.
-    pub retired: bool,
-    /// When its disk was found damaged.
-    pub ruined_us: u64,
-    /// How often its directory was lost, or damaged.
-    pub disks_lost: u64,
-    /// How often it was fully rebuilt.
-    pub disks_rebuilt: u64,
-    /// Groups synced, over all lives.
-    pub groups: u64,
-    /// The release that it runs.
-    pub release: Release,
 }
 
 /// The state of a whole simulation.
 pub struct Simulator {
     /// The parameters of the run.
     pub plan: Plan,
-    /// The time.
+    /// The simulated time.
     pub now_us: u64,
     /// The future events.
     pub queue: Queue<SimEvent>,
-    /// For the network and for timing.
+    /// Random numbers for the network and for timing.
     pub rng: Rng,
-    /// For the clients.
+    /// Random numbers for the clients.
     pub workload_rng: Rng,
     /// The members.
     pub members: Vec<Member>,
-    /// The clients of this member use commands that only a later release understands.
+    /// The member whose clients use commands that only a later release understands.
     pub speaks_later: Option<usize>,
     /// The members that were asked to stop, and exit soon.
     pub stopping: BTreeSet<usize>,
-    /// The members whose operators have named the current members.
+    /// The members that an operator has reconfigured with the current member list.
     pub named: BTreeSet<usize>,
     /// The links.
     pub network: Network,
-    /// Snapshots in transfer, and the lanes (from, to) that they occupy. A lane's value says
-    /// whether another snapshot is queued.
+    /// The snapshot transfers in progress, by id.
     pub transfers: BTreeMap<u64, Transfer>,
-    /// Lanes in use.
+    /// The lanes (from, to) that carry a snapshot. The value says whether another one is queued.
     pub lanes: BTreeMap<(usize, usize), bool>,
-    /// Numbers transfers.
+    /// The number of snapshot transfers so far, which is also the id of the latest.
     pub transfers_begun: u64,
     /// The clients.
     pub clients: Vec<Client>,
-    /// For users and those who administer them.
+    /// Random numbers for users and their administrators.
     pub users_rng: Rng,
     /// The number of administrative requests so far.
     pub administered: u64,
-    /// For the timers of servers.
+    /// The runtime that provides the servers' timers.
     pub runtime: Runtime,
-    /// The keepers of leases.
+    /// The lease clients.
     pub keepers: Vec<Keeper>,
-    /// For the keepers.
+    /// Random numbers for the lease clients.
     pub lease_rng: Rng,
-    /// The guarantees given to the keepers.
+    /// The guaranteed and the actual expiry times of the leases.
     pub promises: Promises,
     /// The watchers.
     pub watchers: Vec<Watcher>,
-    /// For the watchers.
+    /// Random numbers for the watchers.
     pub watch_rng: Rng,
     /// Watches that have ended.
     pub watched: Vec<Watch>,
@@ -199,13 +147,13 @@ pub struct Simulator {
     pub checker: Checker,
     /// The requested changes of the membership.
     pub asked: Vec<Asked>,
-    /// When the last one was asked for.
+    /// When a membership change was last requested or finished.
     pub asked_us: u64,
-    /// Counts.
+    /// The event counters.
     pub stats: Stats,
-    /// Repairs scheduled in an earlier era are ignored: those faults have already ended.
+    /// Incremented when all faults are healed. Repairs scheduled in an earlier era are ignored.
     pub era: u32,
-    /// No more faults are injected.
+    /// Whether the fault phase is over.
     pub healed: bool,
     /// Whether to print a trace.
     pub verbose: bool,
@@ -213,7 +161,7 @@ pub struct Simulator {
 }
 
 impl Simulator {
-    /// The run of `plan`, with all members about to start.
+    /// Creates the simulation of `plan`, with all initial members about to start.
     pub fn new(plan: Plan, verbose: bool) -> Self {
         let places = plan.places();
         let first = Configuration::of_voters((0..plan.members).map(Self::id));
@@ -299,8 +247,8 @@ impl Simulator {
             self.now_us = until_us;
             return false;
         }
-        let (at_us, what) = self.queue.pop().expect("the next was just seen");
-        assert!(at_us >= self.now_us, "time goes on");
+        let (at_us, what) = self.queue.pop().expect("the queue is not empty");
+        assert!(at_us >= self.now_us, "simulated time went backwards");
         self.now_us = at_us;
         self.stats.events += 1;
         self.dispatch(what);
@@ -317,27 +265,27 @@ impl Simulator {
         self.trace.finish()
     }
 
-    /// Puts something into the trace.
+    /// Adds an event to the trace hash.
     pub fn trace(&mut self, what: u8, at: usize, detail: u64) {
         (self.now_us, what, at, detail).hash(&mut self.trace);
     }
 
-    /// Prints something, if a trace is requested.
-    #[expect(clippy::print_stdout, reason = "the trace of a seed is asked for")]
-    pub fn tell(&self, what: impl FnOnce() -> String) {
+    /// Prints a line, if a trace is requested.
+    #[expect(clippy::print_stdout, reason = "the user asked for the trace")]
+    pub fn print_trace(&self, what: impl FnOnce() -> String) {
         if self.verbose {
             println!("{:11.6} {}", self.now_us as f64 / 1e6, what());
         }
     }
 
-    /// Whether that life of that member still goes on.
+    /// Whether the process of member `at` with the incarnation number `life` is still running.
     pub fn lives(&self, at: usize, life: u32) -> bool {
         self.members[at].life == life && self.members[at].process.is_some()
     }
 
-    /// The process of a member that runs.
+    /// The process of member `at`, which must be running.
     pub fn process(&mut self, at: usize) -> &mut Process {
-        self.members[at].process.as_mut().expect("the caller has seen that it runs")
+        self.members[at].process.as_mut().expect("the member is running")
     }
 
     /// The running members.
@@ -354,7 +302,7 @@ impl Simulator {
             .map(|(at, _)| at)
     }
 
-    /// A member's initial configuration; empty for one that joins.
+    /// A member's initial configuration; empty for a member that joins later.
     pub fn first_members(&self, at: usize) -> Configuration {
         let first = if at < self.plan.members { self.plan.members } else { 0 };
         Configuration::of_voters((0..first).map(Self::id))
@@ -367,10 +315,10 @@ impl Simulator {
 
     /// The id of a machine.
     pub fn id(at: usize) -> NodeId {
-        NodeId::new(at as u64 + 1).expect("counted from one")
+        NodeId::new(at as u64 + 1).expect("ids start at 1")
     }
 
-    /// A member by its id.
+    /// The index of the member `id`.
     pub fn place(id: NodeId) -> usize {
         id.get() as usize - 1
     }
@@ -454,9 +402,9 @@ impl Simulator {
         None
     }
 
-    /// Resumes a paused process. As the driver does, it takes in finished work, messages of peers
-    /// and clients, and then the missed ticks, before it acts. Or the ticks come first, because the
-    /// peers' messages are still in the sockets.
+    /// Resumes a paused process. Like the driver, it handles finished work, peer messages, client
+    /// requests and then the missed ticks, before it flushes. Half of the time the ticks come
+    /// first, as if the peers' messages were still in the sockets.
     pub fn resume(&mut self, at: usize) {
         let member = &mut self.members[at];
         member.paused_until_us = None;
@@ -484,7 +432,7 @@ impl Simulator {
         self.burst(at, life, ticks);
     }
 
-    /// Delivers `ticks` ticks at once, up to the number that the real node's clock hands out.
+    /// Delivers `ticks` ticks at once, with the same upper limit as the production clock.
     pub fn burst(&mut self, at: usize, life: u32, ticks: u32) {
         if !self.lives(at, life) {
             return;
@@ -517,7 +465,7 @@ impl Simulator {
         }
     }
 
-    /// Gives a running member an event. It acts at once, or takes in more first.
+    /// Delivers an event to a running member, which flushes now or together with later events.
     pub fn give(&mut self, at: usize, event: Event<CallId>) {
         let process = self.process(at);
         process.take(event);
@@ -527,7 +475,7 @@ impl Simulator {
         self.act(at);
     }
 
-    /// Performs the effects of the events that a member has taken in.
+    /// Flushes a member's engine, and performs the resulting effects.
     pub fn act(&mut self, at: usize) {
         let life = self.members[at].life;
         self.process(at).turning = false;
@@ -535,7 +483,7 @@ impl Simulator {
         while again {
             again = false;
             let effects = self.process(at).engine.flush();
-            let engine = &self.members[at].process.as_ref().expect("it acts").engine;
+            let engine = &self.members[at].process.as_ref().expect("the member is running").engine;
             self.checker.observe(at, engine);
             for effect in effects {
                 again |= self.perform(at, effect);
@@ -544,14 +492,15 @@ impl Simulator {
                 }
             }
         }
-        self.speaks_with_all_needed(at);
+        self.check_peer_table(at);
         self.note_rebuilt(at);
-        let process = self.members[at].process.as_mut().expect("it acts");
+        let process = self.members[at].process.as_mut().expect("the member is running");
         process.idle_ticks = process.engine.idle_ticks();
         self.checker.acted(at, process.engine.raft());
     }
 
-    /// Performs one effect of a member. True if that gave it an event at once.
+    /// Performs one effect of a member. Returns true if the effect completed inline, so that the
+    /// engine must be flushed again.
     fn perform(&mut self, at: usize, effect: Effect<CallId>) -> bool {
         match effect {
             Effect::Send(message) => {
@@ -581,15 +530,16 @@ impl Simulator {
             Effect::LeaseTimes(call_id, times) => self.lease_kept(at, call_id, &times),
             Effect::TransferDone(call_id) => self.settle(at, call_id),
             Effect::ChangeDone(call_id) => self.change_done(at, call_id),
-            Effect::Peers(table) => self.speak_with(at, table),
+            Effect::Peers(table) => self.set_peer_table(at, table),
             Effect::Removed => self.retire(at),
             Effect::Fail(call_id, why) => self.failed(at, call_id.into_inner(), why),
             Effect::Notice(_) => {}
             Effect::SoftState(soft_state) => {
-                let engine = &self.members[at].process.as_ref().expect("it acts").engine;
+                let engine =
+                    &self.members[at].process.as_ref().expect("the member is running").engine;
                 self.checker.soft_state(at, soft_state, engine);
                 self.trace(1, at, soft_state.term.0);
-                self.tell(|| format!("member {at}: {soft_state:?}"));
+                self.print_trace(|| format!("member {at}: {soft_state:?}"));
             }
         }
         false

@@ -1,4 +1,4 @@
-//! Replicas and priorities of leaders, in the runs with all faults.
+//! Adds replicas and leader priorities to the ordinary runs with faults.
 //!
 //! A replica is added like any machine, and clients, watchers and the nemesis then treat it like
 //! any member. Each voter runs the rules of `node::priority`; its calls to the others take no time,
@@ -16,7 +16,7 @@ use crate::rng::Rng;
 use crate::simulator::Simulator;
 use crate::workloads::clients::What;
 
-/// How long a leader of priority 0 waits after a hand-over that failed, at first.
+/// The initial backoff of a leader with priority 0 after a failed leadership transfer.
 const RETRY_US: u64 = 1_000_000;
 
 /// The replicas and priorities of a run.
@@ -24,7 +24,7 @@ const RETRY_US: u64 = 1_000_000;
 pub struct Sites {
     /// How many replicas are added.
     pub replicas: usize,
-    /// Repeated over the machines. Empty if all have the default.
+    /// The priorities, assigned to the machines cyclically. Empty if all have the default.
     priorities: Vec<Priority>,
 }
 
@@ -39,10 +39,10 @@ impl Sites {
 
     /// The requests that add the replicas, early in the run.
     pub fn additions(&self) -> impl Iterator<Item = Decision> {
-        (0..self.replicas).map(|one| {
+        (0..self.replicas).map(|first| {
             let (via, wanted) = (Whom::Leader(0), MembershipRequest::AddReplica);
-            let fault = Fault::Change { via, wanted, one, other: 0, starts_us: Some(100_000) };
-            Decision { at_us: 1_000_000 * (one as u64 + 1), fault }
+            let fault = Fault::Change { via, wanted, first, second: 0, starts_us: Some(100_000) };
+            Decision { at_us: 1_000_000 * (first as u64 + 1), fault }
         })
     }
 
@@ -51,13 +51,13 @@ impl Sites {
     }
 }
 
-/// What the task for priorities keeps in one process.
+/// The state of the priority task of one process.
 pub struct PriorityState {
     preference: Preference,
     looked_us: u64,
     transfers: u64,
     was_outranked: bool,
-    /// When a leader of priority 0 tries again, and how often it has tried.
+    /// When a leader with priority 0 next retries its transfer, and the number of attempts so far.
     retry: (u64, u32),
 }
 
@@ -69,12 +69,12 @@ impl Default for PriorityState {
 }
 
 impl Simulator {
-    /// Asks the leader `at` for a transfer.
+    /// Asks the leader `at` for a leadership transfer.
     pub fn transfer(&mut self, at: usize, to: Option<NodeId>, is_outranked: bool) {
         if to != Some(Self::id(at)) {
             let priority_state = &mut self.process(at).priority_state;
-            (priority_state.transfers, priority_state.was_outranked) =
-                (priority_state.transfers + 1, is_outranked);
+            priority_state.transfers += 1;
+            priority_state.was_outranked = is_outranked;
         }
         let call_id = self.open(at, What::Transfer);
         self.give(at, Event::Transfer { to, reply: call_id });
@@ -85,7 +85,7 @@ impl Simulator {
         priority_state.transfers = priority_state.transfers.saturating_sub(1);
     }
 
-    /// One look of the task for priorities at the member `at`, which runs.
+    /// Runs one iteration of the priority task of the running member `at`.
     pub fn follow_priority(&mut self, at: usize) {
         let (priority, now_us) = (self.plan.sites.priority(at), self.now_us);
         if priority == Priority::default() {
@@ -112,8 +112,11 @@ impl Simulator {
         if !priority::may_ask(Self::id(at), priority, leader, &self.poll(at)) {
             return self.process(at).priority_state.preference.defer();
         }
-        let theirs = self.plan.sites.priority(Self::place(leader));
-        assert!(theirs < priority, "member {at} with {priority:?} deposes one with {theirs:?}");
+        let leader_priority = self.plan.sites.priority(Self::place(leader));
+        assert!(
+            leader_priority < priority,
+            "member {at} with {priority:?} deposes a leader with {leader_priority:?}"
+        );
         self.stats.priority_transfers += 1;
         self.transfer(Self::place(leader), Some(Self::id(at)), true);
     }
@@ -132,9 +135,9 @@ impl Simulator {
         }
     }
 
-    /// The other voters that answer `at`.
+    /// The reports of the other voters that `at` can reach.
     fn poll(&self, at: usize) -> Vec<Voter> {
-        let process = self.members[at].process.as_ref().expect("it looks");
+        let process = self.members[at].process.as_ref().expect("the member is running");
         let places = process.engine.raft().membership().voters.iter().map(|id| Self::place(*id));
         let answers = |to: &usize| {
             *to != at
@@ -145,7 +148,7 @@ impl Simulator {
         places.filter(answers).filter_map(|to| self.voter(to)).collect()
     }
 
-    /// What the member `at` reports, unless it is down or paused.
+    /// The readiness and rank that member `at` reports; `None` if it is down or paused.
     fn voter(&self, at: usize) -> Option<Voter> {
         let member = &self.members[at];
         let process = member.process.as_ref().filter(|_| member.paused_until_us.is_none())?;
@@ -162,16 +165,18 @@ impl Simulator {
         Some(Voter { id: member.id, is_ready, rank })
     }
 
-    /// Checks that no ready voter outranks the leader by `deadline_us`, unless it backs off or an
-    /// operator has decided otherwise. From then on priorities move nothing, so that the later
-    /// checks find a cluster at rest.
+    /// Checks that, by `deadline_us`, no ready voter outranks the leader, unless that voter is
+    /// backing off or an operator chose the leader. Then disables the priorities, so that the later
+    /// checks see a stable leader.
     pub fn priorities_settle(&mut self, deadline_us: u64) {
         while !self.plan.sites.priorities.is_empty() {
             let leader = self.leader().map(|at| (self.plan.sites.priority(at), self.poll(at)));
-            let is_settled = leader.as_ref().is_some_and(|(own, others)| {
-                let ranks = || others.iter().filter(|one| one.is_ready).map(|one| one.rank);
-                let is_chosen = ranks().any(|one| one.has_yielded) && !own.hands_over();
-                is_chosen || ranks().all(|one| one.priority <= *own || one.is_backing_off)
+            let is_settled = leader.as_ref().is_some_and(|(leader_priority, others)| {
+                let ranks = || others.iter().filter(|voter| voter.is_ready).map(|voter| voter.rank);
+                let is_chosen =
+                    ranks().any(|rank| rank.has_yielded) && !leader_priority.hands_over();
+                is_chosen
+                    || ranks().all(|rank| rank.priority <= *leader_priority || rank.is_backing_off)
             });
             if is_settled {
                 return self.plan.sites.priorities.clear();
@@ -181,9 +186,9 @@ impl Simulator {
         }
     }
 
-    /// Counts a client's answer, if it came from a replica.
+    /// Counts a response to a client, if it came from a replica.
     pub fn count_answer_of_replica(&mut self, at: usize) {
-        let is_replica = self.checker.configurations.standing().is_replica(Self::id(at));
+        let is_replica = self.checker.configurations.current().is_replica(Self::id(at));
         self.stats.replica_answers += u64::from(is_replica);
     }
 }

@@ -1,9 +1,9 @@
 //! Clusters with members of two releases. The later release writes commands that the current one
 //! does not understand.
 //!
-//! The current code runs in both roles: commands are translated before they reach the state machine
-//! of a member of the later release. So that state machine has the state that the current one would
-//! have if it understood them.
+//! The current code plays both releases. A later command is a current command with an unknown
+//! format version. For a member of the later release, the simulator restores the known version
+//! before the command reaches the state machine.
 
 use bytes::Bytes;
 use libtest_mimic::Failed;
@@ -19,7 +19,7 @@ use crate::simulator::Simulator;
 
 const SEEDS: u64 = 4;
 
-/// A leader has long been elected.
+/// The warm-up time, which is ample for the first election.
 const BEGIN_US: u64 = 5_000_000;
 /// Time enough for an election, or for the response to a request.
 const SOON_US: u64 = 10_000_000;
@@ -27,17 +27,17 @@ const SOON_US: u64 = 10_000_000;
 /// Time enough for a small log to grow beyond the part that is retained.
 const AWHILE_US: u64 = 200_000_000;
 
-/// The later release's version of a command's format.
+/// The command format version of the later release.
 const LATER: u8 = 200;
-/// The present release's version of that format.
+/// The command format version of the current release.
 const PRESENT: u8 = 1;
 
 /// Which release a member runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Release {
-    /// This one.
+    /// The current release.
     Present,
-    /// One that understands more.
+    /// A later release, which understands additional commands.
     Later,
 }
 
@@ -55,12 +55,12 @@ fn with_version(data: &Bytes, from: u8, to: u8) -> Bytes {
 }
 
 impl Simulator {
-    /// A command as the member `at` proposes it for its clients.
+    /// Converts a client's command to the format version that member `at` proposes.
     pub fn proposed(&self, at: usize, data: Bytes) -> Bytes {
         if self.speaks_later == Some(at) { with_version(&data, PRESENT, LATER) } else { data }
     }
 
-    /// Translates what a member of the later release is about to apply.
+    /// If `at` runs the later release, converts its entries to the format that the store can apply.
     pub fn understand(&self, at: usize, entries: &mut Entries<CallId>) {
         if self.members[at].release == Release::Present {
             return;
@@ -72,7 +72,7 @@ impl Simulator {
         }
     }
 
-    /// The entry before which a member has halted.
+    /// The index of the entry at which a member stopped applying, if it did.
     fn halted(&self, at: usize) -> Option<Index> {
         self.members[at].process.as_ref()?.engine.halted_before()
     }
@@ -106,7 +106,7 @@ fn begin(seed: u64) -> Result<(Simulator, usize, [usize; 2]), Failed> {
     plan.sizes.uncommitted_bytes = 16 << 20;
     let mut simulator = Simulator::new(plan, false);
     simulator.run_until(BEGIN_US);
-    let leader = simulator.leader().ok_or("nobody leads")?;
+    let leader = simulator.leader().ok_or("there is no leader")?;
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     Ok((simulator, leader, others))
 }
@@ -115,7 +115,7 @@ fn ensure(holds: bool, seed: u64, what: &str) -> Result<(), Failed> {
     if holds { Ok(()) } else { Err(format!("seed {seed}: {what}").into()) }
 }
 
-/// The trial: one member is of the later release, and leads.
+/// Only the leader runs the later release. The followers stop applying at its first command.
 pub fn unknown_command_halts_apply_on_outdated_members() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let (mut simulator, newer, older) = begin(seed)?;
@@ -123,8 +123,8 @@ pub fn unknown_command_halts_apply_on_outdated_members() -> Result<(), Failed> {
         simulator.speaks_later = Some(newer);
         simulator.run_for(SOON_US);
         let stopped = older.iter().all(|at| simulator.halted(*at).is_some());
-        ensure(stopped, seed, "the older ones apply what they do not understand")?;
-        ensure(simulator.leader() == Some(newer), seed, "the one that understands leads no more")?;
+        ensure(stopped, seed, "an outdated member did not halt at the unknown command")?;
+        ensure(simulator.leader() == Some(newer), seed, "the upgraded member lost leadership")?;
         let (writes, applied) = (simulator.stats.writes, simulator.applied(newer));
         simulator.run_for(SOON_US);
         ensure(simulator.stats.writes > writes, seed, "nothing is written any more")?;
@@ -132,18 +132,19 @@ pub fn unknown_command_halts_apply_on_outdated_members() -> Result<(), Failed> {
 
         let before = simulator.halted(older[0]);
         simulator.restart(older[0]);
-        ensure(simulator.halted(older[0]) == before, seed, "a start goes past the entry")?;
-        ensure(simulator.halted(older[1]).is_some(), seed, "one goes on without a reason")?;
+        ensure(simulator.halted(older[0]) == before, seed, "a restart skipped the unknown entry")?;
+        ensure(simulator.halted(older[1]).is_some(), seed, "an outdated member resumed applying")?;
 
-        // While nobody else is there, one of them leads; then it hands over.
+        // While the upgraded member is paused, an outdated member leads. It transfers leadership
+        // back when the upgraded member resumes.
         simulator.members[newer].paused_until_us = Some(u64::MAX);
         let writes = simulator.stats.writes;
         simulator.run_for(SOON_US);
-        ensure(simulator.stats.writes == writes, seed, "what is not applied is acknowledged")?;
-        ensure(simulator.leader() != Some(newer), seed, "nobody leads, not even for a while")?;
+        ensure(simulator.stats.writes == writes, seed, "an unapplied write was acknowledged")?;
+        ensure(simulator.leader() != Some(newer), seed, "no outdated member became leader")?;
         simulator.resume(newer);
         simulator.run_for(SOON_US);
-        ensure(simulator.leader() == Some(newer), seed, "one that applies nothing leads on")?;
+        ensure(simulator.leader() == Some(newer), seed, "a halted member kept leadership")?;
 
         for at in older {
             simulator.upgrade(at);
@@ -153,7 +154,7 @@ pub fn unknown_command_halts_apply_on_outdated_members() -> Result<(), Failed> {
     Ok(())
 }
 
-/// The trial: the log has a command of a later release, and no member runs that release.
+/// The log has a command of a later release, and no member runs that release.
 pub fn outdated_cluster_stays_up_and_acknowledges_nothing() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let (mut simulator, leader, _) = begin(seed)?;
@@ -164,14 +165,14 @@ pub fn outdated_cluster_stays_up_and_acknowledges_nothing() -> Result<(), Failed
         for _ in 0..3 {
             simulator.run_for(SOON_US);
             for at in 0..3 {
-                ensure(simulator.halted(at).is_some(), seed, "one is down, or applies")?;
+                ensure(simulator.halted(at).is_some(), seed, "a member is down or did not halt")?;
             }
         }
-        ensure(simulator.stats.writes == writes, seed, "what is not applied is acknowledged")?;
+        ensure(simulator.stats.writes == writes, seed, "an unapplied write was acknowledged")?;
         for at in 0..3 {
             simulator.restart(at);
         }
-        ensure(simulator.up().count() == 3, seed, "a start fails")?;
+        ensure(simulator.up().count() == 3, seed, "a halted member failed to restart")?;
         for at in 0..3 {
             simulator.upgrade(at);
         }
@@ -184,15 +185,15 @@ pub fn outdated_cluster_stays_up_and_acknowledges_nothing() -> Result<(), Failed
 fn finish(simulator: &mut Simulator, seed: u64) -> Result<(), Failed> {
     let writes = simulator.stats.writes;
     simulator.run_for(SOON_US);
-    ensure(simulator.stats.writes > writes, seed, "the cluster does not go on")?;
+    ensure(simulator.stats.writes > writes, seed, "no write succeeds after the upgrade")?;
     for at in 0..3 {
-        ensure(simulator.halted(at).is_none(), seed, "a later release stands still too")?;
+        ensure(simulator.halted(at).is_none(), seed, "an upgraded member is still halted")?;
     }
     simulator.check_histories();
     Ok(())
 }
 
-/// The trial: where the log goes on without it, an old member is sent a snapshot.
+/// When the leader has compacted its log past a halted member, a snapshot lets that member resume.
 pub fn outdated_member_bounds_its_log_and_resumes_after_snapshot() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let mut plan = plan(seed);
@@ -202,7 +203,7 @@ pub fn outdated_member_bounds_its_log_and_resumes_after_snapshot() -> Result<(),
         let bytes_max = plan.sizes.uncommitted_bytes * plan.members;
         let mut simulator = Simulator::new(plan, false);
         simulator.run_until(BEGIN_US);
-        let leader = simulator.leader().ok_or("nobody leads")?;
+        let leader = simulator.leader().ok_or("there is no leader")?;
         let old = (leader + 1) % 3;
         for at in (0..3).filter(|at| *at != old) {
             simulator.members[at].release = Release::Later;
@@ -211,14 +212,22 @@ pub fn outdated_member_bounds_its_log_and_resumes_after_snapshot() -> Result<(),
         let mut first = None;
         let end_us = simulator.now_us + AWHILE_US;
         while first.is_none_or(|first| simulator.applied(old) < first) {
-            ensure(simulator.now_us < end_us, seed, "no snapshot took it past the entry")?;
+            ensure(
+                simulator.now_us < end_us,
+                seed,
+                "no snapshot moved the member past the unknown entry",
+            )?;
             simulator.run_for(20_000);
             let halted = simulator.halted(old);
             first = first.or(halted);
-            let process = simulator.members[old].process.as_ref().ok_or("it is down")?;
+            let process = simulator.members[old].process.as_ref().ok_or("the member is down")?;
             let held_bytes = process.engine.raft().status().unapplied_bytes;
             let bounded = halted.is_none() || held_bytes <= bytes_max;
-            ensure(bounded, seed, &format!("{held_bytes} bytes that it does not apply"))?;
+            ensure(
+                bounded,
+                seed,
+                &format!("the halted member holds {held_bytes} unapplied bytes"),
+            )?;
         }
         simulator.speaks_later = None;
         simulator.upgrade(old);

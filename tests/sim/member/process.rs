@@ -41,11 +41,11 @@ impl Replies for CallId {
 /// A member's peers, as its transport tracks them.
 #[derive(Clone, Debug, Default)]
 pub struct Contacts {
-    /// The peers to dial, with their addresses, and those to refuse with a reason.
+    /// The peers to dial, with their addresses, and the removed members to refuse.
     pub table: PeerTable,
-    /// Other members that dialled it. Their messages are accepted and answered.
+    /// Members outside `table` that dialled this member. Their messages are accepted and answered.
     pub callers: BTreeSet<NodeId>,
-    /// Where each peer was reached, as the member knows.
+    /// The address at which this member last reached each peer.
     pub reached: BTreeMap<NodeId, String>,
     /// The hash of each peer's token, as it was learned by dialling the peer.
     pub tokens: BTreeMap<NodeId, TokenHash>,
@@ -54,53 +54,53 @@ pub struct Contacts {
 /// The parts of a running member.
 #[expect(clippy::struct_excessive_bools, reason = "each says whether one part is busy")]
 pub struct Process {
-    /// Its peers.
+    /// The member's peers.
     pub contacts: Contacts,
-    /// Proves to the peers that it dials that it is the host at its address.
+    /// The token by which this member proves to the peers that it dials that it owns its address.
     pub token: AddressToken,
-    /// The data directories of the members.
+    /// The known directory ids of this member and its peers.
     pub directories: PeerDirectories<SimDisk>,
-    /// The engine, between sockets and disk.
+    /// The engine, which contains the Raft core.
     pub engine: Engine<CallId>,
-    /// The state.
+    /// The state machine.
     pub machine: Arc<RwLock<Machine>>,
     /// The snapshot files.
     pub snapshots: SnapshotStore<SimDisk>,
     /// The log writer.
     pub persister: LogWriter,
-    /// Serves its clients' requests.
+    /// The server for client requests.
     pub service: Service,
     /// The watch hub of this member.
     pub hub: Hub,
-    /// A notification of the hub is scheduled.
+    /// Whether a notification of the hub is scheduled.
     pub announced: bool,
     /// The log writer's queue.
     pub writes: VecDeque<persister::Job<SimDisk>>,
-    /// A sync is under way.
+    /// Whether a sync is in progress.
     pub syncing: bool,
-    /// The log writer waits for free space, and will check again.
+    /// Whether a free space check is scheduled for the blocked log writer.
     pub checking_space: bool,
-    /// A blank segment in the making.
+    /// The pending job that creates a spare log segment.
     pub spare: Option<SpareJob<SimDisk>>,
-    /// The owner of the state machine.
+    /// The applier, which owns the state machine.
     pub applier: StateOwner,
     /// The batch being applied.
     pub batch: Option<Batch<CallId>>,
-    /// The applier has work.
+    /// Whether a step of the applier is scheduled.
     pub applying: bool,
     /// Snapshots to be written.
     pub to_save: VecDeque<snapshotter::Job>,
-    /// The one being written.
+    /// The snapshot that is being written.
     pub saving: Option<(SnapshotMeta, Saving<SimDisk>)>,
-    /// A snapshot is being received.
+    /// Whether a snapshot is being received.
     pub receiving: bool,
     /// Requests that were not answered yet.
     pub open: BTreeSet<CallId>,
-    /// Events were taken in, and their effects are still pending.
+    /// Whether the driver is batching events, and defers its flush.
     pub turning: bool,
     /// The number of upcoming ticks that have no effect, according to the engine.
     pub idle_ticks: u32,
-    /// The state of its priority as a leader.
+    /// The state of the leader priority task.
     pub priority_state: PriorityState,
 }
 
@@ -111,18 +111,19 @@ impl Process {
         let Some(left) = self.idle_ticks.checked_sub(1) else { return true };
         self.idle_ticks = left;
         let effects = self.engine.flush();
-        assert!(effects.is_empty(), "it would have slept: {effects:?}");
+        assert!(effects.is_empty(), "an idle tick had effects: {effects:?}");
         false
     }
 
-    /// Consumes the idle ones of `ticks`, which come before everything else, and returns the rest.
+    /// Delivers as many of `ticks` as the engine declared idle, and returns the number left. Call
+    /// this before delivering any other event.
     pub fn sleep_through(&mut self, ticks: u32) -> u32 {
         let slept = ticks.min(std::mem::take(&mut self.idle_ticks));
         (0..slept).for_each(|_| self.engine.handle(Event::Tick));
         ticks - slept
     }
 
-    /// Takes an event in, as the driver does.
+    /// Passes an event to the engine, as the driver does.
     pub fn take(&mut self, event: Event<CallId>) {
         match &event {
             Event::Applied { .. } => self.applier.done(),
@@ -133,7 +134,7 @@ impl Process {
         self.engine.handle(event);
     }
 
-    /// The last entry that the state machine holds.
+    /// The index of the last applied entry.
     pub fn applied(&self) -> Index {
         self.applier.lock().applied.index
     }
@@ -147,7 +148,8 @@ impl Process {
     ) -> Self {
         let (id, seed) = (config.raft.id, config.raft.seed);
         let leases = replayed.machine.store().leases().collect();
-        // The old state and a received one fit together always, sometimes, or never.
+        // Vary the limit, so that a received snapshot always, sometimes or never fits in memory
+        // beside the old state.
         let staging_limit = [None, Some(20_000), Some(0)][(seed % 3) as usize];
         let staging = Staging::beside(&replayed.machine, staging_limit);
         let machine = Arc::new(RwLock::new(replayed.machine));
@@ -169,7 +171,7 @@ impl Process {
             staging,
         };
         let persister = Persister::new(replayed.wal, replayed.snapshots.clone());
-        // Each operation requests one thing at a time.
+        // A capacity of 1 suffices, because an operation sends one request at a time.
         let (requests, inbox) = mpsc::channel(1);
         let handle = handle_of(id, Arc::clone(&machine), requests);
         Self {
@@ -200,8 +202,8 @@ impl Process {
         }
     }
 
-    /// Checks a caller that claims the id `peer` and this data directory. `is_proven` says that
-    /// something else authenticates it as `peer`.
+    /// Checks a caller that claims to be `peer` with the data directory `directory`. `is_proven`
+    /// says whether a certificate or a token has authenticated the caller.
     pub fn check_sender(
         &mut self,
         peer: NodeId,
@@ -223,7 +225,7 @@ impl Process {
         persister.take_held()
     }
 
-    /// Asks for a blank segment, if one is wanted; true if so.
+    /// Creates a job for a spare segment if the log needs one. Returns whether a job was created.
     pub fn want_spare(&mut self, now_us: u64) -> bool {
         if self.spare.is_none() {
             self.spare = self.persister.lock().spare_job(Duration::from_micros(now_us));

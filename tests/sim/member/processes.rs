@@ -1,7 +1,7 @@
 //! The life cycle of a member's process: it starts, writes, applies, saves snapshots, and crashes.
 //!
-//! The production parts do the work; this file decides when each of them runs. A process whose disk
-//! fails ends, as the real one does.
+//! The production components do the work, and this file decides when each of them runs. As in
+//! production, a process exits when its disk fails.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -31,20 +31,20 @@ pub enum Termination {
 /// How soon a process that ended by itself is started again.
 const RESTART_US: u64 = 300_000;
 
-/// A log writer that waits for free space checks this often whether there is some.
+/// The interval at which a log writer that is blocked by a full disk checks for free space.
 const SPACE_CHECK_US: u64 = 1_000_000;
 
-/// States are compared about once in this many slices.
+/// States are compared between members after about one in this many applied batches.
 const COMPARE_ONE_IN: u64 = 64;
 
 impl Simulator {
-    /// Starts a member, as production does: from what its disk gives back.
+    /// Starts a member by replaying its disk, as production does.
     pub fn start(&mut self, at: usize, life: u32) {
         let member = &self.members[at];
         if member.life != life || member.process.is_some() || member.ruined {
             return;
         }
-        // Whatever held the directory before is dead.
+        // Release the directory from any previous process.
         member.disk.kill();
         let disk = member.disk.for_process();
         match self.replay(at, &disk) {
@@ -80,19 +80,19 @@ impl Simulator {
         let acknowledged = self.checker.acknowledged(at);
         let memory = self.checker.replayed(at, &replayed);
         if memory == Memory::Short {
-            self.check_short_memory(at, &acknowledged, &replayed);
+            self.check_lost_writes(at, &acknowledged, &replayed);
             return;
         }
         self.stats.starts += 1;
         self.trace(4, at, replayed.applied.index.0);
-        self.tell(|| {
+        self.print_trace(|| {
             let last = replayed.restored.entries.last().map(|entry| entry.id);
             format!("member {at} starts: applied {}, last {last:?}", replayed.applied)
         });
         let seed = self.rng.next();
         let is_empty = replayed.applied.index.0 == 0 && replayed.restored.entries.is_empty();
         let rejoins = replayed.restored.rejoined_in.is_some() && is_empty;
-        let addresses = self.told_addresses(at, rejoins);
+        let addresses = self.start_addresses(at, rejoins);
         let whose = (self.members[at].id, directories.own());
         let config = self.plan.engine(whose, replayed.restarts, seed, addresses);
         let member = &mut self.members[at];
@@ -104,19 +104,22 @@ impl Simulator {
         self.queue.push(at_us, SimEvent::Tick { at, life });
         // The member must know its peers before any message arrives.
         self.act(at);
-        self.trim(at);
+        self.schedule_spare(at);
     }
 
-    /// A member fails to start. Damage is permanent; a disk error or a lack of space may pass.
+    /// Handles a failed start. Damage is permanent, but an I/O error or a full disk is retried.
     fn refuse_start(&mut self, at: usize, error: &replay::Error) {
-        self.tell(|| format!("member {at} does not start: {error}"));
+        self.print_trace(|| format!("member {at} does not start: {error}"));
         self.trace(5, at, 0);
-        let passes = matches!(
+        let is_transient = matches!(
             error,
             replay::Error::Storage(storage::Error::Io { .. } | storage::Error::NoRoom { .. })
         );
-        if !passes {
-            assert!(self.members[at].damage.is_some(), "member {at} sees damage in vain: {error}");
+        if !is_transient {
+            assert!(
+                self.members[at].damage.is_some(),
+                "member {at} reports damage on an intact disk: {error}"
+            );
             self.stats.damage_found += 1;
             self.lose_directory(at);
             return;
@@ -125,19 +128,20 @@ impl Simulator {
         self.die(at, Termination::Killed, Some(RESTART_US));
     }
 
-    /// The member has lost writes that its disk had confirmed. A log cannot detect the loss of its
-    /// very last group, but must detect any earlier loss.
-    fn check_short_memory(&mut self, at: usize, acknowledged: &str, replayed: &Replayed<SimDisk>) {
+    /// Handles a member that started without some confirmed writes. This is acceptable only if an
+    /// injected fault hit the last write group, whose loss a log cannot detect.
+    fn check_lost_writes(&mut self, at: usize, acknowledged: &str, replayed: &Replayed<SimDisk>) {
         let member = &self.members[at];
         let unnoticeable = member.damage.is_some_and(|damage| {
-            // Perhaps it happened since the last group, as the member started.
-            let since = damage.operation.is_some_and(|one| member.disk.operations() > one);
+            // The fault may have hit after the last counted group, for example during the start.
+            let since =
+                damage.operation.is_some_and(|operation| member.disk.operations() > operation);
             let then = damage.groups_then.or(since.then_some(member.groups));
             then.is_some_and(|then| member.groups <= then + 1)
         });
         assert!(
             unnoticeable,
-            "member {at} forgot what was durable: it had {acknowledged}, and remembers {:?} \
+            "member {at} lost durable data: it had {acknowledged}, but replayed {:?} \
              with a log of {} entries from {} and a snapshot of {}",
             replayed.restored.hard_state,
             replayed.restored.entries.len(),
@@ -148,8 +152,8 @@ impl Simulator {
         self.lose_directory(at);
     }
 
-    /// A process ends, with its machine if the power is gone already. It starts again after
-    /// `down_us`, if at all.
+    /// Ends a process, and restarts it after `down_us`, if given. If the disk has already lost
+    /// power, the termination counts as a power cut.
     pub fn die(&mut self, at: usize, termination: Termination, down_us: Option<u64>) {
         self.stopping.remove(&at);
         let member = &mut self.members[at];
@@ -169,24 +173,25 @@ impl Simulator {
         }
         let Some(process) = process else { return };
         self.trace(6, at, u64::from(termination == Termination::PowerCut));
-        self.tell(|| format!("member {at} ends: {termination:?}"));
+        self.print_trace(|| format!("member {at} ends: {termination:?}"));
         for call_id in process.open {
             self.orphan(call_id);
         }
         self.network.forget(at);
         for peer in (0..self.members.len()).filter(|peer| *peer != at) {
             self.network.link(peer, at).epoch += 1;
-            // The machine resets a dead process's connections; a dead machine sends nothing.
+            // After a kill, the OS resets the connections. After a power cut or across a cut link,
+            // the peer notices only by its keepalive timeout.
             if termination == Termination::Killed && self.network.passes(at, peer) {
-                self.tell_loss(peer, at);
+                self.notify_loss(peer, at);
             } else {
-                self.doubt(peer, at);
+                self.schedule_keepalive(peer, at);
             }
         }
     }
 
-    /// Ends a process whose disk failed: it exits, or the power is gone. Corruption or a missing
-    /// file is a bug of the program, unless the disk was damaged on purpose.
+    /// Ends a process after a storage error. Panics on corruption or a missing file, which indicate
+    /// a bug unless the nemesis damaged the disk.
     pub fn end_by_disk(&mut self, at: usize, error: &storage::Error) {
         let by_the_disk = match error {
             storage::Error::Io { source, .. } => source.kind() != ErrorKind::NotFound,
@@ -197,13 +202,14 @@ impl Simulator {
             | storage::Error::Locked { .. } => false,
         };
         let excused = by_the_disk || self.members[at].damage.is_some();
-        assert!(excused, "member {at} sees damage in vain: {error}");
-        self.tell(|| format!("member {at}: {error}"));
+        assert!(excused, "member {at} reports damage on an intact disk: {error}");
+        self.print_trace(|| format!("member {at}: {error}"));
         self.stats.ended_by_disk += u64::from(self.members[at].disk.is_powered());
         self.die(at, Termination::Killed, Some(RESTART_US));
     }
 
-    /// The power may have gone during an operation whose failure alone ends no process.
+    /// Ends the process if its disk has lost power. Call this after disk operations whose errors
+    /// are not fatal.
     pub fn check_power(&mut self, at: usize) {
         if self.members[at].process.is_some()
             && self.members[at].power_armed
@@ -213,18 +219,18 @@ impl Simulator {
         }
     }
 
-    /// The driver submits a batch. True if it is durable at once: a follower's driver writes a
-    /// small batch inline, while the disk is fast and the log writer is idle.
+    /// Submits a batch to the log writer. Returns true if it is durable at once: a follower's
+    /// driver writes a small batch inline if the disk is fast and the log writer is idle.
     pub fn persist(&mut self, at: usize, batch: Persist) -> bool {
         self.checker.persist(at, &batch);
         let member = &self.members[at];
         let operations = member.disk.operations();
         let hangs = member.disk_hung_until_us > self.now_us;
         let last_sync = Duration::from_micros(self.plan.pace.sync_us * member.disk_slow);
-        let handed_over = hangs || !self.rng.one_in(3);
+        let must_queue = hangs || !self.rng.one_in(3);
         let process = self.process(at);
         let may_wait = process.engine.seen().role != Role::Leader;
-        let is_busy = process.syncing || handed_over;
+        let is_busy = process.syncing || must_queue;
         let written = process.persister.submit(batch, may_wait, last_sync, is_busy);
         process.writes.extend(process.persister.jobs());
         let Some(seq) = written else {
@@ -239,7 +245,7 @@ impl Simulator {
         true
     }
 
-    /// The driver's end of the log writer counts a tick.
+    /// Passes a tick to the driver's handle of the log writer.
     pub fn tick_log(&mut self, at: usize, life: u32) {
         if self.lives(at, life) {
             let process = self.process(at);
@@ -282,7 +288,7 @@ impl Simulator {
         self.queue.push(at_us, SimEvent::Synced { at, life });
     }
 
-    /// Checks whether there is free space by now, as happens once a second.
+    /// Makes a blocked log writer check for free space. This happens once a second.
     pub fn check_disk_space(&mut self, at: usize, life: u32) {
         if self.lives(at, life) {
             self.process(at).checking_space = false;
@@ -290,7 +296,7 @@ impl Simulator {
         }
     }
 
-    /// A sync ends.
+    /// Completes a sync, and delivers the resulting events to the engine.
     pub fn synced(&mut self, at: usize, life: u32) {
         if !self.lives(at, life) {
             return;
@@ -307,7 +313,7 @@ impl Simulator {
             }
         }
         if self.lives(at, life) {
-            self.trim(at);
+            self.schedule_spare(at);
             self.sync_soon(at);
         }
     }
@@ -317,7 +323,7 @@ impl Simulator {
         at: usize,
         events: &mut Vec<Event<CallId>>,
     ) -> Result<(), storage::Error> {
-        let process = self.members[at].process.as_ref().expect("it syncs");
+        let process = self.members[at].process.as_ref().expect("the member is running");
         let mut persister = process.persister.lock();
         let dirty = persister.wal().is_dirty();
         let mut wrote = false;
@@ -340,7 +346,7 @@ impl Simulator {
         Ok(())
     }
 
-    /// Counts groups, to know which were written after a silent disk fault.
+    /// Counts write groups, to determine how many were written after a silent disk fault.
     fn note_group(&mut self, at: usize, wrote: bool) {
         let member = &mut self.members[at];
         if let Some(damage) = &mut member.damage
@@ -352,8 +358,8 @@ impl Simulator {
         member.groups += u64::from(wrote);
     }
 
-    /// Lets a blank segment be made, if one is wanted.
-    fn trim(&mut self, at: usize) {
+    /// Schedules the creation of a spare segment, if the log needs one.
+    fn schedule_spare(&mut self, at: usize) {
         let now_us = self.now_us;
         if self.process(at).want_spare(now_us) {
             let at_us = now_us + self.rng.around(self.plan.pace.spare_us) + 1;
@@ -362,12 +368,12 @@ impl Simulator {
         }
     }
 
-    /// A blank segment is made, or not.
+    /// Runs the job that creates a spare segment, and passes its result to the log writer.
     pub fn spare_made(&mut self, at: usize, life: u32) {
         if !self.lives(at, life) {
             return;
         }
-        let job = self.process(at).spare.take().expect("one was asked for");
+        let job = self.process(at).spare.take().expect("a spare segment was requested");
         let spare = job.run();
         self.write(at, persister::Job::Spare(spare));
         if self.lives(at, life) {
@@ -375,8 +381,8 @@ impl Simulator {
         }
     }
 
-    /// The driver submits work to the applier. True if it is done at once: the driver applies a few
-    /// small commands inline, while nothing else holds the state machine.
+    /// Submits a job to the applier. Returns true if it is done at once: the driver applies a few
+    /// small commands inline if the state machine is not locked.
     pub fn submit(&mut self, at: usize, mut job: applier::Job<CallId>) -> bool {
         if let applier::Job::Apply(entries) = &mut job {
             self.understand(at, entries);
@@ -407,7 +413,7 @@ impl Simulator {
             self.failed(at, call_id, RequestError::ApplyHalted);
         }
         let id = slice.halted?.id;
-        self.tell(|| format!("member {at} does not understand {id}"));
+        self.print_trace(|| format!("member {at} does not understand {id}"));
         Some(id.index)
     }
 
@@ -420,7 +426,8 @@ impl Simulator {
         self.queue.push(at_us, SimEvent::Applied { at, life });
     }
 
-    /// The owner of the state machine takes a step: a slice, a restoration, a bit of compaction.
+    /// Runs one step of the applier: it applies a slice of entries, restores a snapshot, or
+    /// compacts.
     pub fn apply(&mut self, at: usize, life: u32) {
         if !self.lives(at, life) {
             return;
@@ -433,11 +440,11 @@ impl Simulator {
                 }
             }
             Err(replay::Error::Storage(error)) => self.end_by_disk(at, &error),
-            Err(error) => panic!("member {at} cannot go on: {error}"),
+            Err(error) => panic!("member {at} failed to apply: {error}"),
         }
     }
 
-    /// True if there is more to do.
+    /// Does the applier's next piece of work. Returns true if there may be more.
     fn apply_step(&mut self, at: usize) -> Result<bool, replay::Error> {
         let process = self.process(at);
         if process.batch.is_none() {
@@ -467,7 +474,7 @@ impl Simulator {
             }
         }
         let process = self.process(at);
-        let batch = process.batch.as_mut().expect("one is under way");
+        let batch = process.batch.as_mut().expect("a batch is in progress");
         let slice = process.applier.lock().apply_slice(batch);
         let more = !batch.as_slice().is_empty();
         if let Some(before) = self.answer_slice(at, slice) {
@@ -484,10 +491,10 @@ impl Simulator {
     }
 
     fn report_applied(&mut self, at: usize, compare: bool) {
-        let process = self.members[at].process.as_ref().expect("it applies");
+        let process = self.members[at].process.as_ref().expect("the member is running");
         let applied = process.applied();
         if compare {
-            let machine = process.machine.read().expect("nobody panics with the lock held");
+            let machine = process.machine.read().expect("the lock is not poisoned");
             self.checker.state(at, applied, &machine);
         }
         let event = process.applier.lock().report();
@@ -502,7 +509,7 @@ impl Simulator {
         self.queue.push(at_us, SimEvent::Saved { at, life });
     }
 
-    /// The snapshot writer takes a step: begins a file, writes a chunk, or finishes.
+    /// Runs one step of the snapshot writer: it creates a file, writes a chunk, or finishes.
     pub fn save(&mut self, at: usize, life: u32) {
         if !self.lives(at, life) {
             return;
@@ -535,7 +542,7 @@ impl Simulator {
                 }
             }
             Err(error) => {
-                self.tell(|| format!("member {at}: no snapshot: {error}"));
+                self.print_trace(|| format!("member {at} failed to save a snapshot: {error}"));
                 self.stats.snapshots_failed += 1;
                 self.give(at, Event::SnapshotFailed);
                 if self.lives(at, life) {
@@ -554,7 +561,7 @@ impl Simulator {
         }
     }
 
-    /// The grace period of a stopping member has elapsed.
+    /// Ends a stopping member when its grace period has elapsed.
     pub fn stopped(&mut self, at: usize, life: u32) {
         if self.lives(at, life) {
             self.die(at, Termination::Killed, None);

@@ -1,11 +1,11 @@
-//! Members whose data directory is lost or damaged. Each asks the cluster to accept it again,
-//! starts with an empty directory, and counts as recovered once its disk contains what its votes
-//! depend on.
+//! Rebuilds members whose data directory is lost or damaged. Such a member asks the cluster to
+//! readmit it, and starts with an empty directory. It counts as rebuilt once its disk holds the
+//! entry that names the new directory.
 //!
-//! In production, a member with an empty directory starts, and its peers tell it that they know
-//! another directory. Its messages before that are ignored, so the simulation leaves this step out.
-//! A directory that is emptied before all members have met it is not recognised (ADR 21), so the
-//! nemesis does not empty those.
+//! In production, the member first starts with the empty directory, and learns from its peers that
+//! they expect a different directory id. The simulation skips this step, because the peers ignore
+//! the member's messages until then. The loss goes undetected if not all peers know the old
+//! directory id yet (ADR 21), so the nemesis empties no directory that early.
 
 use std::collections::BTreeSet;
 
@@ -17,13 +17,13 @@ use raft_node::storage::{self, Rejoined};
 use crate::simulator::{CLUSTER, SimEvent, Simulator};
 use crate::workloads::clients::What;
 
-/// Between two requests.
-const AGAIN_US: u64 = 700_000;
+/// The interval between two rejoin requests.
+const RETRY_US: u64 = 700_000;
 
 impl Simulator {
-    /// The members whose disks are not ruined.
+    /// The current members, except those that lost their disk and await readmission.
     pub fn sound(&self) -> BTreeSet<usize> {
-        let members = self.checker.configurations.standing().members();
+        let members = self.checker.configurations.current().members();
         let places = members.into_iter().map(Self::place);
         places.filter(|at| !self.members[*at].ruined).collect()
     }
@@ -34,13 +34,13 @@ impl Simulator {
         DirectoryId::new(lost as u16, (at as u64 + 1) << 32 | lost)
     }
 
-    /// Whether every other member runs, and recognises the data directory of this one.
+    /// Whether every other member is running and knows the directory id of `at`.
     pub fn is_known_to_all(&mut self, at: usize) -> bool {
         let id = Self::id(at);
-        let members = self.checker.configurations.standing().members();
+        let members = self.checker.configurations.current().members();
         members.into_iter().filter(|other| *other != id).all(|other| {
             let process = self.members[Self::place(other)].process.as_mut();
-            // One that does not say which directory it has is refused by those that met it.
+            // Probe with a claim without a directory id. Only a peer that knows the id refuses it.
             process.is_some_and(|process| {
                 let claim = Claim { id, directory: None, is_member: false, is_proven: false };
                 matches!(process.directories.verify(&claim), Ok(ClaimCheck::Other))
@@ -48,7 +48,7 @@ impl Simulator {
         })
     }
 
-    /// A member's disk has become unusable. The member asks to be readmitted.
+    /// Marks a member's disk as unusable, and schedules the member's rejoin request.
     pub fn lose_directory(&mut self, at: usize) {
         let member = &mut self.members[at];
         member.ruined = true;
@@ -57,15 +57,15 @@ impl Simulator {
         member.disks_lost += 1;
         let life = member.life;
         self.checker.lose_disk(at);
-        self.queue.push(self.now_us + AGAIN_US, SimEvent::AskToRejoin { at, life });
+        self.queue.push(self.now_us + RETRY_US, SimEvent::AskToRejoin { at, life });
     }
 
-    /// Asks one of the members, until one agrees.
+    /// Sends a rejoin request to a random reachable member, and schedules a retry.
     pub fn ask_to_rejoin(&mut self, at: usize, life: u32) {
         if self.members[at].life != life || !self.members[at].ruined {
             return;
         }
-        self.queue.push(self.now_us + AGAIN_US, SimEvent::AskToRejoin { at, life });
+        self.queue.push(self.now_us + RETRY_US, SimEvent::AskToRejoin { at, life });
         let others = self.up().map(|(other, _)| other);
         let others: Vec<usize> = others
             .filter(|other| self.members[*other].paused_until_us.is_none())
@@ -81,7 +81,7 @@ impl Simulator {
         self.give(via, Event::Change { changes, reply });
     }
 
-    /// A member confirms that it has applied the change, so the one at `at` starts afresh.
+    /// Restarts member `at` with an empty directory, after a peer has applied its rejoin request.
     pub fn rejoin(&mut self, at: usize, directory: DirectoryId, term: Term) {
         if !self.members[at].ruined || directory != self.next_directory(at) {
             return;
@@ -95,14 +95,14 @@ impl Simulator {
         member.disk.clear_faults();
         let disk = member.disk.for_process();
         let rejoined = Rejoined { cluster_id: CLUSTER, term };
-        // After an error, the next start deals with what is left.
+        // An error is only traced, because the next start handles a partly reset directory.
         let begun = storage::begin_again(&disk, directory, rejoined);
         let life = member.life;
-        self.tell(|| format!("member {at} begins again in term {term}: {begun:?}"));
+        self.print_trace(|| format!("member {at} resets its directory in term {term}: {begun:?}"));
         self.queue.push(self.now_us + 1000, SimEvent::Start { at, life });
     }
 
-    /// Checks whether a rebuilt disk again holds everything that its member's votes depend on.
+    /// Marks a member as rebuilt once its disk holds the entry that names its new directory.
     pub fn note_rebuilt(&mut self, at: usize) {
         let directory = self.next_directory(at);
         let member = &mut self.members[at];
@@ -110,22 +110,23 @@ impl Simulator {
             && !member.ruined
             && self.checker.has_rejoined(at, directory);
         if rebuilt {
-            (member.disks_rebuilt, member.damage) = (member.disks_lost, None);
+            member.disks_rebuilt = member.disks_lost;
+            member.damage = None;
             self.checker.rebuilt(at);
             self.stats.rebuilt += 1;
-            self.tell(|| format!("member {at} has everything again"));
+            self.print_trace(|| format!("member {at} is rebuilt"));
         }
     }
 
-    /// Every member that lost its disk is back, before `deadline_us`.
+    /// Checks that every member that lost its disk is readmitted before `deadline_us`.
     pub fn disks_are_rebuilt(&mut self, deadline_us: u64) {
-        // A member that is about to start has not found its damage yet.
+        // Run the pending starts first, because a member detects damage only when it starts.
         self.run_until(self.now_us);
         loop {
-            let standing = self.checker.configurations.standing();
-            let mut members = standing.members().into_iter().map(Self::place);
+            let current = self.checker.configurations.current();
+            let mut members = current.members().into_iter().map(Self::place);
             let Some(lost) = members.find(|at| self.members[*at].ruined) else { return };
-            assert!(self.now_us < deadline_us, "liveness: member {lost} is not taken back");
+            assert!(self.now_us < deadline_us, "liveness: member {lost} is not readmitted");
             self.run_until(self.now_us + 50_000);
         }
     }

@@ -1,6 +1,6 @@
-//! The operations that clients of a member use: the production [`Server`] checks permissions, waits
-//! for read indexes, proposes and reads. Each operation is a future, which is polled when the
-//! engine has a result for it.
+//! Serves client operations with the production [`Server`], which checks permissions, waits for
+//! read indexes, proposes and reads. Each operation is a future, which is polled when the engine
+//! has a result for it.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -21,14 +21,14 @@ use crate::member::process::CallId;
 use crate::simulator::{SimEvent, Simulator};
 use crate::workloads::clients::What;
 
-/// More than all responses of a member take.
+/// The memory budget for a member's responses. It is large enough never to run out.
 const RESPONSE_MEMORY_BYTES: u64 = 1 << 30;
 
 /// The server of a member, and its operations in progress.
 pub struct Service {
     /// The server.
     pub server: Server,
-    /// What an operation requests of the engine while it is polled.
+    /// The requests that operations send to the engine while they are polled.
     requests: mpsc::Receiver<Event<ReplyChannels>>,
     calls: BTreeMap<CallId, Call>,
     /// The reply channels for the requests of tasks outside the simulator.
@@ -39,13 +39,13 @@ struct Call {
     work: Pin<Box<dyn Future<Output = Result<Answer, Error>>>>,
     /// The channel for the engine's reply.
     reply: Option<Reply>,
-    /// Its command was applied.
-    applied: Option<Met>,
+    /// Set once the operation's command has been applied.
+    applied: Option<RevisionAtApply>,
 }
 
 /// The store's revision when a command was applied, if known.
 #[derive(Clone, Copy)]
-struct Met(Option<i64>);
+struct RevisionAtApply(Option<i64>);
 
 enum Reply {
     Proposal(ProposalReply),
@@ -53,45 +53,46 @@ enum Reply {
 }
 
 impl Service {
-    /// The server of a member with that handle, whose requests arrive in `requests`.
+    /// Creates a member's server. `requests` receives the requests that are sent through `handle`.
     pub fn new(handle: Handle, requests: mpsc::Receiver<Event<ReplyChannels>>) -> Self {
         let work = std::sync::mpsc::sync_channel(1).0;
         let server = Server::new(handle, ResponseMemory::new(RESPONSE_MEMORY_BYTES, work));
         Self { server, requests, calls: BTreeMap::new(), relayed: BTreeMap::new() }
     }
 
-    /// Creates a watch in `stream`, or refuses it. Before it refuses, the server waits for a read
-    /// index. None is available here, so the client must retry.
+    /// Creates a watch in `stream`, or refuses it. The server requests a read index before a
+    /// refusal. This function fails that request, so the client must retry.
     pub fn watch(&mut self, caller: &Caller, stream: &mut WatchStream, request: WatchRequest) {
         let mut creation = Box::pin(self.server.create_watch(caller, stream, request));
         if (&mut creation).now_or_never().is_none() {
             let Ok(Event::Read { reply }) = self.requests.try_recv() else {
-                unreachable!("it waits for a read index alone")
+                unreachable!("creating a watch waits only for a read index")
             };
-            reply.send(Err(RequestError::NoLeader)).expect("it waits");
-            creation.now_or_never().expect("it waits for nothing else");
+            reply.send(Err(RequestError::NoLeader)).expect("the server awaits the read index");
+            creation.now_or_never().expect("the server waits only for the read index");
         }
     }
 
     /// Polls an operation, and returns its next request or its result.
     fn poll(&mut self, call_id: CallId) -> Polled {
-        let call = self.calls.get_mut(&call_id).expect("it is under way");
+        let call = self.calls.get_mut(&call_id).expect("the call is in progress");
         if let Some(outcome) = (&mut call.work).now_or_never() {
-            // A refusal that bypassed the log has just read the store.
-            let now = || Met(Some(self.server.handle().with_store(Store::revision)));
-            let Met(revision) = call.applied.unwrap_or_else(now);
+            // An operation that bypassed the log has just read the store, so use the current
+            // revision.
+            let now = || RevisionAtApply(Some(self.server.handle().with_store(Store::revision)));
+            let RevisionAtApply(revision) = call.applied.unwrap_or_else(now);
             self.calls.remove(&call_id);
             return Polled::Done(outcome, revision);
         }
-        let request = self.requests.try_recv().expect("it waits for the engine alone");
-        let (event, reply) = for_replica(request, call_id);
+        let request = self.requests.try_recv().expect("a pending operation has sent a request");
+        let (event, reply) = for_engine(request, call_id);
         call.reply = Some(reply);
         Polled::Waits(event)
     }
 }
 
 /// Converts `request` for the engine, and returns its reply channel too.
-fn for_replica(request: Event<ReplyChannels>, call_id: CallId) -> (Event<CallId>, Reply) {
+fn for_engine(request: Event<ReplyChannels>, call_id: CallId) -> (Event<CallId>, Reply) {
     match request {
         Event::Propose { data, reply } => {
             (Event::Propose { data, reply: call_id }, Reply::Proposal(reply))
@@ -110,7 +111,7 @@ enum Polled {
 /// A runtime for the timers that the server sets for large responses. None of them expires.
 pub fn runtime() -> Runtime {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-    runtime.expect("it takes no file and no thread")
+    runtime.expect("a runtime without I/O or threads always builds")
 }
 
 /// The credentials that `sender` presents.
@@ -123,7 +124,7 @@ pub fn caller(sender: &Sender) -> Caller {
     Caller::new(None, credentials)
 }
 
-/// Does what `request` asks for, as its service in `api` does.
+/// Executes `request` on the server, as the corresponding service in `api` does.
 async fn serve(server: Server, caller: Caller, request: Request) -> Result<Answer, Error> {
     let consistency = |freshness| match freshness {
         Freshness::Linearizable => Consistency::Linearizable,
@@ -160,8 +161,8 @@ async fn serve(server: Server, caller: Caller, request: Request) -> Result<Answe
 }
 
 impl Simulator {
-    /// A client's request has arrived at its member. Returns the event for the engine, unless the
-    /// client is answered at once.
+    /// Starts a client's operation at its member. Returns the event for the engine, or `None` if
+    /// the client is answered at once.
     pub fn begin_call(
         &mut self,
         at: usize,
@@ -176,82 +177,93 @@ impl Simulator {
         self.poll_call(at, call_id)
     }
 
-    /// A read index that an operation waits for is applied.
+    /// Resumes an operation whose read index has been applied.
     pub fn call_may_read(&mut self, at: usize, call_id: CallId) {
-        // A write that is tried again is judged by the present state, not by its first attempt's.
-        self.process(at).service.calls.get_mut(&call_id).expect("it is under way").applied = None;
+        // Forget the first attempt's revision: a retried write is checked against the current
+        // state.
+        self.process(at)
+            .service
+            .calls
+            .get_mut(&call_id)
+            .expect("the call is in progress")
+            .applied = None;
         match self.reply_of(at, call_id) {
             Reply::Done(reply) => reply.send(Ok(())).expect("the operation waits"),
             Reply::Proposal(_) => unreachable!("a proposal waits for no read index"),
         }
-        self.go_on_with_call(at, call_id);
+        self.resume_call(at, call_id);
     }
 
-    /// The command of an operation was applied.
+    /// Resumes an operation whose command has been applied.
     pub fn call_applied(&mut self, at: usize, call_id: CallId, applied: Applied) {
         let process = self.process(at);
-        let machine = process.machine.read().expect("nobody panics with the lock held");
-        // The store may have advanced since. A refusal gets a revision only if nothing was applied
-        // after it.
-        let met = (machine.applied() == applied.index.0).then(|| machine.store().revision());
+        let machine = process.machine.read().expect("the lock is not poisoned");
+        // Record the revision only if this command is the last one applied. Otherwise the store may
+        // have advanced, and the revision of a refusal is unknown.
+        let revision = (machine.applied() == applied.index.0).then(|| machine.store().revision());
         drop(machine);
-        process.service.calls.get_mut(&call_id).expect("it is under way").applied = Some(Met(met));
+        process.service.calls.get_mut(&call_id).expect("the call is in progress").applied =
+            Some(RevisionAtApply(revision));
         match self.reply_of(at, call_id) {
             Reply::Proposal(reply) => reply.send(Ok(applied)).expect("the operation waits"),
             Reply::Done(_) => unreachable!("nothing was proposed"),
         }
-        self.go_on_with_call(at, call_id);
+        self.resume_call(at, call_id);
     }
 
-    /// The engine failed the request that an operation waits for.
+    /// Resumes an operation whose request to the engine has failed.
     pub fn call_failed(&mut self, at: usize, call_id: CallId, why: RequestError) {
         match self.reply_of(at, call_id) {
             Reply::Proposal(reply) => drop(reply.send(Err(why))),
             Reply::Done(reply) => drop(reply.send(Err(why))),
         }
-        self.go_on_with_call(at, call_id);
+        self.resume_call(at, call_id);
     }
 
-    /// Forwards to the engine the requests of its server's tasks, which the caller polls.
+    /// Forwards to the engine the requests of server tasks that a test polls outside the simulator.
     pub fn relay_requests(&mut self, at: usize) {
         while let Ok(request) = self.process(at).service.requests.try_recv() {
             let call_id = self.open(at, What::Relayed);
-            let (event, reply) = for_replica(request, call_id);
+            let (event, reply) = for_engine(request, call_id);
             self.process(at).service.relayed.insert(call_id, reply);
             let life = self.members[at].life;
             self.queue.push(self.now_us, SimEvent::Give { at, life, event });
         }
     }
 
-    /// Passes back the outcome of such a request. A read has no [`Applied`].
+    /// Returns the result of a relayed request to its task. A read has no [`Applied`].
     pub fn relay_reply(
         &mut self,
         at: usize,
         call_id: CallId,
         outcome: Result<Option<Applied>, RequestError>,
     ) {
-        // The task may have ended.
-        match self.process(at).service.relayed.remove(&call_id).expect("it was relayed") {
-            Reply::Proposal(reply) => drop(reply.send(outcome.map(|one| one.expect("a write")))),
+        // Ignore send errors, because the task may have ended.
+        match self.process(at).service.relayed.remove(&call_id).expect("the request was relayed") {
+            Reply::Proposal(reply) => {
+                drop(reply.send(outcome.map(|applied| applied.expect("a write has a result"))));
+            }
             Reply::Done(reply) => drop(reply.send(outcome.map(drop))),
         }
         self.settle(at, call_id);
     }
 
     fn reply_of(&mut self, at: usize, call_id: CallId) -> Reply {
-        let call = self.process(at).service.calls.get_mut(&call_id).expect("it is under way");
-        call.reply.take().expect("it waits for the engine")
+        let call =
+            self.process(at).service.calls.get_mut(&call_id).expect("the call is in progress");
+        call.reply.take().expect("the call waits for the engine")
     }
 
-    /// The engine is in the middle of its turn, so the operation's next request comes after it.
-    fn go_on_with_call(&mut self, at: usize, call_id: CallId) {
+    /// Polls an operation again. Its next request is queued rather than delivered, because the
+    /// engine's current effects are still being performed.
+    fn resume_call(&mut self, at: usize, call_id: CallId) {
         if let Some(event) = self.poll_call(at, call_id) {
             let life = self.members[at].life;
             self.queue.push(self.now_us, SimEvent::Give { at, life, event });
         }
     }
 
-    /// The state machine refuses an operation, or would.
+    /// Handles an operation that failed with a store error, whether or not it went through the log.
     fn refused(&mut self, at: usize, call_id: CallId, error: Refusal, revision: Option<i64>) {
         let What::Operation { client, operation, waits } = self.requests[call_id.0].what else {
             unreachable!("only clients have calls")
@@ -261,11 +273,11 @@ impl Simulator {
         if !lags {
             let denied = matches!(error, Refusal::PermissionDenied | Refusal::UserEmpty);
             self.stats.denied += u64::from(denied);
-            self.told(at, call_id, Answer::Refused { error, revision });
+            self.respond(at, call_id, Answer::Refused { error, revision });
             return;
         }
-        // Users or roles have changed since the member looked, or it knew nothing of them. That may
-        // happen at any time, and clients try again.
+        // The member checked the request against stale users and roles. That can happen at any
+        // time, so record the operation as having no effect, and let the client try again.
         self.stats.outdated += 1;
         if waits {
             self.history.refused(operation, Time(self.now_us));
@@ -282,7 +294,7 @@ impl Simulator {
                 return Some(Event::Propose { data: self.proposed(at, data), reply });
             }
             Polled::Waits(event) => return Some(event),
-            Polled::Done(Ok(answer), _) => self.told(at, call_id, answer),
+            Polled::Done(Ok(answer), _) => self.respond(at, call_id, answer),
             Polled::Done(Err(Error::Request(why)), _) => self.unanswered(at, call_id, why),
             Polled::Done(Err(Error::Kv(error)), revision) => {
                 self.refused(at, call_id, error, revision);

@@ -14,10 +14,10 @@ use crate::simulator::{SimEvent, Simulator};
 /// A transfer times out if either end stalls for this long.
 const STALL_US: u64 = 5_000_000;
 
-/// The polling interval for a stalled end.
-const LOOK_US: u64 = 100_000;
+/// The interval at which a stalled transfer is retried.
+const POLL_US: u64 = 100_000;
 
-/// One snapshot under way.
+/// A snapshot transfer in progress.
 pub struct Transfer {
     from: usize,
     to: usize,
@@ -27,26 +27,26 @@ pub struct Transfer {
     meta: SnapshotMeta,
     sending: Sending,
     writer: Option<Receiving<SimDisk>>,
-    /// The receiver has begun a file.
+    /// Whether the receiver has created the snapshot file.
     begun: bool,
     stalled_us: u64,
 }
 
 /// The result of sending one piece.
 enum Piece {
-    /// There is more.
+    /// More pieces follow.
     More,
-    /// No progress: a member is paused.
+    /// No progress, because a member is paused or unreachable.
     Stalled,
     /// The receiver has the whole snapshot.
     Whole,
-    /// It broke off.
+    /// The transfer failed.
     Broken,
 }
 
 impl Simulator {
-    /// Sends a leader's applied state. A lane carries one snapshot at a time, and queues one
-    /// more.
+    /// Starts sending a snapshot of the leader's applied state. A lane carries one snapshot at a
+    /// time, and queues at most one more.
     pub fn send_snapshot(&mut self, from: usize, to: usize) {
         if !self.process(from).contacts.table.peers.contains_key(&Self::id(to)) {
             return;
@@ -55,16 +55,16 @@ impl Simulator {
             *again = true;
             return;
         }
-        // As the transport does: a snapshot is sent in the term in which its sender leads, though
-        // its core may have heard of a later one meanwhile.
+        // Like the transport, use the term in which the sender last acted as leader. Its core may
+        // already have seen a later term.
         let term = self.members[from].led;
         let (meta, sending) = Sending::begin(&self.process(from).applier.lock());
-        // The receiver's transport refuses such a header.
+        // Fail if the snapshot's term is newer, because the receiver would refuse that header.
         if meta.last.term > term {
-            self.tell_sent(from, self.members[from].life, to, meta.last.index, false);
+            self.notify_sent(from, self.members[from].life, to, meta.last.index, false);
             return;
         }
-        self.tell(|| format!("member {from} sends its snapshot of {} to {to}", meta.last));
+        self.print_trace(|| format!("member {from} sends its snapshot of {} to {to}", meta.last));
         self.transfers_begun += 1;
         let transfer = Transfer {
             from,
@@ -91,7 +91,7 @@ impl Simulator {
         self.queue.push(self.now_us + took_us, SimEvent::Piece { transfer });
     }
 
-    /// The next piece of a transfer arrives.
+    /// Delivers the next piece of a transfer.
     pub fn piece(&mut self, id: u64) {
         let Some(mut transfer) = self.transfers.remove(&id) else { return };
         let (from, to) = (transfer.from, transfer.to);
@@ -101,12 +101,12 @@ impl Simulator {
                 self.next_piece(id, from, to);
             }
             Piece::Stalled => {
-                transfer.stalled_us += LOOK_US;
+                transfer.stalled_us += POLL_US;
                 if transfer.stalled_us > STALL_US {
                     self.end_transfer(transfer, false);
                 } else {
                     self.transfers.insert(id, transfer);
-                    self.queue.push(self.now_us + LOOK_US, SimEvent::Piece { transfer: id });
+                    self.queue.push(self.now_us + POLL_US, SimEvent::Piece { transfer: id });
                 }
             }
             Piece::Whole => {
@@ -132,9 +132,9 @@ impl Simulator {
         if !self.lives(from, transfer.from_life) || !self.lives(to, transfer.to_life) {
             return Piece::Broken;
         }
-        let still = |at: usize| self.members[at].paused_until_us.is_some();
-        if still(from)
-            || still(to)
+        let is_paused = |at: usize| self.members[at].paused_until_us.is_some();
+        if is_paused(from)
+            || is_paused(to)
             || !self.network.passes(from, to)
             || self.network.refuses(from, to)
         {
@@ -144,7 +144,8 @@ impl Simulator {
             return Piece::Broken;
         }
         transfer.stalled_us = 0;
-        // One in a few hundred breaks off, as connections do; a damaged piece is refused.
+        // On lossy links, one piece in 200 fails, as if the connection broke or the piece was
+        // damaged.
         let fragile = self.plan.links.lose > 0 && !self.healed;
         if fragile && self.rng.one_in(200) {
             return Piece::Broken;
@@ -167,7 +168,8 @@ impl Simulator {
         Piece::More
     }
 
-    /// The receiver's disk fails. A snapshot from a member must always decode to a state.
+    /// Handles an error of the receiver. Only disk errors are allowed: a member's snapshot must
+    /// always decode.
     fn not_received(&self, at: usize, error: &replay::Error) -> Piece {
         match error {
             replay::Error::Storage(error) => self.broken(at, error),
@@ -177,13 +179,14 @@ impl Simulator {
         }
     }
 
-    /// The receiver's disk fails: the transfer is given up, the process goes on.
+    /// Aborts a transfer after a disk error at the receiver. The receiver keeps running.
     fn broken(&self, at: usize, error: &storage::Error) -> Piece {
-        self.tell(|| format!("a snapshot breaks off at member {at}: {error}"));
+        self.print_trace(|| format!("member {at} failed to receive a snapshot: {error}"));
         Piece::Broken
     }
 
-    /// The header arrives: the receiver begins a file, unless another one is coming in.
+    /// Creates the receiver's file when the header arrives. Fails if the receiver is already
+    /// receiving a snapshot.
     fn open_file(&mut self, transfer: &mut Transfer) -> Piece {
         let process = self.process(transfer.to);
         if process.receiving {
@@ -195,7 +198,8 @@ impl Simulator {
             Err(error) => return self.broken(transfer.to, &error),
         };
         process.receiving = true;
-        (transfer.writer, transfer.begun) = (Some(writer), true);
+        transfer.writer = Some(writer);
+        transfer.begun = true;
         Piece::More
     }
 
@@ -206,7 +210,7 @@ impl Simulator {
             self.process(to).receiving = false;
         }
         let upto = meta.last.index;
-        self.tell(|| format!("the snapshot of {upto} from {from} to {to} ended, ok: {ok}"));
+        self.print_trace(|| format!("the snapshot of {upto} from {from} to {to} ended, ok: {ok}"));
         if ok {
             self.stats.snapshots_sent += 1;
         } else {
@@ -216,15 +220,15 @@ impl Simulator {
         if !self.lives(from, from_life) {
             return;
         }
-        // The receipt may get lost.
-        let heard = ok && self.network.passes(to, from);
-        self.tell_sent(from, from_life, to, upto, heard);
+        // The acknowledgement is lost if the link back to the sender is cut.
+        let is_acknowledged = ok && self.network.passes(to, from);
+        self.notify_sent(from, from_life, to, upto, is_acknowledged);
         if again {
             self.send_snapshot(from, to);
         }
     }
 
-    fn tell_sent(&mut self, from: usize, life: u32, to: usize, upto: Index, ok: bool) {
+    fn notify_sent(&mut self, from: usize, life: u32, to: usize, upto: Index, ok: bool) {
         let event = Event::SnapshotSent { to: self.members[to].id, upto, ok };
         let at_us = self.now_us + self.plan.links.latency_us + 1;
         self.queue.push(at_us, SimEvent::Give { at: from, life, event });

@@ -1,7 +1,7 @@
 //! The log writer and the applier, each with the driver's handle for it.
 //!
-//! All four are production code. The driver's handle does small work itself while the worker is
-//! idle. The simulator decides whether it is idle, by holding the worker's lock.
+//! Both workers and both handles are production code. A handle does small jobs inline while its
+//! worker is idle. The simulator makes a worker appear busy by holding the worker's lock.
 
 use std::sync::mpsc::{self as thread_channel, Receiver};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -39,8 +39,8 @@ impl LogWriter {
         lock(&self.persister)
     }
 
-    /// Submits a batch of the driver, which blocks only if `may_wait`. The last sync took
-    /// `last_sync`. Returns the number of the batch if it is durable already.
+    /// Submits a batch for the driver, which may block only if `may_wait`. `last_sync` is the
+    /// duration of the previous sync. Returns the batch's sequence number if it is already durable.
     pub fn submit(
         &mut self,
         batch: Persist,
@@ -49,29 +49,29 @@ impl LogWriter {
         is_busy: bool,
     ) -> Option<PersistSeq> {
         lock(&self.persister).synced_in(last_sync);
-        let works = is_busy.then(|| lock(&self.persister));
+        let guard = is_busy.then(|| lock(&self.persister));
         let written = self.handle.submit(batch, may_wait);
-        drop(works);
+        drop(guard);
         written
     }
 
-    /// The driver has heard that every batch up to `seq` is durable.
+    /// Notifies the handle that every batch up to `seq` is durable.
     pub fn done(&mut self, seq: PersistSeq) {
         self.handle.done(seq);
     }
 
-    /// The driver counts a tick.
+    /// Passes a tick to the handle.
     pub fn tick(&mut self) {
         self.handle.tick();
     }
 
-    /// What the driver has handed over.
+    /// Drains the jobs that the driver has queued for the log writer.
     pub fn jobs(&self) -> impl Iterator<Item = persister::Job<SimDisk>> {
         self.jobs.try_iter()
     }
 }
 
-/// The owner of the state machine.
+/// The applier, which owns the state machine, and the driver's handle for it.
 pub struct StateOwner {
     applier: Arc<Mutex<Applier<SimDisk>>>,
     handle: ApplierHandle<SimDisk, CallId>,
@@ -96,28 +96,28 @@ impl StateOwner {
 
     /// Submits a job of the driver. Returns its outcome if it is done already.
     pub fn submit(&mut self, job: applier::Job<CallId>, is_busy: bool) -> Option<Event<CallId>> {
-        let works = is_busy.then(|| lock(&self.applier));
+        let guard = is_busy.then(|| lock(&self.applier));
         let done = self.handle.submit(job);
-        drop(works);
+        drop(guard);
         done
     }
 
-    /// The driver has heard that a job is done.
+    /// Notifies the handle that a job is done.
     pub fn done(&mut self) {
         self.handle.job_done();
     }
 
-    /// The next job that the driver has handed over.
+    /// The next job that the driver has queued for the applier.
     pub fn next_job(&self) -> Option<applier::Job<CallId>> {
         self.jobs.try_recv().ok()
     }
 
-    /// The outcomes of commands that the driver's end has applied.
+    /// The results of the commands that the handle has applied inline.
     pub fn replies(&mut self) -> ReplyBatch<CallId> {
         self.replies.try_recv().unwrap_or_default()
     }
 }
 
 fn lock<T>(part: &Mutex<T>) -> MutexGuard<'_, T> {
-    part.lock().expect("nothing panics with the lock held")
+    part.lock().expect("the lock is not poisoned")
 }

@@ -1,11 +1,11 @@
 //! Membership changes: the requests of operators, the connections between members, and the checks
 //! at the end.
 //!
-//! Disks are damaged only as long as the voters with good disks remain a quorum. A disk may be
-//! damaged while no change is in progress. While the cluster does not know of a damaged disk yet,
-//! only single changes that leave a good quorum are requested. Once a member has been silent for
-//! some time, the members themselves must refuse dangerous changes. The disk of a removed member
-//! may be damaged at any time.
+//! Disks are damaged only while no change is in progress, and only if the voters with intact disks
+//! remain a quorum. Until the cluster has noticed a damaged disk, operators request one change at a
+//! time, and only changes that leave a quorum of intact disks. Once the damaged member has been
+//! silent for some time, the members themselves must refuse dangerous changes. The disk of a
+//! removed member may be damaged at any time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,17 +19,17 @@ use crate::plan::{self, address};
 use crate::simulator::{SimEvent, Simulator};
 use crate::workloads::clients::What;
 
-/// An abandoned change counts as no longer in progress after this time without news of it.
+/// The time after which an abandoned membership change is assumed to be no longer in progress.
 const CALM_US: u64 = 10_000_000;
 
-/// How long the others may still count on a member whose disk turned out to be damaged.
-const MISSED_US: u64 = 15_000_000;
+/// How long the cluster may take to notice that a member with a damaged disk is down.
+const DETECTION_US: u64 = 15_000_000;
 
-/// How long an operator waits before intervening: by then the members have exchanged all that they
-/// know.
-const UNHEARD_US: u64 = 20_000_000;
+/// How long an operator waits before reconfiguring a member that finds no leader. By then the
+/// members have exchanged all their membership information.
+const OPERATOR_DELAY_US: u64 = 20_000_000;
 
-/// Where each machine listens.
+/// The number of addresses on which each machine listens.
 const ADDRESSES: usize = 4;
 
 const VOTER: TargetRole = TargetRole::Voter { replaces: None };
@@ -39,16 +39,16 @@ const VOTER: TargetRole = TargetRole::Voter { replaces: None };
 pub struct Asked {
     /// The requested changes.
     pub changes: Vec<Change>,
-    /// Nobody waits for it any more.
+    /// Whether the operator has stopped waiting for the response.
     pub ended: bool,
-    /// It was reported as done.
+    /// Whether the change was reported as done.
     pub done: bool,
-    /// It was reported to have no effect.
+    /// Whether the change was reported to have no effect.
     pub refused: bool,
 }
 
 impl Simulator {
-    /// An operator requests a change at the member `at`, if that is safe.
+    /// Requests a membership change at member `at`, if the change is safe.
     pub fn ask_change(
         &mut self,
         at: usize,
@@ -73,93 +73,103 @@ impl Simulator {
         }
         self.stats.changes_asked += 1;
         self.asked_us = self.now_us;
-        self.tell(|| format!("member {at} is asked for {changes:?}"));
-        let (ended, done, refused) = (false, false, false);
-        self.asked.push(Asked { changes: changes.clone(), ended, done, refused });
+        self.print_trace(|| format!("member {at} is asked for {changes:?}"));
+        self.asked.push(Asked {
+            changes: changes.clone(),
+            ended: false,
+            done: false,
+            refused: false,
+        });
         let call_id = self.open(at, What::Change { asked: self.asked.len() - 1 });
         self.give(at, Event::Change { changes, reply: call_id });
     }
 
-    /// The changes for a request under the current membership; an address change if it is
-    /// impossible.
-    fn changes_for(&self, wanted: MembershipRequest, (one, other): (usize, usize)) -> Vec<Change> {
-        let standing = self.checker.configurations.standing();
-        let members: Vec<NodeId> = standing.members().into_iter().collect();
-        let learners: Vec<NodeId> = standing.learners.iter().copied().collect();
+    /// Builds the changes for `wanted` under the current membership. `first` and `second` are
+    /// random numbers that select the members. An impossible request falls back to another kind of
+    /// change.
+    fn changes_for(
+        &self,
+        wanted: MembershipRequest,
+        (first, second): (usize, usize),
+    ) -> Vec<Change> {
+        let current = self.checker.configurations.current();
+        let members: Vec<NodeId> = current.members().into_iter().collect();
+        let learners: Vec<NodeId> = current.learners.iter().copied().collect();
         let waiting = self.waiting();
-        let moves = vec![if other % 3 == 0 {
-            publication(of(&members, one), other)
+        let moves = vec![if second % 3 == 0 {
+            publication(pick(&members, first), second)
         } else {
-            relocation(of(&members, one), other)
+            relocation(pick(&members, first), second)
         }];
-        let few = standing.voters.len() <= self.plan.voters_min;
+        let few = current.voters.len() <= self.plan.voters_min;
         match wanted {
-            MembershipRequest::Nonsense => nonsense(standing, one, other),
+            MembershipRequest::Nonsense => nonsense(current, first, second),
             MembershipRequest::UpdateAddress => moves,
             MembershipRequest::Promote if learners.is_empty() => {
-                vec![Change::Promote(of(&members, one))]
+                vec![Change::Promote(pick(&members, first))]
             }
-            MembershipRequest::Promote => vec![Change::Promote(of(&learners, one))],
-            MembershipRequest::Remove if !few => vec![Change::Remove(of(&members, one))],
+            MembershipRequest::Promote => vec![Change::Promote(pick(&learners, first))],
+            MembershipRequest::Remove if !few => vec![Change::Remove(pick(&members, first))],
             MembershipRequest::RemoveLeader if !few => {
-                let leader = self.leader().map(Self::id).filter(|id| standing.is_member(*id));
-                vec![Change::Remove(leader.unwrap_or(of(&members, one)))]
+                let leader = self.leader().map(Self::id).filter(|id| current.is_member(*id));
+                vec![Change::Remove(leader.unwrap_or(pick(&members, first)))]
             }
             _ if waiting.is_empty() => moves,
             MembershipRequest::Grow
             | MembershipRequest::Remove
-            | MembershipRequest::RemoveLeader => vec![joining(&waiting, one, VOTER)],
-            MembershipRequest::Learn => vec![joining(&waiting, one, TargetRole::Learner)],
+            | MembershipRequest::RemoveLeader => vec![joining(&waiting, first, VOTER)],
+            MembershipRequest::Learn => vec![joining(&waiting, first, TargetRole::Learner)],
             MembershipRequest::AddReplica => {
-                let id = of(&waiting, one);
+                let id = pick(&waiting, first);
                 Change::add_replica(id, address(Self::place(id), 0))
             }
             MembershipRequest::Replace => {
-                let replaces = Some(of(&members, other));
-                vec![joining(&waiting, one, TargetRole::Voter { replaces })]
+                let replaces = Some(pick(&members, second));
+                vec![joining(&waiting, first, TargetRole::Voter { replaces })]
             }
             MembershipRequest::Several if few => {
-                [moves, vec![joining(&waiting, one, VOTER)]].concat()
+                [moves, vec![joining(&waiting, first, VOTER)]].concat()
             }
-            MembershipRequest::Several => self.several(&waiting, one, other),
+            MembershipRequest::Several => self.several(&waiting, first, second),
         }
     }
 
     /// The machines that may still join.
     fn waiting(&self) -> Vec<NodeId> {
-        let standing = self.checker.configurations.standing();
+        let current = self.checker.configurations.current();
         let ids = (self.plan.members..self.plan.places()).map(Self::id);
-        ids.filter(|id| !standing.is_member(*id) && !standing.removed.contains(id)).collect()
+        ids.filter(|id| !current.is_member(*id) && !current.removed.contains(id)).collect()
     }
 
-    /// Two changes in one step, if there are enough voters for both.
-    fn several(&self, waiting: &[NodeId], one: usize, other: usize) -> Vec<Change> {
-        let standing = self.checker.configurations.standing();
-        let voters: Vec<NodeId> = standing.voters.iter().copied().collect();
-        let learners: Vec<NodeId> = standing.learners.iter().copied().collect();
-        let goes = Change::Remove(of(&voters, one));
-        match other % 4 {
-            0 => vec![goes, joining(waiting, other / 4, VOTER)],
+    /// Builds a request with two changes. It removes two voters only if enough voters remain.
+    fn several(&self, waiting: &[NodeId], first: usize, second: usize) -> Vec<Change> {
+        let current = self.checker.configurations.current();
+        let voters: Vec<NodeId> = current.voters.iter().copied().collect();
+        let learners: Vec<NodeId> = current.learners.iter().copied().collect();
+        let goes = Change::Remove(pick(&voters, first));
+        match second % 4 {
+            0 => vec![goes, joining(waiting, second / 4, VOTER)],
             1 if voters.len() > self.plan.voters_min + 1 => {
-                vec![goes, Change::Remove(of(&voters, one + 1))]
+                vec![goes, Change::Remove(pick(&voters, first + 1))]
             }
-            2 if !learners.is_empty() => vec![Change::Promote(of(&learners, other / 4)), goes],
-            _ => vec![joining(waiting, one, VOTER), relocation(of(&voters, one), other)],
+            2 if !learners.is_empty() => vec![Change::Promote(pick(&learners, second / 4)), goes],
+            _ => vec![joining(waiting, first, VOTER), relocation(pick(&voters, first), second)],
         }
     }
 
-    /// Whether `changes` are safe to request: any harm must not be the nemesis's own fault.
+    /// Whether `changes` are safe to request. They must not cost the quorum because of disk damage
+    /// that the cluster cannot know about yet.
     fn may_change(&self, changes: &[Change]) -> bool {
         let latent = (0..self.members.len()).any(|at| {
             let member = &self.members[at];
-            let missed = member.ruined && member.ruined_us + MISSED_US < self.now_us;
-            member.damage.is_some() && !missed && !self.is_of_no_account(at)
+            let missed = member.ruined && member.ruined_us + DETECTION_US < self.now_us;
+            member.damage.is_some() && !missed && !self.was_removed_permanently(at)
         });
         if !latent {
             return true;
         }
-        let standing = self.checker.configurations.standing();
-        let mut voters = standing.voters.clone();
+        let current = self.checker.configurations.current();
+        let mut voters = current.voters.clone();
         for change in changes {
             match change {
                 Change::Add { id, role: TargetRole::Voter { replaces }, .. } => {
@@ -183,32 +193,33 @@ impl Simulator {
 
     /// Whether no change is known to be in progress.
     pub fn is_calm(&self) -> bool {
-        let standing = self.checker.configurations.standing();
+        let current = self.checker.configurations.current();
         let ruined = |id: &NodeId| self.members[Self::place(*id)].ruined;
         self.asked_us + CALM_US < self.now_us
             && self.asked.iter().all(|asked| asked.ended)
             && !self.checker.unsettled()
-            && !standing.is_joint()
-            && standing.promoting.keys().all(ruined)
+            && !current.is_joint()
+            && current.promoting.keys().all(ruined)
     }
 
-    /// Whether a majority of `voters` has good disks, even if the disk of `more` fails.
-    pub fn has_good_quorum(&self, voters: &BTreeSet<NodeId>, more: Option<usize>) -> bool {
+    /// Whether a majority of `voters` has intact disks, even if the disk of `also_failed` fails.
+    pub fn has_good_quorum(&self, voters: &BTreeSet<NodeId>, also_failed: Option<usize>) -> bool {
         let good = |id: &&NodeId| {
             let at = Self::place(**id);
-            !self.members[at].ruined && self.members[at].damage.is_none() && more != Some(at)
+            !self.members[at].ruined && self.members[at].damage.is_none() && also_failed != Some(at)
         };
         voters.iter().filter(good).count() > voters.len() / 2
     }
 
     /// Whether a member was removed permanently, so that no member relies on it.
-    pub fn is_of_no_account(&self, at: usize) -> bool {
+    pub fn was_removed_permanently(&self, at: usize) -> bool {
         self.checker.configurations.has_removed(Self::id(at))
     }
 
-    /// Whether a machine should run after healing: members, requested members, and about half of
-    /// the removed ones, which must not disturb the cluster.
-    pub fn has_a_place(&self, at: usize) -> bool {
+    /// Whether a machine should run after healing. True for members, for machines whose addition
+    /// was requested, and for about half of the removed members, which must not disturb the
+    /// cluster.
+    pub fn should_run(&self, at: usize) -> bool {
         let id = Self::id(at);
         if self.checker.configurations.has_removed(id) {
             return self.members[at].life.is_multiple_of(2);
@@ -220,11 +231,11 @@ impl Simulator {
             || self.asked.iter().flat_map(|asked| &asked.changes).any(adds)
     }
 
-    /// The machine `at` if it is present, or else another one.
-    pub fn somebody(&self, at: usize) -> usize {
+    /// Returns `at` if that machine runs or should run, and otherwise a machine that does.
+    pub fn present_machine(&self, at: usize) -> usize {
         let there = |at: &usize| {
             let member = &self.members[*at];
-            member.process.is_some() || (self.has_a_place(*at) && !member.retired)
+            member.process.is_some() || (self.should_run(*at) && !member.retired)
         };
         if !self.plan.changing() || there(&at) {
             return at;
@@ -233,15 +244,15 @@ impl Simulator {
         all.get(at % all.len().max(1)).copied().unwrap_or(at)
     }
 
-    /// The members that clients use: those that run, or should run.
+    /// The machines that clients connect to: all running machines, and all current members.
     pub fn homes(&self) -> Vec<usize> {
-        let standing = self.checker.configurations.standing();
-        let is_one =
-            |at: &usize| self.members[*at].process.is_some() || standing.is_member(Self::id(*at));
-        (0..self.members.len()).filter(is_one).collect()
+        let current = self.checker.configurations.current();
+        let is_endpoint =
+            |at: &usize| self.members[*at].process.is_some() || current.is_member(Self::id(*at));
+        (0..self.members.len()).filter(is_endpoint).collect()
     }
 
-    /// A change was reported as done: it is in force, unless it was undone already.
+    /// Handles a change that was reported as done. Checks that it is in force or was superseded.
     pub fn change_done(&mut self, at: usize, call_id: CallId) {
         let asked = match self.requests[call_id.0].what {
             What::Change { asked } => asked,
@@ -250,17 +261,17 @@ impl Simulator {
                 self.settle(at, call_id);
                 return self.rejoin(lost, directory, term);
             }
-            _ => unreachable!("only changes are done"),
+            _ => unreachable!("only membership requests complete with ChangeDone"),
         };
         self.stats.changes_done += 1;
         self.asked[asked].done = true;
-        self.tell(|| format!("member {at} says done: {:?}", self.asked[asked].changes));
+        self.print_trace(|| format!("member {at} completed {:?}", self.asked[asked].changes));
         self.is_in_force(asked);
         self.change_ended(asked);
         self.settle(at, call_id);
     }
 
-    /// A change was refused, or its outcome is unknown.
+    /// Records that a change was refused, or that its outcome is unknown.
     pub fn change_failed(&mut self, asked: usize, why: RequestError) {
         if why.is_definite() {
             self.asked[asked].refused = true;
@@ -271,14 +282,14 @@ impl Simulator {
         self.change_ended(asked);
     }
 
-    /// Nobody waits for a change any more.
+    /// Records that the operator no longer waits for a change.
     pub fn change_ended(&mut self, asked: usize) {
         self.asked[asked].ended = true;
         self.asked_us = self.now_us;
     }
 
     fn is_in_force(&self, asked: usize) {
-        let standing = self.checker.configurations.standing();
+        let current = self.checker.configurations.current();
         let changes = &self.asked[asked].changes;
         let moved_again = |id: NodeId| {
             let moves = |change: &&Change| match change {
@@ -293,66 +304,68 @@ impl Simulator {
         };
         for change in changes {
             let holds = match change {
-                Change::Add { id, .. } => standing.is_member(*id) || standing.removed.contains(id),
-                Change::Promote(id) => {
-                    standing.voters.contains(id) || standing.removed.contains(id)
-                }
+                Change::Add { id, .. } => current.is_member(*id) || current.removed.contains(id),
+                Change::Promote(id) => current.voters.contains(id) || current.removed.contains(id),
                 Change::Remove(id) => {
-                    !standing.voters.contains(id)
-                        && !standing.learners.contains(id)
-                        && standing.removed.contains(id)
+                    !current.voters.contains(id)
+                        && !current.learners.contains(id)
+                        && current.removed.contains(id)
                 }
                 Change::Publish { id, .. } => {
-                    // The promotion of a replica that never published removes its mark.
-                    standing.attributes.contains_key(id)
-                        || standing.removed.contains(id)
-                        || (changes.len() > 1 && standing.is_voter(*id))
+                    // A replica that never published has only the replica marker as attributes, and
+                    // its promotion removes that marker.
+                    current.attributes.contains_key(id)
+                        || current.removed.contains(id)
+                        || (changes.len() > 1 && current.is_voter(*id))
                 }
                 Change::Rejoin { id, .. } => {
-                    standing.directories.contains_key(id) || standing.removed.contains(id)
+                    current.directories.contains_key(id) || current.removed.contains(id)
                 }
                 Change::UpdateAddress { id, address } => {
-                    found(*id, standing.addresses.get(id)) == *address
-                        || standing.removed.contains(id)
+                    address_of(*id, current.addresses.get(id)) == *address
+                        || current.removed.contains(id)
                         || moved_again(*id)
                 }
             };
-            assert!(holds, "said to be done, and is not: {change:?} of {changes:?}: {standing:?}");
+            assert!(
+                holds,
+                "completed change {change:?} of {changes:?} is not in force: {current:?}"
+            );
         }
     }
 
-    /// Checks that a refused change had no effect. A machine usually joins by a single request, so
-    /// its id shows that.
+    /// Checks that a refused change added no member. Only machines that exactly one request tried
+    /// to add can be checked, which is the usual case.
     fn had_no_effect(&self, refused: &Asked) {
-        let standing = self.checker.configurations.standing();
+        let current = self.checker.configurations.current();
         for change in &refused.changes {
             let Change::Add { id, .. } = change else { continue };
             let adds = |asked: &&Asked| {
                 let is_same =
-                    |one: &Change| matches!(one, Change::Add { id: same, .. } if same == id);
+                    |other: &Change| matches!(other, Change::Add { id: same, .. } if same == id);
                 asked.changes.iter().any(is_same)
             };
             let alone = self.asked.iter().filter(adds).count() == 1;
-            let joined = standing.is_member(*id) || standing.removed.contains(id);
+            let joined = current.is_member(*id) || current.removed.contains(id);
             let made = alone && joined && Self::place(*id) >= self.plan.members;
-            assert!(!made, "refused for certain, and made: {refused:?}: {standing:?}");
+            assert!(!made, "a refused change took effect: {refused:?}: {current:?}");
         }
     }
 
-    /// The final check: every change reported as done is in force, no refused one is, and every
-    /// intended voter is one.
+    /// Checks at the end of a run that every completed change is in force, that no refused change
+    /// is, and that every replaced member is gone.
     pub fn changes_hold(&self) {
         self.asked.iter().filter(|asked| asked.refused).for_each(|asked| self.had_no_effect(asked));
-        let standing = self.checker.configurations.standing();
+        let current = self.checker.configurations.current();
         for asked in (0..self.asked.len()).filter(|asked| self.asked[*asked].done) {
             self.is_in_force(asked);
             for change in &self.asked[asked].changes {
                 let Change::Add { id, role: TargetRole::Voter { replaces }, .. } = change else {
                     continue;
                 };
-                if standing.voters.contains(id) {
-                    let stays = replaces.is_some_and(|replaced| standing.is_member(replaced));
-                    assert!(!stays, "{change:?}, but both are members: {standing:?}");
+                if current.voters.contains(id) {
+                    let stays = replaces.is_some_and(|replaced| current.is_member(replaced));
+                    assert!(!stays, "{change:?}, but both are members: {current:?}");
                 }
             }
         }
@@ -364,10 +377,11 @@ impl Simulator {
         !config.is_joint() && config.promoting.keys().all(ruined)
     }
 
-    /// Whether a member can send this: it dials its peers, and answers those that dialled it.
+    /// Whether the sender has a connection for `message`. A member can send anything to the peers
+    /// that it dials, but only responses to other members that dialled it.
     pub fn reaches(&self, message: &Message) -> bool {
         let process = self.members[Self::place(message.from)].process.as_ref();
-        let contacts = &process.expect("who sends runs").contacts;
+        let contacts = &process.expect("the sender is running").contacts;
         let answers = matches!(
             message.body,
             Body::Vote { .. }
@@ -384,15 +398,15 @@ impl Simulator {
             || answers && contacts.callers.contains(&message.to)
     }
 
-    /// The addresses that a member gets at its start. An initial member has all of them in its
-    /// environment; a joining machine gets them from the cluster, once. One that `rejoins` gets
-    /// them at each start until it has data.
-    pub fn told_addresses(&self, at: usize, rejoins: bool) -> BTreeMap<NodeId, String> {
+    /// The peer addresses that a member gets at its start. An initial member has them in its
+    /// environment. A joining machine gets them from the cluster at its first start. A member that
+    /// `rejoins` gets them at each start until it has data.
+    pub fn start_addresses(&self, at: usize, rejoins: bool) -> BTreeMap<NodeId, String> {
         let joins = at >= self.plan.members;
         if rejoins || self.named.contains(&at) || joins && self.members[at].life == 0 {
-            let standing = self.checker.configurations.standing();
-            let address = |id: NodeId| (id, found(id, standing.addresses.get(&id)));
-            standing.members().into_iter().map(address).collect()
+            let current = self.checker.configurations.current();
+            let address = |id: NodeId| (id, address_of(id, current.addresses.get(&id)));
+            current.members().into_iter().map(address).collect()
         } else if joins {
             BTreeMap::new()
         } else {
@@ -400,8 +414,9 @@ impl Simulator {
         }
     }
 
-    /// All peers that a member knew may be gone, so that no trusted peer can tell it the leader.
-    /// After `since_us` its operator names the current members, as the manual says.
+    /// Restarts a member with the current member list, as the manual advises, if the leader has not
+    /// been an accepted sender for it for `OPERATOR_DELAY_US`. This happens when all peers that the
+    /// member knew are gone. `since_us` tracks when each member entered that state.
     pub fn name_members(&mut self, since_us: &mut BTreeMap<usize, u64>) {
         let Some(leader) = self.leader().map(Self::id) else { return };
         for at in self.sound() {
@@ -411,9 +426,11 @@ impl Simulator {
             });
             if !lost {
                 since_us.remove(&at);
-            } else if *since_us.entry(at).or_insert(self.now_us) + UNHEARD_US < self.now_us {
+            } else if *since_us.entry(at).or_insert(self.now_us) + OPERATOR_DELAY_US < self.now_us {
                 since_us.remove(&at);
-                self.tell(|| format!("the operator of {at} names the members"));
+                self.print_trace(|| {
+                    format!("the operator restarts {at} with the current member list")
+                });
                 self.stats.members_named += 1;
                 self.named.insert(at);
                 self.die(at, Termination::Killed, Some(1000));
@@ -421,7 +438,7 @@ impl Simulator {
         }
     }
 
-    /// A member learns that a connection it dialled is up: a message just reached a running peer.
+    /// Notifies `at` that its outbound connection to `peer` is up, after a message got through.
     pub fn notice_reached(&mut self, at: usize, peer: usize) {
         let id = Self::id(peer);
         let life = self.members[at].life;
@@ -440,7 +457,7 @@ impl Simulator {
         let id = Self::id(from);
         let contacts = &mut self.process(at).contacts;
         if contacts.table.removed.contains(&id) {
-            self.tell(|| format!("member {at} says that {from} was removed"));
+            self.print_trace(|| format!("member {at} says that {from} was removed"));
             let there = &self.members[from];
             if there.process.is_some() && there.paused_until_us.is_none() {
                 self.retire(from);
@@ -453,16 +470,18 @@ impl Simulator {
         true
     }
 
-    /// Checks that a member has every peer that a quorum may need: those of the current and of the
-    /// committed configuration. A restarted joiner knows no address until the log has it, so the
-    /// leader dials it. A rejoined member does not know removed initial members.
-    pub fn speaks_with_all_needed(&self, at: usize) {
-        let process = self.members[at].process.as_ref().expect("it acts");
+    /// Checks that a member's peer table covers the current and the committed configuration,
+    /// because a quorum may need any of these peers.
+    ///
+    /// Peers with an unknown address are exempt. A restarted joiner knows only the addresses in its
+    /// log, so the leader dials it. A rejoined member does not know removed initial members.
+    pub fn check_peer_table(&self, at: usize) {
+        let process = self.members[at].process.as_ref().expect("the member is running");
         let (raft, table) = (process.engine.raft(), &process.contacts.table);
         let (in_force, committed) = (raft.membership(), raft.membership_at(raft.committed()));
         let is_known = |id: &NodeId| {
             let logged = [&in_force.addresses, &committed.addresses];
-            let was_removed = self.checker.configurations.standing().was_removed(*id);
+            let was_removed = self.checker.configurations.current().was_removed(*id);
             let is_forgotten = self.members[at].disks_lost > 0 && was_removed;
             let is_configured = at < self.plan.members && !is_forgotten;
             is_configured || logged.iter().any(|addresses| addresses.contains_key(id))
@@ -470,11 +489,11 @@ impl Simulator {
         let needed = in_force.members().into_iter().chain(committed.members());
         let mut others = needed.filter(|id| *id != Self::id(at) && is_known(id));
         let left_out = others.find(|id| !table.peers.contains_key(id));
-        assert_eq!(left_out, None, "member {at} does not speak with a member: {table:?}");
+        assert_eq!(left_out, None, "the peer table of member {at} lacks a member: {table:?}");
     }
 
     /// Sets a member's peer table. Connections to removed or moved peers are closed.
-    pub fn speak_with(&mut self, at: usize, table: PeerTable) {
+    pub fn set_peer_table(&mut self, at: usize, table: PeerTable) {
         let contacts = &mut self.process(at).contacts;
         let before = std::mem::replace(&mut contacts.table, table).peers;
         let PeerTable { peers: now, removed, configuration } = contacts.table.clone();
@@ -492,26 +511,26 @@ impl Simulator {
                 let peer = Self::place(id);
                 self.network.link(at, peer).epoch += 1;
                 self.network.link(peer, at).epoch += 1;
-                self.tell_loss(peer, at);
+                self.notify_loss(peer, at);
             }
         }
     }
 
-    /// A member knows, or was told, that it was removed: its process ends.
+    /// Stops a member that has learned of its removal, and checks that it really was removed.
     pub fn retire(&mut self, at: usize) {
-        let (id, standing) = (Self::id(at), self.checker.configurations.standing());
-        let removed = standing.removed.contains(&id) && !standing.is_member(id);
-        assert!(removed, "member {at} takes itself for removed: {standing:?}");
+        let (id, current) = (Self::id(at), self.checker.configurations.current());
+        let removed = current.removed.contains(&id) && !current.is_member(id);
+        assert!(removed, "member {at} stops as removed, but was not removed: {current:?}");
         self.stats.members_removed += 1;
         self.members[at].retired = true;
         self.die(at, Termination::Killed, None);
     }
 
-    /// A removed member is started on its old disk.
+    /// Restarts a removed member on its old disk.
     pub fn revive(&mut self, which: usize) {
         let waits = |at: &usize| {
             let member = &self.members[*at];
-            member.process.is_none() && !member.ruined && self.is_of_no_account(*at)
+            member.process.is_none() && !member.ruined && self.was_removed_permanently(*at)
         };
         let all: Vec<usize> = (0..self.members.len()).filter(waits).collect();
         if all.is_empty() {
@@ -524,22 +543,22 @@ impl Simulator {
     }
 }
 
-/// Whether the machine of `id` is at `address`.
+/// Whether the machine of `id` listens on `address`.
 fn listens(id: NodeId, address: &str) -> bool {
     (0..ADDRESSES).any(|which| *address == plan::address(Simulator::place(id), which))
 }
 
 /// A member's address: the one in the log, or else the one that its operator first configured.
-fn found(id: NodeId, logged: Option<&String>) -> String {
+fn address_of(id: NodeId, logged: Option<&String>) -> String {
     logged.cloned().unwrap_or_else(|| address(Simulator::place(id), 0))
 }
 
-fn of(list: &[NodeId], which: usize) -> NodeId {
+fn pick(list: &[NodeId], which: usize) -> NodeId {
     list[which % list.len()]
 }
 
 fn joining(waiting: &[NodeId], which: usize, role: TargetRole) -> Change {
-    let id = of(waiting, which);
+    let id = pick(waiting, which);
     Change::Add { id, address: address(Simulator::place(id), 0), role }
 }
 
@@ -553,14 +572,14 @@ fn publication(id: NodeId, which: usize) -> Change {
 }
 
 /// Changes that must be refused, or have no effect.
-fn nonsense(standing: &Configuration, one: usize, other: usize) -> Vec<Change> {
-    let members: Vec<NodeId> = standing.members().into_iter().collect();
-    let voters: Vec<NodeId> = standing.voters.iter().copied().collect();
-    let removed: Vec<NodeId> = standing.removed.iter().copied().collect();
-    match other % 5 {
-        0..=1 if !removed.is_empty() => vec![joining(&removed, one, VOTER)],
-        0..=1 => vec![joining(&members, one, VOTER)],
-        2 => vec![Change::Promote(of(&voters, one))],
+fn nonsense(current: &Configuration, first: usize, second: usize) -> Vec<Change> {
+    let members: Vec<NodeId> = current.members().into_iter().collect();
+    let voters: Vec<NodeId> = current.voters.iter().copied().collect();
+    let removed: Vec<NodeId> = current.removed.iter().copied().collect();
+    match second % 5 {
+        0..=1 if !removed.is_empty() => vec![joining(&removed, first, VOTER)],
+        0..=1 => vec![joining(&members, first, VOTER)],
+        2 => vec![Change::Promote(pick(&voters, first))],
         3 => voters.into_iter().map(Change::Remove).collect(),
         _ => Vec::new(),
     }

@@ -1,5 +1,5 @@
-//! The clients: sessions on members that put, get, delete, compare and compact in bursts, try
-//! another member when one fails, and record their history.
+//! The key-value clients. They put, get, delete, compare and compact in bursts, switch to another
+//! member after a failure, and record their history.
 
 use bytes::Bytes;
 use harness::checkers::{Answer, ClientId, Freshness, OperationId, Request as Asked, Sender, Time};
@@ -20,38 +20,37 @@ const RETRY_US: u64 = 100_000;
 /// One client.
 #[derive(Clone, Debug)]
 pub struct Client {
-    /// The member it speaks to.
+    /// The member that the client is connected to.
     home: usize,
     /// The remaining requests of the burst.
     burst: u64,
-    /// The call that it waits for.
+    /// The call in flight.
     waiting: Option<CallId>,
-    /// The newest revision that it has seen.
+    /// The newest revision that the client has seen.
     revision: i64,
-    /// A counter that makes its values unique.
+    /// A counter that makes the client's values unique.
     written: u64,
-    /// Its identity.
+    /// The client's identity.
     pub sender: Sender,
-    /// It changes users and roles, and reads and writes nothing.
+    /// Whether the client administers users and roles instead of accessing keys.
     pub administers: bool,
 }
 
 impl Client {
-    /// A client of that member.
+    /// Creates a client that is connected to the member `home`.
     pub fn new(home: usize, sender: Sender) -> Self {
-        let (burst, waiting, revision, written) = (0, None, 0, 0);
-        Self { home, burst, waiting, revision, written, sender, administers: false }
+        Self { home, burst: 0, waiting: None, revision: 0, written: 0, sender, administers: false }
     }
 }
 
-/// A request that a member was given, and who waits for it.
+/// A request that was sent to a member.
 #[derive(Clone, Debug)]
 pub struct Request {
     /// The member's index.
     pub at: usize,
     /// The kind of request.
     pub what: What,
-    /// The member has answered.
+    /// Whether the member has answered.
     pub answered: bool,
 }
 
@@ -64,18 +63,19 @@ pub enum What {
     Transfer,
     /// A change of the membership.
     Change { asked: usize },
-    /// Another data directory for the member at `at`, which lost the last one.
+    /// A request to readmit member `at` with a new data directory.
     Rejoin { at: usize, directory: DirectoryId },
-    /// A keeper's request about its lease.
+    /// A request of a lease client.
     Lease(LeaseRequest),
     /// A request of a task that runs outside the simulator: see [`Simulator::relay_requests`].
     Relayed,
-    /// An audit by the simulator itself, and whether it succeeded.
+    /// A probe by which the simulator checks that a member serves. `done` says whether it
+    /// succeeded.
     Audit { written: Option<OperationId>, done: Option<bool> },
 }
 
 impl Simulator {
-    /// A client has something to do.
+    /// Sends a client's next request, unless a call is in flight or the workload is over.
     pub fn wake(&mut self, client: usize) {
         let enough = self.history.operations.len() >= self.plan.workload.requests_max;
         if self.healed || enough || self.clients[client].waiting.is_some() {
@@ -84,8 +84,11 @@ impl Simulator {
         if self.clients[client].burst == 0 {
             self.clients[client].burst = self.workload_rng.around(self.plan.workload.burst) + 1;
         }
-        let asked =
-            if self.clients[client].administers { self.administer() } else { self.think(client) };
+        let asked = if self.clients[client].administers {
+            self.administer()
+        } else {
+            self.next_request(client)
+        };
         if self.workload_rng.one_in(16) {
             let homes = self.homes();
             self.clients[client].home = homes[self.workload_rng.below(homes.len() as u64) as usize];
@@ -93,14 +96,14 @@ impl Simulator {
         self.ask(client, asked);
     }
 
-    /// A client asks its member.
+    /// Sends a request to the client's member, and records the call in the history.
     fn ask(&mut self, client: usize, asked: Asked) {
         let at = self.clients[client].home;
         let now = Time(self.now_us);
         let sender = self.clients[client].sender.clone();
         let operation = self.history.call_as(sender, ClientId(client as u64), now, asked);
         if self.members[at].process.is_none() {
-            // Nobody listens there.
+            // The member is down, so the connection is refused.
             self.history.refused(operation, now);
             self.stats.refused_requests += 1;
             self.move_on(client);
@@ -108,13 +111,13 @@ impl Simulator {
         }
         let call_id = self.open(at, What::Operation { client, operation, waits: true });
         self.clients[client].waiting = Some(call_id);
-        let patience_us = self.plan.workload.patience_us;
-        self.queue.push(self.now_us + patience_us, SimEvent::GiveUp { client, call_id });
+        let timeout_us = self.plan.workload.timeout_us;
+        self.queue.push(self.now_us + timeout_us, SimEvent::GiveUp { client, call_id });
         let life = self.members[at].life;
         self.queue.push(self.now_us, SimEvent::Request { at, life, call_id });
     }
 
-    /// A new request at a member that runs.
+    /// Registers a new request at a running member.
     pub fn open(&mut self, at: usize, what: What) -> CallId {
         let call_id = CallId(self.requests.len());
         self.requests.push(Request { at, what, answered: false });
@@ -122,7 +125,7 @@ impl Simulator {
         call_id
     }
 
-    /// The simulator itself sends a write or a read, to check that a member responds.
+    /// Sends a probe write or read, to check that a member responds.
     pub fn audit(&mut self, at: usize, reads: bool) -> CallId {
         let written = (!reads).then(|| {
             let value = format!("audit {}", self.requests.len()).into();
@@ -137,7 +140,7 @@ impl Simulator {
         call_id
     }
 
-    /// A request arrives at its member.
+    /// Delivers a request to its member.
     pub fn request(&mut self, at: usize, life: u32, call_id: CallId) {
         if !self.lives(at, life) {
             return;
@@ -148,7 +151,7 @@ impl Simulator {
             What::Audit { written: None, .. } => Event::Read { reply: call_id },
             What::Audit { written: Some(operation), .. } => {
                 let Asked::Write(command) = &self.history.operations[operation.0].request else {
-                    unreachable!("it was written")
+                    unreachable!("a recorded probe is a write")
                 };
                 let envelope = Envelope { origin: Principal::Member, command: command.clone() };
                 Event::ProposeAll(vec![(envelope.encode(), call_id)])
@@ -161,7 +164,7 @@ impl Simulator {
         self.give(at, event);
     }
 
-    /// The read index is applied, so the read executes, now or a little later.
+    /// Executes a read whose read index is applied, either now or after a short delay.
     pub fn may_read(&mut self, at: usize, call_id: CallId) {
         let life = self.members[at].life;
         if self.rng.one_in(4) {
@@ -184,7 +187,7 @@ impl Simulator {
         }
     }
 
-    /// A command was applied at the member that received the request.
+    /// Handles the result of a command that was applied at the member that received the request.
     pub fn answered(&mut self, at: usize, call_id: CallId, applied: Applied) {
         self.stats.writes += 1;
         self.trace(9, at, call_id.0 as u64);
@@ -196,8 +199,8 @@ impl Simulator {
             What::Relayed => return self.relay_reply(at, call_id, Ok(Some(applied))),
             What::Lease(request) => self.lease_granted(request, &applied),
             What::Audit { written: Some(operation), .. } => {
-                let process = self.members[at].process.as_ref().expect("it has just applied");
-                let machine = process.machine.read().expect("nobody panics with the lock held");
+                let process = self.members[at].process.as_ref().expect("the member is running");
+                let machine = process.machine.read().expect("the lock is not poisoned");
                 let answer = applied.answer.expect("a member may put");
                 let response = answer.read(machine.store()).expect("the store is still the same");
                 drop(machine);
@@ -209,7 +212,7 @@ impl Simulator {
     }
 
     /// Delivers a response, if the client still waits for it.
-    pub fn told(&mut self, at: usize, call_id: CallId, answer: Answer) {
+    pub fn respond(&mut self, at: usize, call_id: CallId, answer: Answer) {
         if let What::Operation { client, operation, waits: true } = self.requests[call_id.0].what {
             self.count_answer_of_replica(at);
             let request = &self.history.operations[operation.0].request;
@@ -223,10 +226,10 @@ impl Simulator {
         let revision = answer.revision().unwrap_or_default();
         self.clients[client].revision = self.clients[client].revision.max(revision);
         self.history.returned(operation, Time(self.now_us), answer);
-        self.go_on(client);
+        self.schedule_next_request(client);
     }
 
-    /// A request to the engine failed, and so does the operation behind it.
+    /// Passes an engine error to the operation or task that made the request.
     pub fn failed(&mut self, at: usize, call_id: CallId, why: RequestError) {
         match self.requests[call_id.0].what {
             What::Operation { .. } => self.call_failed(at, call_id, why),
@@ -235,11 +238,11 @@ impl Simulator {
         }
     }
 
-    /// A request has no answer.
+    /// Records that a request has failed, and notifies its caller.
     pub fn unanswered(&mut self, at: usize, call_id: CallId, why: RequestError) {
         self.trace(10, at, call_id.0 as u64);
         self.stats.failed_requests += 1;
-        self.tell(|| format!("member {at} fails {call_id:?}: {why}"));
+        self.print_trace(|| format!("member {at} fails {call_id:?}: {why}"));
         match &mut self.requests[call_id.0].what {
             What::Operation { client, operation, waits: true } => {
                 let (client, operation) = (*client, *operation);
@@ -262,12 +265,12 @@ impl Simulator {
             }
             What::Lease(request) => {
                 let request = *request;
-                self.lease_unanswered(request);
+                self.end_lease_request(request);
             }
             What::Transfer => self.transfer_failed(at),
             What::Operation { .. } | What::Rejoin { .. } | What::Relayed => {}
         }
-        self.settle_failed(at, call_id);
+        self.mark_answered(at, call_id);
     }
 
     /// Marks a request as answered, which must happen once, at the member that received it.
@@ -275,18 +278,18 @@ impl Simulator {
         if let What::Audit { done, .. } = &mut self.requests[call_id.0].what {
             *done = Some(true);
         }
-        self.settle_failed(at, call_id);
+        self.mark_answered(at, call_id);
     }
 
-    fn settle_failed(&mut self, at: usize, call_id: CallId) {
+    fn mark_answered(&mut self, at: usize, call_id: CallId) {
         let request = &mut self.requests[call_id.0];
         assert!(!request.answered, "{request:?} is answered twice");
-        assert_eq!(request.at, at, "{request:?} is answered by somebody else");
+        assert_eq!(request.at, at, "{request:?} is answered by the wrong member");
         request.answered = true;
         assert!(self.process(at).open.remove(&call_id), "{call_id:?} was not open");
     }
 
-    /// The member that was asked is gone.
+    /// Handles a request whose member exited before answering.
     pub fn orphan(&mut self, call_id: CallId) {
         match &mut self.requests[call_id.0].what {
             What::Operation { client, waits: true, .. } => {
@@ -300,13 +303,13 @@ impl Simulator {
             }
             What::Lease(request) => {
                 let request = *request;
-                self.lease_unanswered(request);
+                self.end_lease_request(request);
             }
             What::Operation { .. } | What::Transfer | What::Rejoin { .. } | What::Relayed => {}
         }
     }
 
-    /// A client times out, and never learns the outcome of its request.
+    /// Handles a client's timeout. The client never learns the outcome of its request.
     pub fn give_up(&mut self, client: usize, call_id: CallId) {
         if self.clients[client].waiting != Some(call_id) {
             return;
@@ -315,36 +318,36 @@ impl Simulator {
         self.move_on(client);
     }
 
-    /// A client turns to another member.
+    /// Abandons a client's call, and switches the client to another member.
     pub fn move_on(&mut self, client: usize) {
         let mut homes = self.homes();
-        let mind = &mut self.clients[client];
-        if let Some(call_id) = mind.waiting.take()
+        let state = &mut self.clients[client];
+        if let Some(call_id) = state.waiting.take()
             && let What::Operation { waits, .. } = &mut self.requests[call_id.0].what
         {
             *waits = false;
         }
-        homes.retain(|home| *home != mind.home);
+        homes.retain(|home| *home != state.home);
         if !homes.is_empty() {
-            mind.home = homes[self.workload_rng.below(homes.len() as u64) as usize];
+            state.home = homes[self.workload_rng.below(homes.len() as u64) as usize];
         }
         let at_us = self.now_us + self.workload_rng.around(RETRY_US) + 1;
         self.queue.push(at_us, SimEvent::Wake { client });
     }
 
-    /// A client goes on with its burst, or rests.
-    fn go_on(&mut self, client: usize) {
+    /// Schedules a client's next request, after a longer pause if its burst is over.
+    fn schedule_next_request(&mut self, client: usize) {
         let workload = self.plan.workload;
-        let mind = &mut self.clients[client];
-        mind.waiting = None;
-        mind.burst -= 1;
-        let rest_us = if mind.burst == 0 { workload.pause_us } else { workload.think_us };
+        let state = &mut self.clients[client];
+        state.waiting = None;
+        state.burst -= 1;
+        let rest_us = if state.burst == 0 { workload.pause_us } else { workload.think_us };
         let at_us = self.now_us + self.workload_rng.around(rest_us) + 1;
         self.queue.push(at_us, SimEvent::Wake { client });
     }
 
     /// Generates a client's next request.
-    fn think(&mut self, client: usize) -> Asked {
+    fn next_request(&mut self, client: usize) -> Asked {
         let freshness = if self.workload_rng.one_in(5) {
             Freshness::Serializable
         } else {
@@ -425,7 +428,8 @@ impl Simulator {
         let compare = vec![self.compare(client)];
         let mut first = self.put(client);
         let mut second = self.put(client);
-        (first.prev_kv, second.prev_kv) = (true, false);
+        first.prev_kv = true;
+        second.prev_kv = false;
         let mut success = vec![RequestOp::Put(first.clone())];
         if second.key != first.key {
             success.push(RequestOp::Put(second));

@@ -1,10 +1,9 @@
-//! Clients with leases: each gets a lease, keeps it alive or lets it expire, and checks the result.
-//! No key is attached, so the histories of the other clients do not change.
+//! Lease clients ("keepers"). Each gets a lease, keeps it alive or lets it expire, and checks the
+//! rules below. The leases have no keys, so they do not affect the other clients' histories.
 //!
-//! - A lease does not expire before its time to live has passed since the request that was last
-//!   acknowledged.
-//! - It expires only by a command of the term in which a leader decided it.
-//! - After the faults end, it does not live longer than its remaining time in the log.
+//! - A lease lives for at least its TTL after the last acknowledged grant or keep-alive was sent.
+//! - An expiry is committed in the same term in which the leader decided it.
+//! - After the faults end, a lease does not outlive the remaining TTL that the log records.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -22,12 +21,12 @@ use crate::rng::Rng;
 use crate::simulator::{SimEvent, Simulator};
 use crate::workloads::clients::What;
 
-/// What keepers do in a run.
+/// The parameters of the lease clients of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Keeping {
-    /// How many there are.
+    /// The number of lease clients.
     pub keepers: usize,
-    /// The pause between two requests of one keeper.
+    /// The mean pause between two requests of one lease client.
     pub pause_us: u64,
     /// The longest time to live.
     pub ttl_max_s: u64,
@@ -48,12 +47,12 @@ impl Keeping {
     }
 }
 
-/// One keeper.
+/// A client that holds one lease at a time.
 #[derive(Clone, Debug, Default)]
 pub struct Keeper {
     lease: Option<Lease>,
     waiting: Option<CallId>,
-    patient_until_us: u64,
+    deadline_us: u64,
     granted: u64,
 }
 
@@ -65,25 +64,25 @@ struct Lease {
     kept: bool,
 }
 
-/// The guarantees given to the keepers, and their outcomes.
+/// For each lease, the time until which it must live, and the time at which it expired.
 #[derive(Clone, Debug, Default)]
 pub struct Promises {
     until_us: BTreeMap<LeaseId, u64>,
     expired_us: BTreeMap<LeaseId, u64>,
 }
 
-/// The kind of a keeper's request.
+/// The kind of a lease request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseAsked {
     /// A lease grant.
     Grant,
     /// A keep-alive.
     KeepAlive,
-    /// A keep-alive by way of a member that was in `term` then.
+    /// A keep-alive that `follower` forwarded while it was in `term`.
     Forwarded { follower: NodeId, term: Term },
 }
 
-/// A keeper's request.
+/// A request of a lease client.
 #[derive(Clone, Copy, Debug)]
 pub struct LeaseRequest {
     keeper: usize,
@@ -94,7 +93,7 @@ pub struct LeaseRequest {
 }
 
 impl Simulator {
-    /// Keepers begin.
+    /// Schedules the first request of each lease client.
     pub fn begin_keeping(&mut self) {
         for keeper in 0..self.keepers.len() {
             let at_us = self.lease_rng.around(self.plan.keeping.pause_us);
@@ -102,15 +101,14 @@ impl Simulator {
         }
     }
 
-    /// A keeper has something to do.
+    /// Runs one step of a lease client: it requests a new lease, or keeps its lease alive.
     pub fn keep(&mut self, keeper: usize) {
         if self.healed {
             return;
         }
         let pause_us = self.lease_rng.around(self.plan.keeping.pause_us) + 1;
         self.queue.push(self.now_us + pause_us, SimEvent::Keep { keeper });
-        if self.keepers[keeper].waiting.is_some()
-            && self.now_us < self.keepers[keeper].patient_until_us
+        if self.keepers[keeper].waiting.is_some() && self.now_us < self.keepers[keeper].deadline_us
         {
             return;
         }
@@ -133,10 +131,13 @@ impl Simulator {
         let id = LeaseId(id.cast_signed());
         let ttl_s = self.lease_rng.between(1, self.plan.keeping.ttl_max_s);
         let asked = LeaseAsked::Grant;
-        self.put_question(at, LeaseRequest { keeper, id, ttl_s, asked, asked_us: self.now_us });
+        self.send_lease_request(
+            at,
+            LeaseRequest { keeper, id, ttl_s, asked, asked_us: self.now_us },
+        );
     }
 
-    /// Asks a member that believes it is the leader: there may be several.
+    /// Sends a keep-alive to a random member in the leader role, which may be a stale leader.
     fn ask_to_keep(&mut self, keeper: usize, lease: Lease) {
         let leads =
             |process: &crate::member::process::Process| process.engine.seen().role == Role::Leader;
@@ -147,30 +148,37 @@ impl Simulator {
         }
         let at = self.lease_rng.pick(&leaders);
         let Lease { id, ttl_s, .. } = lease;
-        // Any ready member forwards, even one that follows another leader.
-        let engines = self.up().filter(|(other, _)| *other != at).map(|(_, one)| &one.engine);
+        // Any ready member may forward the keep-alive, even if it follows another leader.
+        let engines =
+            self.up().filter(|(other, _)| *other != at).map(|(_, process)| &process.engine);
         let ready = engines.filter(|engine| engine.caught_up() && !engine.lacks_data());
         let ways: Vec<_> = ready
-            .map(|one| LeaseAsked::Forwarded { follower: one.raft().id(), term: one.seen().term })
+            .map(|engine| LeaseAsked::Forwarded {
+                follower: engine.raft().id(),
+                term: engine.seen().term,
+            })
             .chain([LeaseAsked::KeepAlive])
             .collect();
         let asked = ways[self.now_us as usize % ways.len()];
-        self.put_question(at, LeaseRequest { keeper, id, ttl_s, asked, asked_us: self.now_us });
+        self.send_lease_request(
+            at,
+            LeaseRequest { keeper, id, ttl_s, asked, asked_us: self.now_us },
+        );
         if self.lease_rng.one_in(24) {
             self.keepers[keeper].lease = Some(Lease { kept: false, ..lease });
         }
     }
 
-    fn put_question(&mut self, at: usize, request: LeaseRequest) {
+    fn send_lease_request(&mut self, at: usize, request: LeaseRequest) {
         let call_id = self.open(at, What::Lease(request));
         let keeper = &mut self.keepers[request.keeper];
         keeper.waiting = Some(call_id);
-        keeper.patient_until_us = self.now_us + 2_000_000;
+        keeper.deadline_us = self.now_us + 2_000_000;
         let life = self.members[at].life;
         self.queue.push(self.now_us, SimEvent::Request { at, life, call_id });
     }
 
-    /// Converts a keeper's request into an event for its member.
+    /// Converts a lease request into an event for the engine.
     pub fn lease_event(request: LeaseRequest, call_id: CallId) -> Event<CallId> {
         let LeaseRequest { id, ttl_s, asked, .. } = request;
         let requests = vec![node::LeaseRequest { lease: id, keep_alive: true }];
@@ -178,7 +186,7 @@ impl Simulator {
             LeaseAsked::Grant => {
                 let ttl_s = ttl_s.cast_signed();
                 let command = Command::LeaseGrant(LeaseGrantRequest { id, ttl_s });
-                // Bypasses permission checks.
+                // Propose as a member, to bypass the permission checks.
                 let envelope = Envelope { origin: Principal::Member, command };
                 Event::Propose { data: envelope.encode(), reply: call_id }
             }
@@ -189,43 +197,43 @@ impl Simulator {
         }
     }
 
-    /// A lease was granted at the member that received the request.
+    /// Handles the response to a lease grant.
     pub fn lease_granted(&mut self, request: LeaseRequest, applied: &Applied) {
         if applied.answer.is_err() {
-            return self.lease_unanswered(request);
+            return self.end_lease_request(request);
         }
         let kept = !self.lease_rng.one_in(3);
         let LeaseRequest { keeper, id, ttl_s, .. } = request;
         self.keepers[keeper].lease = Some(Lease { id, ttl_s, kept });
         self.stats.leases_granted += 1;
         self.promised(request);
-        self.lease_unanswered(request);
+        self.end_lease_request(request);
     }
 
-    /// A keep-alive was answered.
+    /// Handles the response to a keep-alive.
     pub fn lease_kept(&mut self, at: usize, call_id: CallId, times: &[Option<LeaseTime>]) {
         let What::Lease(request) = self.requests[call_id.0].what else {
-            unreachable!("a keeper asked")
+            unreachable!("only lease clients send keep-alives")
         };
-        let [time] = times else { panic!("one question has one answer: {times:?}") };
+        let [time] = times else { panic!("expected exactly one lease time: {times:?}") };
         if time.is_some() {
             self.stats.leases_kept += 1;
             self.promised(request);
         } else {
             let gone = self.promises.expired_us.contains_key(&request.id);
-            assert!(gone, "{request:?} is denied, and the lease has not expired");
+            assert!(gone, "{request:?} was refused, although the lease has not expired");
         }
-        self.lease_unanswered(request);
+        self.end_lease_request(request);
         self.settle(at, call_id);
     }
 
-    /// A keeper goes on.
-    pub fn lease_unanswered(&mut self, request: LeaseRequest) {
+    /// Ends a lease client's wait for `request`, whatever the outcome.
+    pub fn end_lease_request(&mut self, request: LeaseRequest) {
         self.keepers[request.keeper].waiting = None;
     }
 
-    /// The lease must live for its TTL after the request, by the fastest clock of the run, minus
-    /// the ticks in which it was requested and ends.
+    /// Records that the lease must live for its TTL after `request`. The TTL is measured by the
+    /// run's fastest clock, and reduced by all clock jumps and by two ticks for rounding.
     fn promised(&mut self, request: LeaseRequest) {
         let lives_us = request.ttl_s * 1_000_000 * 100 / fastest_percent(&self.plan);
         let short_us = (2 + ticks_jumped(&self.plan)) * self.plan.tick_us;
@@ -235,12 +243,12 @@ impl Simulator {
         self.check_promise(request.id);
     }
 
-    /// A member applies an entry: it may be the end of a lease.
+    /// Records and checks a lease expiry, if the applied `entry` is one.
     pub fn note_expiry(&mut self, entry: &raft::Entry) {
         let Payload::Command(proposal) = &entry.payload else { return };
         let Ok(Command::LeaseRevoke(request)) = Command::decode(&proposal.data) else { return };
         let LeaseRevokeRequest { id, expired_in } = request;
-        assert_eq!(expired_in, Some(entry.id.term.0), "only the leader of a term ends a lease");
+        assert_eq!(expired_in, Some(entry.id.term.0), "the expiry was decided in another term");
         if let Entry::Vacant(expired_us) = self.promises.expired_us.entry(id) {
             expired_us.insert(self.now_us);
             self.stats.leases_expired += 1;
@@ -253,7 +261,7 @@ impl Simulator {
         if let (Some(until_us), Some(expired_us)) = (until_us.get(&id), expired_us.get(&id)) {
             assert!(
                 expired_us >= until_us,
-                "lease {id:?} expired at {expired_us} us, and was promised until {until_us} us"
+                "lease {id:?} expired at {expired_us} us, but had to live until {until_us} us"
             );
         }
     }
@@ -261,7 +269,7 @@ impl Simulator {
     /// Checks that the abandoned leases expire in time.
     pub fn leases_run_out(&mut self) {
         let Some((_, process)) = self.up().next() else { return };
-        let machine = process.machine.read().expect("nobody panics with the lock held");
+        let machine = process.machine.read().expect("the lock is not poisoned");
         let leases: Vec<LeaseState> = machine.store().leases().collect();
         drop(machine);
         let slack_us = 4 * self.plan.election_us() + 2_000_000;
@@ -276,7 +284,7 @@ impl Simulator {
         for (at_us, id) in due {
             self.run_until(at_us);
             let gone = self.promises.expired_us.contains_key(&id);
-            assert!(gone, "lease {id:?} outlives what it had left");
+            assert!(gone, "lease {id:?} outlived its remaining TTL");
         }
     }
 }
@@ -287,10 +295,10 @@ fn fastest_percent(plan: &Plan) -> u64 {
         Fault::ClockRate { percent, .. } => percent,
         _ => 100,
     });
-    rates.chain([100]).max().expect("there is one")
+    rates.chain([100]).max().expect("the chain is not empty")
 }
 
-/// By how many ticks clocks jump in a run.
+/// The sum of all clock jumps of a run, in ticks.
 fn ticks_jumped(plan: &Plan) -> u64 {
     let jumps = plan.decisions.iter().map(|decision| match decision.fault {
         Fault::ClockJump { ticks, .. } => ticks,

@@ -1,6 +1,6 @@
 //! Clients that compete for one lock, or in one election, with the production `Lock` and
-//! `Campaign`. They give calls up and repeat them at other members with the same lease, while the
-//! members' tasks stall. So a call that was given up may begin, end and be cleaned up late.
+//! `Campaign`. They time out and retry at other members with the same lease, while the members'
+//! tasks stall. An abandoned call may therefore start, finish and be cleaned up late.
 //!
 //! No two clients may own the lock at the same time. Leases do not end in these runs.
 
@@ -28,23 +28,26 @@ const RUN_US: u64 = 60_000_000;
 /// How often the tasks of a member run.
 const STEP_US: u64 = 5000;
 
-/// Mean times: a client's wait for a call, its hold of the lock, and a stall of a member's tasks.
+/// The mean timeout of a client's call.
 const TIMEOUT_US: u64 = 300_000;
+/// The mean time for which a client holds the lock.
 const HOLD_US: u64 = 100_000;
+/// The mean duration of a stall of a member's tasks.
 const STALL_US: u64 = 300_000;
 
-/// The random numbers of these clients, apart from those of the plan.
+/// The random stream of these clients, which is separate from the plan's streams.
 const STREAM: u64 = 50;
 
 const NAME: &str = "job";
 
-/// What a client does next. It repeats that until a call succeeds.
+/// A client's next operation, which it retries until a call succeeds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Step {
     #[default]
     Grant,
     Acquire,
-    /// It owns the lock until it begins this. Its key was created at `revision` or before.
+    /// Releases the lock, which the client owns until it starts this step. The client's key was
+    /// created at or before `revision`.
     Release {
         revision: i64,
     },
@@ -53,16 +56,16 @@ enum Step {
 #[derive(Default)]
 struct Client {
     step: Step,
-    /// The number of its latest call.
+    /// The number of the client's latest call.
     call: u64,
-    /// When it makes another one.
+    /// When the client starts its next call.
     due_us: u64,
 }
 
 struct Call {
     client: usize,
     number: u64,
-    /// When the member notices that the client has given it up.
+    /// When the member notices that the client has cancelled the call.
     cancelled_us: u64,
     work: LocalBoxFuture<'static, Result<Step, Error>>,
 }
@@ -86,7 +89,7 @@ struct Contest {
     acquisitions: u64,
 }
 
-/// Does `step` for the client with this lease, and returns the next one.
+/// Executes `step` for the client with this lease, and returns the next step.
 async fn call(server: Server, lease: i64, step: Step, is_election: bool) -> Result<Step, Error> {
     let caller = &Caller::default();
     Ok(match step {
@@ -103,7 +106,8 @@ async fn call(server: Server, lease: i64, step: Step, is_election: bool) -> Resu
             Step::Release { revision: locked.response.0 }
         }
         Step::Release { revision } => {
-            // A late `Unlock` would delete the key of the client's next turn.
+            // Delete conditionally: a delayed `Unlock` would delete the key of the next
+            // acquisition.
             let key = bytes::Bytes::from(format!("{NAME}/{lease:x}"));
             let (result, target) = (CompareResult::Less, CompareTarget::Create(revision + 1));
             let compare = Compare { key: key.clone(), range_end: "".into(), result, target };
@@ -128,7 +132,9 @@ impl Contest {
             Decision { at_us: number * RUN_US / 6, fault }
         };
         let mut plan = Plan { decisions: (1..6).map(fault).collect(), ..hosts::plan(seed) };
-        (plan.workload.requests_max, plan.keeping.keepers, plan.watching.watchers) = (0, 0, 0);
+        plan.workload.requests_max = 0;
+        plan.keeping.keepers = 0;
+        plan.watching.watchers = 0;
         Self {
             simulator: Simulator::new(plan, false),
             rng,
@@ -156,7 +162,7 @@ impl Contest {
         Ok(())
     }
 
-    /// Tasks begin and end with their process.
+    /// Drops the tasks of processes that have ended, and creates tasks for new processes.
     fn follow_processes(&mut self) {
         self.tasks.retain(|at, tasks| self.simulator.lives(*at, tasks.life));
         for (at, process) in self.simulator.up() {
@@ -181,14 +187,15 @@ impl Contest {
         state.call += 1;
         state.due_us = now_us + self.rng.around(TIMEOUT_US);
         let cancelled_us = state.due_us + self.rng.around(STALL_US) * self.rng.below(2);
-        let lease = i64::try_from(client + 1).expect("there are few");
+        let lease = i64::try_from(client + 1).expect("there are few clients");
         let work = Box::pin(call(tasks.server.clone(), lease, state.step, self.is_election));
         tasks.calls.push(Call { client, number: state.call, cancelled_us, work });
     }
 
     /// Runs the tasks of a member. Returns the clients whose latest call has succeeded.
     fn run_tasks(&mut self, at: usize) -> Vec<(usize, Step)> {
-        let (tasks, now_us) = (self.tasks.get_mut(&at).expect("it runs"), self.simulator.now_us);
+        let (tasks, now_us) =
+            (self.tasks.get_mut(&at).expect("the member is running"), self.simulator.now_us);
         let mut answers = Vec::new();
         if now_us < tasks.stalled_until_us {
             return answers;
@@ -197,7 +204,7 @@ impl Contest {
             tasks.stalled_until_us = now_us + self.rng.around(STALL_US);
         }
         while tasks.server.watches().step() {}
-        assert!((&mut tasks.clean_up).now_or_never().is_none(), "it never ends");
+        assert!((&mut tasks.clean_up).now_or_never().is_none(), "the clean-up task ended");
         self.simulator.relay_requests(at);
         tasks.calls.retain_mut(|call| {
             let outcome = (&mut call.work).now_or_never();
@@ -214,7 +221,8 @@ impl Contest {
 
     fn answer(&mut self, client: usize, next: Step) -> Result<(), String> {
         let (state, now_us) = (&mut self.clients[client], self.simulator.now_us);
-        (state.step, state.due_us) = (next, now_us);
+        state.step = next;
+        state.due_us = now_us;
         if let Step::Release { .. } = next {
             state.due_us += self.rng.around(HOLD_US);
             self.acquisitions += 1;
@@ -226,7 +234,6 @@ impl Contest {
     }
 }
 
-/// The trial.
 pub fn repeated_calls_never_give_a_lock_two_owners() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let mut contest = Contest::new(seed);

@@ -1,9 +1,8 @@
-//! Users: in some runs clients and watches have users, and administrators change users, roles and
-//! permissions all the time, and turn authentication on and off.
+//! The auth workload. In some runs, clients and watches act as users. Administrators keep changing
+//! users, roles and permissions, and turn authentication on and off.
 //!
-//! The responses are checked together with all others, since users and roles are a part of the
-//! state. So an acknowledged revocation or grant must apply to every request that begins after it,
-//! on every member.
+//! Users and roles are part of the state, so the linearizability check covers them. An acknowledged
+//! revocation or grant must apply to every later request, on every member.
 
 use bytes::Bytes;
 use harness::checkers::{Request, Sender};
@@ -18,10 +17,10 @@ const ROOT: &str = "root";
 const USERS: [&str; 2] = ["ann", "bob"];
 const ROLES: [&str; 2] = ["some", "other"];
 
-/// What administrators do in a run.
+/// The parameters of the administrators of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Administering {
-    /// How many there are.
+    /// The number of administrators.
     pub administrators: usize,
 }
 
@@ -58,7 +57,7 @@ fn user(name: &str) -> Sender {
     Sender::User(name.into())
 }
 
-/// A user, and sometimes none.
+/// A random user, or sometimes an anonymous sender.
 pub fn any_sender(rng: &mut Rng) -> Sender {
     match rng.below(8) {
         0 => Sender::Nobody,
@@ -68,8 +67,8 @@ pub fn any_sender(rng: &mut Rng) -> Sender {
 }
 
 impl Simulator {
-    /// An administrator's next request: first users with permissions, and authentication; then any
-    /// change.
+    /// Generates an administrator's next request. The first seven requests set up users and enable
+    /// authentication. Later requests are random changes.
     pub fn administer(&mut self) -> Request {
         self.administered += 1;
         let number = self.administered;
@@ -83,7 +82,7 @@ impl Simulator {
             name: name.to_owned(),
             role: role.to_owned(),
         };
-        // Each has a secret of its own, by which it is known in the log.
+        // Give each `Enable` a unique secret, which identifies the request in the log.
         let enable = || AuthRequest::Enable { secret: number.to_be_bytes().to_vec().into() };
         let (user, role) = (rng.pick(&USERS), rng.pick(&ROLES));
         let name = role.to_owned();
@@ -98,7 +97,7 @@ impl Simulator {
                 AuthRequest::RoleGrantPermission { name: ROLES[0].to_owned(), permission }
             }
             7 => enable(),
-            // Some of the first requests may have been lost.
+            // The random changes include the setup requests, which may have been lost.
             _ => match rng.below(24) {
                 0 => add(ROOT),
                 1 => grant(ROOT, ROOT),
@@ -125,7 +124,7 @@ impl Simulator {
     }
 }
 
-/// A permission on all keys, on some or on one.
+/// A random permission on all keys, on a range or on a single key.
 fn permission(rng: &mut Rng, keys: u64) -> Permission {
     let kind = rng.pick(&[
         PermissionKind::Read,

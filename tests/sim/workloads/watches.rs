@@ -1,14 +1,14 @@
-//! Clients with watches. Each has a watch stream at some member, served by the production hub from
-//! the member's store. It switches to another member when that one crashes, and at random times.
-//! What each watch receives is compared with the committed log:
+//! Watch clients. Each has a watch stream at some member, served by the production hub. A client
+//! switches to another member when its member crashes, and at random times. The responses are
+//! compared with the committed log. A watch must receive:
 //!
 //! - every change of its keys from its first revision on, once, in order, all changes of a revision
 //!   together, and with the previous values;
 //! - nothing from before its first revision;
-//! - no header, of any kind of response, before the changes that it covers or below an earlier one;
+//! - no header revision that is ahead of the delivered changes, or lower than an earlier header's;
 //! - a cancellation because of a compaction only if that history was compacted;
 //! - a change only if its user was allowed to read it when it was written, or at some time since;
-//! - after the faults end, everything.
+//! - all remaining changes, once the faults have ended.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,19 +31,19 @@ use crate::rng::Rng;
 use crate::simulator::{SimEvent, Simulator};
 use crate::workloads::users;
 
-/// Watches of one stream.
+/// The number of watches per stream.
 const WATCHES: usize = 2;
 
-/// What watchers do in a run.
+/// The parameters of the watchers of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Watching {
-    /// How many there are.
+    /// The number of watchers.
     pub watchers: usize,
     /// The pause between two polls of a watcher's stream.
     pub pause_us: u64,
-    /// How long the hub takes to notice that there is something new.
+    /// The mean delay until the hub is notified of new changes.
     pub notice_us: u64,
-    /// Responses taken per poll.
+    /// The maximum number of responses read per poll.
     pub taken: u64,
     /// The limits of a watcher's backlog.
     pub limits: WatchLimits,
@@ -63,7 +63,7 @@ impl Watching {
                 queue_bytes: rng.pick(&[200, 1 << 20]),
                 step_changes: rng.pick(&[1, 5, 1024]),
                 step_bytes: rng.pick(&[100, 256 << 10]),
-                // There is no clock to wait for.
+                // The hub must not pause, because its timers do not run in simulated time.
                 pause: Duration::ZERO,
                 ..WatchLimits::default()
             },
@@ -75,7 +75,7 @@ impl Watching {
 #[derive(Default)]
 pub struct Watcher {
     session: Option<Session>,
-    /// The revisions at which its watches resume at the next member.
+    /// The revisions at which the watches resume at the next member.
     resume: Vec<i64>,
 }
 
@@ -97,25 +97,26 @@ pub struct Watch {
     kinds: Kinds,
     start: i64,
     sender: Sender,
-    /// The first revision that it must receive; `None` before it is created.
+    /// The first revision that the watch must receive; `None` until the watch is created.
     first: Option<i64>,
-    told: Vec<Arc<SharedEvent>>,
-    /// The events of a revision that it has received only in part.
-    begun: Vec<Arc<SharedEvent>>,
-    /// For each response, its last revision, and the last entry applied at that time.
-    heard: Vec<(i64, u64)>,
+    received: Vec<Arc<SharedEvent>>,
+    /// The buffered events of a partly received revision.
+    partial: Vec<Arc<SharedEvent>>,
+    /// For each response, the revision of its last event and the member's applied index at that
+    /// time.
+    deliveries: Vec<(i64, u64)>,
     /// The revision of the last progress notification.
     upto: i64,
-    /// The revision in the last header. The responses claim to be complete up to it.
+    /// The revision in the last header. All events up to this revision must have been delivered.
     header: i64,
-    /// It was cancelled because the history before this revision was compacted.
+    /// The compaction revision, if the watch was cancelled because of a compaction.
     compacted: Option<i64>,
-    /// It was refused or cancelled, because its user may not read its keys.
+    /// Whether the watch was refused or cancelled for lack of permission.
     denied: bool,
 }
 
 impl Watch {
-    /// Whether its create request is still unanswered.
+    /// Whether the create request is still unanswered.
     fn is_open(&self) -> bool {
         self.first.is_none() && !self.denied
     }
@@ -133,28 +134,31 @@ impl Watch {
     }
 
     fn note_header(&mut self, revision: i64) {
-        assert!(revision >= self.header, "a header goes back to {revision}: {self:?}");
+        assert!(revision >= self.header, "the header revision fell to {revision}: {self:?}");
         self.header = revision;
     }
 
     fn take(&mut self, revision: i64, events: Vec<Arc<SharedEvent>>, applied: u64) {
-        let first = self.first.expect("it is told of a watch before of its events");
-        let last = self.told.last().map_or(0, |event| event.kv.mod_revision);
+        let first = self.first.expect("the creation is confirmed before any event");
+        let last = self.received.last().map_or(0, |event| event.kv.mod_revision);
         let begins = events.first().expect("no response is empty").kv.mod_revision;
-        assert!(begins >= first, "a watch from {first} is told of {begins}");
-        assert!(begins > last, "a watch is told of {begins} after {last}");
-        assert!(begins > self.header, "a watch is told of {begins} after header {}", self.header);
+        assert!(begins >= first, "a watch starting at {first} got revision {begins}");
+        assert!(begins > last, "a watch got revision {begins} after revision {last}");
+        assert!(begins > self.header, "a watch got revision {begins} after header {}", self.header);
         let ordered = events.is_sorted_by_key(|event| event.kv.mod_revision);
         let ends = events.last().map_or(0, |event| event.kv.mod_revision);
-        assert!(ordered && ends <= revision, "{begins} to {ends} came as of {revision}");
+        assert!(
+            ordered && ends <= revision,
+            "revisions {begins} to {ends} are unordered or exceed header {revision}"
+        );
         self.note_header(revision);
-        self.told.extend(events);
-        self.heard.push((ends, applied));
+        self.received.extend(events);
+        self.deliveries.push((ends, applied));
     }
 }
 
 impl Simulator {
-    /// Watchers begin.
+    /// Schedules the first poll of each watcher.
     pub fn begin_watching(&mut self) {
         for watcher in 0..self.watchers.len() {
             let at_us = self.watch_rng.around(self.plan.watching.pause_us);
@@ -172,7 +176,7 @@ impl Simulator {
         self.queue.push(at_us, SimEvent::Announced { at, life });
     }
 
-    /// The hub of a member has its turn.
+    /// Runs one step of a member's watch hub.
     pub fn announced(&mut self, at: usize, life: u32) {
         if !self.lives(at, life) {
             return;
@@ -183,10 +187,10 @@ impl Simulator {
         }
     }
 
-    /// A watcher polls its stream.
+    /// Polls a watcher's stream, and sometimes switches the watcher to another member.
     pub fn look_at_watch(&mut self, watcher: usize) {
         if watcher >= self.watchers.len() {
-            // The watches have received everything.
+            // `watches_catch_up` has already removed the watchers.
             return;
         }
         let Watching { pause_us, taken, .. } = self.plan.watching;
@@ -205,26 +209,26 @@ impl Simulator {
         if self.watchers[watcher].session.is_none() && !self.open_session(watcher) {
             return;
         }
-        let session = self.watchers[watcher].session.as_mut().expect("it is open");
+        let session = self.watchers[watcher].session.as_mut().expect("the session is open");
         let at = session.at;
         if self.members[at].paused_until_us.is_some() {
             return;
         }
-        let process = self.members[at].process.as_mut().expect("it lives");
+        let process = self.members[at].process.as_mut().expect("the member is running");
         if asks || self.healed {
             session.stream.request_progress();
         }
         for _ in 0..taken {
-            // Not ready is not the end: a stream that is behind reads a step at each call.
+            // Keep polling a pending stream: a lagging stream catches up by one step per poll.
             if let Some(response) = session.stream.next().now_or_never() {
                 let response = match response {
                     Ok(response) => response,
-                    // The rest of a revision was compacted: the watches go on elsewhere.
+                    // The rest of a revision was compacted, so resume the watches in a new session.
                     Err(Error::HistoryLost) => return self.close_session(watcher),
-                    Err(other) => panic!("no hub of these ends a stream: {other:?}"),
+                    Err(other) => panic!("the watch stream failed unexpectedly: {other:?}"),
                 };
                 self.stats.watch_responses += 1;
-                let applied = process.machine.read().expect("nobody panics with it").applied();
+                let applied = process.machine.read().expect("the lock is not poisoned").applied();
                 session.take(response, applied);
             }
         }
@@ -233,10 +237,10 @@ impl Simulator {
             all.find(|(_, watch)| watch.has_ended()).map(|(id, _)| *id)
         };
         while let Some(id) = ended(session) {
-            let watch = session.watches.remove(&id).expect("it was just there");
+            let watch = session.watches.remove(&id).expect("the watch was just found");
             let administered = self.plan.administering.is_some();
-            assert!(administered || !watch.denied, "{watch:?}, and there are no users");
-            // A user who may not watch now may be allowed later.
+            assert!(administered || !watch.denied, "{watch:?} was denied in a run without auth");
+            // Recreate even a denied watch, because its user may get the permission later.
             session.watch(process, watch.keys.clone(), watch.kinds, watch.next());
             self.stats.watches_compacted += u64::from(watch.compacted.is_some());
             self.stats.watches_denied += u64::from(watch.denied);
@@ -247,15 +251,15 @@ impl Simulator {
         self.announce(at);
     }
 
-    /// A watcher cancels its watches, and takes the responses that are ready.
+    /// Cancels a watcher's watches, and reads the responses that are ready.
     fn cancel_watches(&mut self, watcher: usize) {
-        let session = self.watchers[watcher].session.as_mut().expect("it is open");
+        let session = self.watchers[watcher].session.as_mut().expect("the session is open");
         let member = &self.members[session.at];
         if member.paused_until_us.is_some() {
             return;
         }
-        let machine = &member.process.as_ref().expect("it lives").machine;
-        let applied = machine.read().expect("nobody panics with it").applied();
+        let machine = &member.process.as_ref().expect("the member is running").machine;
+        let applied = machine.read().expect("the lock is not poisoned").applied();
         for id in session.watches.keys() {
             session.stream.cancel(*id);
         }
@@ -264,7 +268,7 @@ impl Simulator {
         }
     }
 
-    /// A watcher leaves its member.
+    /// Closes a watcher's stream, and saves the revisions at which its watches resume.
     fn close_session(&mut self, watcher: usize) {
         let watcher = &mut self.watchers[watcher];
         let Some(session) = watcher.session.take() else { return };
@@ -272,7 +276,7 @@ impl Simulator {
         self.watched.extend(session.watches.into_values());
     }
 
-    /// A watcher opens a stream at some member, if there is one that runs.
+    /// Opens a watcher's stream at a random running member. Returns false if there is none.
     fn open_session(&mut self, watcher: usize) -> bool {
         let up: Vec<usize> = if self.healed {
             self.sound().into_iter().filter(|at| self.is_up(*at)).collect()
@@ -289,13 +293,13 @@ impl Simulator {
             Some(_) if self.healed => users::root(),
             Some(_) => users::any_sender(&mut self.users_rng),
         };
-        let process = self.members[at].process.as_mut().expect("it runs");
+        let process = self.members[at].process.as_mut().expect("the member is running");
         let (revision, compacted) = {
-            let machine = process.machine.read().expect("nobody panics with the lock held");
+            let machine = process.machine.read().expect("the lock is not poisoned");
             (machine.store().revision(), machine.store().compacted_revision())
         };
         let stream = WatchStream::open(process.hub.clone(), false, Duration::from_mins(10));
-        let stream = stream.expect("it does not stop");
+        let stream = stream.expect("the hub is running");
         let mut session =
             Session { at, life, stream, watches: BTreeMap::new(), next_id: 1, sender };
         let resume = std::mem::take(&mut self.watchers[watcher].resume);
@@ -303,12 +307,12 @@ impl Simulator {
             let later = revision + self.watch_rng.below(6).cast_signed();
             let anew = self.watch_rng.pick(&[0, 1, compacted.max(1), later]);
             let start = resume.get(number).copied().filter(|_| !self.watch_rng.one_in(8));
-            let all = KeySet::new("k".into(), "l".into()).expect("there are some");
+            let all = KeySet::new("k".into(), "l".into()).expect("the range is not empty");
             let (keys, kinds) = if number == 0 {
                 (all, Kinds { put: true, delete: true })
             } else {
-                let one = format!("k{}", self.watch_rng.below(self.plan.workload.keys));
-                let keys = KeySet::new(one.into(), "".into()).expect("there is one");
+                let key = format!("k{}", self.watch_rng.below(self.plan.workload.keys));
+                let keys = KeySet::new(key.into(), "".into()).expect("a single key is a valid set");
                 (keys, Kinds { put: self.watch_rng.one_in(2), delete: true })
             };
             session.watch(process, keys, kinds, start.unwrap_or(anew));
@@ -326,12 +330,13 @@ impl Simulator {
     pub fn watches_catch_up(&mut self, deadline_us: u64) {
         let revision = |simulator: &Self| {
             let of = |process: &crate::member::process::Process| {
-                let machine = process.machine.read().expect("nobody panics with the lock held");
+                let machine = process.machine.read().expect("the lock is not poisoned");
                 machine.store().revision()
             };
             simulator.up().map(|(_, process)| of(process)).max().unwrap_or_default()
         };
-        // A watch from a later revision would keep its stream from being told of progress.
+        // Do not resume at future revisions: such a watch blocks its stream's progress
+        // notifications.
         for watcher in 0..self.watchers.len() {
             self.close_session(watcher);
             let last = revision(self);
@@ -339,17 +344,17 @@ impl Simulator {
         }
         let upto = revision(self);
         loop {
-            let told = |watcher: &Watcher| {
+            let has_caught_up = |watcher: &Watcher| {
                 let session = watcher.session.as_ref();
                 session
                     .is_some_and(|session| session.watches.values().all(|watch| watch.upto >= upto))
             };
-            if self.watchers.iter().all(told) {
+            if self.watchers.iter().all(has_caught_up) {
                 break;
             }
-            // Who sat down where it is to begin later: the rest of the run writes a little.
-            assert!(self.now_us < deadline_us, "liveness: a watch is not told of {upto}");
+            assert!(self.now_us < deadline_us, "liveness: a watch did not reach revision {upto}");
             self.run_until(self.now_us + 100_000);
+            // Reopen at `upto` any session that has again drawn a future start revision.
             let later =
                 |session: &Session| session.watches.values().any(|watch| watch.start > upto + 1);
             for watcher in 0..self.watchers.len() {
@@ -369,11 +374,14 @@ impl Simulator {
     pub fn check_watches(&mut self, log: &Log) {
         let changes = Changes::of(&log.commands);
         for watch in &self.watched {
-            self.stats.events_checked += watch.told.len() as u64;
+            self.stats.events_checked += watch.received.len() as u64;
             changes.check(watch);
-            for (revision, applied) in &watch.heard {
+            for (revision, applied) in &watch.deliveries {
                 let permitted = log.permits_watch(&watch.sender, &watch.keys, *revision, *applied);
-                assert!(permitted, "revision {revision} was told, and is denied: {watch:?}");
+                assert!(
+                    permitted,
+                    "revision {revision} was delivered without permission: {watch:?}"
+                );
             }
         }
     }
@@ -399,9 +407,9 @@ impl Session {
             start,
             sender: self.sender.clone(),
             first: None,
-            told: Vec::new(),
-            begun: Vec::new(),
-            heard: Vec::new(),
+            received: Vec::new(),
+            partial: Vec::new(),
+            deliveries: Vec::new(),
             upto: 0,
             header: 0,
             compacted: None,
@@ -413,25 +421,26 @@ impl Session {
     fn take(&mut self, response: WatchResponse, applied: u64) {
         match response {
             WatchResponse::Created { id, revision } => {
-                let watch = self.watches.get_mut(&id).expect("it was asked for");
-                assert_eq!(watch.first, None, "it is made once");
+                let watch = self.watches.get_mut(&id).expect("the watch was requested");
+                assert_eq!(watch.first, None, "the watch was created twice");
                 watch.first = Some(if watch.start == 0 { revision + 1 } else { watch.start });
-                // A watch from the past has yet to get the events up to this revision.
+                // Ignore this header for a watch that starts in the past: its events are still to
+                // come.
                 if watch.start == 0 || watch.start > revision {
                     watch.note_header(revision);
                 }
             }
             WatchResponse::Events { id, revision, events, more, .. } => {
-                let watch = self.watches.get_mut(&id).expect("it goes on");
-                watch.begun.extend(events.iter().cloned());
+                let watch = self.watches.get_mut(&id).expect("the watch exists");
+                watch.partial.extend(events.iter().cloned());
                 if !more {
-                    let events = std::mem::take(&mut watch.begun);
+                    let events = std::mem::take(&mut watch.partial);
                     watch.take(revision, events, applied);
                 }
             }
             WatchResponse::Canceled { id, revision, compact_revision } => {
-                let watch = self.watches.get_mut(&id).expect("it goes on");
-                assert!(watch.first.is_some(), "{watch:?} is cancelled");
+                let watch = self.watches.get_mut(&id).expect("the watch exists");
+                assert!(watch.first.is_some(), "{watch:?} was cancelled before its creation");
                 watch.note_header(revision);
                 if compact_revision > 0 {
                     assert!(compact_revision >= watch.next(), "{watch:?}: {compact_revision}");
@@ -439,24 +448,33 @@ impl Session {
                 }
             }
             WatchResponse::Progress { id, revision } => {
-                assert_eq!(id, NO_WATCH, "nobody asked for progress of one");
-                // It may be older than a watch that takes the place of one that was denied.
+                assert_eq!(id, NO_WATCH, "progress was requested only for the whole stream");
+                // Skip denied and unconfirmed watches: the notification may predate the watch that
+                // replaces a denied one.
                 let made = |watch: &&mut Watch| watch.first.is_some() && !watch.denied;
                 for watch in self.watches.values_mut().filter(made) {
                     assert!(watch.first.is_some_and(|first| first <= revision + 1), "{watch:?}");
-                    assert!(watch.compacted.is_none(), "{watch:?} makes no progress");
+                    assert!(
+                        watch.compacted.is_none(),
+                        "{watch:?} got progress after its cancellation"
+                    );
                     watch.note_header(revision);
                     watch.upto = revision;
                 }
             }
             WatchResponse::Rejected { reason, .. } => panic!("a watch is rejected: {reason}"),
             WatchResponse::Denied { id, revision, .. } => {
-                // Requests are answered in order.
+                // A denial without an id belongs to the oldest unanswered create request.
                 let first_open = || self.watches.iter().find(|(_, watch)| watch.is_open());
-                let id = id.or_else(|| first_open().map(|(id, _)| *id)).expect("it was asked for");
-                let watch = self.watches.get_mut(&id).expect("it goes on");
+                let id = id
+                    .or_else(|| first_open().map(|(id, _)| *id))
+                    .expect("the watch was requested");
+                let watch = self.watches.get_mut(&id).expect("the watch exists");
                 let skips = watch.first.is_none() && watch.start > 1 && revision >= watch.start;
-                assert!(!skips, "{watch:?} is refused as of {revision}");
+                assert!(
+                    !skips,
+                    "the refusal of {watch:?} has header {revision}, which skips events"
+                );
                 watch.note_header(revision);
                 watch.denied = true;
             }
@@ -468,7 +486,7 @@ impl Session {
 struct Changes {
     /// The events of each revision, by key.
     by_revision: BTreeMap<i64, BTreeMap<Vec<u8>, Event>>,
-    /// The last revision that any compaction was to.
+    /// The highest compacted revision.
     compacted: i64,
 }
 
@@ -484,7 +502,7 @@ impl Changes {
                 }
                 Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) => {
                     let at = LogPosition { term: 1, index };
-                    // A refusal changes nothing.
+                    // Ignore errors, because a refused command changes no key.
                     let _ = machine.apply(at, command.clone());
                     let after = all_keys(machine.store());
                     let events = difference(*revision, &before, &after);
@@ -501,11 +519,11 @@ impl Changes {
 
     fn check(&self, watch: &Watch) {
         let Some(first) = watch.first else {
-            assert!(watch.told.is_empty(), "{watch:?} was never made");
+            assert!(watch.received.is_empty(), "{watch:?} got events, but was never created");
             return;
         };
         let upto = watch.header;
-        let mut events = watch.told.iter().peekable();
+        let mut events = watch.received.iter().peekable();
         for (revision, changes) in self.by_revision.range(first..=upto.max(first)) {
             if *revision > upto {
                 break;
@@ -521,15 +539,19 @@ impl Changes {
                 changes.values().filter(wanted).map(|event| (&event.kv.key[..], event)).collect();
             while let Some(event) = events.next_if(|event| event.kv.mod_revision == *revision) {
                 let change = expected.remove(&event.kv.key[..]);
-                let change = change.unwrap_or_else(|| panic!("{event:?} did not happen"));
-                assert_eq!((event.kind, &event.kv), (change.kind, &change.kv), "another event");
+                let change = change.unwrap_or_else(|| panic!("{event:?} is not in the log"));
+                assert_eq!(
+                    (event.kind, &event.kv),
+                    (change.kind, &change.kv),
+                    "the event differs from the log"
+                );
                 let forgotten = event.prev_kv.is_none() && *revision <= self.compacted;
                 assert!(forgotten || event.prev_kv == change.prev_kv, "{event:?}, not {change:?}");
             }
             assert!(expected.is_empty(), "a watch from {first} missed {expected:?}");
         }
         let more = events.next();
-        assert!(more.is_none(), "{more:?} is of a revision that changed nothing");
+        assert!(more.is_none(), "{more:?} matches no change in the log");
         if let Some(compacted) = watch.compacted {
             assert!(compacted <= self.compacted, "{compacted} was not compacted");
         }
@@ -538,7 +560,7 @@ impl Changes {
 
 fn all_keys(store: &Store) -> BTreeMap<Vec<u8>, KeyValue> {
     let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..RangeRequest::default() };
-    let found = store.range(&all).expect("the present can be read");
+    let found = store.range(&all).expect("the current revision is readable");
     found.kvs.into_iter().map(|kv| (kv.key.to_vec(), kv)).collect()
 }
 
