@@ -1,4 +1,4 @@
-//! What hosts answer to the questions of a start, and to its requests to join.
+//! Simulates how hosts respond to the queries and join requests of a starting member.
 
 use raft_node::net::address::HostPort;
 use raft_node::node::Event;
@@ -31,7 +31,8 @@ impl World {
         addresses.into_iter().map(answer).collect()
     }
 
-    /// The host whose start has opened the peer port at `address`, if `from` reaches it.
+    /// Finds a host that is still starting, listens at `address`, and is reachable from host
+    /// `from`. Returns it with the state that it shows on its peer port.
     fn reach_start(&self, from: usize, address: &str) -> Option<(usize, Shown)> {
         let hosts = self.hosts.iter().enumerate();
         let mut reached =
@@ -39,7 +40,8 @@ impl World {
         reached.find_map(|(to, host)| Some((to, host.life.as_ref()?.link.borrow().shown.clone()?)))
     }
 
-    /// Sends the report of the `caller` to such a start. Returns its host and its response.
+    /// Sends the report `caller` to a host that is still starting at `address`. Returns that host
+    /// and its response.
     pub(super) fn survey_start(
         &self,
         from: usize,
@@ -53,17 +55,18 @@ impl World {
     }
 
     fn answer_of_start(&self, at: usize, question: &Question, address: &str) -> Option<Answer> {
-        if let Question::Etcd(own) = question {
-            return self.etcd_lists(at, address, own.as_str()).then_some(Answer::Yes);
+        if let Question::Etcd(own_address) = question {
+            return self.etcd_lists(at, address, own_address.as_str()).then_some(Answer::Yes);
         }
         match (question, self.reach_start(at, address)?.1) {
             (Question::Pods { .. }, Shown::EmptyPod) => Some(Answer::EmptyPod(address.into())),
             (Question::Pods { .. }, Shown::Inquiry(_)) => {
-                let own = Report::inquiry(self.hosts[at].id, self.hosts[at].env.advertise.clone());
-                Some(Answer::Report(Box::new(self.survey_start(at, address, &own)?.1)))
+                let inquiry =
+                    Report::inquiry(self.hosts[at].id, self.hosts[at].env.advertise.clone());
+                Some(Answer::Report(Box::new(self.survey_start(at, address, &inquiry)?.1)))
             }
-            (Question::Copies { .. }, Shown::Offer(theirs)) => {
-                Some(Answer::Offer(theirs.copy.offer))
+            (Question::Copies { .. }, Shown::Offer(offered)) => {
+                Some(Answer::Offer(offered.copy.offer))
             }
             (Question::Reports { inquiry, .. }, Shown::Inquiry(_)) => {
                 Some(Answer::Report(Box::new(self.survey_start(at, address, inquiry)?.1)))
@@ -87,14 +90,14 @@ impl World {
                 Some(Answer::Report(Box::new(self.receive(to, at, ReportSource::Called, &inquiry))))
             }
             Question::Copies { own, .. } => {
-                let theirs = self.receive(to, at, ReportSource::Called, &inquiry);
+                let report = self.receive(to, at, ReportSource::Called, &inquiry);
                 if let Some(outcome) = self.process(to).role.imported.clone() {
-                    return Some(Answer::Imported(outcome, Some(Box::new(theirs))));
+                    return Some(Answer::Imported(outcome, Some(Box::new(report))));
                 }
-                if let Some(call) = own.call(address, &theirs) {
+                if let Some(call) = own.call(address, &report) {
                     self.receive(to, at, ReportSource::Called, &call);
                 }
-                Some(Answer::Report(Box::new(theirs)))
+                Some(Answer::Report(Box::new(report)))
             }
             Question::Members(candidate) => {
                 let mut members = self.members_at(to).into_iter();
@@ -119,7 +122,8 @@ impl World {
         members
     }
 
-    /// The rules of `handlers::Membership`. A change takes time, so a later request finds it done.
+    /// Handles a join request by the rules of `handlers::Membership`. If a membership change is
+    /// needed, this proposes it and returns `NotNow`; a retry succeeds once the change is applied.
     pub(super) fn admit(
         &mut self,
         at: usize,
@@ -160,7 +164,7 @@ impl World {
                     return Err(Why::AddressInUse(*holder));
                 }
                 let replaces =
-                    NodeId::new(request.replaces).filter(|one| !config.was_removed(*one));
+                    NodeId::new(request.replaces).filter(|old| !config.was_removed(*old));
                 if replaces.is_some_and(|old| !config.is_member(old)) {
                     return Err(Why::NoMember);
                 }
@@ -176,7 +180,7 @@ impl World {
             (Some(offered), Some(named)) if named.random() == offered.random() => {
                 if named != offered {
                     self.check_erasure(at);
-                    self.tell(|| format!("{at} begins again"));
+                    self.trace(|| format!("{at} rejoins with an empty directory"));
                 }
                 return Ok(JoinReply { directory_id: named.0, ..reply });
             }

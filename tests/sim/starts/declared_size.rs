@@ -1,5 +1,5 @@
-//! The members of a `StatefulSet` follow its declared size, which they read through a DNS that
-//! caches and fails.
+//! Tests that the membership follows the declared size of a `StatefulSet`. Members read the size
+//! through DNS, whose lookups may be stale or fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,11 +22,11 @@ const LOOK_INTERVAL_MS: u64 = 1000;
 
 #[derive(Default)]
 pub(super) struct Declaration {
-    /// Each size, with the time from which it was declared.
+    /// The declared sizes, oldest first, as (time in milliseconds, size).
     sizes: Vec<(u64, usize)>,
     /// The pods that are deleted, and whose preStop hook still runs.
     held: BTreeSet<usize>,
-    /// When a process, named by its host and start, first saw a member.
+    /// When each process first saw each member. The key is (host, start tick, member).
     first_seen: BTreeMap<(usize, u64, NodeId), u64>,
 }
 
@@ -34,7 +34,8 @@ impl Set {
     fn with_declaration(seed: u64, replicas: usize) -> Result<Self, Failed> {
         let mut set = Self::install(seed, 1, replicas)?;
         set.declaration = Some(Declaration { sizes: vec![(0, replicas)], ..<_>::default() });
-        // The waits are long, and each write is checked again and again.
+        // Write rarely to keep the test fast: it waits long, and rechecks all writes in every
+        // round.
         set.world.write_odds = 50;
         Ok(set)
     }
@@ -44,16 +45,18 @@ impl Set {
     }
 
     fn declared(&mut self) -> &mut Declaration {
-        self.declaration.as_mut().expect("the set has one")
+        self.declaration.as_mut().expect("the set has a declared size")
     }
 
-    /// An upgrade that changes the Services, and fails before the `StatefulSet`.
+    /// Changes only the declared size, like an upgrade that updates the Services and then fails
+    /// before it updates the `StatefulSet`.
     fn declare(&mut self, replicas: usize) {
         let now = self.now_ms();
         self.declared().sizes.push((now, replicas));
     }
 
-    /// A whole upgrade. Of the surplus pods, some stop early while the quorum can spare them.
+    /// Simulates a complete upgrade to `replicas` pods. Surplus pods that the quorum does not need
+    /// may stop before their members are removed.
     fn resize(&mut self, replicas: usize) -> Result<(), Failed> {
         let before = self.replicas;
         self.declare(replicas);
@@ -77,7 +80,7 @@ impl Set {
         self.world.hosts[..self.replicas].iter().map(|host| host.id).collect()
     }
 
-    /// What `tasks::size` does at every member.
+    /// Simulates `tasks::size` on every member: looks up the size, and removes surplus members.
     pub(super) fn follow_declaration(&mut self) {
         let now = self.now_ms();
         if self.declaration.is_none() || now % LOOK_INTERVAL_MS >= 100 {
@@ -90,7 +93,8 @@ impl Set {
             let asked_at = now.saturating_sub(self.world.rng.pick(&[0, CACHE_MS / 2, CACHE_MS]));
             let is_answered = !self.world.rng.one_in(4);
             let Declaration { sizes, held, .. } = self.declared();
-            let size = sizes.iter().rfind(|(since, _)| *since <= asked_at).expect("one is of 0").1;
+            let size =
+                sizes.iter().rfind(|(since, _)| *since <= asked_at).expect("a size from time 0").1;
             if is_answered && (leads || held.contains(&at)) {
                 let ids = surplus(self.first + size as u64 - 1, &members);
                 let changes: Vec<_> = ids.into_iter().map(Change::Remove).collect();
@@ -104,12 +108,13 @@ impl Set {
 
     fn members_known_at(&mut self, at: usize) -> Vec<PodMember> {
         let (now, world) = (self.now_ms(), &self.world);
-        let Declaration { held, first_seen, .. } = self.declaration.as_mut().expect("it has one");
+        let Declaration { held, first_seen, .. } =
+            self.declaration.as_mut().expect("the set has a declared size");
         let mut addresses = world.process(at).engine.view(LATEST).members;
         addresses.insert(world.hosts[at].id, world.hosts[at].listens.clone());
         let pods = (self.first..).zip(0..world.hosts.len());
         let member = |(ordinal, pod): (u64, usize)| {
-            let (id, _) = addresses.iter().find(|(_, one)| **one == address(ordinal))?;
+            let (id, _) = addresses.iter().find(|(_, listed)| **listed == address(ordinal))?;
             let seen = first_seen.entry((at, world.process(at).began, *id)).or_insert(now);
             let process = world.hosts[pod].process.as_ref().filter(|_| !world.is_cut(at, pod));
             let state = process.map(|process| PodState {
@@ -158,8 +163,9 @@ pub fn failed_scale_down_removes_no_running_member() -> Result<(), Failed> {
     })
 }
 
-/// A pod that is cut off counts as gone. After the rollback it returns, and nobody deletes it.
-pub fn removed_pod_that_stays_joins_again() -> Result<(), Failed> {
+/// A scale-down removes the member of a partitioned pod, because the pod seems gone. When the
+/// scale-down is rolled back, the pod must join again without being deleted first.
+pub fn removed_pod_rejoins_when_the_scale_down_is_rolled_back() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut set = Set::with_declaration(seed, 3)?;
         let cut_off = set.world.hosts[2].id;

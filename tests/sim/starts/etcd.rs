@@ -1,5 +1,5 @@
-//! A model of etcd on the same volumes, and the way back to it. Members that are a majority elect
-//! the longest log at once, and copy it.
+//! A model of etcd on the same volumes, and of the rollback to etcd. A connected majority instantly
+//! elects the member with the newest log, and copies that log.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ pub struct EtcdData {
     pub term: u64,
     pub last: Position,
     committed: Position,
-    /// The store is this snapshot, with the `later` writes.
+    /// The store's initial content. Applying the `later` writes gives its current content.
     snapshot: Bytes,
     later: Vec<Write>,
     revision: i64,
@@ -36,8 +36,10 @@ pub struct EtcdData {
 impl EtcdData {
     fn new(cluster_id: u64, member_id: u64, members: Vec<Member>, machine: &Machine) -> Self {
         let last = Position { term: 1, index: members.len() as u64 };
-        let (snapshot, writes) = (store::save(machine), store::writes_in(machine));
-        let (revision, later) = (machine.store().revision(), Vec::new());
+        let snapshot = store::save(machine);
+        let writes = store::writes_in(machine);
+        let revision = machine.store().revision();
+        let later = Vec::new();
         Self {
             cluster_id,
             member_id,
@@ -94,27 +96,32 @@ impl World {
         host.volume.etcd().filter(|_| host.is_wanted && host.runs_etcd)
     }
 
-    /// Whether an etcd at `address` has a member at `own` that has run.
-    pub(super) fn etcd_lists(&self, from: usize, address: &str, own: &str) -> bool {
+    /// Whether a reachable etcd at `address` has elected a leader and lists a member at
+    /// `own_address`.
+    pub(super) fn etcd_lists(&self, from: usize, address: &str, own_address: &str) -> bool {
         let is_there = |to: &usize| self.hosts[*to].listens == address && !self.is_cut(from, *to);
         let mut found =
             (0..self.hosts.len()).filter(is_there).filter_map(|to| self.running_etcd(to));
-        found.any(|data| data.term > 1 && data.members.iter().any(|one| one.address() == own))
+        found.any(|data| {
+            data.term > 1 && data.members.iter().any(|member| member.address() == own_address)
+        })
     }
 
-    /// The hosts that are a majority of one etcd cluster with the host `at`, whose log is the best.
+    /// If host `at` can lead its etcd cluster, returns the member hosts that it reaches, including
+    /// itself. It can lead if they include a majority of the voters, and its log is the newest.
     pub(super) fn etcd_quorum(&self, at: usize) -> Option<Vec<usize>> {
-        let own = self.running_etcd(at)?;
+        let local = self.running_etcd(at)?;
         let peer = |to: usize| {
-            let is_member =
-                |data: &Arc<EtcdData>| own.members.iter().any(|one| one.id == data.member_id);
+            let is_member = |data: &Arc<EtcdData>| {
+                local.members.iter().any(|member| member.id == data.member_id)
+            };
             let data = self.running_etcd(to).filter(is_member);
-            data.filter(|data| data.cluster_id == own.cluster_id && !self.is_cut(at, to))
+            data.filter(|data| data.cluster_id == local.cluster_id && !self.is_cut(at, to))
         };
         let peers: Vec<_> = (0..self.hosts.len()).filter_map(|to| Some((to, peer(to)?))).collect();
-        let voters = own.voters();
+        let voters = local.voters();
         let present =
-            peers.iter().filter(|(_, data)| voters.iter().any(|one| one.id == data.member_id));
+            peers.iter().filter(|(_, data)| voters.iter().any(|voter| voter.id == data.member_id));
         let best = present.clone().max_by_key(|(to, data)| (data.last, *to))?.0;
         (best == at && 2 * present.count() > voters.len())
             .then(|| peers.iter().map(|(to, _)| *to).collect())
@@ -124,23 +131,24 @@ impl World {
         let env = &self.hosts[at].env;
         if !self.hosts[at].volume.has(ETCD_FILES) && env.formation != Some(Formation::Never) {
             let listed = env.listed();
-            // etcd asks its peers whether it "has already been bootstrapped".
+            // Like etcd, refuse to bootstrap if a peer knows that this member "has already been
+            // bootstrapped".
             if !listed.values().any(|other| self.etcd_lists(at, other, &env.advertise)) {
                 let member =
                     |(id, at): (&NodeId, &String)| Member::new(!id.get(), name(at), at, false);
                 let members: Vec<_> = listed.iter().map(member).collect();
-                let own =
-                    members.iter().find(|one| one.address() == env.advertise).expect("listed").id;
-                let cluster_id = members.iter().fold(env.token, |hash, one| hash ^ one.id);
-                let data = EtcdData::new(cluster_id, own, members, &Machine::new());
+                let member_id =
+                    members.iter().find(|peer| peer.address() == env.advertise).expect("listed").id;
+                let cluster_id = members.iter().fold(env.token, |hash, peer| hash ^ peer.id);
+                let data = EtcdData::new(cluster_id, member_id, members, &Machine::new());
                 self.hosts[at].volume.set_etcd(data);
             }
         }
         let Some(quorum) = self.etcd_quorum(at) else { return };
-        let mut data = Arc::unwrap_or_clone(self.running_etcd(at).expect("it leads"));
+        let mut data = Arc::unwrap_or_clone(self.running_etcd(at).expect("the leader runs etcd"));
         if quorum.iter().any(|other| std::mem::take(&mut self.hosts[*other].is_new_to_etcd)) {
             let terms =
-                quorum.iter().filter_map(|other| self.running_etcd(*other)).map(|one| one.term);
+                quorum.iter().filter_map(|other| self.running_etcd(*other)).map(|peer| peer.term);
             data.term = terms.max().unwrap_or_default() + 1;
             data.append();
         }
@@ -163,8 +171,9 @@ impl World {
     fn replicate(&mut self, quorum: &[usize], data: &EtcdData) {
         for other in quorum {
             let EtcdData { member_id, writes, .. } =
-                Arc::unwrap_or_clone(self.running_etcd(*other).expect("it runs"));
-            // etcd itself has formed a second history after the loss of disks, and notices nothing.
+                Arc::unwrap_or_clone(self.running_etcd(*other).expect("the host runs etcd"));
+            // Count the writes of a different history as lost. After disk losses, etcd can form a
+            // second history without noticing, which is not raft-node's fault.
             if writes.first() != data.writes.first() {
                 self.ledger.lost.extend(writes);
             }
@@ -173,17 +182,17 @@ impl World {
         }
     }
 
-    /// `etcdctl member remove`, which needs a quorum.
+    /// Simulates `etcdctl member remove`. Does nothing without a quorum.
     pub(super) fn remove_from_etcd(&mut self, id: u64) {
         let led = (0..self.hosts.len()).find_map(|at| Some((at, self.etcd_quorum(at)?)));
         let Some((at, quorum)) = led else { return };
-        let mut data = Arc::unwrap_or_clone(self.running_etcd(at).expect("it leads"));
+        let mut data = Arc::unwrap_or_clone(self.running_etcd(at).expect("the leader runs etcd"));
         data.members.retain(|member| member.id != id);
         data.append();
         self.replicate(&quorum, &data);
     }
 
-    /// `etcdutl snapshot restore` at a stopped host, with a list of that host alone.
+    /// Simulates `etcdutl snapshot restore` on a stopped host, with that host as the only member.
     pub(super) fn restore_alone(&mut self, at: usize, backup: u64) {
         let (address, id) = (&self.hosts[at].env.advertise, self.rng.next());
         let members = vec![Member::new(id, name(address), address, false)];
@@ -204,7 +213,8 @@ impl World {
         }
     }
 
-    /// `raft-node etcd --revert` at a stopped member. Returns whether etcd may be started.
+    /// Simulates `raft-node etcd --revert` on a stopped member. Returns whether etcd may be
+    /// started.
     pub(super) fn revert(&mut self, at: usize) -> bool {
         let (held, volume) = (self.describe(at), self.hosts[at].volume.clone());
         let is_import_unused = held.import.record.as_ref().is_some_and(|record| {
@@ -225,7 +235,7 @@ impl World {
             names_backup: false,
         });
         if decision == Decision::DiscardImport {
-            self.tell(|| format!("{at} discards its import"));
+            self.trace(|| format!("{at} discards its import"));
             volume.delete(MARKER);
             volume.delete(DATA_DIR);
         }
@@ -236,7 +246,7 @@ impl World {
                 Decision::Done | Decision::NotImported | Decision::DiscardImport
             );
         };
-        self.tell(|| format!("{at} is reverted at {:?}", data.last));
+        self.trace(|| format!("{at} is reverted at {:?}", data.last));
         self.keep_data(at);
         volume.delete(DATA_DIR);
         volume.delete(MARKER);
@@ -244,27 +254,31 @@ impl World {
         true
     }
 
-    /// None if the member has not received its data, was removed, or is a replica.
+    /// Converts the data of host `at` to etcd's format. Returns `None` if the member has not
+    /// received its data, was removed, or is a replica.
     fn as_etcd(&self, at: usize) -> Option<EtcdData> {
         let disk = self.hosts[at].volume.disk().fork();
         let replayed = store::inspect(&disk, self.options())?;
-        let (own, config) =
-            (storage::identity(&disk).expect(SOUND)?.node_id, replayed.restored.membership());
+        let own_id = storage::identity(&disk).expect(SOUND)?.node_id;
+        let config = replayed.restored.membership();
         let directories =
             PeerDirectories::open(&disk, raft_node::raft::DirectoryId::new(0, 1)).expect(SOUND);
-        let named = config.directories.get(&own);
+        let named = config.directories.get(&own_id);
         let is_rebuilt =
-            named.map_or(directories.rejoined().is_none(), |one| *one == directories.own());
+            named.map_or(directories.rejoined().is_none(), |named| *named == directories.own());
         if !is_rebuilt
             || replayed.applied == EntryId::default()
-            || !config.is_member(own)
-            || config.is_replica(own)
+            || !config.is_member(own_id)
+            || config.is_replica(own_id)
         {
             return None;
         }
         let member = |id: NodeId| {
-            let listed =
-                self.hosts.iter().flat_map(|host| host.env.listed()).find(|(one, _)| *one == id);
+            let listed = self
+                .hosts
+                .iter()
+                .flat_map(|host| host.env.listed())
+                .find(|(listed_id, _)| *listed_id == id);
             let address =
                 config.addresses.get(&id).cloned().or(listed.map(|(_, address)| address))?;
             let name = if config.attributes.contains_key(&id) { name(&address) } else { "" };
@@ -284,7 +298,7 @@ impl World {
             committed: position(replayed.applied),
             ..EtcdData::new(
                 storage::cluster(&disk).expect(SOUND)?,
-                own.get(),
+                own_id.get(),
                 members,
                 &replayed.machine,
             )

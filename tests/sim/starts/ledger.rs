@@ -1,42 +1,47 @@
-//! The invariants of the simulated operator, and the accounts that they need.
+//! The invariants of the operator simulation, and the bookkeeping that they need.
 //!
-//! 1. A serving majority is never stopped by a member that has nothing newer than it, nor by a
-//!    restore of a minority.
-//! 2. No empty cluster serves once any of its members has heard of data.
-//! 3. Every acknowledged write is in the cluster that serves in the end, or in a directory that was
-//!    kept, or was on lost disks only.
-//! 4. No revision has two meanings, and a force or the bump `auto` exceeds every earlier revision.
+//! 1. A serving majority is never fenced by a member that has no newer data, nor by a restored
+//!    minority.
+//! 2. A cluster that formed empty does not serve once any of its members has seen existing data.
+//! 3. Every acknowledged write ends up in the final cluster or in a preserved directory, unless all
+//!    disks that held it were lost.
+//! 4. No two writes get the same revision. A forced cluster, or a restore with the revision bump
+//!    `auto`, starts above every earlier revision.
 //!
 //! [`splits`](super::splits) has the invariants 5 to 7.
 //!
-//! A *lineage* is all histories that begin with the same write.
+//! A *lineage* is the set of histories that begin with the same write. That write identifies it.
 
 use std::collections::BTreeMap;
 
 use raft_node::start::cause::Cause;
 use raft_node::storage::FenceReason;
 
-use super::machine::process::TICK_MS;
+use super::machine::process::{Reporter, TICK_MS};
 use super::store::{self, Write, Writes};
 use super::world::World;
 
-/// A write that is under way when a member hears of data may still be acknowledged.
+/// The grace period of invariant 2. A write that is in flight when a member learns of existing data
+/// may still be acknowledged.
 const GRACE_TICKS: u64 = 100 / TICK_MS;
 
 #[derive(Default)]
 pub struct Ledger {
-    /// The stories of other modules break these invariants on purpose.
-    pub is_kept: bool,
+    /// Whether the invariants are checked. Only the operator simulation sets this, because the
+    /// other scenarios break them on purpose.
+    pub is_enabled: bool,
     pub violation: Option<String>,
     /// The writes in directories that were moved away.
     pub kept: Writes,
     /// The writes that were on lost disks only.
     pub lost: Writes,
-    /// A cluster was forced or restored, or an empty one has formed before it could hear of data.
+    /// Whether a second history is legitimate: a cluster was forced or restored, or an empty
+    /// cluster formed before it could learn of existing data.
     pub may_diverge: bool,
-    /// A volume was rolled back, or a backup was restored without the bump `auto`.
+    /// Whether revisions may legitimately repeat: a volume was rolled back, or a backup was
+    /// restored without the revision bump `auto`.
     pub may_repeat_revisions: bool,
-    /// When a revision above all earlier ones was acknowledged, by that revision.
+    /// Maps each revision that set a new maximum to the tick at which it was acknowledged.
     pub(super) highest_revisions: BTreeMap<i64, u64>,
     lineages: Writes,
     revisions: BTreeMap<(Write, i64), Write>,
@@ -53,12 +58,13 @@ impl World {
     pub(super) fn held(&self, at: usize) -> Writes {
         let host = &self.hosts[at];
         let replayed = store::inspect(&host.volume.disk(), self.options());
-        let mut writes = replayed.map(|one| store::writes_in(&one.machine)).unwrap_or_default();
+        let mut writes = replayed.map(|log| store::writes_in(&log.machine)).unwrap_or_default();
         writes.extend(host.volume.etcd().iter().flat_map(|data| &data.writes));
         writes
     }
 
-    /// The acknowledged writes that no other volume and no kept directory has.
+    /// The acknowledged writes that only host `at` has: they are on no other volume, and in no
+    /// preserved directory.
     fn held_only_by(&self, at: usize) -> Writes {
         let acknowledged: Writes = self.writes(at).iter().copied().collect();
         let mut writes = &(&self.held(at) & &acknowledged) - &self.ledger.kept;
@@ -70,22 +76,25 @@ impl World {
         writes
     }
 
-    /// The operator or a pod moves the host's data away.
+    /// Records the host's writes as preserved, because the operator or the pod moves its data
+    /// aside.
     pub(super) fn keep_data(&mut self, at: usize) {
-        if self.ledger.is_kept {
+        if self.ledger.is_enabled {
             self.ledger.kept.append(&mut self.held(at));
         }
     }
 
-    /// An accident destroys the host's data, and with them all that the host could know.
+    /// Records that an accident destroys the host's data. Writes without another copy count as
+    /// lost, and the host forgets which lineages it has seen.
     pub(super) fn forget_data(&mut self, at: usize) {
         self.ledger.lost.append(&mut self.held_only_by(at));
         self.hosts[at].heard.clear();
     }
 
-    /// The member itself is about to delete its data.
+    /// Checks that a member that is about to delete its data does not hold the only copy of an
+    /// acknowledged write (invariant 3).
     pub(super) fn check_erasure(&mut self, at: usize) {
-        if self.ledger.is_kept
+        if self.ledger.is_enabled
             && let Some(write) = self.held_only_by(at).first()
         {
             self.ledger.violate(format!("3: host {at} deletes the only copy of write {write}"));
@@ -98,7 +107,7 @@ impl World {
         host.process.as_ref().map_or_else(of_etcd, |process| process.commands.first().copied())
     }
 
-    /// The host `at` learns what `other` has.
+    /// Records that host `at` has seen the lineage of the data on host `other`.
     pub(super) fn hear(&mut self, at: usize, other: usize) {
         if let Some(lineage) =
             self.lineage(other).filter(|_| self.hosts[at].color == self.hosts[other].color)
@@ -107,7 +116,8 @@ impl World {
         }
     }
 
-    /// The host `at` acknowledges a write, in a cluster whose running members are `members`.
+    /// Records a write that host `at` acknowledges, and checks invariants 2 and 4. `members` are
+    /// the running hosts of its cluster.
     pub(super) fn acknowledge(
         &mut self,
         at: usize,
@@ -116,9 +126,9 @@ impl World {
         (write, revision): (Write, i64),
     ) {
         self.acknowledged[self.hosts[at].color as usize].push(write);
-        let Some(lineage) = lineage.filter(|_| self.ledger.is_kept) else { return };
+        let Some(lineage) = lineage.filter(|_| self.ledger.is_enabled) else { return };
         if self.ledger.lineages.insert(lineage) && self.ledger.lineages.len() > 1 {
-            self.tell(|| format!("{at} acknowledges the first write of an empty cluster"));
+            self.trace(|| format!("{at} acknowledges the first write of an empty cluster"));
             self.ledger.may_diverge = true;
             let has_heard = |member: &&usize| {
                 let mut heard = self.hosts[**member].heard.iter();
@@ -126,7 +136,7 @@ impl World {
             };
             if let Some(member) = members.iter().find(has_heard) {
                 self.ledger.violate(format!(
-                    "2: an empty cluster serves with host {member}, which has heard of data"
+                    "2: an empty cluster serves although its host {member} has seen existing data"
                 ));
             }
         }
@@ -141,14 +151,16 @@ impl World {
             && let Some(other) = self.ledger.revisions.insert((lineage, revision), write)
         {
             self.ledger
-                .violate(format!("4: revision {revision} means the writes {other} and {write}"));
+                .violate(format!("4: writes {other} and {write} both have revision {revision}"));
         }
     }
 
-    /// The survey of a running host has decided to stop it.
+    /// Checks invariant 1 when the survey fences the running host `at`.
     pub(super) fn check_stop(&mut self, at: usize, reason: FenceReason) {
         let process = self.process(at);
-        let Some((reporter, true)) = process.reporter.filter(|_| self.ledger.is_kept) else {
+        let Some(Reporter { host: reporter, stops_serving_voter: true }) =
+            process.reporter.filter(|_| self.ledger.is_enabled)
+        else {
             return;
         };
         let is_wrong = match reason {
@@ -166,20 +178,23 @@ impl World {
         }
     }
 
-    /// An operator may obey a message as soon as it appears.
+    /// Checks that no message calls a host's data outdated while it has the only copy of an
+    /// acknowledged write. An operator may act on a message as soon as it appears.
     pub(super) fn check_notice(&mut self, at: usize, cause: &Cause) {
         if !matches!(cause, Cause::Reverted { is_outdated: true, .. }) || self.ledger.may_diverge {
             return;
         }
         let others = (0..self.hosts.len()).filter(|other| *other != at);
         let lacking = others.fold(self.held(at), |writes, other| &writes - &self.held(other));
-        if let Some(write) = lacking.iter().find(|one| self.writes(at).contains(one)) {
-            self.ledger
-                .violate(format!("3: host {at} is called outdated, and alone has write {write}"));
+        if let Some(write) = lacking.iter().find(|write| self.writes(at).contains(write)) {
+            self.ledger.violate(format!(
+                "3: host {at} is reported outdated, but only it has write {write}"
+            ));
         }
     }
 
-    /// The host `at` is in the one cluster that serves in the end.
+    /// Checks invariant 3 for the first `acknowledged` writes at the end of a run. Host `at` is a
+    /// member of the final cluster.
     pub(super) fn check_end(&mut self, at: usize, acknowledged: usize) {
         let mut missing: Writes = self.writes(at)[..acknowledged].iter().copied().collect();
         missing = &(&missing - &self.process(at).commands) - &self.ledger.lost;

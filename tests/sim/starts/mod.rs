@@ -1,13 +1,14 @@
-//! Starts on empty, rolled-back and cloned data directories.
+//! Simulates members that start on empty, rolled-back and cloned data directories.
 //!
-//! The main simulator checks the invariants of one history after every step, so it cannot let two
-//! of them arise. This smaller one runs the production start, survey, engine and log on each
-//! [`machine`], lets histories split, and checks what remains when they meet.
+//! The main simulator checks after every step that there is a single history, so it cannot test
+//! diverged histories. This smaller simulator runs the production startup, survey, engine and log
+//! on each [`machine`]. It lets histories diverge, and checks the outcome when their members meet.
 //!
-//! [`world`] is the simulation. [`scenarios`], [`outsiders`] and [`snapshots`] have one story for
-//! each rule. [`random`] combines the faults of one cluster, and [`two_clusters`] those of two.
-//! [`pods`] has the life of a `StatefulSet`. The [`operator`] does all of that at random, with
-//! [`etcd`] on the same volumes, and then obeys each remedy.
+//! [`world`] is the simulation. [`scenarios`], [`outsiders`] and [`snapshots`] have one scenario
+//! for each rule. [`random`] combines faults in one cluster, and [`two_clusters`] in two. [`pods`]
+//! covers the lifecycle of a `StatefulSet`. The simulated [`operator`] mixes all of these at
+//! random, with [`etcd`] on the same volumes, and then follows the remedies in the members' error
+//! messages.
 
 mod answers;
 pub mod declared_size;
@@ -53,7 +54,7 @@ pub fn trials() -> impl Iterator<Item = Trial> {
         scenarios::a_clone_that_reaches_only_a_peer_stops,
         scenarios::an_outdated_clone_does_not_replace_the_original,
         scenarios::slow_disks_elect_a_stable_leader,
-        outsiders::joiner_at_a_freed_address_stops_nobody,
+        outsiders::other_cluster_reusing_a_removed_members_address_fences_nobody,
         outsiders::emptied_replacement_returns_to_its_own_cluster,
         outsiders::staging_copy_stops_nobody,
         outsiders::new_cluster_forms_at_a_freed_address,
@@ -65,24 +66,24 @@ pub fn trials() -> impl Iterator<Item = Trial> {
         outsiders::emptied_initial_member_of_a_restored_cluster_yields,
         outsiders::forced_copy_stops_itself,
         outsiders::forced_copy_of_a_removed_member_stops_itself,
-        outsiders::forced_member_stops_those_it_left,
+        outsiders::forced_cluster_fences_the_other_members_of_the_old_cluster,
         outsiders::rolled_back_followers_are_rebuilt_in_turn,
         outsiders::rolled_back_member_elects_no_older_log,
         outsiders::newest_volume_snapshot_is_elected,
         outsiders::recreated_empty_member_does_not_block_the_formation,
         outsiders::interrupted_rebuild_resumes_with_unknown_peers,
-        outsiders::moved_member_is_no_stranger,
+        outsiders::member_with_a_new_address_is_not_reported_as_a_non_member,
         snapshots::learner_hands_the_newest_log_over,
         snapshots::learner_that_is_not_ahead_never_campaigns,
         snapshots::member_that_joined_between_snapshots_is_elected,
         snapshots::dead_learner_does_not_block_a_restart,
-        snapshots::replica_hands_committed_entries_over,
+        snapshots::rolled_back_voters_recover_committed_entries_from_a_replica,
         snapshots::absent_replica_delays_no_start,
-        snapshots::emptied_or_rolled_back_replica_stops_nobody,
+        snapshots::emptied_or_rolled_back_replica_is_rebuilt_without_affecting_voters,
         pace::steady_cluster_surveys_rarely,
         pace::slow_survey_notices_every_fault,
         pods::emptied_first_pod_waits_for_the_later_ones,
-        pods::set_without_any_data_forms_a_new_cluster,
+        pods::stateful_set_that_lost_all_volumes_forms_a_new_cluster,
         pods::pod_keeps_data_that_another_history_does_not_list,
         pods::pods_that_the_settings_lack_get_no_data,
         pods::removed_member_returns_only_in_a_new_pod,
@@ -90,16 +91,16 @@ pub fn trials() -> impl Iterator<Item = Trial> {
         declared_size::voters_follow_the_declared_size,
         declared_size::stale_size_removes_no_new_member,
         declared_size::failed_scale_down_removes_no_running_member,
-        declared_size::removed_pod_that_stays_joins_again,
+        declared_size::removed_pod_rejoins_when_the_scale_down_is_rolled_back,
         random::a_minority_of_bad_directories_loses_nothing,
         random::diverged_histories_never_both_serve_after_contact,
-        operator::procedures_have_the_steps_of_the_manual,
+        operator::simulated_procedures_have_as_many_steps_as_the_manual,
         operator::start_survives_a_power_cut_at_every_operation,
         operator::obeying_the_remedies_ends_with_one_cluster,
     ];
     let long = trials![
-        two_clusters::neighbouring_clusters_neither_split_nor_stop,
-        operator::random_seeds_find_the_known_faults,
+        two_clusters::clusters_that_share_an_address_pool_neither_diverge_nor_stop,
+        operator::operator_simulation_detects_the_mutants_of_known_bugs,
     ];
     let trial = |(name, test)| Trial::test(format!("starts::{name}"), test);
     all.into_iter().map(trial).chain(long.into_iter().map(trial).map(harness::sweep::whole_only))

@@ -5,7 +5,7 @@ use raft_node::node::survey::{Due, Finding, Report, ReportSource};
 use raft_node::raft::peer_claim::{Claim, ClaimCheck, PeerRejection};
 use raft_node::raft::{Body, Message, NodeId};
 
-use super::machine::process::{LATEST, TICK_MS};
+use super::machine::process::{LATEST, Reporter, TICK_MS};
 use super::store::{self, SOUND};
 use super::world::World;
 
@@ -17,16 +17,18 @@ impl World {
         (!self.is_cut(from, to)).then_some(to)
     }
 
-    /// Dials the peers to which `at` has no connection of its own, as the transport does.
+    /// Dials each peer to which host `at` has no outgoing connection, with the handshake checks of
+    /// the production transport.
     pub(super) fn dial(&mut self, at: usize) {
-        let (own, directory) = (self.hosts[at].id, self.process(at).directories.own());
+        let own_id = self.hosts[at].id;
+        let directory = self.process(at).directories.own();
         for (peer, address) in self.process(at).table.peers.clone() {
             let Some(to) = self.reach(at, &address) else { continue };
             if self.connections.contains(&(at, to)) {
                 continue;
             }
-            let (cluster_id, listens) =
-                (self.process(at).settings.cluster_id, self.hosts[at].listens.clone());
+            let cluster_id = self.process(at).settings.cluster_id;
+            let listens = self.hosts[at].listens.clone();
             let target = &self.process(to).settings;
             if target.cluster_id != cluster_id {
                 let has_left = target.lineage.ancestry.force_from(cluster_id).is_some();
@@ -41,14 +43,15 @@ impl World {
                 continue;
             }
             let target = self.process_mut(to);
-            // A member proves its id by the token that arrives at its address.
-            let is_proven = target.table.peers.get(&own) == Some(&listens);
-            let (is_member, theirs) =
-                (target.table.peers.contains_key(&own), target.directories.own());
-            let claim = Claim { id: own, directory: Some(directory), is_member, is_proven };
+            // The caller's id is proven only if it listens at that member's address, because the
+            // real handshake sends a token there.
+            let is_proven = target.table.peers.get(&own_id) == Some(&listens);
+            let is_member = target.table.peers.contains_key(&own_id);
+            let peer_directory = target.directories.own();
+            let claim = Claim { id: own_id, directory: Some(directory), is_member, is_proven };
             let check = target.directories.verify(&claim).expect("a sound disk");
             let why = match check {
-                _ if target.table.removed.contains(&own) => Some(PeerRejection::Removed),
+                _ if target.table.removed.contains(&own_id) => Some(PeerRejection::Removed),
                 ClaimCheck::Other => Some(PeerRejection::OtherDirectory),
                 _ => None,
             };
@@ -61,7 +64,8 @@ impl World {
                 continue;
             }
             let known = caller.directories.known(peer);
-            let directory = (check.may_learn_ours() || known == Some(theirs)).then_some(theirs);
+            let directory =
+                (check.may_learn_ours() || known == Some(peer_directory)).then_some(peer_directory);
             let claim = Claim { id: peer, directory, is_member: true, is_proven: true };
             if caller.directories.verify(&claim).expect("a sound disk") == ClaimCheck::Current {
                 caller.survey.on_rejection(peer, None);
@@ -84,11 +88,15 @@ impl World {
         }
     }
 
-    /// The whole snapshot arrives at once, or not at all.
+    /// Sends a snapshot to `peer` in one piece. The transfer fails if there is no connection.
     pub(super) fn send_snapshot(&mut self, from: usize, peer: NodeId) {
-        let (sender, to) = (self.process(from), self.connected(from, peer));
-        let (meta, content) = (sender.applied.clone(), store::save(&sender.machine));
-        let (id, term, upto) = (sender.settings.id, sender.engine.seen().term, meta.last.index);
+        let sender = self.process(from);
+        let to = self.connected(from, peer);
+        let meta = sender.applied.clone();
+        let content = store::save(&sender.machine);
+        let id = sender.settings.id;
+        let term = sender.engine.seen().term;
+        let upto = meta.last.index;
         if let Some(to) = to {
             let mut file = self.process(to).snapshots.create(&meta).expect(SOUND);
             file.write(&content).expect(SOUND);
@@ -100,7 +108,7 @@ impl World {
         self.process_mut(from).engine.handle(sent);
     }
 
-    /// Closes the connections for whose two ends `breaks` holds.
+    /// Closes every connection whose two hosts satisfy `breaks`, in either order.
     pub(super) fn disconnect(&mut self, breaks: impl Fn(usize, usize) -> bool) {
         let breaks = |a: usize, b: usize| breaks(a, b) || breaks(b, a);
         self.in_flight.retain(|(from, to, _)| !breaks(*from, *to));
@@ -119,33 +127,35 @@ impl World {
         }
     }
 
-    /// Surveys the addresses whose turn it is. With `is_farewell`: all of them.
+    /// Makes host `at` survey the addresses that are due. With `is_farewell`, the host is about to
+    /// stop, and surveys all addresses.
     pub(super) fn survey(&mut self, at: usize, is_farewell: bool) {
         let (now, process) = (self.now, self.process(at));
-        let (log, first) = (process.engine.view(LATEST), process.began + self.first_survey_ticks);
+        let log = process.engine.view(LATEST);
+        let first_tick = process.began + self.first_survey_ticks;
         let now_ms = (now - process.began) * TICK_MS;
         let due = if is_farewell {
             let addresses = process.survey.addresses(&log).into_iter();
             addresses.map(|address| Due { address, probe: LATEST }).collect()
-        } else if first <= now {
+        } else if first_tick <= now {
             self.process_mut(at).survey.begin_due(&log, now_ms)
         } else {
             return;
         };
         for Due { address, probe } in due {
-            let own =
+            let request =
                 self.process(at).survey.request(&self.process(at).local(probe, now), &address);
             let to = self.reach(at, &address);
             match to {
                 Some(to) if self.answers_surveys => {
-                    let theirs = self.receive(to, at, ReportSource::Called, &own);
-                    self.receive(at, to, ReportSource::Asked(&address), &theirs);
-                    self.check_meeting(at, to, !own.targets.is_empty());
+                    let response = self.receive(to, at, ReportSource::Called, &request);
+                    self.receive(at, to, ReportSource::Asked(&address), &response);
+                    self.check_meeting(at, to, !request.targets.is_empty());
                 }
                 Some(_) => self.process_mut(at).survey.on_unsupported(&address),
-                None => match self.survey_start(at, &address, &own) {
-                    Some((to, theirs)) => {
-                        self.receive(at, to, ReportSource::Asked(&address), &theirs);
+                None => match self.survey_start(at, &address, &request) {
+                    Some((to, response)) => {
+                        self.receive(at, to, ReportSource::Asked(&address), &response);
                     }
                     None => self.process_mut(at).survey.on_silence(&address),
                 },
@@ -155,38 +165,40 @@ impl World {
         self.check_pace(at, &log);
     }
 
-    /// Gives the report of the host `sender` to a process, and returns its own report.
+    /// Delivers `report` from host `sender` to host `at`. Returns the report of host `at`.
     pub(super) fn receive(
         &mut self,
         at: usize,
         sender: usize,
         from: ReportSource,
-        theirs: &Report,
+        report: &Report,
     ) -> Report {
         let now = self.now;
-        // A cluster with other initial members cannot be told from a stranger, unless it was
-        // restored, and answers at a listed address.
-        let is_restored = theirs.family != Some(theirs.cluster_id);
-        let families = theirs.family.zip(self.process(at).settings.lineage.family);
-        let is_stranger = (from == ReportSource::Called || !is_restored)
-            && families.is_some_and(|(one, other)| one != other);
-        if theirs.has_history() && !is_stranger {
+        // For invariant 2, ignore data of another cluster family, which looks like an unrelated
+        // cluster. The exception is a restored cluster that responds at an address that this member
+        // calls.
+        let is_restored = report.family != Some(report.cluster_id);
+        let families = report.family.zip(self.process(at).settings.lineage.family);
+        let is_unrelated = (from == ReportSource::Called || !is_restored)
+            && families.is_some_and(|(sender_family, local_family)| sender_family != local_family);
+        if report.has_history() && !is_unrelated {
             self.hear(at, sender);
         }
         let process = self.process_mut(at);
-        // A member that has yielded only passes on the report of another.
-        let counts = process.is_ready() && theirs.superseded_by.is_none();
-        let local = process.local(theirs.probe.map_or(LATEST, |probe| probe.id.index), now);
-        let finding = process.survey.on_report(&local, from, theirs);
+        // Invariant 1 does not apply to a superseded sender, which only relays another member's
+        // report.
+        let stops_serving_voter = process.is_ready() && report.superseded_by.is_none();
+        let local = process.local(report.probe.map_or(LATEST, |probe| probe.id.index), now);
+        let finding = process.survey.on_report(&local, from, report);
         if process.survey.verdict().is_some() {
-            process.responder.get_or_insert((sender, counts));
+            process.reporter.get_or_insert(Reporter { host: sender, stops_serving_voter });
         }
         if finding == Some(Finding::Recreated) {
-            process.directories.forget(theirs.id).expect("a sound disk");
+            process.directories.forget(report.id).expect("a sound disk");
         }
         process.follow(now);
-        let own = process.survey.report(&local);
+        let response = process.survey.report(&local);
         self.findings.extend(finding.map(|finding| (at, finding)));
-        own
+        response
     }
 }

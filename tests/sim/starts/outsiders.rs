@@ -1,5 +1,6 @@
-//! One story for each rule of "do no harm": other clusters, restores, forced copies, and starts
-//! with whole data. Host `n` is the blue member `n + 1`, until green ones are added.
+//! Scenarios in which the survey must not stop a healthy cluster: contact with other clusters,
+//! restores, forced clones, and restarts with intact data. Host `n` is member `n + 1` of the blue
+//! cluster. Hosts of the second, green cluster are added after those.
 
 use libtest_mimic::Failed;
 use raft_node::node::survey::{Finding, Formation, Stall};
@@ -13,7 +14,8 @@ use super::world::{Color, TOKEN, World};
 
 const BLUE: [usize; 3] = [0, 1, 2];
 
-/// Two clusters of three, with equal tokens for even seeds.
+/// Forms a blue and a green cluster of three members each, and returns the green hosts. For even
+/// seeds, both have the same cluster token.
 pub(super) fn two_clusters(seed: u64) -> Result<(World, Vec<usize>), Failed> {
     let mut world = World::formed(seed, 3)?;
     let green = world.found(Color::Green, TOKEN + seed % 2, 3);
@@ -31,7 +33,7 @@ pub(super) fn serves_data(world: &World, at: usize) -> bool {
     world.hosts[at].process.as_ref().is_some_and(|process| !process.engine.lacks_data())
 }
 
-pub fn joiner_at_a_freed_address_stops_nobody() -> Result<(), Failed> {
+pub fn other_cluster_reusing_a_removed_members_address_fences_nobody() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let ((mut world, mut green), mut blue) = (two_clusters(seed)?, BLUE.to_vec());
         world.shrink(&mut blue, 2)?;
@@ -40,13 +42,13 @@ pub fn joiner_at_a_freed_address_stops_nobody() -> Result<(), Failed> {
         green.push(joiner);
         assert_unharmed(&mut world, [&blue, &green])?;
         let is_logged = [0, joiner].iter().all(|at| world.has_found(*at, Finding::Stranger));
-        ensure(is_logged, "the meeting is not logged on both sides")
+        ensure(is_logged, "the contact between the clusters is not logged on both sides")
     })
 }
 
-/// Replaces `old` by a machine that keeps its first-start settings. Then the `other` cluster gets
-/// the freed address, and the new machine loses its disk. If the tokens differ, its own cluster is
-/// out of reach for a while. Returns its host.
+/// Replaces host `old` with a new host that keeps the settings of its first start. The `other`
+/// cluster then reuses the address of `old`, and the new host loses its disk. If the cluster tokens
+/// differ, the new host is also partitioned from its own cluster for a while. Returns the new host.
 pub(super) fn empty_a_replacement(
     world: &mut World,
     [own, other]: [&mut Vec<usize>; 2],
@@ -60,7 +62,8 @@ pub(super) fn empty_a_replacement(
     own.push(new);
     world.settle(own)?;
     ensure(world.process(new).engine.raft().membership().was_removed(id), "nobody was replaced")?;
-    // With another id, so that the other cluster could accept the replacement.
+    // Give the host at the reused address a high id. The replacement's id then stays free in the
+    // other cluster, which could therefore admit the replacement by mistake.
     let heir = world.join(other, Some(freed));
     world.hosts[heir].id = NodeId::new(100 + heir as u64).expect("positive");
     other.push(heir);
@@ -83,11 +86,15 @@ pub fn emptied_replacement_returns_to_its_own_cluster() -> Result<(), Failed> {
         let new = empty_a_replacement(&mut world, [&mut blue, &mut green], 0)?;
         world.settle(&blue)?;
         world.settle(&green)?;
-        ensure(world.process(new).has(world.writes(new)[0]), "it lacks its cluster's data")
+        ensure(
+            world.process(new).has(world.writes(new)[0]),
+            "the replacement lacks its cluster's data",
+        )
     })
 }
 
-/// The founder there has the id of blue's member, which is dead or removed. It starts first.
+/// An initial member of the new cluster has the id and address of a dead or removed member of the
+/// old cluster. It starts before its peers.
 pub fn new_cluster_forms_at_a_freed_address() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, mut blue) = (World::formed(seed, 3)?, vec![0, 1]);
@@ -95,7 +102,8 @@ pub fn new_cluster_forms_at_a_freed_address() -> Result<(), Failed> {
             world.shrink(&mut blue, 2)?;
         }
         world.kill(2);
-        let (green, freed) = (world.found(Color::Green, TOKEN, 3), world.hosts[2].listens.clone());
+        let green = world.found(Color::Green, TOKEN, 3);
+        let freed = world.hosts[2].listens.clone();
         let third = world.hosts[green[2]].id;
         for at in &green {
             world.hosts[*at].env.peers.insert(third, freed.clone());
@@ -111,7 +119,8 @@ pub fn new_cluster_forms_at_a_freed_address() -> Result<(), Failed> {
     })
 }
 
-/// A copy of the whole cluster runs at other addresses, and has a live member in `RAFT_JOIN`.
+/// A copy of the whole cluster runs at other addresses, and its `RAFT_JOIN` names a member of the
+/// original cluster.
 pub fn staging_copy_stops_nobody() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
@@ -124,12 +133,13 @@ pub fn staging_copy_stops_nobody() -> Result<(), Failed> {
     })
 }
 
-/// Both clusters list a member 4 at that address.
+/// The dead member and the other cluster's new member have the same address and the same id, 4.
 pub fn joiner_at_a_dead_members_address_stops_nobody() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let ((mut world, mut green), mut blue) = (two_clusters(seed)?, BLUE.to_vec());
         let dead = world.grow(&mut blue)?;
-        // With no other id in common, the addresses of the members show no conflict.
+        // Replace blue's members 1 to 3, so that 4 is the only id in both clusters. Their member
+        // lists then contain no conflicting addresses.
         for _ in 0..3 {
             world.grow(&mut blue)?;
         }
@@ -143,7 +153,8 @@ pub fn joiner_at_a_dead_members_address_stops_nobody() -> Result<(), Failed> {
     })
 }
 
-/// Green moves its dead members to the addresses of blue's, and is left without a quorum.
+/// The last running member of the green cluster has no quorum. Its settings list its two dead peers
+/// at the addresses of blue members.
 pub fn mistyped_member_addresses_stop_nobody() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, green) = two_clusters(seed)?;
@@ -182,7 +193,8 @@ pub fn restored_quorum_outlives_an_old_machine() -> Result<(), Failed> {
     })
 }
 
-/// With a new token the old machine is a stranger, so nothing fences it.
+/// The restored cluster has a new token, so it treats the old machine as a non-member and does not
+/// fence it.
 pub fn old_machine_serves_nothing_beside_another_cluster() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
@@ -197,7 +209,7 @@ pub fn old_machine_serves_nothing_beside_another_cluster() -> Result<(), Failed>
     })
 }
 
-/// The operator has undone a restore, and forgotten one machine.
+/// The operator undoes a restore on two machines, but forgets the third.
 pub fn restored_minority_stops_nobody() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
@@ -215,7 +227,8 @@ pub fn restored_minority_stops_nobody() -> Result<(), Failed> {
     })
 }
 
-/// Only members that joined have the data, and the founder's `RAFT_RESTORE` is unset.
+/// The only initial member loses its disk after `RAFT_RESTORE` was unset, and forms an empty
+/// cluster. Only the members that joined later still have the data.
 pub fn emptied_initial_member_of_a_restored_cluster_yields() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, mut members) = (World::new(seed, 1), vec![0]);
@@ -228,11 +241,14 @@ pub fn emptied_initial_member_of_a_restored_cluster_yields() -> Result<(), Faile
         world.run_ms(3000);
         world.heal();
         world.run_ms(2000);
-        ensure(world.stops == [(0, FenceReason::Superseded)], "the accident goes on")
+        ensure(
+            world.stops == [(0, FenceReason::Superseded)],
+            "expected only host 0 to be superseded",
+        )
     })
 }
 
-/// Forces a cluster from a copy of `original`, cut off from all others.
+/// Clones host `original`, isolates the clone, and forces a new cluster on it. Returns the clone.
 pub(super) fn forced_copy(world: &mut World, original: usize) -> usize {
     let copy = world.clone_host(original);
     world.hosts[copy].is_copy = true;
@@ -276,8 +292,8 @@ pub fn forced_copy_of_a_removed_member_stops_itself() -> Result<(), Failed> {
     })
 }
 
-/// At the member's address, or on another machine.
-pub fn forced_member_stops_those_it_left() -> Result<(), Failed> {
+/// The forced member runs at its old address for even seeds, and on another machine for odd seeds.
+pub fn forced_cluster_fences_the_other_members_of_the_old_cluster() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
         for at in BLUE {
@@ -294,7 +310,8 @@ pub fn forced_member_stops_those_it_left() -> Result<(), Failed> {
     })
 }
 
-/// Of four members, two are needed for the quorum that rebuilds the first.
+/// All followers are rolled back. In a cluster of four, two of them must stay in the quorum while
+/// the first one is rebuilt.
 pub fn rolled_back_followers_are_rebuilt_in_turn() -> Result<(), Failed> {
     with_seeds(2 * SEEDS, |seed| {
         let members: Vec<usize> = (0..3 + seed as usize % 2).collect();
@@ -316,7 +333,8 @@ pub fn rolled_back_followers_are_rebuilt_in_turn() -> Result<(), Failed> {
     })
 }
 
-/// The leader dies before the member has caught up, and the third member lacks the writes too.
+/// The leader dies before the rolled-back member has caught up. The third member was down, so it
+/// lacks the lost writes too.
 pub fn rolled_back_member_elects_no_older_log() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
@@ -325,7 +343,9 @@ pub fn rolled_back_member_elects_no_older_log() -> Result<(), Failed> {
         world.kill(absent);
         world.run_ms(1000);
         world.put_back(rolled_back, volume);
-        world.until("the finding", |world| world.has_found(rolled_back, Finding::Ahead))?;
+        world.until("the rollback to be detected", |world| {
+            world.has_found(rolled_back, Finding::Ahead)
+        })?;
         let reports_loss = |world: &World| {
             let process = world.process(rolled_back);
             process.survey.stall(&process.local(LATEST, world.now)) == Some(Stall::LostEntries)
@@ -336,14 +356,14 @@ pub fn rolled_back_member_elects_no_older_log() -> Result<(), Failed> {
         world.start(absent);
         world.run_ms(6000);
         ensure(world.ready().is_empty(), "a leader without acknowledged writes was elected")?;
-        ensure(reports_loss(&world), "the member does not say why it elects nobody")?;
+        ensure(reports_loss(&world), "the member does not report its lost entries")?;
         world.start(leader);
         assert_recovers(&mut world, &BLUE)
     })
 }
 
-/// Puts all `members` back to snapshots that were taken one after the other. The newest starts
-/// last, and is returned.
+/// Rolls all `members` back to volume snapshots taken at different times. The host with the newest
+/// snapshot starts `delay_ms` after the others. Returns that host.
 pub(super) fn roll_back_all(world: &mut World, members: &[usize], delay_ms: u64) -> usize {
     let (mut volumes, mut kept) = (Vec::new(), [].into());
     let first = world.rng.below(members.len() as u64) as usize;
@@ -370,7 +390,8 @@ pub fn newest_volume_snapshot_is_elected() -> Result<(), Failed> {
     with_seeds(2 * SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
         let newest = roll_back_all(&mut world, &BLUE, seed % 2 * 2000);
-        // On a slow disk it loses every race for votes.
+        // Give the host with the newest log a slow disk, so that it cannot win by being the
+        // fastest.
         world.hosts[newest].sync_ticks = 60;
         world.run_ms(4000);
         world.hosts[newest].sync_ticks = 0;
@@ -392,7 +413,8 @@ pub fn recreated_empty_member_does_not_block_the_formation() -> Result<(), Faile
     })
 }
 
-/// The founder knows no address but its own and that of a removed member.
+/// The settings of the rebuilt initial member list only its own address and that of a removed
+/// member.
 pub fn interrupted_rebuild_resumes_with_unknown_peers() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, mut members) = (World::formed(seed, 2)?, vec![0, 1]);
@@ -408,12 +430,12 @@ pub fn interrupted_rebuild_resumes_with_unknown_peers() -> Result<(), Failed> {
             }
             world.run_ms(10);
         }
-        Err("it was never accepted".into())
+        Err("the rebuild never began".into())
     })
 }
 
-/// The nearest ordinary case to a stranger: a member of the same cluster moves.
-pub fn moved_member_is_no_stranger() -> Result<(), Failed> {
+/// Guards against a false alarm: a member at a new address resembles a member of another cluster.
+pub fn member_with_a_new_address_is_not_reported_as_a_non_member() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, members) = grown(seed)?;
         let (id, address) = (world.hosts[2].id, "moved:5001".to_owned());
@@ -426,6 +448,9 @@ pub fn moved_member_is_no_stranger() -> Result<(), Failed> {
         world.hosts[2].env.advertise = address;
         world.start(2);
         assert_unharmed(&mut world, [&members, &members])?;
-        ensure(!members.iter().any(|at| world.has_found(*at, Finding::Stranger)), "a false alarm")
+        ensure(
+            !members.iter().any(|at| world.has_found(*at, Finding::Stranger)),
+            "the moved member was reported as a non-member",
+        )
     })
 }

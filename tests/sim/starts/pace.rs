@@ -1,11 +1,11 @@
-//! The slow pace of the survey misses nothing. Every run of this simulator checks two invariants,
-//! which continue those of [`splits`](super::splits):
+//! Checks that a steady cluster's long survey interval delays no detection. Every run of this
+//! simulator checks two invariants, numbered after those of [`splits`](super::splits):
 //!
-//! 8. If another process is at an address, or none any more, the address is surveyed as soon as at
-//!    the fast pace.
+//! 8. If the process at an address has changed or gone, the address is surveyed within one fast
+//!    interval.
 //! 9. If the report at an address has changed, the address is surveyed within two fast intervals.
 //!
-//! A member with a leader owes neither to a replica.
+//! Neither invariant applies when a member that has a leader surveys a replica.
 
 use libtest_mimic::Failed;
 use raft_node::node::survey::{LogView, SURVEY_INTERVAL_MS};
@@ -32,7 +32,7 @@ impl World {
         surveys.insert(address, Surveyed { tick, count, occupant, stale_since: None });
     }
 
-    /// The host has made the surveys that are due.
+    /// Checks invariants 8 and 9, after host `at` has run the surveys that were due.
     pub(super) fn check_pace(&mut self, at: usize, log: &LogView) {
         let now = self.now;
         for address in self.process(at).survey.addresses(log) {
@@ -43,9 +43,12 @@ impl World {
                 continue;
             }
             let present = self.occupant(at, &address);
-            let last = self.process_mut(at).surveys.get_mut(&address).expect("it was surveyed");
+            let last =
+                self.process_mut(at).surveys.get_mut(&address).expect("the address was surveyed");
             last.stale_since = (present != last.occupant).then(|| last.stale_since.unwrap_or(now));
-            if present.map(|one| one.process) != last.occupant.as_ref().map(|one| one.process) {
+            if present.map(|occupant| occupant.process)
+                != last.occupant.as_ref().map(|occupant| occupant.process)
+            {
                 self.ledger.violate(format!("8: host {at} misses a new process at {address}"));
             } else if last.stale_since.is_some_and(|since| now > since + 2 * INTERVAL_TICKS) {
                 self.ledger.violate(format!("9: host {at} misses a change at {address}"));
@@ -58,11 +61,12 @@ impl World {
         processes.flat_map(|process| process.surveys.values()).map(|last| last.count).sum()
     }
 
-    /// Runs until the survey is slow, and then to a random point of its interval.
+    /// Runs until all members use the slow survey interval, and then for a random part of that
+    /// interval.
     fn calm_down(&mut self) -> Result<(), Failed> {
         self.until("a slow survey", |world| {
             let mut processes = world.hosts.iter().filter_map(|host| host.process.as_ref());
-            processes.all(|one| one.survey.is_at_rest(&one.engine.view(LATEST)))
+            processes.all(|process| process.survey.is_at_rest(&process.engine.view(LATEST)))
         })?;
         let delay_ms = self.rng.below(5000);
         self.run_ms(delay_ms);
@@ -70,7 +74,8 @@ impl World {
     }
 }
 
-/// Each of three members calls two peers twice, and never itself, although clients write.
+/// Expects 12 surveys in 10 s, even while clients write: each of three members calls its two peers
+/// twice, and never calls itself.
 pub fn steady_cluster_surveys_rarely() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
@@ -82,25 +87,28 @@ pub fn steady_cluster_surveys_rarely() -> Result<(), Failed> {
     })
 }
 
-/// The leader is not at the broken link, so it learns of the fault only by its followers' calls.
+/// Injects a partition, a rollback, a lost disk and a clone, each while surveys are slow. The
+/// partition is between the followers, so the leader learns of it only from their calls.
 pub fn slow_survey_notices_every_fault() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, members) = (World::formed(seed, 3)?, [0, 1, 2]);
         world.calm_down()?;
-        let [_, one, other] = roles(&world)?;
-        world.cut(&[one], &[other]);
+        let [_, follower, other] = roles(&world)?;
+        world.cut(&[follower], &[other]);
         world.run_ms(3000);
         world.heal();
-        let old = world.copy(one);
+        let old = world.copy(follower);
         world.calm_down()?;
-        world.put_back(one, old);
-        world.until("a rebuild", |world| world.is_ready(one) && world.rebuilds(one) == 1)?;
+        world.put_back(follower, old);
+        world.until("a rebuild", |world| {
+            world.is_ready(follower) && world.rebuilds(follower) == 1
+        })?;
         world.calm_down()?;
         world.wipe(other);
         world.settle(&members)?;
         world.calm_down()?;
-        let clone = world.clone_host(one);
-        world.cut(&[clone], &[one]);
+        let clone = world.clone_host(follower);
+        world.cut(&[clone], &[follower]);
         world.until("the clone to stop", |world| world.fence(clone).is_some())?;
         world.kill(clone);
         assert_recovers(&mut world, &members)

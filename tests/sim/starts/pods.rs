@@ -1,4 +1,4 @@
-//! The life of a `StatefulSet`. Host `n` is the set's pod number `n`, counted from 0.
+//! Scenarios from the lifecycle of a `StatefulSet`. Host `n` is the set's pod `n`, counted from 0.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,18 +16,18 @@ use super::world::{Color, TOKEN, World};
 
 const PODS_MAX: usize = 5;
 const ROUND_MS: u64 = 100;
-/// Longer than any recovery takes.
+/// The timeout of `Set::until`. It is longer than any recovery.
 const TIMEOUT_MS: u64 = 200_000;
 
 pub(super) struct Set {
     pub(super) world: World,
-    /// The lowest ordinal.
+    /// The ordinal of the first pod.
     pub(super) first: u64,
-    /// Set once the members follow a declared size.
+    /// The declared size, in tests whose members follow one.
     pub(super) declaration: Option<Declaration>,
-    /// The size that the pods' settings list.
+    /// The number of pods that the pods' settings list.
     pub(super) replicas: usize,
-    /// Every member that is ready must have this many of the acknowledged writes.
+    /// Every ready member must have the first `durable` acknowledged writes.
     durable: usize,
 }
 
@@ -36,7 +36,8 @@ pub(super) fn address(ordinal: u64) -> String {
 }
 
 impl Set {
-    /// A release whose pods have started in a random order, and serve. They count from 0 or 1.
+    /// Installs a release, starts its pods in a random order, and waits until they serve. The first
+    /// ordinal is randomly 0 or 1.
     pub(super) fn install(
         seed: u64,
         initial_replicas: u64,
@@ -93,14 +94,15 @@ impl Set {
             if absent.is_empty() {
                 return Ok(());
             }
-            let (next, pause_ms) =
-                (self.world.rng.pick(&absent), self.world.rng.pick(&[0, 300, 4000]));
+            let next = self.world.rng.pick(&absent);
+            let pause_ms = self.world.rng.pick(&[0, 300, 4000]);
             self.create(next);
             self.run_ms(pause_ms)?;
         }
     }
 
-    /// Like `raft-node shrink`: members are removed while their pods run and still are listed.
+    /// Scales to `replicas` pods. Like `raft-node shrink`, it removes surplus members while their
+    /// pods are still running and listed in the settings.
     fn scale(&mut self, replicas: usize) -> Result<(), Failed> {
         for at in (replicas..self.replicas).rev() {
             let member = self.world.hosts[at].id;
@@ -150,10 +152,10 @@ impl Set {
             }
         }
         let (ready, stops) = (self.world.ready(), &self.world.stops);
-        Err(format!("waited in vain for {what}: ready {ready:?}, stops {stops:?}").into())
+        Err(format!("timed out waiting for {what}: ready {ready:?}, stops {stops:?}").into())
     }
 
-    /// Fails as soon as a member is ready without the data.
+    /// Runs the simulation for `ms`. Fails as soon as a ready member lacks a durable write.
     pub(super) fn run_ms(&mut self, ms: u64) -> Result<(), Failed> {
         for _ in 0..ms / ROUND_MS {
             self.world.run_ms(ROUND_MS);
@@ -163,7 +165,8 @@ impl Set {
         Ok(())
     }
 
-    /// All pods stop, `lost` of them lose their claims, and the pods start in a random order.
+    /// Stops all pods, empties the volumes of `lost` of them, and starts the pods in a random
+    /// order.
     fn outage(&mut self, lost: usize) -> Result<(), Failed> {
         self.delete_all();
         let mut kept: Vec<_> = (0..self.replicas).collect();
@@ -180,7 +183,7 @@ impl Set {
     }
 }
 
-/// Installed with one pod, and grown to three.
+/// Installs a set with one pod, and scales it to three.
 fn grown(seed: u64) -> Result<Set, Failed> {
     let mut set = Set::install(seed, 1, 1)?;
     set.scale(3)?;
@@ -200,7 +203,7 @@ pub fn emptied_first_pod_waits_for_the_later_ones() -> Result<(), Failed> {
     })
 }
 
-pub fn set_without_any_data_forms_a_new_cluster() -> Result<(), Failed> {
+pub fn stateful_set_that_lost_all_volumes_forms_a_new_cluster() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut set = grown(seed)?;
         set.durable = 0;
@@ -210,7 +213,8 @@ pub fn set_without_any_data_forms_a_new_cluster() -> Result<(), Failed> {
     })
 }
 
-/// Settings that list pod 1 alone let it begin a second history, in which pods 2 and 3 are missing.
+/// Pod 1 loses its volume and restarts with settings that list no other pod. So it begins a second
+/// history, in which pods 2 and 3 are not members.
 pub fn pod_keeps_data_that_another_history_does_not_list() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut set = grown(seed)?;
@@ -224,20 +228,21 @@ pub fn pod_keeps_data_that_another_history_does_not_list() -> Result<(), Failed>
         set.run_ms(1000)?;
         set.list(3);
         set.create_in_any_order()?;
-        set.until("the empty cluster's end", |set| !set.world.stops.is_empty())?;
-        (set.durable, set.world.is_writing) = (durable, true);
+        set.until("the empty cluster to stop", |set| !set.world.stops.is_empty())?;
+        set.durable = durable;
+        set.world.is_writing = true;
         set.settle()
     })
 }
 
-/// Like `kubectl scale`, which adds pods and leaves the settings as they are.
+/// Simulates `kubectl scale`, which adds pods without updating their settings.
 pub fn pods_that_the_settings_lack_get_no_data() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut set = Set::install(seed, 1, 1)?;
         (1..3).for_each(|at| set.create(at));
         set.run_ms(10_000)?;
         let is_empty = |at| set.world.describe(at).own.owner.is_none();
-        ensure((1..3).all(is_empty), "pod 1 would not await a member")?;
+        ensure((1..3).all(is_empty), "a pod that the settings do not list became a member")?;
         set.scale(3)
     })
 }
@@ -256,7 +261,8 @@ pub fn removed_member_returns_only_in_a_new_pod() -> Result<(), Failed> {
     })
 }
 
-/// One, three, five, three and five pods, with an outage and lost claims at each size.
+/// Scales to three, five, three and five pods. At each size, all pods stop and some lose their
+/// volumes.
 pub fn empty_volumes_never_outvote_data() -> Result<(), Failed> {
     with_seeds(seeds() / 2, |seed| {
         let (initial_replicas, replicas) = [(1, 1), (3, 3), (1, 3), (2, 2)][seed as usize % 4];
@@ -267,7 +273,7 @@ pub fn empty_volumes_never_outvote_data() -> Result<(), Failed> {
             set.outage(lost)?;
             set.settle()?;
         }
-        // Without a majority of the volumes, only an operator may decide.
+        // If a majority of the volumes is lost, the cluster must stay down until an operator acts.
         let lost = set.world.rng.between(3, 4) as usize;
         set.outage(lost)?;
         set.run_ms(10_000)?;

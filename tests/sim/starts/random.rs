@@ -7,25 +7,28 @@ use libtest_mimic::Failed;
 use super::machine::process::LATEST;
 use super::world::{Color, World};
 
-/// Seeds of each test in a whole sweep. `START_SEEDS` sets another number.
+/// The number of seeds per test in a full run. `START_SEEDS` overrides it.
 pub(super) fn seeds() -> u64 {
     std::env::var("START_SEEDS").map_or(40, |seeds| seeds.parse().expect("a number of seeds"))
 }
 
-/// Runs `story` with many seeds.
-pub(super) fn with_seeds(seeds: u64, story: fn(u64) -> Result<(), Failed>) -> Result<(), Failed> {
+/// Runs `scenario` once per seed, and names the seed in a failure.
+pub(super) fn with_seeds(
+    seeds: u64,
+    scenario: fn(u64) -> Result<(), Failed>,
+) -> Result<(), Failed> {
     sweep::seeds(seeds).try_for_each(|seed| {
         let named =
             |failed: Failed| format!("seed {seed}: {}", failed.message().unwrap_or_default());
-        Ok(story(seed).map_err(named)?)
+        Ok(scenario(seed).map_err(named)?)
     })
 }
 
-/// A cluster that has grown and shrunk, and its members.
+/// Forms a cluster, and grows and shrinks it at random. Returns the world and the member hosts.
 fn shaped(seed: u64) -> Result<(World, Vec<usize>), Failed> {
     let initial = [1, 1, 2, 3, 3][seed as usize % 5];
-    let (mut world, mut members) =
-        (World::formed(seed, initial)?, (0..initial).collect::<Vec<_>>());
+    let mut world = World::formed(seed, initial)?;
+    let mut members: Vec<_> = (0..initial).collect();
     world.first_survey_ticks = world.rng.below(30);
     let size = world.rng.between(3, 5) as usize;
     let removals = world.rng.below(2) as usize;
@@ -36,7 +39,8 @@ fn shaped(seed: u64) -> Result<(World, Vec<usize>), Failed> {
         let gone = world.rng.pick(&members);
         world.shrink(&mut members, gone)?;
     }
-    // Usually all hosts have the same variables. Else an initial member knows only the others.
+    // In half of the runs, every host lists all hosts in `RAFT_JOIN`. In the other half, the
+    // initial members list only each other.
     let knows_all = world.rng.one_in(2);
     let all: Vec<String> = world.hosts.iter().map(|host| host.listens.clone()).collect();
     for (at, host) in world.hosts.iter_mut().enumerate() {
@@ -47,10 +51,10 @@ fn shaped(seed: u64) -> Result<(World, Vec<usize>), Failed> {
     Ok((world, members))
 }
 
-/// Every member that is ready has the first `count` acknowledged writes.
+/// Checks that every ready member of the blue cluster has the first `count` acknowledged writes.
 pub(super) fn assert_nothing_lost(world: &World, count: usize) -> Result<(), Failed> {
     for at in world.ready().into_iter().filter(|at| world.hosts[*at].color == Color::Blue) {
-        let lost = world.writes(0)[..count].iter().filter(|one| !world.process(at).has(**one));
+        let lost = world.writes(0)[..count].iter().filter(|write| !world.process(at).has(**write));
         if let lost @ 1.. = lost.count() {
             return Err(format!("host {at} is ready without {lost} acknowledged writes").into());
         }
@@ -58,7 +62,7 @@ pub(super) fn assert_nothing_lost(world: &World, count: usize) -> Result<(), Fai
     Ok(())
 }
 
-/// No member that is ready knows the address of one that is ready with another history.
+/// Checks that two ready members never have conflicting histories if one surveys the other.
 pub(super) fn assert_one_history(world: &World) -> Result<(), Failed> {
     for at in world.ready() {
         let process = world.process(at);
@@ -67,9 +71,10 @@ pub(super) fn assert_one_history(world: &World) -> Result<(), Failed> {
         for other in others.filter(|other| {
             world.is_ready(*other) && world.hosts[*other].color == world.hosts[at].color
         }) {
-            let theirs = &world.process(other).history;
-            if process.history.iter().any(|(at, own)| theirs.get(at).is_some_and(|one| one != own))
-            {
+            let other_history = &world.process(other).history;
+            if process.history.iter().any(|(index, entry)| {
+                other_history.get(index).is_some_and(|other_entry| other_entry != entry)
+            }) {
                 return Err(format!("hosts {at} and {other} are ready with two histories").into());
             }
         }
@@ -77,7 +82,7 @@ pub(super) fn assert_one_history(world: &World) -> Result<(), Failed> {
     Ok(())
 }
 
-/// All of `members` are ready, and have every write that was ever acknowledged.
+/// Checks that all `members` become ready, with every write that was ever acknowledged.
 pub(super) fn assert_recovers(world: &mut World, members: &[usize]) -> Result<(), Failed> {
     world.settle(members)?;
     world.run_ms(3000);
@@ -88,7 +93,8 @@ pub(super) fn assert_recovers(world: &mut World, members: &[usize]) -> Result<()
     assert_one_history(world)
 }
 
-/// While the good disks are a majority and in touch, the cluster heals by itself.
+/// The cluster recovers by itself as long as the members with intact disks form a connected
+/// majority.
 pub fn a_minority_of_bad_directories_loses_nothing() -> Result<(), Failed> {
     with_seeds(seeds(), |seed| {
         let (mut world, members) = shaped(seed)?;

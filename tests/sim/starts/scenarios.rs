@@ -1,4 +1,4 @@
-//! One story for each rule of the start. Host `n` is member `n + 1`.
+//! One scenario for each startup rule. Host `n` is member `n + 1`.
 
 use libtest_mimic::Failed;
 use raft_node::node::survey::{Finding, Formation};
@@ -30,13 +30,14 @@ pub(super) fn grown(seed: u64) -> Result<(World, Vec<usize>), Failed> {
     Ok((world, members))
 }
 
-/// The leader of three, and its followers.
+/// The hosts of a three-member cluster: first the leader, then the two followers.
 pub(super) fn roles(world: &World) -> Result<[usize; 3], Failed> {
     let leader = world.leader().ok_or("nobody leads")?;
     Ok([leader, (leader + 1) % 3, (leader + 2) % 3])
 }
 
-/// The founder knows no address, so it depends on peers that dial it. It answers no read meanwhile.
+/// The initial member's settings list no peers, so it must wait until they dial it. It must serve
+/// no reads from its empty store meanwhile.
 pub fn an_emptied_initial_member_is_rebuilt() -> Result<(), Failed> {
     with_seeds(3 * SEEDS, |seed| {
         let (mut world, members) = grown(seed)?;
@@ -46,14 +47,14 @@ pub fn an_emptied_initial_member_is_rebuilt() -> Result<(), Failed> {
             world.run_ms(10);
             let mut initial_member = world.hosts[0].process.iter();
             let serves_empty =
-                initial_member.any(|one| !one.engine.lacks_data() && !one.has(first));
-            ensure(!serves_empty, "it serves a store without the cluster's data")?;
+                initial_member.any(|process| !process.engine.lacks_data() && !process.has(first));
+            ensure(!serves_empty, "the emptied member serves without the cluster's data")?;
         }
         assert_recovers(&mut world, &members)
     })
 }
 
-/// No peer dials the removed founder, so it depends on `RAFT_JOIN`.
+/// No peer dials a removed member, so it can find the existing cluster only through `RAFT_JOIN`.
 pub fn a_removed_initial_member_forms_no_second_cluster() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, mut members) = grown(seed)?;
@@ -61,7 +62,7 @@ pub fn a_removed_initial_member_forms_no_second_cluster() -> Result<(), Failed> 
         world.hosts[0].env.join = vec![world.hosts[1].listens.clone()];
         world.wipe(0);
         world.run_ms(3000);
-        ensure(world.ready() == members, "it serves")
+        ensure(world.ready() == members, "expected exactly the remaining members to be ready")
     })
 }
 
@@ -75,11 +76,12 @@ pub fn an_emptied_member_is_rebuilt_by_peers_that_never_met_it() -> Result<(), F
         world.shrink(&mut members, 2)?;
         world.wipe(0);
         assert_recovers(&mut world, &[0, 3, 4])?;
-        ensure(world.rebuilds(0) == 1, "it votes as if it had never voted")
+        ensure(world.rebuilds(0) == 1, "the emptied member was not rebuilt exactly once")
     })
 }
 
-/// With any policy, and although it is needed for the quorum.
+/// The late member must join even under `Formation::Never`, and even if the cluster has no quorum
+/// without it.
 pub fn a_late_initial_member_follows() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::new(seed, 3);
@@ -87,7 +89,7 @@ pub fn a_late_initial_member_follows() -> Result<(), Failed> {
         world.settle(&[0, 1])?;
         world.kill(1);
         world.formation = Formation::Never;
-        // It answers surveys, but its next campaign is far off.
+        // Slow down the disk of host 0, so that it answers surveys but cannot campaign soon.
         world.hosts[0].sync_ticks = 100;
         world.start(2);
         world.run_ms(2000);
@@ -114,7 +116,8 @@ pub fn bootstrap_policy_decides_when_a_cluster_forms() -> Result<(), Failed> {
     })
 }
 
-/// This holds with or without writes, and even after the member with the data is gone again.
+/// The emptied members are fenced whether or not they have accepted writes. They stay fenced after
+/// the member with the data goes down again.
 pub fn emptied_majority_yields_permanently() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
@@ -133,11 +136,11 @@ pub fn emptied_majority_yields_permanently() -> Result<(), Failed> {
         world.start(0);
         world.start(1);
         world.run_ms(3000);
-        ensure(world.ready().is_empty(), "they serve again")
+        ensure(world.ready().is_empty(), "the fenced members serve again")
     })
 }
 
-/// Each side knows the other by other directories.
+/// The conflict is mutual: each side has recorded directory ids that the other side does not have.
 pub fn emptied_cluster_yields_when_one_volume_returns() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
@@ -151,7 +154,8 @@ pub fn emptied_cluster_yields_when_one_volume_returns() -> Result<(), Failed> {
     })
 }
 
-/// They are a quorum without the founder, and know no address of the older history.
+/// The members that joined have a quorum without the emptied initial member, and know no address of
+/// the older history.
 pub fn members_that_joined_the_newer_history_yield_too() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, _) = grown(seed)?;
@@ -163,7 +167,10 @@ pub fn members_that_joined_the_newer_history_yield_too() -> Result<(), Failed> {
         world.heal();
         world.run_ms(3000);
         assert_fenced(&world, &newer, FenceReason::Superseded)?;
-        ensure(world.ready() == [1, 2], "the older history does not go on")?;
+        ensure(
+            world.ready() == [1, 2],
+            "expected exactly the older history's members to be ready",
+        )?;
         assert_nothing_lost(&world, before)
     })
 }
@@ -177,13 +184,17 @@ pub fn a_rolled_back_follower_is_reported_and_rebuilt() -> Result<(), Failed> {
         world.first_survey_ticks = 20;
         world.put_back(follower, copy);
         assert_recovers(&mut world, &[0, 1, 2])?;
-        ensure(world.has_found(leader, Finding::RolledBack), "the leader says nothing")?;
-        ensure(world.rebuilds(follower) == 1, "it votes with what it has forgotten")
+        ensure(
+            world.has_found(leader, Finding::RolledBack),
+            "the leader did not report the rollback",
+        )?;
+        ensure(world.rebuilds(follower) == 1, "the follower was not rebuilt exactly once")
     })
 }
 
-/// Two members acknowledge writes; one dies, and the other is rolled back and continues with the
-/// third. Returns the dead one. `in_one_term`: both histories continue in the same term.
+/// Creates two histories. Two members acknowledge writes; then one dies, and the other is rolled
+/// back and continues with the third member. With `in_one_term`, both histories continue in the
+/// same term. Returns the dead host, which has the lost writes.
 fn split_by_rollback(world: &mut World, in_one_term: bool) -> Result<usize, Failed> {
     let [keeper, rolled_back, absent] = roles(world)?;
     let copy = world.copy(rolled_back);
@@ -201,7 +212,8 @@ fn split_by_rollback(world: &mut World, in_one_term: bool) -> Result<usize, Fail
     Ok(keeper)
 }
 
-/// The core alone detects the contradiction, as with a leader that answers no survey.
+/// Surveys are off, as with a leader of an earlier release, so the Raft core must detect the
+/// conflict.
 pub fn a_contradicted_member_stops_with_its_data() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
@@ -229,7 +241,7 @@ pub fn a_clone_that_reaches_the_original_stops() -> Result<(), Failed> {
         let mut world = World::formed(seed, 1)?;
         let clone = world.clone_host(0);
         assert_recovers(&mut world, &[0])?;
-        ensure(world.has_found(0, Finding::Clone), "the original says nothing")?;
+        ensure(world.has_found(0, Finding::Clone), "the original did not report the clone")?;
         assert_fenced(&world, &[clone], FenceReason::Cloned)
     })
 }
@@ -259,20 +271,21 @@ pub fn an_outdated_clone_does_not_replace_the_original() -> Result<(), Failed> {
     })
 }
 
-/// Elects a leader of three with syncs of these ticks, after the previous one has died. Returns how
-/// many terms that and the next half minute took.
-fn terms_with_syncs(seed: u64, [one, other]: [u64; 2]) -> Result<u64, Failed> {
+/// Gives the two followers the disk sync latencies `sync_ticks`, and kills the leader. Returns by
+/// how much the term rises during the election and the next 30 s.
+fn terms_with_syncs(seed: u64, sync_ticks: [u64; 2]) -> Result<u64, Failed> {
     let mut world = World::formed(seed, 3)?;
     let [leader, a, b] = roles(&world)?;
     let term = |world: &World| world.process(a).engine.seen().term.0;
     let before = term(&world);
-    (world.hosts[a].sync_ticks, world.hosts[b].sync_ticks) = (one, other);
+    world.hosts[a].sync_ticks = sync_ticks[0];
+    world.hosts[b].sync_ticks = sync_ticks[1];
     world.kill(leader);
     world.run_ms(100);
     let written = world.writes(0).len();
     world.until("a write", |world| world.writes(0).len() > written)?;
     world.run_ms(30_000);
-    ensure(world.writes(0).len() > written + 20, "the writes do not go on")?;
+    ensure(world.writes(0).len() > written + 20, "writes stalled after the election")?;
     Ok(term(&world) - before)
 }
 

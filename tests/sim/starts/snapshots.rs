@@ -1,5 +1,5 @@
-//! Snapshots of all volumes, of which the newest belongs to a member that Raft alone would not
-//! elect.
+//! Scenarios in which all members are rolled back to volume snapshots. The newest snapshot belongs
+//! to a member that plain Raft would not elect, such as a learner.
 
 use libtest_mimic::Failed;
 use raft_node::node::Event;
@@ -40,10 +40,12 @@ fn copies(world: &World, hosts: &[usize]) -> Vec<(usize, Volume)> {
     hosts.iter().map(|at| (*at, world.copy(*at))).collect()
 }
 
-/// Takes the snapshot of `newest`, and puts all volumes back. `newest` starts `lead_ms` earlier.
+/// Takes a volume snapshot of host `newest`, and then rolls back that host and the `older` ones.
+/// `newest` starts `lead_ms` before the others.
 fn roll_back(world: &mut World, older: Vec<(usize, Volume)>, newest: usize, lead_ms: u64) {
     world.run_ms(500);
-    let (volume, kept) = (world.copy(newest), world.process(newest).commands.clone());
+    let volume = world.copy(newest);
+    let kept = world.process(newest).commands.clone();
     world.run_ms(300);
     for (at, _) in &older {
         world.kill(*at);
@@ -74,7 +76,7 @@ pub fn learner_hands_the_newest_log_over() -> Result<(), Failed> {
     })
 }
 
-/// The nearest ordinary case: all members restart with their own disks.
+/// Guards against a false alarm: all members restart with intact disks, and nothing is rolled back.
 pub fn learner_that_is_not_ahead_never_campaigns() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, voters) = (World::formed(seed, 3)?, [0, 1, 2]);
@@ -86,7 +88,10 @@ pub fn learner_that_is_not_ahead_never_campaigns() -> Result<(), Failed> {
         world.run_ms(200);
         for _ in 0..300 {
             world.run_ms(10);
-            ensure(world.process(learner).engine.seen().role == Role::Follower, "it campaigns")?;
+            ensure(
+                world.process(learner).engine.seen().role == Role::Follower,
+                "the learner campaigns",
+            )?;
         }
         assert_whole(&mut world, &voters)
     })
@@ -103,7 +108,7 @@ pub fn dead_learner_does_not_block_a_restart() -> Result<(), Failed> {
     })
 }
 
-/// As a voter, or as a learner.
+/// The member joins as a voter for even seeds, and as a learner for odd seeds.
 pub fn member_that_joined_between_snapshots_is_elected() -> Result<(), Failed> {
     with_seeds(2 * SEEDS, |seed| {
         let (mut world, mut voters) = (World::formed(seed, 3)?, vec![0, 1, 2]);
@@ -118,12 +123,12 @@ pub fn member_that_joined_between_snapshots_is_elected() -> Result<(), Failed> {
     })
 }
 
-pub fn replica_hands_committed_entries_over() -> Result<(), Failed> {
+pub fn rolled_back_voters_recover_committed_entries_from_a_replica() -> Result<(), Failed> {
     with_seeds(2 * SEEDS, |seed| {
         let voters: Vec<usize> = (0..[1, 3][seed as usize % 2]).collect();
         let mut world = World::formed(seed, voters.len())?;
         let replica = add(&mut world, &voters, Change::add_replica)?;
-        ensure(world.rebuilds(replica) == 0, "a new replica is taken for an emptied one")?;
+        ensure(world.rebuilds(replica) == 0, "the new replica was mistaken for an emptied one")?;
         let older = copies(&world, &voters);
         let lead_ms = world.rng.below(1000);
         roll_back(&mut world, older, replica, lead_ms);
@@ -131,7 +136,7 @@ pub fn replica_hands_committed_entries_over() -> Result<(), Failed> {
     })
 }
 
-/// For a learner that is away, the voters wait three seconds.
+/// Voters would wait 3 s for an absent learner. A leader within 2.5 s shows that they did not wait.
 pub fn absent_replica_delays_no_start() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, voters) = (World::formed(seed, 3)?, [0, 1, 2]);
@@ -142,12 +147,12 @@ pub fn absent_replica_delays_no_start() -> Result<(), Failed> {
             world.start(at);
         }
         world.run_ms(2500);
-        ensure(world.leader().is_some(), "the voters wait")
+        ensure(world.leader().is_some(), "the voters waited for the absent replica")
     })
 }
 
-/// The voters go on, and the replica is rebuilt as a replica.
-pub fn emptied_or_rolled_back_replica_stops_nobody() -> Result<(), Failed> {
+/// The voters keep serving, and the replica keeps its role after the rebuild.
+pub fn emptied_or_rolled_back_replica_is_rebuilt_without_affecting_voters() -> Result<(), Failed> {
     with_seeds(2 * SEEDS, |seed| {
         let (mut world, voters) = (World::formed(seed, 3)?, [0, 1, 2]);
         let replica = add(&mut world, &voters, Change::add_replica)?;
@@ -163,7 +168,10 @@ pub fn emptied_or_rolled_back_replica_stops_nobody() -> Result<(), Failed> {
             runs && world.rebuilds(replica) == 1 && !world.process(replica).engine.lacks_data()
         })?;
         let config = world.process(replica).engine.view(LATEST).config;
-        ensure(config.is_replica(world.hosts[replica].id), "it is no replica any more")?;
+        ensure(
+            config.is_replica(world.hosts[replica].id),
+            "the rebuilt member is no longer a replica",
+        )?;
         ensure(voters.iter().all(|at| world.rebuilds(*at) == 0), "a voter was rebuilt")?;
         assert_recovers(&mut world, &voters)
     })

@@ -1,10 +1,11 @@
-//! The invariants of "a decision fires once". They continue those of the [`ledger`](super::ledger).
+//! Invariants which ensure that a force, restore or replacement takes effect only once. They are
+//! numbered after those of the [`ledger`](super::ledger).
 //!
-//! 5. Two clusters with a common past that reach each other do not both go on serving. Both may
-//!    report the conflict instead, if a restore has parted them, or if the original of the forced
-//!    member takes part in the old cluster.
-//! 6. No code forces twice, no member is forced within reach of a successor, and no member that
-//!    answers is replaced.
+//! 5. If two clusters with a common past reach each other, at most one keeps serving. Both may
+//!    serve and report the conflict if a restore split them, or if a clone was forced whose
+//!    original is in the old cluster.
+//! 6. A confirmation code forces at most one cluster. No member is forced while it can reach a
+//!    forced successor of its cluster. No responsive member is replaced.
 //! 7. No member with `RAFT_RESTORE` opens a cluster that has formed empty.
 
 use std::collections::btree_map::Entry;
@@ -19,30 +20,33 @@ use super::machine::process::{LATEST, Process, TICK_MS};
 use super::store::SOUND;
 use super::world::World;
 
-/// Longer than a member waits for the original of a forced member.
+/// How long two diverged clusters in contact may both serve. This exceeds the time that members
+/// wait for the original of a forced clone.
 const MEETING_TICKS: u64 = 8000 / TICK_MS;
-/// Longer than the pause between two surveys of a voter.
+/// Two hosts have lost contact after this long without a survey. This exceeds the interval between
+/// two surveys of a voter.
 const CONTACT_TICKS: u64 = 1000 / TICK_MS;
-/// Longer than a start listens and asks before it acts.
+/// An upper bound on how long a starting member listens and queries its peers before it acts.
 const ASKING_TICKS: u64 = 3000 / TICK_MS;
 
 #[derive(Default)]
 pub struct Splits {
-    /// The codes that have forced a cluster.
+    /// The confirmation codes that have already forced a cluster.
     pub spent_codes: BTreeSet<String>,
     /// When the operator began the latest force or restore.
     pub decided_at: u64,
-    /// A numeric bump may have taken the revision ahead of the clock.
+    /// Whether a numeric revision bump may have exceeded the clock-based revision of a later force
+    /// or restore.
     pub is_ahead_of_clock: bool,
     clusters: BTreeMap<u64, Cluster>,
-    /// By the calling and the called host.
+    /// The contacts between diverged hosts. The key is the calling host and the called host.
     meetings: BTreeMap<[usize; 2], Meeting>,
 }
 
 #[derive(Default)]
 struct Cluster {
     forced: Option<Forced>,
-    /// The members that have run in it.
+    /// The members that have ever run in this cluster.
     members: BTreeSet<NodeId>,
 }
 
@@ -50,48 +54,51 @@ struct Cluster {
 struct Forced {
     from: u64,
     by: NodeId,
-    /// Tells the histories of one cluster id apart.
+    /// The founding time, which distinguishes histories that have the same cluster id.
     origin_ms: u64,
 }
 
-/// Two hosts of different clusters have served, and surveyed each other, during these ticks.
+/// The range of ticks in which two hosts of diverged clusters both served while in contact.
 struct Meeting {
     first: u64,
     latest: u64,
 }
 
 impl Splits {
-    /// The forces that led to a cluster, the latest first.
+    /// The chain of forced recoveries that led to cluster `cluster_id`, latest first.
     fn forces(&self, cluster_id: u64) -> impl Iterator<Item = Forced> {
         let of = |cluster_id| self.clusters.get(&cluster_id)?.forced;
         std::iter::successors(of(cluster_id), move |force| of(force.from))
     }
 }
 
-fn have_diverged(one: &Process, other: &Process) -> bool {
-    let is_ahead =
-        |one: &Process, other: &Process| one.commands.last().is_some_and(|last| !other.has(*last));
-    one.settings.cluster_id != other.settings.cluster_id
-        || (is_ahead(one, other) && is_ahead(other, one))
+fn have_diverged(process: &Process, other: &Process) -> bool {
+    let is_ahead = |process: &Process, other: &Process| {
+        process.commands.last().is_some_and(|last| !other.has(*last))
+    };
+    process.settings.cluster_id != other.settings.cluster_id
+        || (is_ahead(process, other) && is_ahead(other, process))
 }
 
 impl World {
-    /// How many members have run in the cluster whose data the host has.
+    /// The number of members that have ever run in the cluster stored on the volume of host `at`.
     pub(super) fn cluster_size(&self, at: usize) -> usize {
         let cluster_id = storage::cluster(&self.hosts[at].volume.disk()).expect(SOUND);
-        cluster_id.and_then(|id| self.splits.clusters.get(&id)).map_or(0, |one| one.members.len())
+        cluster_id
+            .and_then(|id| self.splits.clusters.get(&id))
+            .map_or(0, |cluster| cluster.members.len())
     }
 
     /// Whether either of two running hosts surveys the other.
-    pub(super) fn are_in_contact(&self, one: usize, other: usize) -> bool {
-        [[one, other], [other, one]].into_iter().any(|[from, to]| {
+    pub(super) fn are_in_contact(&self, at: usize, other: usize) -> bool {
+        [[at, other], [other, at]].into_iter().any(|[from, to]| {
             let process = self.process(from);
             let addresses = process.survey.addresses(&process.engine.view(LATEST));
             addresses.contains(&self.hosts[to].listens) && !self.is_cut(from, to)
         })
     }
 
-    /// The hosts that have run for so long that any start has met them.
+    /// The hosts that have run long enough for any starting member to have contacted them.
     fn established(&self) -> impl Iterator<Item = (usize, &Process)> {
         let running = self
             .hosts
@@ -101,15 +108,16 @@ impl World {
         running.filter(|(_, process)| process.began + ASKING_TICKS < self.now)
     }
 
-    /// A host has opened its directory.
+    /// Checks invariants 4, 6 and 7 after host `at` has opened its data directory.
     pub(super) fn check_opening(&mut self, at: usize) {
-        if !self.ledger.is_kept {
+        if !self.ledger.is_enabled {
             return;
         }
         let (process, host) = (self.process(at), &self.hosts[at]);
-        let (cluster_id, revision) =
-            (process.settings.cluster_id, process.machine.store().revision());
-        let (by, origin_ms) = (process.settings.id, process.settings.lineage.origin_ms);
+        let cluster_id = process.settings.cluster_id;
+        let revision = process.machine.store().revision();
+        let by = process.settings.id;
+        let origin_ms = process.settings.lineage.origin_ms;
         let is_restored = process.settings.names_backup && process.role.plain != Some(cluster_id);
         let left = storage::new_cluster(&host.volume.disk())
             .expect(SOUND)
@@ -138,10 +146,11 @@ impl World {
     }
 
     fn check_force(&mut self, at: usize, forced: Forced) {
-        self.tell(|| format!("{at} has forced a cluster"));
+        self.trace(|| format!("{at} has forced a cluster"));
         let is_successor = |(other, process): &(usize, &Process)| {
-            let is_same =
-                |one: Forced| (one.from, one.origin_ms) == (forced.from, forced.origin_ms);
+            let is_same = |earlier: Forced| {
+                (earlier.from, earlier.origin_ms) == (forced.from, forced.origin_ms)
+            };
             self.splits.forces(process.settings.cluster_id).any(is_same)
                 && process.serves()
                 && self.are_in_contact(at, *other)
@@ -152,29 +161,33 @@ impl World {
         }
         let code = self.hosts[at].env.force.clone().filter(|code| code.contains('@'));
         if code.is_some_and(|code| !self.splits.spent_codes.insert(code)) {
-            self.ledger.violate(format!("6: the code of host {at} forces twice"));
+            self.ledger.violate(format!("6: host {at} was forced with an already used code"));
         }
     }
 
-    /// The host `via` is asked to replace the member `old`.
+    /// Checks that member `old` is not serving when host `via` accepts its replacement (invariant
+    /// 6).
     pub(super) fn check_replacement(&mut self, via: usize, old: Option<NodeId>) {
-        let is_old = |one: &Process| {
-            Some(one.settings.id) == old && one.serves() && !have_diverged(one, self.process(via))
+        let is_old = |process: &Process| {
+            Some(process.settings.id) == old
+                && process.serves()
+                && !have_diverged(process, self.process(via))
         };
         if self.established().any(|(_, process)| is_old(process)) {
             self.ledger.violate("6: a member that answers is replaced".into());
         }
     }
 
-    /// The host `at` has surveyed `to`, perhaps at an address that `is_listed` for a member.
+    /// Checks invariant 5 after host `at` has surveyed host `to`. `is_listed` is whether `at` lists
+    /// that address for one of its members.
     pub(super) fn check_meeting(&mut self, at: usize, to: usize, is_listed: bool) {
-        let (one, other, now) = (self.process(at), self.process(to), self.now);
-        let have_common_past = one.commands.first() == other.commands.first();
-        if !(self.ledger.is_kept
-            && one.serves()
-            && other.serves()
+        let (caller, target, now) = (self.process(at), self.process(to), self.now);
+        let have_common_past = caller.commands.first() == target.commands.first();
+        if !(self.ledger.is_enabled
+            && caller.serves()
+            && target.serves()
             && have_common_past
-            && have_diverged(one, other))
+            && have_diverged(caller, target))
         {
             return;
         }
@@ -189,11 +202,13 @@ impl World {
     }
 
     fn may_both_serve(&self, at: usize, to: usize, is_listed: bool) -> bool {
-        let [one, other] = [at, to].map(|host| self.process(host));
-        let do_both_report = [one, other].iter().all(|side| !side.survey.rivals().is_empty());
+        let [caller, target] = [at, to].map(|host| self.process(host));
+        let do_both_report = [caller, target].iter().all(|side| !side.survey.rivals().is_empty());
         let forces = |side: &Process| self.splits.forces(side.settings.cluster_id);
-        let is_one_history = one.settings.lineage.origin_ms == other.settings.lineage.origin_ms;
-        for [new, old] in [[one, other], [other, one]].into_iter().filter(|_| is_one_history) {
+        let is_one_history = caller.settings.lineage.origin_ms == target.settings.lineage.origin_ms;
+        for [new, old] in
+            [[caller, target], [target, caller]].into_iter().filter(|_| is_one_history)
+        {
             if let Some(force) = forces(new).find(|force| force.from == old.settings.cluster_id) {
                 let report = old.survey.report(&old.local(LATEST, self.now));
                 let is_copy = report.id == force.by
@@ -202,15 +217,17 @@ impl World {
                 return is_copy && do_both_report;
             }
         }
-        if is_one_history && forces(one).any(|own| forces(other).any(|one| one.from == own.from)) {
-            return do_both_report && one.settings.cluster_id == other.settings.cluster_id;
+        if is_one_history
+            && forces(caller).any(|force| forces(target).any(|other| other.from == force.from))
+        {
+            return do_both_report && caller.settings.cluster_id == target.settings.cluster_id;
         }
-        // A backup does not name its cluster. With other initial members, and at addresses that the
-        // old cluster does not list, a restored cluster is a stranger, and is only logged.
-        let are_strangers =
-            !is_listed && one.settings.lineage.family != other.settings.lineage.family;
+        // It is enough to log the contact if a restored cluster has other initial members and an
+        // unlisted address. It then looks unrelated, because a backup does not name its cluster.
+        let look_unrelated =
+            !is_listed && caller.settings.lineage.family != target.settings.lineage.family;
         do_both_report
-            || (are_strangers
+            || (look_unrelated
                 && [at, to].iter().all(|host| self.has_found(*host, Finding::Stranger)))
     }
 }

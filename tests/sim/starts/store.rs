@@ -14,9 +14,9 @@ use raft_node::raft::{Configuration, Entry, Payload};
 use raft_node::storage::testing::SimDisk;
 use raft_node::storage::{self, Options};
 
-pub const SOUND: &str = "a sound disk";
+pub const SOUND: &str = "the simulated disk has no fault";
 
-/// A put of the key with this number. Later writes have higher numbers.
+/// Identifies a write, which puts this number as a key. Later writes have higher numbers.
 pub type Write = u64;
 pub type Writes = BTreeSet<Write>;
 
@@ -25,7 +25,7 @@ pub fn put(write: Write) -> Envelope {
     Envelope { origin: Principal::Member, command: Command::Put(put) }
 }
 
-/// Returns the write in `entry`, and its revision.
+/// Applies `entry` if it is a write. Returns the write and its revision.
 pub fn apply(machine: &mut Machine, entry: &Entry) -> Option<(Write, i64)> {
     let Payload::Command(proposal) = &entry.payload else { return None };
     let envelope = Envelope::decode(&proposal.data).expect("a command");
@@ -40,16 +40,18 @@ pub fn writes_in(machine: &Machine) -> Writes {
     let all =
         RangeRequest { key: everything.clone(), range_end: everything, ..RangeRequest::default() };
     let found = machine.store().range(&all).expect("the present revision").kvs;
-    found.iter().filter_map(|one| std::str::from_utf8(&one.key).ok()?.parse().ok()).collect()
+    found.iter().filter_map(|kv| std::str::from_utf8(&kv.key).ok()?.parse().ok()).collect()
 }
 
 fn chunks(machine: &Machine) -> Vec<Bytes> {
     let mut cursor = SnapshotCursor::new(machine.store());
-    std::iter::from_fn(|| cursor.next_chunk(machine.store(), 64 << 10).expect("it is borrowed"))
-        .collect()
+    std::iter::from_fn(|| {
+        cursor.next_chunk(machine.store(), 64 << 10).expect("the store is unchanged")
+    })
+    .collect()
 }
 
-/// The content of a snapshot.
+/// Serializes `machine` as a snapshot.
 pub fn save(machine: &Machine) -> Bytes {
     frame(chunks(machine))
 }
@@ -59,15 +61,15 @@ fn frame(chunks: Vec<Bytes>) -> Bytes {
     chunks.into_iter().flat_map(framed).collect()
 }
 
-/// The file of `etcdctl snapshot save`. Files with different numbers have different hashes.
+/// Creates a backup file, like `etcdctl snapshot save`. Each `number` gives a different hash.
 pub fn backup(machine: &Machine, number: u64) -> Bytes {
     let mut export = Export::new(machine.store(), number, 1);
-    std::iter::from_fn(|| export.step(machine.store(), 1000).expect("it is borrowed"))
+    std::iter::from_fn(|| export.step(machine.store(), 1000).expect("the store is unchanged"))
         .flatten()
         .collect()
 }
 
-/// The store in such a file.
+/// Loads the store from a backup file.
 pub fn restore(file: &[u8]) -> Machine {
     let mut chunks = Vec::new();
     let keep = |chunk| {
@@ -78,7 +80,7 @@ pub fn restore(file: &[u8]) -> Machine {
     load(&frame(chunks), &[])
 }
 
-/// The store of the snapshot `content`, after the `later` writes.
+/// Loads the snapshot `content`, and applies the `later` writes.
 pub fn load(content: &[u8], later: &[Write]) -> Machine {
     let mut loader = Loader::default();
     loader.take(content).expect("a snapshot");

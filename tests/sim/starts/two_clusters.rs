@@ -1,7 +1,7 @@
 //! Two clusters that share a pool of addresses, with random joins, removals, restores, forced
-//! clusters and rollbacks. Each step leaves the data whole, or is an operator's decision. So after
-//! each, both clusters must serve one history with all their writes, and nobody may have stopped
-//! but those that the step names.
+//! clusters and rollbacks. A step loses data only by an operator's decision. After each step, each
+//! cluster must serve one history with all its remaining writes. Only the hosts that the step
+//! affects may have been fenced.
 
 use libtest_mimic::Failed;
 use raft_node::storage::FenceReason;
@@ -51,7 +51,7 @@ const ALL: [Step; 11] = [
     Restore,
 ];
 
-pub fn neighbouring_clusters_neither_split_nor_stop() -> Result<(), Failed> {
+pub fn clusters_that_share_an_address_pool_neither_diverge_nor_stop() -> Result<(), Failed> {
     with_seeds(seeds() / 2, |seed| {
         let (mut world, green) = two_clusters(seed)?;
         world.first_survey_ticks = world.rng.below(20);
@@ -71,73 +71,75 @@ pub fn neighbouring_clusters_neither_split_nor_stop() -> Result<(), Failed> {
     })
 }
 
-/// An address that a machine of either cluster had, and that none has now.
+/// Picks an address that a host of either cluster once used, and that is now free.
 fn freed_address(world: &mut World) -> Option<String> {
-    let is_taken =
-        |address: &String| world.hosts.iter().any(|one| one.is_wanted && one.listens == *address);
+    let is_taken = |address: &String| {
+        world.hosts.iter().any(|host| host.is_wanted && host.listens == *address)
+    };
     let freed: Vec<usize> =
         (0..world.hosts.len()).filter(|at| !is_taken(&world.hosts[*at].listens)).collect();
     (!freed.is_empty()).then(|| world.hosts[world.rng.pick(&freed)].listens.clone())
 }
 
-/// Takes a step in the first of the clusters. Returns the hosts that may stop because of it.
+/// Performs `step` on the first cluster. Returns the hosts that the step may cause to be fenced.
 fn take(
     world: &mut World,
-    [own, other]: &mut [Vec<usize>; 2],
+    [members, other]: &mut [Vec<usize>; 2],
     step: Step,
     number: u64,
 ) -> Result<Vec<usize>, Failed> {
-    let one = world.rng.pick(own);
-    // As the manual asks: an emptied member can reach a present one.
-    let present: Vec<String> = own.iter().map(|at| world.hosts[*at].listens.clone()).collect();
-    for at in own.iter() {
+    let chosen = world.rng.pick(members);
+    // List the current members in `RAFT_JOIN`, as the manual advises, so that an emptied member can
+    // reach one.
+    let present: Vec<String> = members.iter().map(|at| world.hosts[*at].listens.clone()).collect();
+    for at in members.iter() {
         world.hosts[*at].env.join.clone_from(&present);
     }
     match step {
-        Join if own.len() < 5 => {
+        Join if members.len() < 5 => {
             let reused = freed_address(world);
-            own.push(world.join(own, reused));
+            members.push(world.join(members, reused));
         }
-        Remove if own.len() > 3 => world.shrink(own, one)?,
+        Remove if members.len() > 3 => world.shrink(members, chosen)?,
         Inherit | Join | Remove => {
-            world.kill(one);
-            other.push(world.join(other, Some(world.hosts[one].listens.clone())));
+            world.kill(chosen);
+            other.push(world.join(other, Some(world.hosts[chosen].listens.clone())));
             world.settle(other)?;
             world.run_ms(2000);
-            world.shrink(own, one)?;
-            if own.len() < 3 {
-                world.grow(own)?;
+            world.shrink(members, chosen)?;
+            if members.len() < 3 {
+                world.grow(members)?;
             }
         }
         Mistype => {
             let mistyped = world.hosts[world.rng.pick(other)].listens.clone();
-            world.hosts[one].env.join.push(mistyped);
-            world.kill(one);
-            world.start(one);
+            world.hosts[chosen].env.join.push(mistyped);
+            world.kill(chosen);
+            world.start(chosen);
         }
         Wipe => {
-            world.wipe(one);
-            return Ok(vec![one]);
+            world.wipe(chosen);
+            return Ok(vec![chosen]);
         }
-        WipeReplacement => return Ok(vec![empty_a_replacement(world, [own, other], one)?]),
-        RollBackSome => return Ok(roll_back_some(world, own, one)),
+        WipeReplacement => return Ok(vec![empty_a_replacement(world, [members, other], chosen)?]),
+        RollBackSome => return Ok(roll_back_some(world, members, chosen)),
         RollBackAll => {
             let delay_ms = world.rng.below(1000);
-            roll_back_all(world, own, delay_ms);
+            roll_back_all(world, members, delay_ms);
         }
         ForceCopy => {
-            let copy = forced_copy(world, one);
+            let copy = forced_copy(world, chosen);
             world.heal();
             world.until("the copy to stop", |world| world.fence(copy).is_some())?;
             return Ok(vec![copy]);
         }
-        Force => return force(world, own, one),
-        Restore => return restore_initial_members(world, own, number),
+        Force => return force(world, members, chosen),
+        Restore => return restore_initial_members(world, members, number),
     }
     Ok(Vec::new())
 }
 
-/// Any subset without `keeper`.
+/// Rolls back a random subset of `members`, never including `keeper`. Returns the subset.
 fn roll_back_some(world: &mut World, members: &[usize], keeper: usize) -> Vec<usize> {
     let mut some = members.to_vec();
     some.retain(|at| *at != keeper && !world.rng.one_in(3));
@@ -152,7 +154,7 @@ fn roll_back_some(world: &mut World, members: &[usize], keeper: usize) -> Vec<us
     some
 }
 
-/// Boots the `old` machines beside a cluster that has taken the place of theirs.
+/// Starts the `old` hosts after their cluster was replaced, and checks that they serve no data.
 fn boot_old(world: &mut World, old: &[usize]) -> Result<(), Failed> {
     for at in old {
         world.start(*at);
@@ -178,7 +180,8 @@ fn force(world: &mut World, members: &[usize], forced: usize) -> Result<Vec<usiz
     Ok(left)
 }
 
-/// Restores two founders. The old machines return, and are then emptied or retired.
+/// Restores two initial members from a backup. The other hosts then start with their old data, and
+/// are finally emptied or shut down.
 fn restore_initial_members(
     world: &mut World,
     members: &mut Vec<usize>,
@@ -212,7 +215,7 @@ fn check(world: &mut World, clusters: &[Vec<usize>; 2], touched: &[usize]) -> Re
         world.settle(members)?;
         for at in members.iter().filter(|at| world.is_ready(**at)) {
             let is_whole =
-                world.writes(*at)[..count].iter().all(|one| world.process(*at).has(*one));
+                world.writes(*at)[..count].iter().all(|write| world.process(*at).has(*write));
             ensure(is_whole, &format!("host {at} lacks acknowledged writes"))?;
         }
     }
@@ -220,6 +223,6 @@ fn check(world: &mut World, clusters: &[Vec<usize>; 2], touched: &[usize]) -> Re
         !touched.contains(at) || matches!(why, FenceReason::Superseded | FenceReason::Contradicted)
     };
     let wrong: Vec<_> = world.stops.iter().filter(is_wrong).collect();
-    ensure(wrong.is_empty(), &format!("wrong stops: {wrong:?}"))?;
+    ensure(wrong.is_empty(), &format!("hosts were fenced unexpectedly: {wrong:?}"))?;
     assert_one_history(world)
 }

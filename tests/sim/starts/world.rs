@@ -26,12 +26,12 @@ use super::machine::volume::Volume;
 use super::splits::Splits;
 use super::store::{self, SOUND, Write, Writes};
 
-/// Longer than any recovery takes.
+/// The timeout of `World::until`. It is longer than any recovery.
 const TIMEOUT_TICKS: u64 = 6000;
-/// Between two attempts to start, to join, or to publish a name.
+/// The interval between a host's attempts to start, to join, or to publish its name.
 const RETRY_TICKS: u64 = 10;
 
-/// The cluster for which its operator has set up a host.
+/// Identifies the cluster that a host is meant to belong to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Color {
     Blue,
@@ -42,23 +42,23 @@ pub enum Color {
 pub struct Host {
     pub color: Color,
     pub id: NodeId,
-    /// Where it is reached. A clone listens elsewhere than its member's address.
+    /// The address at which the host listens. For a clone, it differs from the member's address.
     pub listens: String,
     pub volume: Volume,
     pub life: Option<Life>,
     pub process: Option<Process>,
-    /// Why its last start waits or has ended.
+    /// The cause that the latest start reported for waiting or exiting.
     pub notice: Option<Cause>,
-    /// Whether the supervisor starts it.
+    /// Whether the supervisor keeps the host's process running.
     pub is_wanted: bool,
     pub env: Env,
     pub runs_etcd: bool,
-    /// etcd has started here since its cluster last elected a leader.
+    /// Whether etcd has started on this host since its cluster last elected a leader.
     pub(super) is_new_to_etcd: bool,
-    /// A copy of a volume, for a drill or by mistake.
+    /// Whether the host runs on a copy of another host's volume, for a drill or by mistake.
     pub is_copy: bool,
     pub sync_ticks: u64,
-    /// When it first heard of each lineage.
+    /// The tick at which the host first saw data of each lineage, by the lineage's first write.
     pub(super) heard: BTreeMap<Write, u64>,
     pub(super) next_start: u64,
 }
@@ -67,33 +67,34 @@ pub struct World {
     pub hosts: Vec<Host>,
     pub rng: Rng,
     pub formation: Formation,
-    /// If false, members treat each other as if they were of an earlier release.
+    /// Whether members answer surveys. If false, they act like a release without the survey.
     pub answers_surveys: bool,
     /// The delay from a process's Raft connections to its first survey.
     pub first_survey_ticks: u64,
     pub is_writing: bool,
-    /// A client writes at one in this many turns.
+    /// On each turn of a host, its client writes with a probability of 1 in `write_odds`.
     pub write_odds: u64,
-    /// Whether the run is printed.
-    pub is_told: bool,
+    /// Whether to print the events of the run.
+    pub is_traced: bool,
     pub ledger: Ledger,
     pub splits: Splits,
-    /// After this many file operations of starts, the host of the next one loses power.
+    /// The number of startup file operations, on any host, until a power cut. The host that
+    /// performs the next operation loses power.
     pub power_cut_in: Option<u64>,
     /// The content of backups, by number.
     pub backups: BTreeMap<u64, Bytes>,
     /// Every fence that was written, and its host.
     pub stops: Vec<(usize, FenceReason)>,
-    /// By color.
+    /// The acknowledged writes of each cluster, indexed by `Color`.
     pub(super) acknowledged: [Vec<Write>; 2],
     pub(super) findings: BTreeSet<(usize, Finding)>,
     pub(super) now: u64,
-    /// Pairs of dialler and acceptor, oldest first.
+    /// The open connections as (dialling host, accepting host), oldest first.
     pub(super) connections: Vec<(usize, usize)>,
     pub(super) in_flight: Vec<(usize, usize, Message)>,
     cuts: BTreeSet<(usize, usize)>,
     pub(super) plan: Plan,
-    /// Numbers the writes.
+    /// A counter that gives each write a unique number.
     pub(super) count: u64,
 }
 
@@ -107,13 +108,20 @@ impl World {
     /// A world with `initial` members that are about to start. Host `n` is member `n + 1`.
     pub fn new(seed: u64, initial: usize) -> Self {
         let mut plan = hosts::plan(seed);
-        (plan.tick_us, plan.heartbeat_ticks) = (TICK_MS * 1000, 5);
-        (plan.election_ticks_min, plan.election_ticks_max) = (15, 30);
+        plan.tick_us = TICK_MS * 1000;
+        plan.heartbeat_ticks = 5;
+        plan.election_ticks_min = 15;
+        plan.election_ticks_max = 30;
         let sizes = &mut plan.sizes;
-        (sizes.cache_bytes, sizes.requests, sizes.inflight_messages) = (1 << 30, 256, 64);
-        (sizes.append_bytes, sizes.inflight_bytes) = (1 << 20, 1 << 20);
-        (sizes.uncommitted_bytes, sizes.ready_bytes) = (1 << 20, 1 << 20);
-        (sizes.snapshot_log_bytes, sizes.options.segment_bytes) = (1 << 30, 16 << 10);
+        sizes.cache_bytes = 1 << 30;
+        sizes.requests = 256;
+        sizes.inflight_messages = 64;
+        sizes.append_bytes = 1 << 20;
+        sizes.inflight_bytes = 1 << 20;
+        sizes.uncommitted_bytes = 1 << 20;
+        sizes.ready_bytes = 1 << 20;
+        sizes.snapshot_log_bytes = 1 << 30;
+        sizes.options.segment_bytes = 16 << 10;
         let mut world = Self {
             hosts: Vec::new(),
             rng: Rng::new(seed, 0),
@@ -122,7 +130,7 @@ impl World {
             first_survey_ticks: 0,
             is_writing: true,
             write_odds: 1,
-            is_told: false,
+            is_traced: false,
             ledger: Ledger::default(),
             splits: Splits::default(),
             power_cut_in: None,
@@ -141,14 +149,14 @@ impl World {
         world
     }
 
-    /// Like `new`, once all members are ready and have acknowledged writes.
+    /// Like `new`, but runs until all members are ready and have acknowledged writes.
     pub fn formed(seed: u64, initial: usize) -> Result<Self, Failed> {
         let mut world = Self::new(seed, initial);
         world.settle(&(0..initial).collect::<Vec<_>>())?;
         Ok(world)
     }
 
-    /// Adds the `size` founders of a second cluster, and returns their hosts.
+    /// Adds the `size` initial members of a new cluster, and returns their hosts.
     pub fn found(&mut self, color: Color, token: u64, size: usize) -> Vec<usize> {
         let ids = (0..size).map(Simulator::id);
         let peers: BTreeMap<_, _> = ids.map(|id| (id, address(color, id))).collect();
@@ -177,11 +185,12 @@ impl World {
         self.hosts.len() - 1
     }
 
-    /// Starts a machine with a new id that joins by way of `via`, at `reused` or a new address.
+    /// Starts a host with a new member id, which joins through the hosts `via`. It listens at
+    /// `reused`, or else at a new address.
     pub fn join(&mut self, via: &[usize], reused: Option<String>) -> usize {
         let Host { color, env: Env { token, .. }, .. } = self.hosts[via[0]];
         let ids = self.hosts.iter().filter(|host| host.color == color).map(|host| host.id.get());
-        // An id that a name stands for is no number to count on from.
+        // Find the highest sequential id. Skip the large ids that are derived from names.
         let last = ids.filter(|id| *id < 1 << 20).max().unwrap_or_default() as usize;
         let is_named = self.hosts[via[0]].env.deployment == super::machine::env::Deployment::Flags;
         let id = Simulator::id(if is_named { self.hosts.len() } else { last });
@@ -190,12 +199,13 @@ impl World {
         self.add_host(color, id, Env::new(token, &advertise, BTreeMap::new(), join))
     }
 
-    /// The writes that the members of the same color as `at` have acknowledged.
+    /// The acknowledged writes of the cluster that host `at` belongs to.
     pub fn writes(&self, at: usize) -> &[Write] {
         &self.acknowledged[self.hosts[at].color as usize]
     }
 
-    /// An operator gives up the writes of the cluster of `at`, except `kept`.
+    /// Records that the operator accepts data loss: from now on, the cluster of host `at` needs
+    /// only the `kept` ones of its past writes.
     pub fn keep_writes(&mut self, at: usize, kept: &Writes) {
         self.acknowledged[self.hosts[at].color as usize].retain(|write| kept.contains(write));
     }
@@ -204,7 +214,8 @@ impl World {
         self.findings.contains(&(at, finding))
     }
 
-    /// Adds a voter to `members`, which are running.
+    /// Adds a voter to the running cluster `members`, waits until it is ready, and returns its
+    /// host.
     pub fn grow(&mut self, members: &mut Vec<usize>) -> Result<usize, Failed> {
         let new = self.join(members, None);
         members.push(new);
@@ -224,7 +235,7 @@ impl World {
         self.settle(members)
     }
 
-    /// A snapshot of the volume.
+    /// Takes a snapshot of the volume of host `at`.
     pub fn copy(&self, at: usize) -> Volume {
         self.hosts[at].volume.fork()
     }
@@ -242,23 +253,29 @@ impl World {
     pub fn kill(&mut self, at: usize) {
         let host = &mut self.hosts[at];
         host.notice.take_if(|_| host.is_wanted);
-        (host.is_wanted, host.life, host.process) = (false, None, None);
+        host.is_wanted = false;
+        host.life = None;
+        host.process = None;
         self.disconnect(|end, _| end == at);
     }
 
     pub fn start(&mut self, at: usize) {
         let host = &mut self.hosts[at];
-        (host.is_wanted, host.notice, host.next_start) = (true, None, 0);
+        host.is_wanted = true;
+        host.notice = None;
+        host.next_start = 0;
     }
 
     /// Restarts the host with etcd, or with raft-node.
     pub fn run_program(&mut self, at: usize, is_etcd: bool) {
         self.kill(at);
-        (self.hosts[at].runs_etcd, self.hosts[at].is_new_to_etcd) = (is_etcd, is_etcd);
+        self.hosts[at].runs_etcd = is_etcd;
+        self.hosts[at].is_new_to_etcd = is_etcd;
         self.start(at);
     }
 
-    /// Gets a confirmation from a stopped host, and forces a cluster with it.
+    /// Forces a new cluster on host `at`: starts it once to get the confirmation code, and again
+    /// with that code.
     pub fn force(&mut self, at: usize) {
         self.hosts[at].env.force = Some("true".into());
         self.kill(at);
@@ -266,7 +283,7 @@ impl World {
         let Some(Cause::Force(NewClusterError::Unconfirmed { confirmed, .. })) =
             self.hosts[at].notice
         else {
-            panic!("host {at} gives no confirmation: {:?}", self.hosts[at].notice)
+            panic!("host {at} printed no confirmation code: {:?}", self.hosts[at].notice)
         };
         self.hosts[at].env.force = Some(confirmed.to_string());
         self.start(at);
@@ -293,18 +310,18 @@ impl World {
         self.plan.sizes.options
     }
 
-    #[allow(clippy::print_stdout, reason = "the story of one seed")]
-    pub(super) fn tell(&self, what: impl FnOnce() -> String) {
-        if self.is_told {
+    #[allow(clippy::print_stdout, reason = "prints the trace of a single seed")]
+    pub(super) fn trace(&self, what: impl FnOnce() -> String) {
+        if self.is_traced {
             println!("{:6} ms  {}", self.now * TICK_MS, what());
         }
     }
 
-    pub fn cut(&mut self, one: &[usize], other: &[usize]) {
-        for (a, b) in one.iter().flat_map(|a| other.iter().map(move |b| (*a, *b))) {
+    pub fn cut(&mut self, side: &[usize], other: &[usize]) {
+        for (a, b) in side.iter().flat_map(|a| other.iter().map(move |b| (*a, *b))) {
             self.cuts.extend([(a, b), (b, a)]);
         }
-        self.disconnect(|a, b| one.contains(&a) && other.contains(&b));
+        self.disconnect(|a, b| side.contains(&a) && other.contains(&b));
     }
 
     pub fn heal(&mut self) {
@@ -316,11 +333,11 @@ impl World {
     }
 
     pub fn process(&self, at: usize) -> &Process {
-        self.hosts[at].process.as_ref().expect("it runs")
+        self.hosts[at].process.as_ref().expect("the host is running")
     }
 
     pub(super) fn process_mut(&mut self, at: usize) -> &mut Process {
-        self.hosts[at].process.as_mut().expect("it runs")
+        self.hosts[at].process.as_mut().expect("the host is running")
     }
 
     pub fn is_ready(&self, at: usize) -> bool {
@@ -343,7 +360,7 @@ impl World {
         Fence::read(&self.hosts[at].volume.disk()).expect("a sound disk").map(|fence| fence.reason)
     }
 
-    /// How often the cluster has rebuilt the member, which is running.
+    /// The number of times that the member on host `at` was rebuilt. The host must be running.
     pub fn rebuilds(&self, at: usize) -> u16 {
         self.process(at).directories.own().lost()
     }
@@ -352,7 +369,8 @@ impl World {
         (0..ms / TICK_MS).for_each(|_| self.step());
     }
 
-    /// Runs until `is_done`, which is asked now and then.
+    /// Runs until `is_done`, which is polled every `RETRY_TICKS`. Fails on a timeout or a violated
+    /// invariant.
     pub fn until(
         &mut self,
         what: &str,
@@ -368,10 +386,11 @@ impl World {
             }
         }
         let (ready, stops) = (self.ready(), &self.stops);
-        Err(format!("waited in vain for {what}: ready {ready:?}, stops {stops:?}").into())
+        Err(format!("timed out waiting for {what}: ready {ready:?}, stops {stops:?}").into())
     }
 
-    /// Waits until `members` are ready and known by name, and have acknowledged more writes.
+    /// Waits until `members` are ready, have published their names, and have acknowledged more
+    /// writes.
     pub fn settle(&mut self, members: &[usize]) -> Result<(), Failed> {
         let is_settled = |world: &Self, at: usize| {
             world.is_ready(at) && {
@@ -381,7 +400,8 @@ impl World {
         };
         let what = format!("{members:?} to be ready");
         self.until(&what, |world| members.iter().all(|at| is_settled(world, *at)))?;
-        let (before, delay_ms) = (self.writes(members[0]).len(), self.rng.below(600));
+        let before = self.writes(members[0]).len();
+        let delay_ms = self.rng.below(600);
         self.run_ms(600 + delay_ms);
         self.until("writes", |world| world.writes(members[0]).len() > before + 3)
     }
@@ -402,7 +422,8 @@ impl World {
     }
 
     fn step_process(&mut self, at: usize, is_turn: bool) {
-        let (now, id, sync_ticks) = (self.now, self.hosts[at].id, self.hosts[at].sync_ticks);
+        let now = self.now;
+        let Host { id, sync_ticks, .. } = self.hosts[at];
         if is_turn {
             self.survey(at, false);
             self.process_mut(at).follow(now);
@@ -417,7 +438,7 @@ impl World {
         }
         for peer in output.replaced {
             let ids: Vec<NodeId> = self.hosts.iter().map(|host| host.id).collect();
-            self.disconnect(|own, other| own == at && ids[other] == peer && peer != id);
+            self.disconnect(|end, other| end == at && ids[other] == peer && peer != id);
         }
         self.dial(at);
         output.messages.into_iter().for_each(|message| self.send(at, message));
@@ -425,7 +446,7 @@ impl World {
         match self.process(at).survey.verdict().cloned() {
             Some(Verdict::Fenced(fence)) => {
                 fence.write(&self.hosts[at].volume.disk()).expect("a sound disk");
-                self.tell(|| format!("{at} stops: {fence:?}"));
+                self.trace(|| format!("{at} stops: {fence:?}"));
                 self.stops.push((at, fence.reason));
                 self.check_stop(at, fence.reason);
                 self.survey(at, true);
@@ -443,7 +464,8 @@ impl World {
         }
     }
 
-    /// The exit code is 0, after which only a pod is started again.
+    /// Ends the process of a removed member. It exits with code 0, so it is restarted only in a
+    /// pod.
     fn end_removed(&mut self, at: usize) {
         let Host { volume, id, .. } = &self.hosts[at];
         pod::record_removal(volume, &self.process(at).role.config, *id).expect(SOUND);
@@ -455,7 +477,7 @@ impl World {
         }
     }
 
-    /// What the process and its clients do regularly.
+    /// Runs the member's periodic tasks, and lets its client write.
     fn use_member(&mut self, at: usize) {
         let (id, volume) = (self.hosts[at].id, self.hosts[at].volume.clone());
         let process = self.process_mut(at);
@@ -481,8 +503,9 @@ impl World {
             self.change(at, Change::Publish { id, attributes });
         }
         self.hear(at, at);
-        // Nobody writes to the copy in a drill. A copy in another namespace has clients.
-        let has_clients = !self.hosts[at].is_copy || self.ledger.is_kept;
+        // A copy gets writes only in the operator simulation, where it runs in another namespace
+        // with its own clients. Elsewhere a copy models a drill, which has no clients.
+        let has_clients = !self.hosts[at].is_copy || self.ledger.is_enabled;
         if self.is_writing && has_clients && self.is_ready(at) && self.rng.one_in(self.write_odds) {
             self.count += 1;
             let data = store::put(self.count).encode();
