@@ -6,7 +6,8 @@ use std::ops::RangeInclusive;
 use raft_node::raft::testing::state_encoding::{Permutation, Ticks};
 use raft_node::raft::{Change, Config, Configuration, DirectoryId, Entry, NodeId, TargetRole};
 
-/// Ticks without an answer after which a leader steps down, where single ticks are not searched.
+/// The election timeout in searches that ignore single ticks. A leader steps down after this many
+/// ticks without a response.
 const SILENCE_TICKS: u32 = 64;
 
 /// When writes become durable.
@@ -15,18 +16,18 @@ pub enum DiskPace {
     /// Each write is durable before anything else happens.
     AtOnce,
     /// A write becomes durable as a separate event in any order, or never.
-    InItsTime,
+    Deferred,
 }
 
 /// The granularity at which elections are searched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Elections {
-    /// Timers fire, and every message travels by itself.
+    /// Each timeout and each message delivery is a separate step.
     EachMessage,
-    /// A pre-vote is asked and granted in one step; the election itself goes by messages.
+    /// The whole pre-vote round is one step. Each message of the real vote is a separate step.
     PreVoteAtOnce,
-    /// A few members elect a leader in one step, as if undisturbed. Their messages to others
-    /// meanwhile are lost.
+    /// A subset of the members elects a leader in one step. Vote requests to the other members are
+    /// lost.
     AtOnce,
 }
 
@@ -60,7 +61,7 @@ pub enum RequestedChange {
     Promote(u64),
     /// Removes a member.
     Remove(u64),
-    /// A new voter takes the place of the second.
+    /// `Replace(new, old)` adds voter `new` in place of member `old`.
     Replace(u64, u64),
     /// Readmits a member that lost its disk.
     Rejoin(u64),
@@ -69,11 +70,11 @@ pub enum RequestedChange {
 /// The first data directory of every member.
 pub const FIRST_DIRECTORY: DirectoryId = DirectoryId(1);
 
-/// The data directory of a member that lost its first one. It is lost once in a search.
+/// The data directory of a member that lost its first one. A member loses its disk at most once.
 pub const SECOND_DIRECTORY: DirectoryId = DirectoryId::new(1, 2);
 
 impl RequestedChange {
-    /// The membership changes that this requests.
+    /// Converts the request to the core's membership changes.
     pub fn changes(self) -> Vec<Change> {
         vec![match self {
             Self::Add(raw) => Change::Add {
@@ -99,7 +100,7 @@ pub type Budgets = [u8; BUDGETS];
 /// A step towards the initial state of the search.
 #[derive(Clone, Copy, Debug)]
 pub enum SetupStep {
-    /// The first becomes leader by the votes of the others.
+    /// `Elect(candidate, voters)` makes `candidate` the leader with the votes of `voters`.
     Elect(u64, &'static [u64]),
     Tick(u64),
     LinkLost(u64, u64),
@@ -107,29 +108,29 @@ pub enum SetupStep {
     Propose(u64),
     Compact(u64),
     Change(u64, RequestedChange),
-    /// Its disk is lost.
+    /// The member loses its disk.
     LoseDisk(u64),
-    /// Delivers all messages between these two, until there are no more.
+    /// Delivers messages between the two members until none are left.
     Talk(u64, u64),
-    /// One message arrives.
+    /// `Deliver(from, to)` delivers one message.
     Deliver(u64, u64),
-    /// Everything in flight is lost.
+    /// Drops all messages in flight.
     Lose,
 }
 
-/// One search.
+/// The initial state and the bounds of one search.
 #[derive(Clone, Debug)]
 pub struct Rules {
     pub members: u64,
     pub initial: Configuration,
-    /// The leader of term 1 before the start, and the entries on its disk.
+    /// If set, the search starts after this member led term 1. Only its disk holds these entries.
     pub logs: Option<(NodeId, Vec<Entry>)>,
     pub disk: DiskPace,
     pub ticks: Ticks,
     pub elections: Elections,
-    /// Whether messages stay in flight that can have no effect any more.
+    /// Whether to keep stale messages in flight, although they can no longer have an effect.
     pub keeps_stale: bool,
-    /// Entries travel one by one.
+    /// Whether each append carries at most one entry.
     pub single_entries: bool,
     /// The number of votes besides its own that a candidate gets in a one-step election.
     pub helpers: RangeInclusive<u32>,
@@ -137,11 +138,11 @@ pub struct Rules {
     pub in_flight_max: usize,
     pub budgets: Budgets,
     pub opening: Vec<SetupStep>,
-    /// The changes that may be requested. With any, a node that is not an initial member starts
-    /// without a configuration.
+    /// The membership changes that may be requested. If the list is not empty, nodes outside
+    /// `initial` start without a configuration.
     pub changes: Vec<RequestedChange>,
-    /// Every renaming of the members under which the initial configuration stays what it is; the
-    /// first changes no name.
+    /// All permutations of member ids that preserve the initial configuration, for symmetry
+    /// reduction. The first is the identity.
     pub permutations: Vec<Permutation>,
 }
 
@@ -176,7 +177,8 @@ impl Rules {
         (1..=self.members).map(id)
     }
 
-    /// The sets of members whose votes the one at `at` may get at once, a bit for each.
+    /// The sets of members that may vote for the server at index `at` in a one-step election, as
+    /// bit masks.
     pub fn helpers(&self, at: usize) -> impl Iterator<Item = u8> {
         let fits = move |set: &u8| *set & 1 << at == 0 && self.helpers.contains(&set.count_ones());
         (0..1 << self.members).filter(fits)

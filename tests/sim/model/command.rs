@@ -1,6 +1,6 @@
-//! The long forms: `check`, `mutants` and `list`.
+//! The model checker's command line: `check`, `mutants` and `list`.
 
-#![expect(clippy::print_stdout, reason = "tables are what they are for")]
+#![expect(clippy::print_stdout, reason = "the commands print tables")]
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -20,47 +20,47 @@ const PROGRESS: Duration = Duration::from_secs(10);
 /// Model checking of the core.
 #[derive(Debug, Parser)]
 pub enum Command {
-    /// Searches, and fails if an invariant is violated or a goal is not reached.
+    /// Runs the searches, and fails if an invariant is violated or a goal is not reached.
     Check {
-        /// Only these searches, with commas between them.
+        /// Runs only these searches (comma-separated).
         #[arg(long, value_delimiter = ',')]
         preset: Vec<String>,
-        /// States for each search.
+        /// The maximum number of states per search.
         #[arg(long, default_value_t = 800_000)]
         states: usize,
-        /// Threads.
+        /// The number of search threads.
         #[arg(long, default_value_t = 2)]
         threads: usize,
-        /// Where to write the figures.
+        /// Writes the statistics to this JSON file.
         #[arg(long)]
         json: Option<PathBuf>,
     },
-    /// Checks that every bug of the core is found.
+    /// Checks that the searches detect every mutant of the core.
     Mutants {
-        /// One bug; all of them without it.
+        /// Checks only this mutant. The default is all mutants.
         #[arg(long)]
         only: Option<String>,
-        /// States for each bug and search.
+        /// The maximum number of states per mutant and search.
         #[arg(long, default_value_t = STATES_FOR_A_MUTANT)]
         states: usize,
-        /// Threads.
+        /// The number of search threads.
         #[arg(long, default_value_t = 2)]
         threads: usize,
-        /// Prints how each was found.
+        /// Prints the counterexample for each mutant.
         #[arg(long)]
         stories: bool,
-        /// Where to write the figures.
+        /// Writes the statistics to this JSON file.
         #[arg(long)]
         json: Option<PathBuf>,
     },
-    /// Lists the searches and the bugs, or shows where one search starts.
+    /// Lists the searches and the mutants, or shows the initial state of one search.
     List {
-        /// The search.
+        /// The search whose initial state to show.
         preset: Option<String>,
     },
 }
 
-/// The command, if the first argument names one. Everything else is for the test harness.
+/// Parses the arguments as a `model` command. Returns `None` if they are for the test harness.
 pub fn from_arguments() -> Option<Command> {
     let words: Vec<String> = std::env::args().skip(1).collect();
     let [first, second, ..] = words.as_slice() else { return None };
@@ -71,14 +71,14 @@ pub fn from_arguments() -> Option<Command> {
 
 impl Command {
     pub fn run(self) -> ExitCode {
-        let (fine, figures, json) = match self {
+        let (passed, figures, json) = match self {
             Self::Check { preset, states, threads, json } => {
-                let (fine, figures) = check(&preset, states, threads);
-                (fine, figures, json)
+                let (passed, figures) = check(&preset, states, threads);
+                (passed, figures, json)
             }
             Self::Mutants { only, states, threads, stories, json } => {
-                let (fine, figures) = kill_all(only.as_deref(), states, threads, stories);
-                (fine, figures, json)
+                let (passed, figures) = kill_all(only.as_deref(), states, threads, stories);
+                (passed, figures, json)
             }
             Self::List { preset } => {
                 list(preset.as_deref());
@@ -92,13 +92,13 @@ impl Command {
                 return ExitCode::FAILURE;
             }
         }
-        if fine { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+        if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
 }
 
 fn list(only: Option<&str>) {
     if let Some(preset) = only.and_then(specs::named) {
-        println!("{}\n{}", preset.what, counterexample::tell_opening(&preset.rules));
+        println!("{}\n{}", preset.what, counterexample::describe_initial_state(&preset.rules));
         return;
     }
     for preset in specs::all() {
@@ -112,8 +112,8 @@ fn list(only: Option<&str>) {
 fn check(only: &[String], states: usize, threads: usize) -> (bool, serde_json::Value) {
     let wanted = |preset: &Preset| only.is_empty() || only.iter().any(|name| name == preset.name);
     let searches: Vec<Preset> = specs::all().into_iter().filter(wanted).collect();
-    // Fewer searches than names: one of them is unknown.
-    let mut fine = searches.len() >= only.len();
+    // Fail if a requested name matches no search.
+    let mut passed = searches.len() >= only.len();
     let mut figures = Vec::new();
     let (mut all_states, mut all_seconds) = (0, 0.0);
     println!("search             states  transitions  depth  seconds  met");
@@ -133,18 +133,18 @@ fn check(only: &[String], states: usize, threads: usize) -> (bool, serde_json::V
             preset.wanted(),
         );
         if let Some(example) = &found.violation {
-            println!("{}", counterexample::tell(&preset.rules, example));
+            println!("{}", counterexample::report(&preset.rules, example));
         }
         if !missed.is_empty() {
-            println!("  never met: {missed:?}");
+            println!("  goals and marks not reached: {missed:?}");
         }
-        fine &= found.violation.is_none() && missed.is_empty();
+        passed &= found.violation.is_none() && missed.is_empty();
         all_states += found.states;
         all_seconds += found.seconds;
         figures.push(figures_of(&preset, &found, &missed));
     }
     println!("{:14} {all_states:>10}                      {all_seconds:>7.1}", "in all");
-    (fine, json!({ "searches": figures, "states": all_states, "seconds": all_seconds }))
+    (passed, json!({ "searches": figures, "states": all_states, "seconds": all_seconds }))
 }
 
 fn figures_of(preset: &Preset, found: &Found, missed: &[String]) -> serde_json::Value {
@@ -171,12 +171,12 @@ fn kill_all(
 ) -> (bool, serde_json::Value) {
     let wanted = |mutant: &Mutant| only.is_none_or(|name| name == mutant.name());
     let bugs: Vec<Mutant> = mutants::all().filter(wanted).collect();
-    let mut fine = !bugs.is_empty();
+    let mut passed = !bugs.is_empty();
     let mut figures = Vec::new();
     println!("bug                       found in        states  depth  seconds  by");
     for mutant in bugs {
         let kill = mutants::kill(mutant, states, threads);
-        fine &= kill.is_some();
+        passed &= kill.is_some();
         match &kill {
             Some(kill) => {
                 println!(
@@ -189,10 +189,15 @@ fn kill_all(
                     kill.example.violation.property,
                 );
                 if stories {
-                    let preset = specs::named(kill.preset).expect("it was searched");
+                    let preset =
+                        specs::named(kill.preset).expect("the preset that found the mutant exists");
                     println!(
                         "{}",
-                        counterexample::tell_of(&preset.rules, &kill.example, Some(mutant))
+                        counterexample::report_with_mutant(
+                            &preset.rules,
+                            &kill.example,
+                            Some(mutant)
+                        )
                     );
                 }
             }
@@ -208,5 +213,5 @@ fn kill_all(
             "property": kill.as_ref().map(|kill| kill.example.violation.property),
         }));
     }
-    (fine, json!({ "mutants": figures }))
+    (passed, json!({ "mutants": figures }))
 }

@@ -13,12 +13,16 @@ use crate::model::setup;
 use crate::model::system_state::{Action, SystemState};
 
 /// Describes each step, the state before the last one, and the violated invariant.
-pub fn tell(rules: &Rules, example: &Counterexample) -> String {
-    tell_of(rules, example, None)
+pub fn report(rules: &Rules, example: &Counterexample) -> String {
+    report_with_mutant(rules, example, None)
 }
 
-/// Like `tell`, with a mutant enabled.
-pub fn tell_of(rules: &Rules, example: &Counterexample, mutant: Option<Mutant>) -> String {
+/// Like `report`, with a mutant enabled.
+pub fn report_with_mutant(
+    rules: &Rules,
+    example: &Counterexample,
+    mutant: Option<Mutant>,
+) -> String {
     testpoints::set_mutant(mutant);
     let text = retrace(rules, example);
     testpoints::set_mutant(None);
@@ -37,7 +41,7 @@ fn retrace(rules: &Rules, example: &Counterexample) -> String {
                 Ok(None) | Err(_) => break,
             }
         }
-        let _ = write!(text, "before the last step:\n{}", picture(&system));
+        let _ = write!(text, "before the last step:\n{}", describe_state(&system));
     }
     let _ = writeln!(text, "broken: {}", example.violation.property);
     let _ = writeln!(text, "  {}", example.violation.detail);
@@ -45,46 +49,47 @@ fn retrace(rules: &Rules, example: &Counterexample) -> String {
 }
 
 /// Describes the initial state of a search.
-pub fn tell_opening(rules: &Rules) -> String {
+pub fn describe_initial_state(rules: &Rules) -> String {
     match setup::play(&Interner::new(rules.clone())) {
-        Ok(system) => format!("after {:?}\n{}", rules.opening, picture(&system)),
+        Ok(system) => format!("after {:?}\n{}", rules.opening, describe_state(&system)),
         Err(violation) => format!("{violation:?}"),
     }
 }
 
-fn picture(system: &SystemState) -> String {
+fn describe_state(system: &SystemState) -> String {
     let servers = system.servers.iter().map(|part| server(&part.server));
-    let flying = system.net.iter().map(|packet| format!("in flight: {}", message(&packet.message)));
-    servers.chain(flying).fold(String::new(), |text, line| text + "  " + &line + "\n")
+    let in_flight =
+        system.net.iter().map(|packet| format!("in flight: {}", message(&packet.message)));
+    servers.chain(in_flight).fold(String::new(), |text, line| text + "  " + &line + "\n")
 }
 
 fn describe(system: &SystemState, action: Action) -> String {
-    let flying = |at: u8| message(&system.net[usize::from(at)].message);
-    let one = |at: u8| at + 1;
+    let in_flight = |at: u8| message(&system.net[usize::from(at)].message);
+    let id = |at: u8| at + 1;
     match action {
-        Action::Deliver(at) => format!("arrives: {}", flying(at)),
-        Action::Duplicate(at) => format!("arrives, and will again: {}", flying(at)),
-        Action::Drop(at) => format!("is lost: {}", flying(at)),
-        Action::Timeout(at) => format!("{}: election timeout", one(at)),
-        Action::Tick(at) => format!("{}: tick", one(at)),
-        Action::Heartbeat(at) => format!("{}: heartbeat", one(at)),
-        Action::Silence(at) => format!("{}: hears no quorum for too long", one(at)),
-        Action::PreVote(at, with) => format!("{} has pre-votes of {}", one(at), set(with)),
-        Action::Elect(at, with) => format!("{} leads by votes of {}", one(at), set(with)),
-        Action::Propose(at) => format!("{}: proposal", one(at)),
-        Action::Read(at) => format!("{}: read", one(at)),
-        Action::DiskDone(at) => format!("{}: a write is durable", one(at)),
+        Action::Deliver(at) => format!("arrives: {}", in_flight(at)),
+        Action::Duplicate(at) => format!("arrives, and a copy stays in flight: {}", in_flight(at)),
+        Action::Drop(at) => format!("is lost: {}", in_flight(at)),
+        Action::Timeout(at) => format!("{}: election timeout", id(at)),
+        Action::Tick(at) => format!("{}: tick", id(at)),
+        Action::Heartbeat(at) => format!("{}: heartbeat", id(at)),
+        Action::Silence(at) => format!("{}: times out without responses from a quorum", id(at)),
+        Action::PreVote(at, with) => format!("{} has pre-votes of {}", id(at), set(with)),
+        Action::Elect(at, with) => format!("{} leads by votes of {}", id(at), set(with)),
+        Action::Propose(at) => format!("{}: proposal", id(at)),
+        Action::Read(at) => format!("{}: read", id(at)),
+        Action::DiskDone(at) => format!("{}: a write is durable", id(at)),
         Action::Crash(at, done) => {
-            format!("{}: crash and restart, with {done} writes done", one(at))
+            format!("{}: crash and restart, with {done} writes done", id(at))
         }
-        Action::LinkLost(at, peer) => format!("{}: connection to {} broke", one(at), one(peer)),
-        Action::Transfer(at, to) => format!("{}: hand over to {}", one(at), one(to)),
-        Action::Change(at, change) => format!("{}: change {change} of the membership", one(at)),
-        Action::LoseDisk(at) => format!("{}: the disk is lost", one(at)),
+        Action::LinkLost(at, peer) => format!("{}: connection to {} broke", id(at), id(peer)),
+        Action::Transfer(at, to) => format!("{}: leadership transfer to {}", id(at), id(to)),
+        Action::Change(at, change) => format!("{}: change {change} of the membership", id(at)),
+        Action::LoseDisk(at) => format!("{}: the disk is lost", id(at)),
         Action::Rejoin(at, other) => {
-            format!("{}: begins again, as {} tells it", one(at), one(other))
+            format!("{}: rejoins with an empty disk, in the term of {}", id(at), id(other))
         }
-        Action::Compact(at) => format!("{}: snapshot, log forgotten", one(at)),
+        Action::Compact(at) => format!("{}: snapshot and log compaction", id(at)),
     }
 }
 
@@ -122,7 +127,7 @@ fn server(server: &Server) -> String {
 }
 
 fn log(entries: &[Entry]) -> String {
-    let one = |entry: &Entry| {
+    let describe_entry = |entry: &Entry| {
         let EntryId { term, index } = entry.id;
         let what = match &entry.payload {
             Payload::Noop => String::new(),
@@ -133,5 +138,5 @@ fn log(entries: &[Entry]) -> String {
         };
         format!("{index}@{term}{what}")
     };
-    format!("[{}]", entries.iter().map(one).collect::<Vec<_>>().join(", "))
+    format!("[{}]", entries.iter().map(describe_entry).collect::<Vec<_>>().join(", "))
 }

@@ -1,5 +1,5 @@
-//! The invariants of the whole cluster, and the history that they need: who led, what was committed
-//! by any server, and what its clients were told.
+//! The cluster-wide invariants, and the ghost state that they need: past leaders, committed
+//! entries, and the responses to clients.
 
 use raft_node::raft::testing::invariants::{
     Checked, Committed, Leaders, Requests, check, configuration_follows, configuration_in,
@@ -76,8 +76,8 @@ impl Ghost {
                 let before = self.committed.configuration_at(entry.id.index.prev(), initial);
                 configuration_follows(before, next)?;
             }
-            // A configuration entry is committed under itself, although it may have been left by
-            // now.
+            // Check a configuration entry against its own quorum, even if the node has already
+            // moved on to a later configuration.
             let config = configuration_in(entry).unwrap_or(node.membership());
             self.committed.commit(*id, entry, || is_durable(servers, config, entry.id))?;
         }
@@ -87,8 +87,8 @@ impl Ghost {
     /// Checks that committed entries stay on the disks of a quorum.
     fn still_durable(&self, servers: &[&Server], initial: &Configuration) -> Checked {
         let last = self.committed.last();
-        // The successor of a joint configuration, which may have committed entries, needs only its
-        // incoming half.
+        // In a joint configuration, check only the incoming voters: the next configuration may
+        // already have committed entries without the outgoing ones.
         let voters = &self.committed.configuration_at(last.index, initial).voters;
         let config = Configuration::of_voters(voters.iter().copied());
         let durable = last.index == Index(0) || is_durable(servers, &config, last);
@@ -97,8 +97,8 @@ impl Ghost {
         })
     }
 
-    /// Encodes the history that still matters if all disks have at least `term`: no server can
-    /// become leader of an earlier term.
+    /// Encodes the ghost state for a fingerprint. `term` is the lowest term on any disk. Leaders of
+    /// earlier terms are omitted, because no server can win those terms any more.
     pub fn encode(&self, out: &mut StateEncoder<'_>, term: Term) {
         let leaders: Vec<_> = self.leaders.since(term).collect();
         out.list_of(leaders.into_iter(), |out, (term, id)| {

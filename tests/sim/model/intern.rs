@@ -1,4 +1,4 @@
-//! Servers and messages, each stored once, with their reactions.
+//! Interns server states and messages, and caches each server's reactions to inputs.
 //!
 //! Millions of states consist of a few thousand different servers and messages. So a state contains
 //! references, fingerprints are computed once for each permutation of the members, and the reaction
@@ -20,9 +20,9 @@ use crate::model::sync::MutexExt;
 const SHARDS: usize = 64;
 
 /// Maximum number of cached reactions per shard; beyond it the shard's cache is cleared.
-const REMEMBERED_MAX: usize = 100_000;
+const CACHED_REACTIONS_MAX: usize = 100_000;
 
-/// A table that two threads share.
+/// A table split into separately locked shards, so that the search threads can share it.
 pub struct Sharded<T>(Vec<Mutex<T>>);
 
 impl<T: Default> Sharded<T> {
@@ -36,13 +36,13 @@ impl<T: Default> Sharded<T> {
     }
 }
 
-/// A server, and its fingerprint under each renaming.
+/// A server, and its fingerprint under each permutation of member ids.
 pub struct Interned {
     pub server: Server,
     pub fingerprints: Vec<Fingerprint>,
 }
 
-/// A message in flight, and its fingerprint under each renaming.
+/// A message in flight, and its fingerprint under each permutation of member ids.
 #[derive(Debug)]
 pub struct Packet {
     pub message: Message,
@@ -100,13 +100,14 @@ impl Interner {
         self.packets.with(key, |packets| packets.entry(key).or_insert(packet).clone())
     }
 
-    /// What `part` does with `input`. A panic is a violation like any other.
+    /// Returns the cached or newly computed reaction of server `part` to `input`. A panic counts as
+    /// a violation.
     pub fn react(&self, part: &Interned, input: &Input) -> Outcome {
-        let key = part.fingerprints[0] ^ self.input_print(input);
+        let key = part.fingerprints[0] ^ self.input_fingerprint(input);
         if let Some(outcome) = self.done.with(key, |done| done.get(&key).cloned()) {
             return outcome;
         }
-        let outcome = quietly(|| react(&part.server, input, &self.rules)).map(|reaction| {
+        let outcome = catch_violation(|| react(&part.server, input, &self.rules)).map(|reaction| {
             reaction.map(|Reaction { server, sent, events }| {
                 let directory = server.directory;
                 let packet = |message| self.packet(message, directory);
@@ -115,7 +116,7 @@ impl Interner {
             })
         });
         self.done.with(key, |done| {
-            if done.len() >= REMEMBERED_MAX {
+            if done.len() >= CACHED_REACTIONS_MAX {
                 done.clear();
             }
             done.insert(key, outcome.clone());
@@ -123,7 +124,7 @@ impl Interner {
         outcome
     }
 
-    fn input_print(&self, input: &Input) -> Fingerprint {
+    fn input_fingerprint(&self, input: &Input) -> Fingerprint {
         let mut out = StateEncoder::new(&self.rules.permutations[0], self.rules.ticks);
         match input {
             Input::Message(message) => {
@@ -180,17 +181,18 @@ impl Interner {
 
 thread_local! {
     static QUIET: Cell<bool> = const { Cell::new(false) };
-    static SAID: RefCell<String> = const { RefCell::new(String::new()) };
+    static PANIC_MESSAGE: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
-/// Runs the core, whose assertions are properties: a panic's message is captured, not printed.
-fn quietly<T>(work: impl FnOnce() -> Checked<T>) -> Checked<T> {
+/// Runs `work`, and converts a panic into a violation without printing it. The core's assertions
+/// thereby act as checked properties.
+fn catch_violation<T>(work: impl FnOnce() -> Checked<T>) -> Checked<T> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let loud = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             if QUIET.get() {
-                SAID.set(panic.to_string());
+                PANIC_MESSAGE.set(panic.to_string());
             } else {
                 loud(panic);
             }
@@ -200,6 +202,6 @@ fn quietly<T>(work: impl FnOnce() -> Checked<T>) -> Checked<T> {
     let result = catch_unwind(AssertUnwindSafe(work));
     QUIET.set(false);
     result.unwrap_or_else(|_| {
-        Err(Violation { property: "the core's own assertions hold", detail: SAID.take() })
+        Err(Violation { property: "the core's own assertions hold", detail: PANIC_MESSAGE.take() })
     })
 }

@@ -1,4 +1,4 @@
-//! The searches in which members lose their disks and take part again.
+//! The searches in which members lose their disks and rejoin.
 
 use crate::model::bounds::{Budget, Elections, RequestedChange, Rules, SetupStep};
 use crate::model::reachability::Goal;
@@ -7,7 +7,7 @@ use crate::model::specs::{Preset, three, voters};
 pub fn lost_disk() -> Preset {
     Preset {
         name: "lost-disk",
-        what: "the disk is lost that made a commit, and its member takes part again under its id",
+        what: "a member loses a disk that a commit relied on, and rejoins under its old id",
         rules: Rules {
             terms_max: 3,
             in_flight_max: 3,
@@ -53,7 +53,7 @@ pub fn disk_lost_at_any_time() -> Preset {
 pub fn lost_disk_of_five() -> Preset {
     Preset {
         name: "lost-disk-of-five",
-        what: "one of five lost its disk and the votes that it gave, while two others campaign",
+        what: "one of five members loses its disk and its recorded vote, while two others campaign",
         rules: Rules {
             elections: Elections::PreVoteAtOnce,
             helpers: 2..=2,
@@ -71,12 +71,13 @@ pub fn lost_disk_of_five() -> Preset {
     }
 }
 
-/// Member 3 led term 1 and has heard nothing since, so it still uses the initial configuration. The
-/// others have replaced it with member 4, and member 2 has lost the disk that confirmed that.
+/// Member 3 led term 1 and has been partitioned since, so it still uses the initial configuration.
+/// The others have replaced it with member 4. Member 2 acknowledged that change and then lost its
+/// disk.
 pub fn lost_disk_and_old_members() -> Preset {
     Preset {
         name: "lost-disk-and-old-members",
-        what: "a member without its disk meets one that counts by an older membership",
+        what: "a member that lost its disk meets a member with an outdated configuration",
         rules: Rules {
             elections: Elections::PreVoteAtOnce,
             keeps_stale: true,

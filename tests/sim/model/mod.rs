@@ -1,7 +1,7 @@
 //! Model checking of the production `RaftNode`, in all states of small clusters.
 //!
-//! The tests run each search with a limit, and each mutant of the core until it is
-//! found. `just model check|mutants|list` are the long forms.
+//! The tests run each search up to a state limit, and check that a search detects each mutant of
+//! the Raft core. `just model check|mutants|list` runs longer searches from the command line.
 
 mod bounds;
 pub mod command;

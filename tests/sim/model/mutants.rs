@@ -5,7 +5,7 @@ use raft_node::testpoints::Mutant;
 use crate::model::search::{self, Counterexample, Limits};
 use crate::model::specs;
 
-/// How a bug was found.
+/// The search that detected a mutant, and its counterexample.
 #[derive(Clone, Debug)]
 pub struct Kill {
     pub preset: &'static str,
@@ -14,8 +14,8 @@ pub struct Kill {
     pub example: Counterexample,
 }
 
-/// Where each bug of the core is looked for, most promising first.
-const WHERE: &[(Mutant, &[&str])] = &[
+/// The searches to run for each mutant of the core, most promising first.
+const SEARCHES: &[(Mutant, &[&str])] = &[
     (Mutant::VoteBlind, &["figure-8"]),
     (Mutant::VoteTwice, &["votes"]),
     (Mutant::VoteUnsaved, &["votes"]),
@@ -62,15 +62,15 @@ const WHERE: &[(Mutant, &[&str])] = &[
     (Mutant::RejoinTermForgotten, &["lost-disk-and-old-members"]),
 ];
 
-/// All bugs of the core.
+/// All mutants of the core.
 pub fn all() -> impl Iterator<Item = Mutant> {
-    WHERE.iter().map(|(mutant, _)| *mutant)
+    SEARCHES.iter().map(|(mutant, _)| *mutant)
 }
 
-/// The first search that finds `mutant`, each within `states`. `None` if it survives, or is not a
-/// mutant of the core.
+/// Runs the searches for `mutant`, each limited to `states` states, until one detects it. Returns
+/// `None` if it survives, or is not a mutant of the core.
 pub fn kill(mutant: Mutant, states: usize, threads: usize) -> Option<Kill> {
-    let (_, searches) = WHERE.iter().find(|(one, _)| *one == mutant)?;
+    let (_, searches) = SEARCHES.iter().find(|(listed, _)| *listed == mutant)?;
     searches.iter().find_map(|name| {
         let preset = specs::named(name).expect("the presets named above exist");
         let limits = Limits { states, threads, mutant: Some(mutant), progress: None };

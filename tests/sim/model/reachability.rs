@@ -1,5 +1,5 @@
-//! Goals that a search must reach, since it may have checked nothing otherwise: *sometimes*
-//! properties.
+//! Reachability goals (*sometimes* properties). A search must reach its goals, to show that its
+//! invariants did not hold vacuously.
 
 use std::collections::BTreeSet;
 
@@ -8,12 +8,12 @@ use raft_node::raft::{Payload, Role, Term};
 use crate::model::server::Event;
 use crate::model::system_state::{Events, SystemState};
 
-/// Something that happens in some order of events.
+/// A situation that at least one explored path must reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Goal {
     /// A member leads term 2.
     LeaderInTerm2,
-    /// Two lead at once, in different terms.
+    /// Two members are leaders at the same time, in different terms.
     TwoLeaders,
     /// A client's command is committed.
     CommandCommitted,
@@ -21,7 +21,7 @@ pub enum Goal {
     OldTermCommitted,
     /// A member other than the leader commits.
     FollowerCommits,
-    /// A crash takes entries that were on their way to the disk.
+    /// A crash loses entries that were not yet durable.
     SuffixLost,
     /// A read is answered on the leader.
     LeaderRead,
@@ -29,13 +29,13 @@ pub enum Goal {
     FollowerRead,
     /// A request is refused.
     Refused,
-    /// A snapshot replaces what a follower has.
+    /// A snapshot replaces a follower's log.
     SnapshotInstalled,
-    /// The member that was to take over leads.
+    /// The target of a leadership transfer becomes leader.
     TransferCompleted,
     /// A leader steps down on its own.
     SteppedDown,
-    /// A membership is committed.
+    /// A non-joint configuration is committed.
     ConfigurationCommitted,
     /// A joint configuration is committed.
     JointCommitted,
@@ -43,7 +43,7 @@ pub enum Goal {
     NewcomerVotes,
     /// A member that lost its disk votes again.
     RejoinedVotes,
-    /// A leader that is no member any more hands over, or is followed by another.
+    /// A new leader succeeds a leader that was removed from the cluster.
     RemovedLeaderFollowed,
 }
 

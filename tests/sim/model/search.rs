@@ -3,7 +3,7 @@
 //! Only the fingerprints of visited states are stored, and for the states of the current level also
 //! the path to them. So the first violation that is found has a shortest path.
 
-#![expect(clippy::print_stderr, reason = "long searches tell how they come along")]
+#![expect(clippy::print_stderr, reason = "long searches report their progress")]
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -21,7 +21,7 @@ use crate::model::setup;
 use crate::model::sync::MutexExt;
 use crate::model::system_state::{Action, SystemState};
 
-/// States that a thread takes at a time.
+/// The number of states that a thread takes from the frontier at a time.
 const CHUNK: usize = 128;
 
 /// The limits of a search.
@@ -62,12 +62,12 @@ struct Trail {
     before: Option<Arc<Trail>>,
 }
 
-struct Edge {
+struct FrontierState {
     system: SystemState,
     trail: Option<Arc<Trail>>,
 }
 
-/// The search for every state within `rules`.
+/// Explores every state that `rules` allow, until a violation or the state limit.
 pub fn run(rules: &Rules, limits: Limits) -> Found {
     let started = Instant::now();
     let interner = Interner::new(rules.clone());
@@ -100,10 +100,10 @@ struct Search<'a> {
     violation: Mutex<Option<Counterexample>>,
 }
 
-/// What one thread adds to a level.
+/// One thread's results from expanding a level.
 #[derive(Default)]
 struct Share {
-    edge: Vec<Edge>,
+    frontier: Vec<FrontierState>,
     goals: Goals,
     marks: BTreeMap<Mark, u64>,
 }
@@ -123,27 +123,27 @@ impl<'a> Search<'a> {
 
     fn levels(&self, system: SystemState, started: Instant) -> Found {
         self.is_new(&system);
-        let mut edge = vec![Edge { system, trail: None }];
+        let mut frontier = vec![FrontierState { system, trail: None }];
         let mut found = Found::default();
-        let mut told = started;
-        while !edge.is_empty() && !self.stop.load(Ordering::Relaxed) {
+        let mut reported_at = started;
+        while !frontier.is_empty() && !self.stop.load(Ordering::Relaxed) {
             found.depth += 1;
-            let shares = self.level(edge);
-            edge = Vec::new();
+            let shares = self.level(frontier);
+            frontier = Vec::new();
             for share in shares {
-                edge.extend(share.edge);
+                frontier.extend(share.frontier);
                 found.goals.extend(share.goals);
                 for (mark, count) in share.marks {
                     *found.marks.entry(mark).or_default() += count;
                 }
             }
-            if self.limits.progress.is_some_and(|every| told.elapsed() >= every) {
-                told = Instant::now();
+            if self.limits.progress.is_some_and(|every| reported_at.elapsed() >= every) {
+                reported_at = Instant::now();
                 let (states, depth) = (self.states.load(Ordering::Relaxed), found.depth);
-                eprintln!("  depth {depth}: {states} states, {} at the edge", edge.len());
+                eprintln!("  depth {depth}: {states} states, {} in the frontier", frontier.len());
             }
         }
-        found.exhausted = edge.is_empty() && !self.stop.load(Ordering::Relaxed);
+        found.exhausted = frontier.is_empty() && !self.stop.load(Ordering::Relaxed);
         found.states = self.states.load(Ordering::Relaxed);
         found.transitions = self.transitions.load(Ordering::Relaxed);
         let mut violation = self.violation.locked();
@@ -152,10 +152,10 @@ impl<'a> Search<'a> {
     }
 
     /// Expands all states of one level.
-    fn level(&self, edge: Vec<Edge>) -> Vec<Share> {
-        let mut edge = edge.into_iter();
-        let chunks: Vec<Vec<Edge>> =
-            std::iter::from_fn(|| Some(edge.by_ref().take(CHUNK).collect::<Vec<_>>()))
+    fn level(&self, frontier: Vec<FrontierState>) -> Vec<Share> {
+        let mut frontier = frontier.into_iter();
+        let chunks: Vec<Vec<FrontierState>> =
+            std::iter::from_fn(|| Some(frontier.by_ref().take(CHUNK).collect::<Vec<_>>()))
                 .take_while(|chunk| !chunk.is_empty())
                 .collect();
         let threads = self.limits.threads.min(chunks.len());
@@ -185,7 +185,7 @@ impl<'a> Search<'a> {
         })
     }
 
-    fn expand(&self, from: &Edge, share: &mut Share) {
+    fn expand(&self, from: &FrontierState, share: &mut Share) {
         for action in from.system.actions(&self.interner.rules) {
             let trail = || Some(Arc::new(Trail { action, before: from.trail.clone() }));
             match from.system.after(action, self.interner) {
@@ -194,7 +194,7 @@ impl<'a> Search<'a> {
                     self.transitions.fetch_add(1, Ordering::Relaxed);
                     share.goals.note(&from.system, &system, &events);
                     if self.is_new(&system) {
-                        share.edge.push(Edge { system, trail: trail() });
+                        share.frontier.push(FrontierState { system, trail: trail() });
                     }
                 }
                 Err(violation) => self.violated(violation, trail().as_deref()),

@@ -1,8 +1,8 @@
 //! One member: the production core, its disk, and the writes in progress.
 //!
-//! [`react`] passes an input to the core and does everything that the core then requests, up to
-//! what waits for the disk. The state machine never delays anything: committed entries are applied
-//! at once, and a snapshot once it is durable.
+//! [`react`] passes an input to the core and performs all work that the core then requests, except
+//! work that waits for a disk write. The state machine adds no delay: it applies committed entries
+//! at once, and a snapshot as soon as it is durable.
 
 use std::collections::VecDeque;
 
@@ -26,19 +26,22 @@ pub struct Server {
     /// The disk's content once all pending writes are done, which equals the log in memory.
     pub planned: Durable,
     pub writes: VecDeque<Persist>,
-    /// The latest request that came in here.
+    /// The sequence number of the latest request submitted to this server.
     pub sequence: u64,
-    /// Its data directory.
+    /// The id of the server's current data directory.
     pub directory: DirectoryId,
-    /// The content of a lost directory. Quorums count on it until the member votes again.
+    /// The content of the member's lost disk. Durability checks still count it until the member may
+    /// vote again.
     pub lost: Option<Durable>,
-    /// Its disk is lost, and the cluster has not taken it back yet.
+    /// Whether the member has lost its disk and has not rejoined yet.
     pub down: bool,
-    /// The term in which it rejoined.
+    /// The term in which the member rejoined after losing its disk.
     pub rejoined_in: Option<Term>,
-    /// It has heard its leader since the connection to it broke.
+    /// Whether a message from the leader has arrived since the last tick, restart or broken
+    /// connection to the leader.
     pub hears: bool,
-    /// The connection to its leader broke, and it has not heard the leader since.
+    /// Whether the connection to the leader broke, and no message from the leader has arrived
+    /// since.
     pub cut_off: bool,
 }
 
@@ -50,11 +53,11 @@ pub enum Input {
     Tick,
     /// A tick of a leader.
     Heartbeat,
-    /// As many ticks without an answer as make a leader step down.
+    /// The leader ticks without receiving responses until it steps down.
     Silence,
     Propose,
     Read,
-    /// The oldest write is durable.
+    /// The oldest pending write becomes durable.
     DiskDone,
     /// A power failure and restart; this many pending writes reached the disk.
     Crash(usize),
@@ -64,9 +67,9 @@ pub enum Input {
     Change(RequestedChange),
     /// Snapshots all applied entries, and removes them from the log.
     Compact,
-    /// The disk is lost, and the process with it.
+    /// The member loses its disk, and its process stops.
     LoseDisk,
-    /// It rejoins with an empty disk, in this term.
+    /// The member rejoins with an empty disk, in this term.
     Rejoin(Term),
     SnapshotSent {
         to: NodeId,
@@ -83,7 +86,7 @@ pub enum Event {
     Granted(ReadState),
     Refused(RequestId),
     Leads(Term),
-    /// A crash took entries that were on their way to the disk.
+    /// A crash lost entries that were not yet durable.
     LostWrites,
     Crashed,
 }
@@ -137,8 +140,8 @@ impl Server {
         self.planned.last()
     }
 
-    /// Whether a quorum may count on this member for `id`: its disk holds it, or a disk that it
-    /// lost did, and it will not vote before it holds it again.
+    /// Whether this member counts towards a quorum that stores entry `id`. An entry on a lost disk
+    /// counts too, because the member will not vote before it has the entry again.
     pub fn vouches_for(&self, id: EntryId) -> bool {
         self.durable.holds(id) || self.lost.as_ref().is_some_and(|lost| lost.holds(id))
     }
@@ -157,17 +160,19 @@ impl Server {
     fn lose_disk(&mut self, rules: &Rules) {
         let empty = Durable::new(Configuration::default());
         self.lost = Some(std::mem::replace(&mut self.durable, empty));
-        (self.down, self.directory) = (true, SECOND_DIRECTORY);
+        self.down = true;
+        self.directory = SECOND_DIRECTORY;
         self.restart(rules);
     }
 
-    /// A start from what the disk holds.
+    /// Restarts the node from its durable state.
     fn restart(&mut self, rules: &Rules) {
         let restored = Restored { rejoined_in: self.rejoined_in, ..self.durable.restored() };
         self.node = RaftNode::new(rules.config(self.id, self.directory), restored);
         self.planned = self.durable.clone();
         self.writes.clear();
-        (self.hears, self.cut_off) = (false, false);
+        self.hears = false;
+        self.cut_off = false;
     }
 }
 
@@ -197,16 +202,17 @@ impl Reaction {
             Input::Timeout if node.role() == Role::Leader => return false,
             Input::Timeout => node.campaign(),
             Input::Tick => {
-                // Only the core knows how long a follower trusts its last contact with the leader.
+                // Assume that any tick may end the leader lease: only the core tracks when it
+                // expires.
                 server.hears = false;
                 server.node.tick();
             }
             Input::Heartbeat if node.role() == Role::Leader => node.tick(),
             Input::Heartbeat => return false,
-            // A member that votes alone always hears a quorum.
+            // A sole voter is its own quorum, so it never steps down.
             Input::Silence if votes_alone(node) => return false,
             Input::Silence => {
-                // Its messages meanwhile are lost.
+                // Tick until the leader steps down, and drop the messages that it sends.
                 while node.role() == Role::Leader {
                     node.tick();
                     node.ready();
@@ -229,7 +235,8 @@ impl Reaction {
             Input::Crash(done) => return self.crash(*done, rules),
             Input::LinkLost(peer) => {
                 if node.leader() == Some(*peer) {
-                    (server.hears, server.cut_off) = (false, true);
+                    server.hears = false;
+                    server.cut_off = true;
                 }
                 server.node.peer_lost(*peer);
             }
@@ -251,7 +258,8 @@ impl Reaction {
                 server.lose_disk(rules);
             }
             Input::Rejoin(term) => {
-                (server.down, server.rejoined_in) = (false, Some(*term));
+                server.down = false;
+                server.rejoined_in = Some(*term);
                 server.restart(rules);
             }
             Input::SnapshotSent { to, ok, upto } => node.snapshot_sent(*to, *ok, *upto),
@@ -259,7 +267,8 @@ impl Reaction {
         true
     }
 
-    /// A write reaches the disk whole or not at all.
+    /// Crashes and restarts the server after `done` pending writes have reached the disk. Each
+    /// write is atomic. Returns false if fewer writes are pending.
     fn crash(&mut self, done: usize, rules: &Rules) -> bool {
         let server = &mut self.server;
         let mut writes = std::mem::take(&mut server.writes);
@@ -311,7 +320,7 @@ impl Reaction {
                 steps::of_a_grant(server)?;
                 events.push(Event::Granted(grant));
             }
-            // Only the operator learns of a refused change.
+            // Skip refused membership changes: they are reported to the operator, not to a client.
             let requests =
                 refused.into_iter().filter(|(_, why)| !matches!(why, Refusal::Change(_)));
             events.extend(requests.map(|(id, _)| Event::Refused(id)));
@@ -328,7 +337,7 @@ impl Reaction {
                             steps::of_a_message(&server.durable, message)?;
                         }
                     }
-                    DiskPace::InItsTime => server.writes.push_back(batch),
+                    DiskPace::Deferred => server.writes.push_back(batch),
                 }
             }
         }
@@ -336,7 +345,8 @@ impl Reaction {
 }
 
 impl Server {
-    /// Advances time while every member but `lost` responds. The messages meanwhile change nothing.
+    /// Advances time by an election timeout, while every member except `lost` answers heartbeats.
+    /// Outgoing messages are dropped, since they would change nothing.
     fn hear_all_but(&mut self, lost: u64, rules: &Rules) {
         let others = rules.ids().filter(|id| *id != self.id && id.get() != lost);
         let others: Vec<NodeId> = others.collect();
@@ -356,7 +366,7 @@ impl Server {
         RequestId { origin: self.id, sequence: self.sequence }
     }
 
-    /// A batch is durable.
+    /// Makes `batch` durable, notifies the core, and sends the messages that waited for the write.
     fn written(&mut self, batch: &Persist, sent: &mut Vec<Message>) {
         self.durable.write(batch);
         if self.durable.configuration().directories.get(&self.id) == Some(&self.directory) {
@@ -371,11 +381,11 @@ impl Server {
 
     fn compact(&mut self) -> bool {
         let applied = self.node.applied_index();
-        // An older batch that is still pending could write entries before the snapshot.
+        // Do not compact while writes are pending: they could add entries older than the snapshot.
         if !self.writes.is_empty() || applied <= self.durable.base.last.index {
             return false;
         }
-        let term = self.node.term_at(applied).expect("what is applied is in memory");
+        let term = self.node.term_at(applied).expect("the last applied entry is in memory");
         let config = self.node.membership_at(applied).clone();
         let meta = SnapshotMeta { last: EntryId { term, index: applied }, config };
         self.durable.save_snapshot(meta.clone());

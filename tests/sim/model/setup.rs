@@ -1,5 +1,6 @@
-//! The steps to the initial state of a search, if a search would take too long to reach it. Each
-//! step is a possible one, and the invariants are checked after each.
+//! Plays the scripted steps that lead to a search's initial state, which the search itself would
+//! take too long to reach. Each step is a legal transition, and the invariants are checked after
+//! it.
 
 use std::sync::Arc;
 
@@ -10,15 +11,15 @@ use crate::model::intern::Interner;
 use crate::model::server::Input;
 use crate::model::system_state::{Step, SystemState};
 
-/// An exchange with more messages than this is taken to be endless.
+/// A `Talk` step fails after this many messages, to stop an endless exchange.
 const MESSAGES_MAX: usize = 200;
 
-/// The state at the start of the search.
+/// Plays the setup steps, and returns the initial state of the search.
 pub fn play(interner: &Interner) -> Checked<SystemState> {
     let mut step = Step { system: SystemState::new(interner), interner, events: Vec::new() };
     for opening in &interner.rules.opening {
         let done = step.open(*opening)?;
-        assert!(done, "the opening goes as written: {opening:?}");
+        assert!(done, "the setup step could not be performed: {opening:?}");
     }
     Ok(step.system)
 }
@@ -27,7 +28,7 @@ impl Step<'_> {
     fn open(&mut self, opening: SetupStep) -> Checked<bool> {
         match opening {
             SetupStep::Elect(at, with) => {
-                let with = with.iter().map(|one| 1 << (one - 1)).sum();
+                let with = with.iter().map(|voter| 1 << (voter - 1)).sum();
                 self.elect(at as usize - 1, with, false)
             }
             SetupStep::Propose(at) => self.feed_and_send(at as u8 - 1, &Input::Propose),
@@ -43,7 +44,7 @@ impl Step<'_> {
                 self.feed_and_send(at as u8 - 1, &Input::Change(change))
             }
             SetupStep::LoseDisk(at) => self.feed_and_send(at as u8 - 1, &Input::LoseDisk),
-            SetupStep::Talk(one, other) => self.talk(one, other),
+            SetupStep::Talk(member, other) => self.talk(member, other),
             SetupStep::Deliver(from, to) => self.deliver_one(from, to),
             SetupStep::Lose => {
                 self.system.net.clear();
@@ -53,13 +54,13 @@ impl Step<'_> {
     }
 
     /// Exchanges messages between two members; false if there were none.
-    fn talk(&mut self, one: u64, other: u64) -> Checked<bool> {
+    fn talk(&mut self, member: u64, other: u64) -> Checked<bool> {
         for count in 0..MESSAGES_MAX {
-            for at in [one, other] {
-                let said = self.flush(at as usize - 1)?;
-                self.system.net.extend(said);
+            for at in [member, other] {
+                let sent = self.flush(at as usize - 1)?;
+                self.system.net.extend(sent);
             }
-            if !(self.deliver_one(one, other)? || self.deliver_one(other, one)?) {
+            if !(self.deliver_one(member, other)? || self.deliver_one(other, member)?) {
                 return Ok(count > 0);
             }
         }
@@ -68,10 +69,10 @@ impl Step<'_> {
 
     /// Delivers the oldest message from `from` to `to`.
     fn deliver_one(&mut self, from: u64, to: u64) -> Checked<bool> {
-        let is_it = |packet: &Arc<crate::model::intern::Packet>| {
+        let is_on_link = |packet: &Arc<crate::model::intern::Packet>| {
             packet.message.from.get() == from && packet.message.to.get() == to
         };
-        let Some(at) = self.system.net.iter().position(is_it) else { return Ok(false) };
+        let Some(at) = self.system.net.iter().position(is_on_link) else { return Ok(false) };
         let packet = self.system.net.remove(at);
         self.deliver(&packet)?;
         Ok(true)

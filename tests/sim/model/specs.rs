@@ -1,6 +1,6 @@
-//! The searches. Each covers one part of the protocol, so that it gets deep into it; one search of
-//! everything would spend its states on the first few steps. The goals that each must reach are
-//! listed with it.
+//! The predefined searches, each with the goals that it must reach. Each search covers one part of
+//! the protocol in depth. A single search of everything would reach its state limit after a few
+//! steps.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ pub struct Preset {
     pub name: &'static str,
     pub what: &'static str,
     pub rules: Rules,
-    /// Enough states to reach all goals, in a whole sweep.
+    /// The state limit in a full test run. It is large enough to reach all goals.
     pub states: usize,
     pub goals: &'static [Goal],
     pub marks: &'static [Mark],
@@ -87,9 +87,9 @@ pub fn three() -> Rules {
 fn elections() -> Preset {
     Preset {
         name: "elections",
-        what: "two campaigns with every message by itself, slow disks, a crash, lost links",
+        what: "two campaigns, message by message, with slow disks, a crash and lost links",
         rules: Rules {
-            disk: DiskPace::InItsTime,
+            disk: DiskPace::Deferred,
             elections: Elections::EachMessage,
             keeps_stale: true,
             in_flight_max: 4,
@@ -107,9 +107,9 @@ fn elections() -> Preset {
 fn votes() -> Preset {
     Preset {
         name: "votes",
-        what: "three campaigns behind granted pre-votes, slow disks, two crashes, repeated votes",
+        what: "three campaigns after granted pre-votes, with slow disks, a crash, repeated votes",
         rules: Rules {
-            disk: DiskPace::InItsTime,
+            disk: DiskPace::Deferred,
             elections: Elections::PreVoteAtOnce,
             keeps_stale: true,
             terms_max: 3,
@@ -128,9 +128,9 @@ fn votes() -> Preset {
 fn pair() -> Preset {
     Preset {
         name: "pair",
-        what: "two members, which need each other: everything by itself, slow disks, crashes",
+        what: "a two-member cluster, message by message, with slow disks and crashes",
         rules: Rules {
-            disk: DiskPace::InItsTime,
+            disk: DiskPace::Deferred,
             elections: Elections::EachMessage,
             terms_max: 2,
             in_flight_max: 3,
@@ -151,9 +151,9 @@ fn pair() -> Preset {
 fn replication() -> Preset {
     Preset {
         name: "replication",
-        what: "leaders come and go while entries travel, slow disks, a crash",
+        what: "leaders change while entries are in flight, with slow disks and a crash",
         rules: Rules {
-            disk: DiskPace::InItsTime,
+            disk: DiskPace::Deferred,
             terms_max: 3,
             in_flight_max: 3,
             ..three()
@@ -170,7 +170,7 @@ fn replication() -> Preset {
 fn figure_8() -> Preset {
     Preset {
         name: "figure-8",
-        what: "five terms, entries one by one: what an old term left behind (§5.4.2)",
+        what: "entries of earlier terms are replicated one by one, over five terms (§5.4.2)",
         rules: Rules {
             single_entries: true,
             terms_max: 5,
@@ -197,7 +197,7 @@ fn figure_8() -> Preset {
 fn streaming() -> Preset {
     Preset {
         name: "streaming",
-        what: "one leader, then another: appends repeated, lost and out of order, a full window",
+        what: "appends are duplicated, lost and reordered, with a full window and a leader change",
         rules: Rules {
             in_flight_max: 4,
             opening: vec![SetupStep::Elect(1, &[2]), SetupStep::Talk(1, 2)],
@@ -217,7 +217,7 @@ fn streaming() -> Preset {
 fn forwarding() -> Preset {
     Preset {
         name: "forwarding",
-        what: "a follower's proposal comes twice, across a crash or a change of leaders",
+        what: "a forwarded proposal arrives twice, across a crash or a leader change",
         rules: Rules {
             in_flight_max: 4,
             opening: vec![
@@ -283,13 +283,13 @@ fn reads_of_five() -> Preset {
 fn snapshots() -> Preset {
     Preset {
         name: "snapshots",
-        what: "logs are forgotten, and followers that lag or went astray get snapshots",
+        what: "logs are compacted, and lagging or diverged followers receive snapshots",
         rules: Rules {
-            disk: DiskPace::InItsTime,
+            disk: DiskPace::Deferred,
             terms_max: 3,
             in_flight_max: 3,
             opening: vec![
-                // The third is alone with entries of term 1.
+                // Only member 3 gets the entries of term 1.
                 SetupStep::Elect(3, &[1]),
                 SetupStep::Propose(3),
                 SetupStep::Lose,
@@ -314,7 +314,7 @@ fn snapshots() -> Preset {
 fn transfer() -> Preset {
     Preset {
         name: "transfer",
-        what: "leadership is handed over, to one that lags or not, while others campaign",
+        what: "leadership is transferred to a current or lagging follower, while others campaign",
         rules: Rules {
             elections: Elections::PreVoteAtOnce,
             keeps_stale: true,
@@ -338,7 +338,7 @@ fn joint() -> Preset {
     let config = Configuration { outgoing: ids(&[1, 2, 3]), ..voters(&[1, 4]) };
     Preset {
         name: "joint",
-        what: "from three members to two others, by way of both: each half has its say",
+        what: "a joint configuration from three voters to two needs a quorum of each half",
         rules: Rules { helpers: 1..=3, initial: with_learner(), ..changing(config) }
             .allow(Budget::Timeouts, 2)
             .allow(Budget::Proposals, 1),
@@ -352,7 +352,7 @@ fn learner() -> Preset {
     let initial = Configuration { learners: ids(&[3]), ..voters(&[1, 2]) };
     Preset {
         name: "learner",
-        what: "two voters and a learner, which has the entries and no say",
+        what: "two voters and a learner, which receives entries but counts in no quorum",
         rules: Rules {
             terms_max: 3,
             in_flight_max: 4,
@@ -369,7 +369,8 @@ fn learner() -> Preset {
     }
 }
 
-/// The first of three led term 1, and began a change to `config`. A fourth waits.
+/// Rules in which member 1 of three led term 1 and appended a change to `config`. Node 4 waits to
+/// join.
 fn changing(config: Configuration) -> Rules {
     let id = EntryId { term: Term(1), index: Index(1) };
     Rules {
@@ -387,7 +388,7 @@ fn with_learner() -> Configuration {
 fn membership() -> Preset {
     Preset {
         name: "membership",
-        what: "a change of members stands in one log, and is committed or cut",
+        what: "a membership change is in only one log, and is then committed or truncated",
         rules: changing(with_learner()).allow(Budget::Timeouts, 2).allow(Budget::Proposals, 1),
         states: 100_000,
         goals: &[Goal::ConfigurationCommitted, Goal::OldTermCommitted],
@@ -398,7 +399,7 @@ fn membership() -> Preset {
 fn joining() -> Preset {
     Preset {
         name: "joining",
-        what: "a change of members is committed and forgotten, and travels by snapshot",
+        what: "a membership change is committed, compacted, and then replicated by snapshot",
         rules: Rules {
             opening: vec![SetupStep::Elect(1, &[2]), SetupStep::Talk(1, 2), SetupStep::Lose],
             ..changing(with_learner())
@@ -417,7 +418,7 @@ fn joining() -> Preset {
 fn growing() -> Preset {
     Preset {
         name: "growing",
-        what: "a machine with nothing joins three members, and votes, while members go",
+        what: "an empty node joins three members and votes, while members are removed",
         rules: Rules {
             helpers: 2..=2,
             changes: vec![
@@ -446,7 +447,7 @@ fn growing() -> Preset {
 fn shrinking() -> Preset {
     Preset {
         name: "shrinking",
-        what: "members go, the leader among them, while others campaign",
+        what: "members are removed, including the leader, while others campaign",
         rules: Rules {
             terms_max: 3,
             changes: vec![RequestedChange::Remove(2), RequestedChange::Remove(3)],
@@ -471,7 +472,7 @@ fn shrinking() -> Preset {
 fn late_snapshots() -> Preset {
     Preset {
         name: "late-snapshots",
-        what: "a snapshot is on its way to a follower to which its entries are, too",
+        what: "a snapshot and the entries that it covers are in flight to the same follower",
         rules: Rules {
             in_flight_max: 7,
             opening: vec![
@@ -502,7 +503,7 @@ fn late_snapshots() -> Preset {
 fn late_orders() -> Preset {
     Preset {
         name: "late-orders",
-        what: "an order to campaign arrives after its leader has given up handing over",
+        what: "TimeoutNow arrives after the leadership transfer has timed out",
         rules: Rules {
             ticks: Ticks::Count,
             elections: Elections::EachMessage,

@@ -14,7 +14,7 @@ pub fn of_a_message(durable: &Durable, message: &Message) -> Checked {
     revealed_is_durable(&durable.hard_state, durable.last(), message)
 }
 
-/// Nothing is applied that is not durable here, and nothing out of order.
+/// Checks that the server applies only locally durable entries, and applies them in order.
 pub fn of_an_apply(server: &Server, entry: &Entry) -> Checked {
     let durable = server.durable.entry(entry.id.index) == Some(entry);
     check(durable, "only what is durable is applied", || {
@@ -36,7 +36,7 @@ pub fn of_a_grant(server: &Server) -> Checked {
     })
 }
 
-/// After every step of a server.
+/// Runs the checks that apply after every step of a server.
 pub fn of_a_step(before: &Server, input: &Input, after: &Reaction) -> Checked {
     monotone(before, input, &after.server)?;
     log_in_memory(&after.server)?;
@@ -51,7 +51,8 @@ pub fn of_a_step(before: &Server, input: &Input, after: &Reaction) -> Checked {
     Ok(())
 }
 
-/// Checks that no state regresses: on disk never, in memory only by a crash.
+/// Checks that durable state regresses only when the disk is lost, and in-memory state only on a
+/// restart.
 fn monotone(before: &Server, input: &Input, after: &Server) -> Checked {
     if matches!(input, Input::LoseDisk) {
         return Ok(());
@@ -71,13 +72,16 @@ fn log_in_memory(server: &Server) -> Checked {
             entry.id.index < node.first_index()
                 || node.term_at(entry.id.index) == Some(entry.id.term)
         });
-    check(same, "what is in memory goes to disk", || format!("{node:?} but {planned:?}"))?;
-    check(node.membership() == planned.configuration(), "the log tells the membership", || {
+    check(same, "the log in memory matches the log being written", || {
+        format!("{node:?} but {planned:?}")
+    })?;
+    check(node.membership() == planned.configuration(), "the membership matches the log", || {
         format!("{:?} is in force under {planned:?}", node.membership())
     })
 }
 
-/// What a leader must and must not do.
+/// Checks that a leader's log ends in its own term, that the leader only appends, and that it
+/// accepts no proposal during a leadership transfer.
 fn leader(before: &Server, input: &Input, after: &Reaction) -> Checked {
     let (old, new) = (&before.node, &after.server.node);
     if new.role() != Role::Leader {
@@ -94,17 +98,20 @@ fn leader(before: &Server, input: &Input, after: &Reaction) -> Checked {
         entry.id.index <= has.base.last.index || has.entry(entry.id.index) == Some(entry)
     });
     check(kept, "leaders only append", || format!("{had:?} became {has:?}"))?;
-    let hands_over = old.status().transferring_to.is_some();
+    let is_transferring = old.status().transferring_to.is_some();
     let took = has.entries.iter().any(|entry| {
         entry.id.index > had.last().index && matches!(entry.payload, Payload::Command(_))
     });
-    check(!(hands_over && took), "no proposal is taken while handing over", || {
-        format!("{} took one by {input:?}", before.id)
-    })
+    check(
+        !(is_transferring && took),
+        "no proposal is accepted during a leadership transfer",
+        || format!("{} accepted a proposal on {input:?}", before.id),
+    )
 }
 
-/// A member that may be needed as leader campaigns when its timer fires: every voter of the
-/// committed configuration, even if an uncommitted change removes it (thesis §4.2.2).
+/// Checks that every voter of the committed configuration campaigns on an election timeout. That
+/// includes a voter that an uncommitted change removes, since it may be needed as leader (thesis
+/// §4.2.2).
 fn campaigns(before: &Server, after: &Reaction) -> Checked {
     let (old, new) = (&before.node, &after.server.node);
     let needed = old.membership_at(old.committed()).is_voter(before.id);
@@ -112,12 +119,12 @@ fn campaigns(before: &Server, after: &Reaction) -> Checked {
         && old.applied_index() >= old.first_index().prev()
         && old.role() != Role::Leader;
     check(!(needed && able) || new.role() != Role::Follower, "voters campaign", || {
-        format!("{} stays silent as a {:?}", before.id, new.role())
+        format!("{} does not campaign, and remains a {:?}", before.id, new.role())
     })
 }
 
-/// A member votes for the first voter that requests it with a complete log, if no leader is known,
-/// even if it does not know yet that it is a voter itself (etcd#10998).
+/// Checks that a follower without a leader grants its vote to the first eligible candidate with an
+/// up-to-date log. It must do so even before it learns that it is a voter itself (etcd#10998).
 fn vote_given(before: &Server, message: &Message, after: &Reaction) -> Checked {
     let Body::RequestVote { last, pre_vote, .. } = message.body else { return Ok(()) };
     let old = &before.node;
@@ -129,11 +136,11 @@ fn vote_given(before: &Server, message: &Message, after: &Reaction) -> Checked {
         && old.may_vote()
         && !old.membership().removed.contains(&message.from)
         && (may_lead && last >= before.last());
-    let yes = |said: &Message| {
-        said.to == message.from && said.body == Body::Vote { granted: true, pre_vote }
+    let grants_vote = |reply: &Message| {
+        reply.to == message.from && reply.body == Body::Vote { granted: true, pre_vote }
     };
     let given = if pre_vote {
-        after.sent.iter().any(yes)
+        after.sent.iter().any(grants_vote)
     } else {
         after.server.node.status().vote == Some(message.from)
     };
@@ -144,24 +151,32 @@ fn vote_given(before: &Server, message: &Message, after: &Reaction) -> Checked {
 /// §4.2.3, §9.6).
 fn message_obeyed(before: &Server, message: &Message, after: &Reaction) -> Checked {
     let (old, new) = (&before.node, &after.server.node);
-    let told = || format!("{message:?} to {:?}", old.status());
-    let question = matches!(message.body, Body::RequestVote { pre_vote: true, .. });
+    let detail = || format!("{message:?} to {:?}", old.status());
+    let is_pre_vote_request = matches!(message.body, Body::RequestVote { pre_vote: true, .. });
     let grant = matches!(message.body, Body::Vote { granted: true, pre_vote: true });
-    let moved = new.term() > old.term();
-    check(!(question && moved), "a question changes no term", told)?;
+    let term_rose = new.term() > old.term();
+    check(
+        !(is_pre_vote_request && term_rose),
+        "a pre-vote request does not change the term",
+        detail,
+    )?;
     if message.term < old.term() && !grant && !matches!(message.body, Body::Refused { .. }) {
-        check(old.status() == new.status(), "a message of the past has no effect", told)?;
+        check(
+            old.status() == new.status(),
+            "a message from an earlier term has no effect",
+            detail,
+        )?;
     }
     let of_no_term = matches!(
         message.body,
         Body::TimeoutNow | Body::AskMembers | Body::Members { .. } | Body::Removed { .. }
     );
-    let commands = !matches!(message.body, Body::RequestVote { .. })
+    let imposes_term = !matches!(message.body, Body::RequestVote { .. })
         && !of_no_term
         && !grant
         && old.membership().members().contains(&message.from);
-    if commands && message.term > old.term() {
-        check(new.term() >= message.term, "a higher term is followed", told)?;
+    if imposes_term && message.term > old.term() {
+        check(new.term() >= message.term, "a higher term is adopted", detail)?;
     }
     if let Body::RequestVote { transfer: false, pre_vote, .. } = message.body {
         let in_leader_lease = match old.role() {
@@ -169,13 +184,13 @@ fn message_obeyed(before: &Server, message: &Message, after: &Reaction) -> Check
             Role::Follower => old.leader().is_some() && before.hears,
             Role::PreCandidate | Role::Candidate => false,
         };
-        let yes = |said: &Message| {
-            said.to == message.from && said.body == Body::Vote { granted: true, pre_vote }
+        let grants_vote = |reply: &Message| {
+            reply.to == message.from && reply.body == Body::Vote { granted: true, pre_vote }
         };
-        let news = old.status().vote != Some(message.from) || message.term > old.term();
-        let helped = after.sent.iter().any(yes) && (pre_vote || news);
-        let refused = !helped && !moved;
-        check(refused || !in_leader_lease, "the leader lease refuses candidates", told)?;
+        let is_new_vote = old.status().vote != Some(message.from) || message.term > old.term();
+        let helped = after.sent.iter().any(grants_vote) && (pre_vote || is_new_vote);
+        let refused = !helped && !term_rose;
+        check(refused || !in_leader_lease, "the leader lease refuses candidates", detail)?;
     }
     Ok(())
 }

@@ -30,16 +30,16 @@ pub struct SystemState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     Deliver(u8),
-    /// Arrives, and stays in flight.
+    /// Delivers the message, and keeps a copy in flight.
     Duplicate(u8),
     Drop(u8),
     Timeout(u8),
     Tick(u8),
     Heartbeat(u8),
     Silence(u8),
-    /// The first becomes a candidate by the pre-votes of a set.
+    /// `PreVote(server, voters)` makes `server` a candidate. `voters` is a bit mask.
     PreVote(u8, u8),
-    /// The first becomes leader by the votes of a set.
+    /// `Elect(server, voters)` makes `server` the leader. `voters` is a bit mask.
     Elect(u8, u8),
     Propose(u8),
     Read(u8),
@@ -49,10 +49,10 @@ pub enum Action {
     LinkLost(u8, u8),
     Transfer(u8, u8),
     Compact(u8),
-    /// One of the changes of the rules.
+    /// `Change(server, index)` requests the membership change at `index` in `Rules::changes`.
     Change(u8, u8),
     LoseDisk(u8),
-    /// The first rejoins, as instructed by the second.
+    /// `Rejoin(server, peer)` restarts `server` on an empty disk, in the current term of `peer`.
     Rejoin(u8, u8),
 }
 
@@ -67,7 +67,7 @@ impl SystemState {
             let birth = if joins { Configuration::default() } else { rules.initial.clone() };
             let mut durable = Durable::new(birth);
             if let Some((owner, entries)) = &rules.logs {
-                // It led term 1, by everybody's vote.
+                // Every member voted for `owner` in term 1.
                 durable.hard_state.term = Term(1);
                 durable.hard_state.vote = Some(*owner);
                 if *owner == id {
@@ -85,7 +85,8 @@ impl SystemState {
         &self.servers[at].server
     }
 
-    /// One fingerprint for all states that differ only in the numbering of members.
+    /// The state's fingerprint. States that differ only in the numbering of members get the same
+    /// one.
     pub fn fingerprint(&self, interner: &Interner) -> Fingerprint {
         let disk_term = |part: &Arc<Interned>| part.server.durable.hard_state.term;
         let term = self.servers.iter().map(disk_term).min().unwrap_or_default();
@@ -93,15 +94,15 @@ impl SystemState {
             let mut out = StateEncoder::new(names, Ticks::Ignore);
             self.ghost.encode(&mut out, term);
             self.spent.iter().for_each(|times| out.number(u64::from(*times)));
-            // Sums: neither servers nor messages have any order.
+            // Add the fingerprints up, so that the order of servers and messages does not matter.
             let parts = self.servers.iter().map(|part| part.fingerprints[at]);
             let packets = self.net.iter().map(|packet| packet.fingerprints[at].rotate_left(1));
             parts.chain(packets).fold(fingerprint::of(out.list()), u128::wrapping_add)
         });
-        renamed.min().expect("no renaming is one, too")
+        renamed.min().expect("the identity permutation always exists")
     }
 
-    /// Everything that can happen next.
+    /// The actions that are enabled in this state.
     pub fn actions(&self, rules: &Rules) -> Vec<Action> {
         let mut actions = Vec::new();
         for (at, packet) in (0u8..).zip(&self.net) {
@@ -123,14 +124,15 @@ impl SystemState {
         actions
     }
 
-    /// Whether `at` accepts the sender of `packet` as the member that it claims to be. No member
-    /// has recorded another's first directory, so only the configuration decides.
-    fn listens(&self, at: usize, packet: &Packet) -> bool {
+    /// Whether server `at` accepts the data directory id of the sender of `packet`. In the model,
+    /// members do not record their peers' first directories, so only the configuration decides.
+    fn accepts_sender(&self, at: usize, packet: &Packet) -> bool {
         let named = &self.server(at).node.membership().directories;
         is_current(named, None, packet.message.from, Some(packet.directory))
     }
 
-    /// Whether `at` has applied that the member at `lost` has another data directory.
+    /// Whether server `at` has applied the configuration that names the new data directory of
+    /// server `lost`.
     fn knows_directory(&self, at: usize, lost: usize) -> bool {
         let (node, lost) = (&self.server(at).node, self.server(lost));
         let applied = node.membership_at(node.applied_index());
@@ -177,7 +179,8 @@ impl SystemState {
             }
         }
         if server.node.leader().is_some() {
-            // Else it is refused on the spot.
+            // Submit requests only where a leader is known. Other servers would refuse them at
+            // once.
             add(Budget::Proposals, Action::Propose(me));
             add(Budget::Reads, Action::Read(me));
         }
@@ -193,7 +196,7 @@ impl SystemState {
         }
     }
 
-    /// The state after `action`. None: it could not happen, or leads out of bounds.
+    /// The state after `action`. `None` if the action is impossible or exceeds the search's bounds.
     pub fn after(&self, action: Action, interner: &Interner) -> Checked<Option<(Self, Events)>> {
         let mut next = Step { system: self.clone(), interner, events: Vec::new() };
         if !next.take(action)? {
@@ -203,7 +206,7 @@ impl SystemState {
         let terms_max = interner.rules.terms_max;
         let beyond = system.servers.iter().any(|part| part.server.node.term().0 > terms_max);
         if !interner.rules.keeps_stale {
-            system.sweep();
+            system.drop_stale_messages();
         }
         let fits = system.net.len() <= interner.rules.in_flight_max && !beyond;
         Ok(fits.then_some((system, events)))
@@ -211,7 +214,7 @@ impl SystemState {
 
     /// Drops messages that can no longer have an effect: responses from a term older than the one
     /// on their receiver's disk.
-    fn sweep(&mut self) {
+    fn drop_stale_messages(&mut self) {
         let servers = &self.servers;
         self.net.retain(|packet| {
             let message = &packet.message;
@@ -230,7 +233,7 @@ impl SystemState {
     }
 }
 
-/// A step under way.
+/// A transition in progress: the state being changed, and the events so far.
 pub struct Step<'a> {
     pub system: SystemState,
     pub interner: &'a Interner,
@@ -257,7 +260,7 @@ impl Step<'_> {
                 self.report_snapshot(&packet, false)?;
                 Ok(true)
             }
-            Action::Timeout(at) => self.paid(Budget::Timeouts, at, &Input::Timeout),
+            Action::Timeout(at) => self.spend_and_feed(Budget::Timeouts, at, &Input::Timeout),
             Action::PreVote(at, with) => {
                 spend(self, Budget::Timeouts);
                 self.elect(usize::from(at), with, true)
@@ -266,14 +269,14 @@ impl Step<'_> {
                 spend(self, Budget::Timeouts);
                 self.elect(usize::from(at), with, false)
             }
-            Action::Tick(at) => self.paid(Budget::Ticks, at, &Input::Tick),
-            Action::Heartbeat(at) => self.paid(Budget::Heartbeats, at, &Input::Heartbeat),
-            Action::Silence(at) => self.paid(Budget::Silences, at, &Input::Silence),
-            Action::Propose(at) => self.paid(Budget::Proposals, at, &Input::Propose),
-            Action::Read(at) => self.paid(Budget::Reads, at, &Input::Read),
+            Action::Tick(at) => self.spend_and_feed(Budget::Ticks, at, &Input::Tick),
+            Action::Heartbeat(at) => self.spend_and_feed(Budget::Heartbeats, at, &Input::Heartbeat),
+            Action::Silence(at) => self.spend_and_feed(Budget::Silences, at, &Input::Silence),
+            Action::Propose(at) => self.spend_and_feed(Budget::Proposals, at, &Input::Propose),
+            Action::Read(at) => self.spend_and_feed(Budget::Reads, at, &Input::Read),
             Action::DiskDone(at) => self.feed_and_send(at, &Input::DiskDone),
             Action::Crash(at, done) => {
-                self.paid(Budget::Crashes, at, &Input::Crash(usize::from(done)))
+                self.spend_and_feed(Budget::Crashes, at, &Input::Crash(usize::from(done)))
             }
             Action::LinkLost(at, peer) => {
                 spend(self, Budget::LinkLosses);
@@ -285,8 +288,8 @@ impl Step<'_> {
                 let to = self.system.server(usize::from(to)).id;
                 self.feed_and_send(at, &Input::Transfer(to))
             }
-            Action::Compact(at) => self.paid(Budget::Compactions, at, &Input::Compact),
-            Action::LoseDisk(at) => self.paid(Budget::Losses, at, &Input::LoseDisk),
+            Action::Compact(at) => self.spend_and_feed(Budget::Compactions, at, &Input::Compact),
+            Action::LoseDisk(at) => self.spend_and_feed(Budget::Losses, at, &Input::LoseDisk),
             Action::Rejoin(at, other) => {
                 let term = self.system.server(usize::from(other)).node.term();
                 self.feed_and_send(at, &Input::Rejoin(term))
@@ -300,7 +303,7 @@ impl Step<'_> {
     }
 
     /// Feeds an input that uses up one unit of `budget`.
-    fn paid(&mut self, budget: Budget, at: u8, input: &Input) -> Checked<bool> {
+    fn spend_and_feed(&mut self, budget: Budget, at: u8, input: &Input) -> Checked<bool> {
         self.system.spent[budget as usize] += 1;
         self.feed_and_send(at, input)
     }
@@ -318,7 +321,7 @@ impl Step<'_> {
     /// Delivers `packet`; false if it had no effect.
     pub fn deliver(&mut self, packet: &Packet) -> Checked<bool> {
         let to = packet.message.to.get() - 1;
-        if !self.system.listens(to as usize, packet) {
+        if !self.system.accepts_sender(to as usize, packet) {
             return self.report_snapshot(packet, false).map(|()| true);
         }
         let matters = self.feed_and_send(to as u8, &Input::Message(packet.message.clone()))?;
@@ -326,7 +329,7 @@ impl Step<'_> {
         Ok(matters)
     }
 
-    /// The sender of a snapshot learns whether it arrived.
+    /// If `packet` is a snapshot, reports to its sender whether it arrived.
     fn report_snapshot(&mut self, packet: &Packet, ok: bool) -> Checked<()> {
         let Body::InstallSnapshot { meta } = &packet.message.body else { return Ok(()) };
         let input = Input::SnapshotSent { to: packet.message.to, ok, upto: meta.last.index };
@@ -354,32 +357,40 @@ impl Step<'_> {
         }
         for packet in done.sent.iter().filter(|sent| sent.message.body == Body::TimeoutNow) {
             let target = packet.message.to.get() as usize - 1;
-            let (theirs, own) =
-                (self.system.server(target).durable.last(), self.system.server(at).last());
-            check(theirs >= own, "who is told to campaign has everything", || {
-                format!("{:?}, but it has {theirs} of {own}", packet.message)
-            })?;
+            let target_last = self.system.server(target).durable.last();
+            let leader_last = self.system.server(at).last();
+            check(
+                target_last >= leader_last,
+                "a transfer target has the leader's whole log",
+                || {
+                    format!(
+                        "{:?}, but the target has {target_last} of {leader_last}",
+                        packet.message
+                    )
+                },
+            )?;
         }
         Ok(Some(done.sent.clone()))
     }
 
-    /// An election in one step: all timers have expired, and the set `with` gives `at` its
-    /// pre-votes and, unless `pre_vote_only`, its votes. All other messages of it are lost.
+    /// Runs an election in one step, as if all timers had expired. The servers in the bit mask
+    /// `with` give server `at` their pre-votes and, unless `pre_vote_only`, their votes. Requests
+    /// of these rounds to other servers are lost.
     pub fn elect(&mut self, at: usize, with: u8, pre_vote_only: bool) -> Checked<bool> {
         let concerned = with | 1 << at;
-        for one in (0..self.system.servers.len()).filter(|one| concerned & 1 << one != 0) {
-            self.flush(one)?;
-            let node = &self.system.server(one).node;
+        for voter in (0..self.system.servers.len()).filter(|voter| concerned & 1 << voter != 0) {
+            self.flush(voter)?;
+            let node = &self.system.server(voter).node;
             let input = match node.leader() {
                 Some(_) if node.role() == Role::Leader => Input::Silence,
                 Some(leader) => Input::LinkLost(leader),
                 None => continue,
             };
-            // Its reply is lost.
-            self.feed(one, &input)?;
+            // Make the server give up its current leader, and drop the messages that it sends.
+            self.feed(voter, &input)?;
         }
         let wanted = if pre_vote_only { Role::Candidate } else { Role::Leader };
-        // A member that is a term behind only learns the term in the first attempt.
+        // Campaign twice: a member that is a term behind only learns the term in the first attempt.
         for _ in 0..2 {
             self.campaign(at, concerned, pre_vote_only)?;
             if self.system.server(at).node.role() == wanted {
@@ -390,8 +401,8 @@ impl Step<'_> {
     }
 
     fn campaign(&mut self, at: usize, concerned: u8, pre_vote_only: bool) -> Checked<()> {
-        let mut said = self.feed(at, &Input::Timeout)?.unwrap_or_default();
-        while let Some(packet) = said.pop() {
+        let mut outbox = self.feed(at, &Input::Timeout)?.unwrap_or_default();
+        while let Some(packet) = outbox.pop() {
             let prompt = match &packet.message.body {
                 Body::RequestVote { pre_vote, .. } | Body::Vote { pre_vote, .. } => {
                     *pre_vote || !pre_vote_only
@@ -401,11 +412,11 @@ impl Step<'_> {
             let to = packet.message.to.get() as usize - 1;
             if !prompt {
                 self.system.net.push(packet);
-            } else if concerned & 1 << to != 0 && self.system.listens(to, &packet) {
+            } else if concerned & 1 << to != 0 && self.system.accepts_sender(to, &packet) {
                 let input = Input::Message(packet.message.clone());
-                said.extend(self.feed(to, &input)?.unwrap_or_default());
+                outbox.extend(self.feed(to, &input)?.unwrap_or_default());
                 if !pre_vote_only {
-                    said.extend(self.flush(to)?);
+                    outbox.extend(self.flush(to)?);
                 }
             }
         }
@@ -414,10 +425,10 @@ impl Step<'_> {
 
     /// Makes all pending writes durable, and returns the messages that this releases.
     pub fn flush(&mut self, at: usize) -> Checked<Vec<Arc<Packet>>> {
-        let mut said = Vec::new();
+        let mut outbox = Vec::new();
         while let Some(sent) = self.feed(at, &Input::DiskDone)? {
-            said.extend(sent);
+            outbox.extend(sent);
         }
-        Ok(said)
+        Ok(outbox)
     }
 }

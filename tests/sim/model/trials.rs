@@ -8,7 +8,7 @@ use crate::model::search::{self, Limits};
 use crate::model::specs::{self, Preset};
 use crate::model::{counterexample, mutants};
 
-/// Enough for every bug; most die within a few thousand.
+/// A state limit large enough to detect every mutant. Most need only a few thousand states.
 pub const STATES_FOR_A_MUTANT: usize = 400_000;
 
 pub fn all() -> Vec<Trial> {
@@ -29,16 +29,20 @@ fn keeps_all_invariants(preset: &Preset) -> Result<(), Failed> {
     let limits = Limits { states, threads: 1, mutant: None, progress: None };
     let found = search::run(&preset.rules, limits);
     if let Some(example) = &found.violation {
-        return Err(counterexample::tell(&preset.rules, example).into());
+        return Err(counterexample::report(&preset.rules, example).into());
     }
-    // A sample ends before the deep goals.
+    // Check the goals only in a full run. A shortened run stops before it reaches the deep ones.
     let missed = if sweep::is_whole() { preset.missed(&found) } else { Vec::new() };
-    if missed.is_empty() { Ok(()) } else { Err(format!("never met: {missed:?}").into()) }
+    if missed.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("goals and marks not reached: {missed:?}").into())
+    }
 }
 
 fn is_found(mutant: Mutant) -> Result<(), Failed> {
     match mutants::kill(mutant, STATES_FOR_A_MUTANT, 1) {
         Some(_) => Ok(()),
-        None => Err(format!("{} lives: {}", mutant.name(), mutant.what()).into()),
+        None => Err(format!("mutant {} survived: {}", mutant.name(), mutant.what()).into()),
     }
 }
