@@ -14,8 +14,8 @@ use raft_node::proto::mvccpb;
 
 use super::ledger::{Begun, Expected, Ledger, value};
 
-/// A planned request, with times in milliseconds. The store is one list of writes; a fault places a
-/// request in that list before its call.
+/// A planned request, with times in milliseconds. The store orders requests by `effect`. An
+/// `effect` earlier than `called` simulates a faulty store.
 #[derive(Clone, Debug)]
 struct Plan {
     is_write: bool,
@@ -26,8 +26,8 @@ struct Plan {
 
 fn plans() -> impl Strategy<Value = Vec<Plan>> {
     let early = prop_oneof![12 => Just(0_u64), 1 => 1..60_u64];
-    let one = (any::<bool>(), 0..12_u64, 1..30_u64, 0..=100_u64, early);
-    prop::collection::vec(one, 2..40).prop_map(|requests| {
+    let request = (any::<bool>(), 0..12_u64, 1..30_u64, 0..=100_u64, early);
+    prop::collection::vec(request, 2..40).prop_map(|requests| {
         let mut called = 100;
         let mut plans = Vec::new();
         for (is_write, pause, duration, percent, early) in requests {
@@ -39,14 +39,15 @@ fn plans() -> impl Strategy<Value = Vec<Plan>> {
     })
 }
 
-/// What a request is waiting for.
+/// The ledger's record of a request in flight.
 enum Pending {
     Write(Begun),
     Read(Expected),
 }
 
-/// The verdicts of the ledger and of the two checkers.
-fn judged(plans: &[Plan]) -> (u64, Verdict, Verdict) {
+/// Runs `plans`. Returns the ledger's count of stale responses, the revision checker's verdict, and
+/// the register checker's verdict.
+fn verdicts(plans: &[Plan]) -> (u64, Verdict, Verdict) {
     let place = |at: usize| (plans[at].effect, at);
     let before = |at: usize| {
         let earlier = |other: &usize| plans[*other].is_write && place(*other) < place(at);
@@ -92,7 +93,7 @@ fn judged(plans: &[Plan]) -> (u64, Verdict, Verdict) {
                     let shown = newest.revision <= revision(at);
                     let kv = shown.then(|| stored(&ledger, &expected));
                     ledger.read_answered(0, expected, kv.as_ref(), revision(at));
-                    let kvs: Vec<kv::KeyValue> = kv.into_iter().map(as_kept).collect();
+                    let kvs: Vec<kv::KeyValue> = kv.into_iter().map(from_proto).collect();
                     let count = i64::from(shown);
                     let revision = revision(at);
                     Answer::Range(kv::RangeResponse { revision, kvs, more: false, count })
@@ -116,7 +117,7 @@ fn stored(ledger: &Ledger, expected: &Expected) -> mvccpb::KeyValue {
     }
 }
 
-fn as_kept(kv: mvccpb::KeyValue) -> kv::KeyValue {
+fn from_proto(kv: mvccpb::KeyValue) -> kv::KeyValue {
     kv::KeyValue {
         key: kv.key,
         create_revision: kv.create_revision,
@@ -132,9 +133,10 @@ fn ledger_finds_a_violation_exactly_where_the_checkers_do() {
     let config = ProptestConfig { cases: CASES, failure_persistence: None, ..Default::default() };
     let [sound, broken] = [Cell::new(0), Cell::new(0)];
     let outcome = TestRunner::new(config).run(&plans(), |plans| {
-        let (stale, by_revisions, by_values) = judged(&plans);
+        let (stale, by_revisions, by_values) = verdicts(&plans);
         prop_assert_eq!(stale == 0, by_revisions == Verdict::Linearizable, "{:?}", by_revisions);
-        // The checker by values detects fewer violations.
+        // The register checker detects fewer violations, so check only that the ledger finds those
+        // too.
         let is_violation = matches!(by_values, Verdict::Violation(_));
         prop_assert!(!is_violation || stale > 0, "{:?}", by_values);
         let count = if stale == 0 { &sound } else { &broken };
@@ -143,7 +145,10 @@ fn ledger_finds_a_violation_exactly_where_the_checkers_do() {
     });
     outcome.unwrap_or_else(|why| panic!("{why}"));
     let both = [sound.get(), broken.get()];
-    assert!(both.iter().all(|count| *count > CASES / 10), "sound and broken: {both:?}");
+    assert!(
+        both.iter().all(|count| *count > CASES / 10),
+        "too few linearizable or too few violating cases: {both:?}"
+    );
 }
 
 trials![ledger_finds_a_violation_exactly_where_the_checkers_do,];

@@ -1,4 +1,4 @@
-//! Small histories, each with the error that its test names, or with none.
+//! Small hand-written histories that the checkers must accept or reject.
 
 use bytes::Bytes;
 use harness::checkers::{
@@ -19,14 +19,14 @@ fn bytes(text: &str) -> Bytes {
 struct Example(History);
 
 impl Example {
-    fn tell(mut self, called: u64, request: Request, outcome: Outcome) -> Self {
+    fn record(mut self, called: u64, request: Request, outcome: Outcome) -> Self {
         let id = self.0.call(ClientId(0), Time(called), request);
         self.0.operations[id.0].outcome = outcome;
         self
     }
 
     fn answered(self, (called, at): (u64, u64), request: Request, answer: Answer) -> Self {
-        self.tell(called, request, Outcome::Returned { at: Time(at), answer })
+        self.record(called, request, Outcome::Returned { at: Time(at), answer })
     }
 
     fn put(self, span: (u64, u64), key: &str, value: &str, revision: i64) -> Self {
@@ -35,14 +35,14 @@ impl Example {
     }
 
     fn lost_put(self, called: u64, key: &str, value: &str) -> Self {
-        self.tell(called, put(key, value), Outcome::Unknown)
+        self.record(called, put(key, value), Outcome::Unknown)
     }
 
     fn get(self, span: (u64, u64), revision: i64, found: Found<'_>) -> Self {
-        self.get_so(span, revision, found, Freshness::Linearizable)
+        self.get_with(span, revision, found, Freshness::Linearizable)
     }
 
-    fn get_so(
+    fn get_with(
         self,
         span: (u64, u64),
         revision: i64,
@@ -69,28 +69,29 @@ impl Example {
         register::check(&self.0).expect_linearizable();
     }
 
-    /// Asserts that the checker by revision finds a violation.
+    /// Asserts that the revision checker finds a violation.
     #[track_caller]
-    fn breaks_the_order(&self) {
+    fn fails_revision_check(&self) {
         let verdict = revisions::check(&self.0, None);
         assert!(matches!(verdict, Verdict::Violation(_)), "{verdict:?}");
     }
 
-    /// Asserts that the checker by key finds a violation.
+    /// Asserts that the per-key register checker finds a violation.
     #[track_caller]
-    fn breaks_the_register(&self) {
+    fn fails_register_check(&self) {
         let verdict = register::check(&self.0);
         assert!(matches!(verdict, Verdict::Violation(_)), "{verdict:?}");
     }
 
     #[track_caller]
-    fn breaks(&self) {
-        self.breaks_the_order();
-        self.breaks_the_register();
+    fn fails_both_checks(&self) {
+        self.fails_revision_check();
+        self.fails_register_check();
     }
 }
 
-/// A key, and what it held: value, creation, modification, version.
+/// The result of a read: the key and, if it exists, its value, create revision, mod revision and
+/// version.
 type Found<'a> = (&'a str, Option<(&'a str, i64, i64, i64)>);
 
 fn kv(key: &str, (value, create, modified, version): (&str, i64, i64, i64)) -> KeyValue {
@@ -114,7 +115,7 @@ fn delete(key: &str) -> Request {
     Request::Write(Command::DeleteRange(delete))
 }
 
-/// `k` is `a`, then `b`, one after the other.
+/// A history that sets key `k` to `a` and then to `b`.
 fn two_writes() -> Example {
     Example::default().put((0, 10), "k", "a", 2).put((20, 30), "k", "b", 3)
 }
@@ -129,66 +130,66 @@ fn linearizable_history_is_accepted() {
 }
 
 fn stale_read_is_rejected() {
-    two_writes().get((31, 40), 2, A).breaks();
+    two_writes().get((31, 40), 2, A).fails_both_checks();
 }
 
 fn non_monotonic_reads_are_rejected() {
     let example = two_writes().put((40, 90), "k", "c", 4);
-    example.get((50, 60), 4, C).get((61, 70), 3, B).breaks();
+    example.get((50, 60), 4, C).get((61, 70), 3, B).fails_both_checks();
 }
 
 fn lost_write_is_rejected() {
-    two_writes().get((31, 40), 3, A).breaks();
-    two_writes().get((31, 40), 3, ("k", None)).breaks();
+    two_writes().get((31, 40), 3, A).fails_both_checks();
+    two_writes().get((31, 40), 3, ("k", None)).fails_both_checks();
 }
 
 fn duplicated_write_is_rejected() {
     let twice = ("k", Some(("a", 2, 4, 3)));
-    two_writes().get((31, 40), 4, twice).breaks();
+    two_writes().get((31, 40), 4, twice).fails_both_checks();
 }
 
 fn read_of_future_write_is_rejected() {
     let example = Example::default().get((0, 10), 2, A).put((20, 30), "k", "a", 2);
-    example.breaks();
+    example.fails_both_checks();
 }
 
 fn read_of_unwritten_value_is_rejected() {
-    two_writes().get((31, 40), 4, ("k", Some(("z", 2, 4, 3)))).breaks();
+    two_writes().get((31, 40), 4, ("k", Some(("z", 2, 4, 3)))).fails_both_checks();
 }
 
 fn writes_out_of_real_time_order_are_rejected() {
     let example = Example::default().put((0, 10), "k", "a", 3).put((20, 30), "k", "b", 2);
-    example.breaks_the_order();
-    two_writes().get((40, 50), 3, A).breaks();
+    example.fails_revision_check();
+    two_writes().get((40, 50), 3, A).fails_both_checks();
 }
 
 fn two_writes_of_one_revision_are_rejected() {
-    two_writes().put((20, 30), "other", "x", 3).breaks_the_order();
+    two_writes().put((20, 30), "other", "x", 3).fails_revision_check();
 }
 
 fn revision_without_write_is_rejected() {
-    two_writes().put((40, 50), "k", "c", 5).breaks_the_order();
+    two_writes().put((40, 50), "k", "c", 5).fails_revision_check();
 }
 
 fn unanswered_write_takes_effect_at_most_once() {
     let example = || two_writes().lost_put(5, "k", "c");
     example().holds();
     example().get((31, 40), 3, B).get((60, 70), 4, C).holds();
-    example().get((31, 40), 4, C).get((60, 70), 3, B).breaks();
+    example().get((31, 40), 4, C).get((60, 70), 3, B).fails_both_checks();
     let again = ("k", Some(("c", 2, 6, 5)));
     let after = example().get((31, 40), 4, C).put((41, 50), "k", "d", 5);
-    after.get((51, 60), 6, again).breaks();
+    after.get((51, 60), 6, again).fails_both_checks();
 }
 
 fn unanswered_write_has_no_effect_before_its_call() {
     let example = two_writes().get((31, 40), 4, C).lost_put(50, "k", "c");
-    example.breaks();
+    example.fails_both_checks();
 }
 
 fn definitely_refused_write_has_no_effect() {
     let outcome = Outcome::NoEffect { at: Time(25) };
-    let example = two_writes().tell(15, put("k", "c"), outcome);
-    example.get((31, 40), 4, C).breaks();
+    let example = two_writes().record(15, put("k", "c"), outcome);
+    example.get((31, 40), 4, C).fails_both_checks();
 }
 
 fn later_responses_disambiguate_unanswered_writes() {
@@ -199,7 +200,7 @@ fn later_responses_disambiguate_unanswered_writes() {
     example().put((40, 50), "k", "d", 5).get((60, 70), 5, written).holds();
     example().put((40, 50), "k", "d", 5).get((60, 70), 5, passed_by).holds();
     let neither = ("k", Some(("d", 2, 5, 2)));
-    example().put((40, 50), "k", "d", 5).get((60, 70), 5, neither).breaks_the_order();
+    example().put((40, 50), "k", "d", 5).get((60, 70), 5, neither).fails_revision_check();
 }
 
 fn log_decides_outcome_of_unanswered_writes() {
@@ -226,36 +227,36 @@ fn log_decides_outcome_of_unanswered_writes() {
 
 fn serializable_reads_may_be_stale_but_not_wrong() {
     let late =
-        |revision, found| two_writes().get_so((40, 50), revision, found, Freshness::Serializable);
+        |revision, found| two_writes().get_with((40, 50), revision, found, Freshness::Serializable);
     late(2, A).holds();
     late(1, ("k", None)).holds();
-    late(3, A).breaks_the_order();
-    late(2, B).breaks_the_order();
-    let early = two_writes().get_so((0, 5), 3, B, Freshness::Serializable);
-    early.breaks_the_order();
+    late(3, A).fails_revision_check();
+    late(2, B).fails_revision_check();
+    let early = two_writes().get_with((0, 5), 3, B, Freshness::Serializable);
+    early.fails_revision_check();
 }
 
 fn only_serializable_reads_may_predate_the_history() {
     let begun = || Example(History { base: 46, ..History::new() });
     let past = ("x", Some(("of another test", 40, 40, 1)));
     let later = |example: Example| example.put((20, 30), "x", "a", 47);
-    later(begun().get_so((0, 10), 45, past, Freshness::Serializable)).holds();
-    later(begun().get_so((0, 10), 46, ("x", None), Freshness::Serializable)).holds();
-    later(begun().get_so((0, 10), 45, past, Freshness::Linearizable)).breaks_the_order();
-    later(begun().get_so((0, 10), 46, past, Freshness::Serializable)).breaks_the_order();
+    later(begun().get_with((0, 10), 45, past, Freshness::Serializable)).holds();
+    later(begun().get_with((0, 10), 46, ("x", None), Freshness::Serializable)).holds();
+    later(begun().get_with((0, 10), 45, past, Freshness::Linearizable)).fails_revision_check();
+    later(begun().get_with((0, 10), 46, past, Freshness::Serializable)).fails_revision_check();
 }
 
 fn deletions_take_effect_exactly_once() {
     let gone = || two_writes().delete((40, 50), "k", 1, 4);
     gone().get((60, 70), 4, ("k", None)).delete((80, 90), "k", 0, 4).holds();
-    gone().get((60, 70), 4, B).breaks();
-    gone().delete((60, 70), "k", 1, 5).breaks();
+    gone().get((60, 70), 4, B).fails_both_checks();
+    gone().delete((60, 70), "k", 1, 5).fails_both_checks();
     gone().put((60, 70), "k", "c", 5).get((80, 90), 5, ("k", Some(("c", 5, 5, 1)))).holds();
-    gone().put((60, 70), "k", "c", 5).get((80, 90), 5, C).breaks_the_order();
+    gone().put((60, 70), "k", "c", 5).get((80, 90), 5, C).fails_revision_check();
 }
 
-/// If `k` is `expected` then `k` and `other` become `value`.
-fn swap(expected: &str, value: &str) -> TxnRequest {
+/// A transaction that sets the keys `k` and `other` to `value` if `k` equals `expected`.
+fn compare_and_swap(expected: &str, value: &str) -> TxnRequest {
     let write = |key: &str| match put(key, value) {
         Request::Write(Command::Put(put)) => RequestOp::Put(put),
         other => panic!("{other:?}"),
@@ -279,27 +280,32 @@ fn swapped(revision: i64, succeeded: bool) -> Answer {
     Answer::Written(Response::Txn(TxnResponse { revision, succeeded, responses }))
 }
 
-fn a_swap_happens_if_and_only_if_its_comparison_held() {
-    let request = |expected| Request::Write(Command::Txn(swap(expected, "c")));
+fn compare_and_swap_writes_if_and_only_if_its_comparison_holds() {
+    let request = |expected| Request::Write(Command::Txn(compare_and_swap(expected, "c")));
     let done = || two_writes().answered((40, 50), request("b"), swapped(4, true));
     done().get((60, 70), 4, C).get((60, 70), 4, ("other", Some(("c", 4, 4, 1)))).holds();
     two_writes().answered((40, 50), request("a"), swapped(3, false)).get((60, 70), 3, B).holds();
-    two_writes().answered((40, 50), request("a"), swapped(4, true)).breaks();
-    two_writes().answered((40, 50), request("b"), swapped(3, false)).breaks();
+    two_writes().answered((40, 50), request("a"), swapped(4, true)).fails_both_checks();
+    two_writes().answered((40, 50), request("b"), swapped(3, false)).fails_both_checks();
 }
 
 fn partial_transaction_is_rejected() {
-    let request = Request::Write(Command::Txn(swap("b", "c")));
+    let request = Request::Write(Command::Txn(compare_and_swap("b", "c")));
     let done = two_writes().answered((40, 50), request, swapped(4, true));
-    done.get((60, 70), 4, C).get((60, 70), 4, ("other", None)).breaks();
+    done.get((60, 70), 4, C).get((60, 70), 4, ("other", None)).fails_both_checks();
 }
 
-fn an_unanswered_swap_happens_where_its_comparison_holds() {
-    let example =
-        || two_writes().tell(5, Request::Write(Command::Txn(swap("a", "c"))), Outcome::Unknown);
+fn unanswered_compare_and_swap_applies_only_while_its_comparison_holds() {
+    let example = || {
+        two_writes().record(
+            5,
+            Request::Write(Command::Txn(compare_and_swap("a", "c"))),
+            Outcome::Unknown,
+        )
+    };
     example().get((31, 40), 3, B).holds();
-    // After `b` it finds no `a` to swap.
-    example().get((31, 40), 3, B).get((50, 60), 4, C).breaks();
+    // Once `k` is `b`, the comparison with `a` fails, so the transaction cannot write `c`.
+    example().get((31, 40), 3, B).get((50, 60), 4, C).fails_both_checks();
 }
 
 fn only_compacted_revisions_may_be_refused() {
@@ -320,13 +326,13 @@ fn only_compacted_revisions_may_be_refused() {
     compacted().answered((31, 39), read(2), found(A)).holds();
     compacted().answered((31, 45), read(2), refused(Error::Compacted)).holds();
     compacted().answered((60, 70), read(4), refused(Error::FutureRevision)).holds();
-    compacted().answered((60, 70), read(2), found(A)).breaks_the_order();
-    compacted().answered((31, 39), read(2), refused(Error::Compacted)).breaks_the_order();
-    compacted().answered((60, 70), read(3), refused(Error::Compacted)).breaks_the_order();
-    compacted().answered((60, 70), read(3), refused(Error::FutureRevision)).breaks_the_order();
+    compacted().answered((60, 70), read(2), found(A)).fails_revision_check();
+    compacted().answered((31, 39), read(2), refused(Error::Compacted)).fails_revision_check();
+    compacted().answered((60, 70), read(3), refused(Error::Compacted)).fails_revision_check();
+    compacted().answered((60, 70), read(3), refused(Error::FutureRevision)).fails_revision_check();
 }
 
-fn exhausted_search_does_not_pass() {
+fn search_that_exceeds_its_budget_is_undecided() {
     let verdict = register::check_within(&two_writes().get((31, 40), 3, B).0, 1);
     assert!(matches!(verdict, Verdict::Undecided(_)), "{verdict:?}");
 }
@@ -334,14 +340,14 @@ fn exhausted_search_does_not_pass() {
 fn violation_names_key_and_nearby_responses() {
     let example = two_writes().get((31, 40), 2, A).put((50, 60), "k", "later", 4);
     let Verdict::Violation(what) = register::check(&example.0) else {
-        panic!("a stale read");
+        panic!("the stale read was not reported");
     };
     assert!(what.contains("first 3 answers") && what.contains("b\"k\""), "{what}");
-    assert!(!what.contains("later"), "what came after the fault is left out: {what}");
+    assert!(!what.contains("later"), "the report lists operations after the violation: {what}");
 }
 
-/// Twenty of forty unanswered writes made revisions 4 to 23, which are all read later. If those
-/// reads were checked only at their own time, there would be too many orders to try.
+/// Twenty of forty unanswered writes created revisions 4 to 23, and each revision is read later.
+/// The checker must use these historical reads early, or it has too many write orders to try.
 fn historical_reads_disambiguate_unanswered_writes() {
     let mut example = two_writes();
     for number in 0..40 {
@@ -378,11 +384,11 @@ trials![
     serializable_reads_may_be_stale_but_not_wrong,
     only_serializable_reads_may_predate_the_history,
     deletions_take_effect_exactly_once,
-    a_swap_happens_if_and_only_if_its_comparison_held,
+    compare_and_swap_writes_if_and_only_if_its_comparison_holds,
     partial_transaction_is_rejected,
-    an_unanswered_swap_happens_where_its_comparison_holds,
+    unanswered_compare_and_swap_applies_only_while_its_comparison_holds,
     only_compacted_revisions_may_be_refused,
-    exhausted_search_does_not_pass,
+    search_that_exceeds_its_budget_is_undecided,
     violation_names_key_and_nearby_responses,
     historical_reads_disambiguate_unanswered_writes,
 ];

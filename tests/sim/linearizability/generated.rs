@@ -15,7 +15,8 @@ fn store_histories_are_accepted_with_and_without_log() {
     }
 }
 
-/// Most are decided; where too many writes are unanswered the search may give up, but never err.
+/// At least 90 % of the histories must get a verdict. With too many unanswered writes the checker
+/// may give up, but it must never report a violation.
 fn unanswered_writes_are_inferred_from_effects_without_log() {
     let mut decided = 0;
     for seed in sweep::seeds(SEEDS) {
@@ -40,7 +41,7 @@ fn one_altered_response_is_rejected() {
         registers += u64::from(register::check(&told.history) != Verdict::Linearizable);
     }
     let is_seen = registers > 0 || !sweep::is_whole();
-    assert!(is_seen, "values that nobody wrote are seen without revisions too");
+    assert!(is_seen, "the register checker detected none of the altered responses");
 }
 
 fn every_store_mutant_is_killed() {
@@ -110,7 +111,7 @@ fn components_reach_their_coverage_marks() {
     let hits = testpoints::take_hits();
     let missed: Vec<&Mark> =
         components::MARKS.iter().filter(|mark| !hits.contains_key(mark)).collect();
-    assert!(missed.is_empty(), "never taken: {missed:?} of {hits:?}");
+    assert!(missed.is_empty(), "coverage marks not reached: {missed:?}; reached: {hits:?}");
 }
 
 trials![

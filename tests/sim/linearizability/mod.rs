@@ -1,5 +1,5 @@
-//! Tests of the checkers: histories that are linearizable and histories that are not, written by
-//! hand and generated, and the bugs of the production store that the checkers must find.
+//! Tests of the linearizability checkers. They must classify hand-written and generated histories
+//! correctly, and detect the mutants of the production store.
 
 use libtest_mimic::Trial;
 

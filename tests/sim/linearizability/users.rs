@@ -1,5 +1,5 @@
-//! Histories by hand in which users gain and lose permissions, each with the fault that its test
-//! names, or with none.
+//! Hand-written histories in which users gain and lose permissions. The revision checker must
+//! accept or reject each one.
 
 use bytes::Bytes;
 use harness::checkers::{
@@ -57,7 +57,7 @@ impl Example {
             .administer((3, 4), AuthRequest::Enable { secret: "secret".into() })
     }
 
-    fn tell(
+    fn record(
         mut self,
         (called, at): Span,
         sender: Sender,
@@ -70,7 +70,7 @@ impl Example {
     }
 
     fn administer(mut self, span: Span, request: AuthRequest) -> Self {
-        self.accounts.change(&request).expect("it can be done");
+        self.accounts.change(&request).expect("the auth change is valid");
         let response = AuthResponse {
             revision: self.revision,
             auth_revision: self.accounts.revision(),
@@ -79,7 +79,7 @@ impl Example {
         let command = Command::Auth(request);
         self.log.push((self.revision, command.clone()));
         let answer = Answer::Written(Response::Auth(response));
-        self.tell(span, user("root"), Request::Write(command), answer)
+        self.record(span, user("root"), Request::Write(command), answer)
     }
 
     fn put(mut self, span: Span, sender: Sender) -> Self {
@@ -87,11 +87,11 @@ impl Example {
         self.log.push((self.revision, put()));
         let response = PutResponse { revision: self.revision, prev_kv: None };
         let answer = Answer::Written(Response::Put(response));
-        self.tell(span, sender, Request::Write(put()), answer)
+        self.record(span, sender, Request::Write(put()), answer)
     }
 
     fn refused(self, span: Span, sender: Sender, request: Request, error: Error) -> Self {
-        self.tell(span, sender, request, Answer::Refused { error, revision: None })
+        self.record(span, sender, request, Answer::Refused { error, revision: None })
     }
 
     /// Reads `k` after it was put once.
@@ -104,7 +104,7 @@ impl Example {
             ..KeyValue::default()
         };
         let response = RangeResponse { revision: 2, kvs: vec![kv], more: false, count: 1 };
-        self.tell(span, sender, read("k", freshness), Answer::Range(response))
+        self.record(span, sender, read("k", freshness), Answer::Range(response))
     }
 
     #[track_caller]
@@ -175,7 +175,7 @@ fn unanswered_auth_change_applies_once_observed() {
     let example = || {
         let mut example = Example::new().administer((10, 11), revoke());
         example.history.call_as(user("root"), ClientId(0), Time(20), grant());
-        let Request::Write(command) = grant() else { unreachable!("it is one") };
+        let Request::Write(command) = grant() else { unreachable!("a grant is a write") };
         example.log.push((example.revision, command));
         example
     };
@@ -183,18 +183,18 @@ fn unanswered_auth_change_applies_once_observed() {
         example.refused(span, user("ann"), Request::Write(put()), Error::PermissionDenied)
     };
     refused(example(), (50, 60)).holds();
-    let mut told = example();
+    let mut observed = example();
     let request = self::grant("ann", "r");
-    told.accounts.change(&request).expect("it can be done");
+    observed.accounts.change(&request).expect("the auth change is valid");
     // The repeated request changes nothing, and reports the existing state.
     let response = AuthResponse {
-        revision: told.revision,
-        auth_revision: told.accounts.revision(),
+        revision: observed.revision,
+        auth_revision: observed.accounts.revision(),
         answer: AuthAnswer::Done,
     };
     let answer = Answer::Written(Response::Auth(response));
-    let told = told.tell((30, 40), user("root"), grant(), answer);
-    refused(told, (50, 60)).breaks();
+    let observed = observed.record((30, 40), user("root"), grant(), answer);
+    refused(observed, (50, 60)).breaks();
 }
 
 fn anonymous_requests_pass_only_while_auth_is_off() {
@@ -216,13 +216,13 @@ fn comparison_of_unreadable_key_is_rejected() {
         }],
         ..TxnRequest::default()
     };
-    let told = |key| {
+    let comparing = |key| {
         let response = TxnResponse { revision: 1, succeeded: true, responses: Vec::new() };
         let request = Request::ReadTxn(compare(key), FRESH);
-        Example::new().tell((10, 11), user("ann"), request, Answer::ReadTxn(response))
+        Example::new().record((10, 11), user("ann"), request, Answer::ReadTxn(response))
     };
-    told("k").holds();
-    told("l").breaks();
+    comparing("k").holds();
+    comparing("l").breaks();
 }
 
 fn auth_changes_are_not_checked_without_log() {
