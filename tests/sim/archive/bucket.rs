@@ -14,29 +14,30 @@ use crate::rng::Rng;
 
 pub struct Server {
     pub objects: RefCell<BTreeMap<String, Bytes>>,
-    /// One request in this many fails: 1 is an outage, and 0 none.
+    /// One request in this many fails. 1 means a total outage, and 0 means no failures.
     pub fails_one_in: Cell<u64>,
     pub forbids_deletion: Cell<bool>,
-    /// A put beyond this size of all objects is refused.
+    /// The bucket refuses a put that would raise the total size of its objects above this limit.
     pub capacity_bytes: Cell<usize>,
     /// A lifecycle rule deletes objects of this age.
     pub lifetime: Cell<Duration>,
-    /// The time that the put of a part takes.
+    /// How long the upload of each `.part` object takes.
     pub part_delay: Cell<Duration>,
     /// Whether an unencrypted object may follow an encrypted one.
     pub expects_plain_text: Cell<bool>,
     pub puts: Cell<u64>,
-    /// One for each page, as S3 bills them.
+    /// The number of list requests. Each page counts as one request, as on an S3 bill.
     pub listings: Cell<u64>,
     pub page_names: Cell<u64>,
     is_encrypted: Cell<bool>,
     created: RefCell<BTreeMap<String, Instant>>,
-    /// Puts that take effect at a later time, whatever their sender was told.
+    /// Delayed copies of puts. Each takes effect at its time, even if the original request failed.
     delayed: RefCell<Vec<(Instant, String, Bytes)>>,
     rng: RefCell<Rng>,
 }
 
-/// A client. That of a check meets no fault, and lets no time pass.
+/// A client of the bucket. The test's own checks use a client without `meets_faults`, whose
+/// requests neither fail nor take time.
 pub struct Client {
     pub server: Rc<Server>,
     pub meets_faults: bool,
@@ -75,7 +76,7 @@ impl Server {
             let is_plain = path.rsplit('-').nth(1) == Some("00000000");
             let was_encrypted = self.is_encrypted.replace(!is_plain);
             let is_leak = is_plain && was_encrypted && !self.expects_plain_text.get();
-            assert!(!is_leak, "plain text after encryption: {path}");
+            assert!(!is_leak, "an unencrypted object followed an encrypted one: {path}");
         }
         if self.lifetime.get() < Duration::MAX {
             self.created.borrow_mut().insert(path.clone(), Instant::now());
@@ -94,7 +95,8 @@ impl Client {
         counter.set(counter.get() + if self.meets_faults { requests } else { 0 });
     }
 
-    /// One way of a request: to the server, or back.
+    /// Simulates the network trip of a request or a response: adds latency, and may fail. Also
+    /// applies the delayed puts and lifecycle deletions that are due.
     async fn travel(&self) -> Result<(), Error> {
         if !self.meets_faults {
             return Ok(());

@@ -1,5 +1,6 @@
-//! The archive, from a seed and on tokio's paused clock: leaders change and crash while the bucket
-//! fails. Whatever a listing offers must restore to the state that the cluster had.
+//! Seeded simulation of the archive, on tokio's paused clock. Leaders change and crash while bucket
+//! requests fail. Every point that the archive lists as restorable must restore to the state that
+//! the cluster had at that point.
 
 mod bucket;
 mod storage;
@@ -28,29 +29,29 @@ pub fn trials() -> Vec<Trial> {
     }
     trials![
         failovers_and_failed_requests_leave_no_gap,
-        offered_revisions_restore_under_all_faults,
+        every_listed_revision_is_restorable_under_all_faults,
         long_outage_is_reported_as_a_gap,
         lost_or_damaged_object_is_never_passed_over,
         late_entries_refuse_a_restore_by_time,
         rolled_back_cluster_begins_another_history,
         emptied_cluster_begins_another_history,
-        cluster_leaves_a_history_that_its_copy_continues,
+        cluster_begins_a_new_history_when_its_copy_continues_the_old_one,
         verification_replaces_a_damaged_chain,
-        replay_is_compared_with_the_leaders_store,
+        replay_that_differs_from_the_leaders_store_is_reported,
         retention_keeps_its_period_and_the_newest_chain,
         idle_cluster_uploads_only_heartbeats,
-        rotated_key_restores_the_latest_state_alone,
+        latest_state_needs_only_the_new_key_after_a_rotation,
         log_lists_each_revision_of_its_window_once,
         trust::new_history_without_the_key_uploads_nothing,
         trust::followers_report_a_key_that_they_lack,
-        trust::two_clusters_at_one_url_need_a_named_history,
-        trust::successor_of_a_stopped_cluster_needs_no_name,
-        trust::wrong_clock_gives_the_right_state_or_a_refusal,
+        trust::restore_must_name_a_history_when_two_clusters_share_a_url,
+        trust::restore_selects_the_successor_of_a_stopped_cluster_by_default,
+        trust::restore_by_time_is_correct_or_refused_after_a_clock_error,
         trust::clock_far_ahead_expires_nothing,
         storage::full_bucket_expires_its_old_objects,
-        storage::quiet_cluster_outlives_a_lifecycle_rule,
-        storage::slow_bucket_pins_no_history,
-        storage::spool_gives_its_disk_space_to_the_log,
+        storage::idle_cluster_stays_restorable_under_a_bucket_lifecycle_rule,
+        storage::slow_upload_pins_compacted_revisions_only_without_spool_space,
+        storage::spooled_upload_is_aborted_and_retried_when_disk_space_is_low,
         storage::listings_are_fewer_than_uploads_at_any_retention,
     ]
 }
@@ -68,7 +69,8 @@ fn run(seed: u64, scenario: Pin<Box<dyn Future<Output = ()> + '_>>) -> Outcome {
     })
 }
 
-/// Writes, with a fault of a member in between. A crash keeps at least `log_entries` of the log.
+/// Alternates a random member fault with a few writes, `rounds` times. A crashed member restarts
+/// from a snapshot at least `log_entries` before the end of the log.
 async fn write_under_faults(world: &mut World, rounds: u64, log_entries: u64) {
     for _ in 0..rounds {
         let (id, count) = (world.rng.below(3) as usize, world.rng.below(12));
@@ -95,7 +97,7 @@ pub fn failovers_and_failed_requests_leave_no_gap() -> Outcome {
     })
 }
 
-fn offered_revisions_restore_under_all_faults() -> Outcome {
+fn every_listed_revision_is_restorable_under_all_faults() -> Outcome {
     simulate(8, async |mut world| {
         world.feed_bytes = 1500;
         world.settings.retention = Duration::from_secs(30);
@@ -104,7 +106,7 @@ fn offered_revisions_restore_under_all_faults() -> Outcome {
         for _ in 0..8 {
             world.server.fails_one_in.set(world.rng.pick(&[0, 1, 5, 30]));
             write_under_faults(&mut world, 8, 0).await;
-            assert!(!world.check().await.is_empty(), "nothing restores");
+            assert!(!world.check().await.is_empty(), "the archive has no restorable range");
         }
         world.server.fails_one_in.set(0);
         world.idle(130).await;
@@ -135,7 +137,8 @@ fn long_outage_is_reported_as_a_gap() -> Outcome {
         let (catalog, lost) = (world.newest().await, &world.log[100]);
         let ranges = catalog.ranges();
         for target in [Target::Time(lost.time_ms), Target::Revision(lost.at.revision)] {
-            let failure = world.restore(&catalog, target).await.expect_err("in the gap");
+            let failure =
+                world.restore(&catalog, target).await.expect_err("the target is in the gap");
             assert_eq!((failure.before, failure.after), (Some(ranges[0].to), Some(ranges[1].from)));
         }
     })
@@ -146,14 +149,16 @@ pub fn lost_or_damaged_object_is_never_passed_over() -> Outcome {
         world.start_at(0).await;
         world.write(25).await;
         world.idle(2).await;
-        let (whole, segments) = (world.server.objects.take(), 1..5);
+        let whole = world.server.objects.take();
+        let segments = 1..5;
         for (path, bytes) in whole.iter().take(segments.end).skip(segments.start) {
             for damaged in [None, Some(bytes.slice(1..))] {
                 world.server.objects.replace(whole.clone());
                 world.server.objects.borrow_mut().remove(path);
                 world.check().await;
                 world.server.objects.borrow_mut().extend(damaged.map(|cut| (path.clone(), cut)));
-                let (catalog, last) = (world.newest().await, &world.log[world.log.len() - 1]);
+                let catalog = world.newest().await;
+                let last = &world.log[world.log.len() - 1];
                 for target in [Target::Latest, Target::Time(last.time_ms)] {
                     let failure = world.restore(&catalog, target).await.expect_err(path);
                     let nearest = failure.before.expect("the nearest point");
@@ -195,7 +200,8 @@ pub fn rolled_back_cluster_begins_another_history() -> Outcome {
         world.start_at(0).await;
         world.write(10).await;
         let saved = world.head().index;
-        // First a plain restart. Then equal indexes, terms and revisions; then a shorter log.
+        // Round 1 is a plain restart. Round 2 rolls back and writes other values at the same
+        // indexes, terms and revisions. Round 3 rolls back and leaves the log shorter.
         for (values, histories) in [(&["a", "z"][..], 1), (&["b", "z"], 2), (&[], 3)] {
             world.server.fails_one_in.set(1);
             world.start_at(saved).await;
@@ -215,7 +221,8 @@ fn emptied_cluster_begins_another_history() -> Outcome {
         world.start_at(0).await;
         world.write(10).await;
         world.server.fails_one_in.set(1);
-        (world.settings.writer, world.feed_bytes) = (Writer(10), 1000);
+        world.settings.writer = Writer(10);
+        world.feed_bytes = 1000;
         world.settings.retention = Duration::from_secs(10);
         world.start_at(0).await;
         let old = world.server.paths("");
@@ -229,13 +236,14 @@ fn emptied_cluster_begins_another_history() -> Outcome {
     })
 }
 
-fn cluster_leaves_a_history_that_its_copy_continues() -> Outcome {
+fn cluster_begins_a_new_history_when_its_copy_continues_the_old_one() -> Outcome {
     simulate(1, async |mut world| {
         let mut copy = World::new(1);
         world.start_at(0).await;
         world.write(10).await;
         world.idle(2).await;
-        (copy.server, copy.log) = (Rc::clone(&world.server), world.log.clone());
+        copy.server = Rc::clone(&world.server);
+        copy.log.clone_from(&world.log);
         copy.start_at(world.head().index).await;
         copy.write(10).await;
         world.write(30).await;
@@ -256,11 +264,14 @@ fn verification_replaces_a_damaged_chain() -> Outcome {
             world.idle(12).await;
             let report = world.report(0);
             assert!(report.verified_ms.is_some() && report.is_replayed == (replay_bytes > 0));
-            let base = world.server.paths(".base").pop().expect("a base");
+            let base = world.server.paths(".base").pop().expect("a base snapshot");
             world.server.objects.borrow_mut().insert(base, "garbage".into());
             world.idle(20).await;
             assert!(world.report(0).error.is_some_and(|error| error.contains("damaged")));
-            world.restore(&world.newest().await, Target::Latest).await.expect("a new base");
+            world
+                .restore(&world.newest().await, Target::Latest)
+                .await
+                .expect("a new base snapshot");
             world.idle(20).await;
             assert_eq!(world.report(0).error, None);
         }
@@ -270,7 +281,7 @@ fn verification_replaces_a_damaged_chain() -> Outcome {
     })
 }
 
-fn replay_is_compared_with_the_leaders_store() -> Outcome {
+fn replay_that_differs_from_the_leaders_store_is_reported() -> Outcome {
     simulate(1, async |mut world| {
         world.start_at(0).await;
         world.write(10).await;
@@ -278,7 +289,7 @@ fn replay_is_compared_with_the_leaders_store() -> Outcome {
         world.elect(0);
         world.idle(3).await;
         let failure = world.restore(&world.newest().await, Target::Latest).await;
-        assert!(matches!(failure.expect_err("another hash").error, Error::Mismatch(_)));
+        assert!(matches!(failure.expect_err("the hashes differ").error, Error::Mismatch(_)));
         world.idle(12).await;
         assert!(world.report(0).error.is_some_and(|error| error.contains("differs")));
     })
@@ -318,7 +329,7 @@ fn idle_cluster_uploads_only_heartbeats() -> Outcome {
     })
 }
 
-fn rotated_key_restores_the_latest_state_alone() -> Outcome {
+fn latest_state_needs_only_the_new_key_after_a_rotation() -> Outcome {
     simulate(1, async |mut world| {
         let (old, new) = ("1".repeat(64), "2".repeat(64));
         for file in ["none".to_owned(), format!("{old}\nnone"), format!("{new}\n{old}\nnone")] {
@@ -330,7 +341,7 @@ fn rotated_key_restores_the_latest_state_alone() -> Outcome {
         assert_eq!(world.check_complete().await.len(), 1);
         let catalog = world.newest().await;
         world.key_file = new;
-        world.restore(&catalog, Target::Latest).await.expect("a base with the new key");
+        world.restore(&catalog, Target::Latest).await.expect("the new key is sufficient");
         world.key_file = old;
         let failure = world.restore(&catalog, Target::Latest).await.expect_err("the old key");
         assert!(matches!(failure.error, Error::UnknownKey(..)) && failure.before.is_some());
@@ -357,7 +368,8 @@ fn log_lists_each_revision_of_its_window_once() -> Outcome {
         let since = Some(Target::Time(world.now_ms()));
         world.write(10).await;
         world.idle(3).await;
-        let (after, before_gap) = (last + 1..=world.head().revision, world.head().revision);
+        let before_gap = world.head().revision;
+        let after = last + 1..=before_gap;
         assert_eq!(world.changes(Window { since, until: None }).await, (after.collect(), 0));
 
         world.server.fails_one_in.set(1);

@@ -12,7 +12,8 @@ use super::{Outcome, simulate};
 
 pub fn full_bucket_expires_its_old_objects() -> Outcome {
     simulate(3, async |mut world| {
-        // With the small feed, the wait also leaves a gap that only a new base closes.
+        // The smaller feed overflows while the bucket is full. That leaves a gap, after which the
+        // archive needs a new base snapshot.
         world.feed_bytes = world.rng.pick(&[2000, 1 << 20]);
         world.settings.retention = Duration::from_secs(40);
         world.server.forbids_deletion.set(true);
@@ -28,9 +29,10 @@ pub fn full_bucket_expires_its_old_objects() -> Outcome {
     })
 }
 
-pub fn quiet_cluster_outlives_a_lifecycle_rule() -> Outcome {
+pub fn idle_cluster_stays_restorable_under_a_bucket_lifecycle_rule() -> Outcome {
     simulate(1, async |mut world| {
-        // As in the manual, the rule exceeds the retention by more than the age of a base.
+        // Follow the manual: the lifecycle rule's age limit exceeds the retention by more than the
+        // maximum age of a base snapshot.
         world.settings.retention = Duration::from_mins(2);
         world.server.lifetime.set(Duration::from_mins(4));
         world.server.forbids_deletion.set(true);
@@ -58,7 +60,7 @@ fn overwrite(world: &mut World) {
     world.commit(term, Some(Command::Compact(CompactionRequest { revision })));
 }
 
-/// Starts an archive whose first base has several parts, each of which takes a minute.
+/// Starts an archive whose first base snapshot has several parts. Each takes a minute to upload.
 async fn start_slowly(world: &mut World) {
     world.feed_bytes = 200_000;
     world.server.fails_one_in.set(1);
@@ -73,8 +75,9 @@ async fn start_slowly(world: &mut World) {
     world.idle(5).await;
 }
 
-pub fn slow_bucket_pins_no_history() -> Outcome {
-    // The base waits on disk; in memory; or, without room for it, in the pinned store.
+pub fn slow_upload_pins_compacted_revisions_only_without_spool_space() -> Outcome {
+    // During its upload, the base snapshot is spooled on disk or in memory. If neither has room,
+    // the upload reads from the store, which pins compacted revisions.
     for (disk_bytes, memory_bytes, is_pinned) in
         [(u64::MAX, 0, false), (0, u64::MAX, false), (0, 0, true)]
     {
@@ -97,14 +100,14 @@ pub fn slow_bucket_pins_no_history() -> Outcome {
     Ok(())
 }
 
-pub fn spool_gives_its_disk_space_to_the_log() -> Outcome {
+pub fn spooled_upload_is_aborted_and_retried_when_disk_space_is_low() -> Outcome {
     simulate(1, async |mut world| {
         start_slowly(&mut world).await;
-        for (free_bytes, gives_way) in [(600_000, false), (400_000, true)] {
+        for (free_bytes, is_aborted) in [(600_000, false), (400_000, true)] {
             world.free_disk_bytes.set(free_bytes);
             world.idle(3).await;
             let error = world.report(0).error;
-            assert_eq!(error.is_some_and(|error| error.contains("disk space")), gives_way);
+            assert_eq!(error.is_some_and(|error| error.contains("disk space")), is_aborted);
         }
         world.idle(300).await;
         let latest = world.restore(&world.newest().await, Target::Latest).await;
@@ -112,8 +115,8 @@ pub fn spool_gives_its_disk_space_to_the_log() -> Outcome {
     })
 }
 
-/// The uploads and the listings of an hour, after `earlier` segments and a new base. The settings
-/// are the defaults.
+/// Counts the uploads and the list requests of one hour with default settings. Before that hour,
+/// the cluster archives `earlier` segments and then a new base snapshot.
 async fn requests(world: &mut World, earlier: u64, is_idle: bool) -> (u64, u64) {
     world.settings.interval = Duration::from_secs(5);
     world.settings.retention = Duration::from_hours(7 * 24);
@@ -141,7 +144,7 @@ pub fn listings_are_fewer_than_uploads_at_any_retention() -> Outcome {
     let counts = RefCell::new(Vec::new());
     for (earlier, is_idle) in [(0, false), (1500, false), (0, true)] {
         simulate(1, async |mut world| {
-            // Small pages, so that the earlier segments fill many.
+            // Use small listing pages, so that the earlier segments fill many pages.
             world.server.page_names.set(100);
             let (uploads, listings) = requests(&mut world, earlier, is_idle).await;
             assert!(listings < uploads, "{uploads} uploads, {listings} listings");

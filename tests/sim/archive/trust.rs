@@ -1,5 +1,6 @@
-//! Missing keys, a second cluster and wrong clocks: a restore gives the state that was asked for,
-//! or refuses. The bucket itself fails a test on plain text after encryption.
+//! Tests with missing encryption keys, a second cluster and wrong clocks. A restore must return the
+//! requested state or be refused. The simulated bucket also panics if an unencrypted object follows
+//! an encrypted one.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -22,16 +23,18 @@ pub fn new_history_without_the_key_uploads_nothing() -> Outcome {
         world.idle(2).await;
         let objects = world.server.paths("");
         "none".clone_into(&mut world.key_file);
-        // A restart; older volumes; emptied volumes; a restored or forced cluster.
+        // The cases are: a restart, rolled-back volumes, emptied volumes, and a restored or forced
+        // cluster.
         for (index, writer, cluster_id) in [(11, 1, 7), (5, 1, 7), (0, 10, 7), (0, 20, 8)] {
-            (world.settings.writer, world.settings.cluster_id) = (Writer(writer), cluster_id);
+            world.settings.writer = Writer(writer);
+            world.settings.cluster_id = cluster_id;
             world.start_at(index).await;
             world.write(30).await;
             assert_eq!(world.server.paths(""), objects);
             assert!(reports(&world, 0, "uploads no plain text") && world.report(0).lag_ms > 0);
         }
         world.server.expects_plain_text.set(true);
-        // The explicit end of the encryption, and a later start without a key file.
+        // Turn encryption off explicitly, and then restart without any key.
         for file in [format!("none\n{key}"), "none".to_owned()] {
             world.key_file = file;
             world.start_at(world.head().index).await;
@@ -60,7 +63,8 @@ pub fn followers_report_a_key_that_they_lack() -> Outcome {
     })
 }
 
-/// A cluster with higher revisions than `first`, as after a restore with a bump, and its bucket.
+/// Makes `second` resemble a cluster restored from `first` with a revision bump: it gets another
+/// cluster id, higher revisions, and the same bucket.
 async fn restored_from(first: &World, mut second: World) -> World {
     second.settings.cluster_id = 8;
     second.settings.writer = Writer(10);
@@ -72,13 +76,14 @@ async fn restored_from(first: &World, mut second: World) -> World {
     second
 }
 
-pub fn two_clusters_at_one_url_need_a_named_history() -> Outcome {
+pub fn restore_must_name_a_history_when_two_clusters_share_a_url() -> Outcome {
     simulate(1, async |mut production| {
         let staging = World::new(2);
         production.start_at(0).await;
         production.write(10).await;
         let mut staging = restored_from(&production, staging).await;
-        // Neither its clock nor its oldest objects will show the overlap.
+        // Give staging a short retention and a fast clock, so that neither its oldest objects nor
+        // its timestamps show that both clusters wrote at the same time.
         staging.settings.retention = Duration::from_secs(30);
         (0..3).for_each(|id| staging.set_clock(id, 3600));
         let copied = production.head().revision;
@@ -87,10 +92,11 @@ pub fn two_clusters_at_one_url_need_a_named_history() -> Outcome {
             production.write(4).await;
             staging.write(4).await;
         }
-        assert!([&production, &staging].iter().all(|one| reports(one, 0, "another cluster")));
+        assert!([&production, &staging].iter().all(|world| reports(world, 0, "another cluster")));
         let catalogs = staging.catalogs().await;
-        let late_member = select(&catalogs, Target::Revision(copied), None).expect("before both");
-        assert_eq!(late_member.history, catalogs[0].history);
+        let selected = select(&catalogs, Target::Revision(copied), None)
+            .expect("the revision precedes the overlap");
+        assert_eq!(selected.history, catalogs[0].history);
 
         drop(production);
         staging.idle(500).await;
@@ -98,7 +104,7 @@ pub fn two_clusters_at_one_url_need_a_named_history() -> Outcome {
         let (catalogs, now_ms) = (staging.catalogs().await, staging.now_ms() + 3_600_000);
         let revision = staging.head().revision;
         for target in [Target::Latest, Target::Time(now_ms - 20_000), Target::Revision(revision)] {
-            let failure = select(&catalogs, target, None).expect_err("either may be meant");
+            let failure = select(&catalogs, target, None).expect_err("the history is ambiguous");
             assert!(matches!(failure.error, Error::Ambiguous(..)), "{failure}");
         }
         let named = select(&catalogs, Target::Latest, Some("2")).expect("a named history");
@@ -106,7 +112,7 @@ pub fn two_clusters_at_one_url_need_a_named_history() -> Outcome {
     })
 }
 
-pub fn successor_of_a_stopped_cluster_needs_no_name() -> Outcome {
+pub fn restore_selects_the_successor_of_a_stopped_cluster_by_default() -> Outcome {
     simulate(1, async |mut lost| {
         let successor = World::new(2);
         lost.start_at(0).await;
@@ -124,9 +130,10 @@ pub fn successor_of_a_stopped_cluster_needs_no_name() -> Outcome {
     })
 }
 
-/// The clock is wrong for less time than it is wrong by. Otherwise its stamps would run forward
-/// through some targets, and no restore could tell.
-pub fn wrong_clock_gives_the_right_state_or_a_refusal() -> Outcome {
+/// The clock error lasts for less time than its size (a 12 s error lasts under 12 s). With a longer
+/// error, timestamps would increase normally around some target times, so no restore could detect
+/// it.
+pub fn restore_by_time_is_correct_or_refused_after_a_clock_error() -> Outcome {
     simulate(24, async |mut world| {
         world.settings.interval = Duration::from_millis(world.rng.pick(&[300, 1000, 5000]));
         world.start_at(0).await;
@@ -136,8 +143,8 @@ pub fn wrong_clock_gives_the_right_state_or_a_refusal() -> Outcome {
         let (wrong, wrong_from_ms) = (world.rng.below(2) as usize, world.now_ms());
         world.set_clock(wrong, error_s);
         if world.rng.below(2) == 0 {
-            // The next leader writes a base.
-            let base = world.server.paths(".base").pop().expect("a base");
+            // Hide the base snapshot for a moment, so that the next leader writes a new one.
+            let base = world.server.paths(".base").pop().expect("a base snapshot");
             let kept = world.server.objects.borrow_mut().remove_entry(&base);
             world.put("before the base");
             world.elect(wrong);
@@ -166,10 +173,13 @@ pub fn wrong_clock_gives_the_right_state_or_a_refusal() -> Outcome {
             assert!(doubtful.contains(&time_ms), "{time_ms} is not in {doubtful:?}: {failure}");
             let Error::ClockRanBackwards(low, high) = failure.error else { continue };
             for revision in [low, high] {
-                world.restore(&catalog, Target::Revision(revision)).await.expect("an offer");
+                world
+                    .restore(&catalog, Target::Revision(revision))
+                    .await
+                    .expect("the suggested revision restores");
             }
         }
-        assert!(refused > 0, "the wrong clock has left no trace");
+        assert!(refused > 0, "no restore was refused despite the wrong clock");
     })
 }
 
@@ -178,13 +188,13 @@ pub fn clock_far_ahead_expires_nothing() -> Outcome {
         world.settings.retention = Duration::from_secs(100);
         world.start_at(0).await;
         world.write(280).await;
-        assert!(world.server.paths(".base").len() > 1, "something could expire");
+        assert!(world.server.paths(".base").len() > 1, "the test needs a chain that could expire");
         world.set_clock(1, 8 * 24 * 3600);
         world.elect(1);
         world.write(60).await;
         assert!(world.report(1).verified_ms.is_some());
         world.restore(&world.newest().await, Target::Revision(2)).await.expect("still retained");
-        // The stamps in the future do not end the retention either.
+        // Once the clock is corrected, objects with future timestamps must not block expiry.
         world.set_clock(1, 0);
         let revision = world.head().revision;
         world.write(900).await;

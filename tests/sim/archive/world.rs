@@ -1,5 +1,5 @@
-//! Three members with the production feed, uploader and state machine, on a log that the test
-//! commits. The state after every entry is noted, to compare each restore with.
+//! Three simulated members that run the production feed, uploader and state machine. The test
+//! commits log entries directly, and records the state after each entry to check restores against.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -85,13 +85,13 @@ impl Drop for Member {
 pub struct World {
     pub server: Rc<Server>,
     pub rng: Rng,
-    /// These three take effect when a member starts.
+    /// Changes to `settings`, `feed_bytes` and `key_file` take effect when a member starts.
     pub settings: Settings,
     pub feed_bytes: usize,
     pub key_file: String,
     pub free_disk_bytes: Rc<Cell<u64>>,
     clock_errors_ms: [Arc<AtomicI64>; 3],
-    /// By index, from 0.
+    /// The committed entries by log index. Element 0 holds the initial state.
     pub log: Vec<Committed>,
     pub leader: usize,
     reference: Machine,
@@ -101,7 +101,8 @@ pub struct World {
 
 impl World {
     pub fn new(seed: u64) -> Self {
-        let (reference, at) = (Machine::new(), Point { index: 0, term: 0, revision: 1 });
+        let reference = Machine::new();
+        let at = Point { index: 0, term: 0, revision: 1 };
         Self {
             server: Rc::new(Server::new(seed)),
             rng: Rng::new(seed, 0),
@@ -129,7 +130,7 @@ impl World {
         EPOCH_MS + self.began.elapsed().as_millis() as u64
     }
 
-    /// Makes the wall clock of a member wrong by this much.
+    /// Offsets the wall clock of member `id` by `error_s` seconds.
     pub fn set_clock(&self, id: usize, error_s: i64) {
         self.clock_errors_ms[id].store(error_s * 1000, Ordering::Relaxed);
     }
@@ -138,7 +139,7 @@ impl World {
         self.log[self.log.len() - 1].at
     }
 
-    /// Starts all members with the log up to `index`, and elects the first.
+    /// Starts all members with the log up to `index`, and elects member 0.
     pub async fn start_at(&mut self, index: u64) {
         self.log.truncate(index as usize + 1);
         self.reference = replayed(&self.log);
@@ -186,7 +187,7 @@ impl World {
         Member { consensus, machine, feed, applied, metrics, task }
     }
 
-    /// A leader that is cut off does not learn of its successor.
+    /// Makes member `id` the leader of a new term. A partitioned old leader keeps acting as leader.
     pub fn elect(&mut self, id: usize) {
         self.reconnect(id);
         self.leader = id;
@@ -237,7 +238,7 @@ impl World {
         self.commit(self.head().term, Some(Command::Put(put)));
     }
 
-    /// Commits random commands, about four in a second.
+    /// Commits `count` random commands, about four per second.
     pub async fn write(&mut self, count: u64) {
         for _ in 0..count {
             let command = self.command();
@@ -270,10 +271,13 @@ impl World {
 
     pub async fn idle(&self, seconds: u64) {
         sleep(Duration::from_secs(seconds)).await;
-        assert!(self.members.iter().all(|one| !one.task.is_finished()), "an uploader has panicked");
+        assert!(
+            self.members.iter().all(|member| !member.task.is_finished()),
+            "an uploader has panicked"
+        );
     }
 
-    /// Changes the leader's store behind the log's back, without a change of its revision.
+    /// Grants a lease in the leader's store only, bypassing the log. The revision does not change.
     pub fn corrupt_leader(&mut self) {
         self.commit(self.head().term, None);
         let grant = Command::LeaseGrant(LeaseGrantRequest { id: LeaseId(99), ttl_s: 60 });
@@ -281,7 +285,7 @@ impl World {
         apply(&mut machine, self.head(), Some(&grant));
     }
 
-    /// The leader's store, with the compacted history that a snapshot pins.
+    /// The size of the leader's store, including compacted revisions that a snapshot still pins.
     pub fn leader_bytes(&self) -> u64 {
         let mut machine = self.members[self.leader].machine.write().expect("a lock");
         while !machine.compact_step(1000) {}
@@ -305,7 +309,8 @@ impl World {
         self.catalogs().await.pop().expect("a history")
     }
 
-    /// Restores, and asserts that a result is the cluster's state at the target. Returns its index.
+    /// Restores `target`, and asserts that the result equals the cluster's state at that point.
+    /// Returns the log index of the restored state.
     pub async fn restore(
         &self,
         catalog: &Catalog,
@@ -314,7 +319,10 @@ impl World {
         let (archive, limits) = (self.archive(false), Limits::offline(None));
         let restored = archive::restore(&archive, catalog, target, limits, &mut |_, _| {}).await?;
         let index = restored.end.index as usize;
-        assert!(state_of(&restored.machine) == self.log[index].state, "{target}: another state");
+        assert!(
+            state_of(&restored.machine) == self.log[index].state,
+            "{target}: restored the wrong state"
+        );
         match target {
             Target::Latest => {}
             Target::Revision(revision) => assert_eq!(restored.end.revision, revision),
@@ -343,7 +351,8 @@ impl World {
         (revisions, gaps.expect("a replay").0.len())
     }
 
-    /// Restores every revision that the newest history offers, and a time in each second.
+    /// Restores every revision in the newest history's restorable ranges, and one point in time per
+    /// second. Returns the ranges.
     pub async fn check(&self) -> Vec<Range> {
         let catalog = self.newest().await;
         for Range { from, to } in catalog.ranges() {
@@ -352,7 +361,7 @@ impl World {
                 let index = index.unwrap_or_else(|why| panic!("revision {revision}: {why}"));
                 assert!(revision == to.revision || self.log[index + 1].at.revision > revision);
             }
-            // The states that a revision alone does not reach.
+            // Where several entries share a revision, restore the earlier ones by log index.
             for pair in self.log.windows(2) {
                 let Point { index, revision, .. } = pair[0].at;
                 let is_inside = from.revision < revision && revision < to.revision;
@@ -370,7 +379,7 @@ impl World {
         catalog.ranges()
     }
 
-    /// As [`check`](Self::check), and the archive must reach the last entry.
+    /// Like [`check`](Self::check), but also asserts that the last entry is archived.
     pub async fn check_complete(&self) -> Vec<Range> {
         let latest = self.restore(&self.newest().await, Target::Latest).await;
         assert_eq!(latest, Ok(self.log.len() - 1));
