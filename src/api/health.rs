@@ -23,12 +23,12 @@ use crate::raft::NodeId;
 /// open them.
 const PEER_WATCHES_MAX: usize = 256;
 
-/// A service name for `Check` that exists only on a member with a raised leader priority. The
-/// result is `SERVING` if the member is ready and is not waiting for a leadership transfer to it.
+/// A health service name that only a member with a raised leader priority knows. `Check` returns
+/// `SERVING` if that member is ready and is no longer waiting to become the leader.
 pub(super) const PREFERRED_LEADER: &str = "preferred-leader";
 
-/// A service name for `Check` that exists only while this member is forwarding a request to
-/// transfer leadership to `target`.
+/// The health service name with which the leader verifies a forwarded leadership transfer. This
+/// member knows the name only while it forwards a transfer to `target`.
 pub(super) fn transfer_to(target: NodeId) -> String {
     format!("transfer-to-{target}")
 }
@@ -46,7 +46,7 @@ enum Question {
     Unknown,
 }
 
-/// The health service of a port that also serves `services`.
+/// Implements `grpc.health.v1.Health` for one port. `services` lists that port's services.
 pub(super) struct HealthService {
     handle: Handle<NoStore>,
     services: &'static [&'static str],

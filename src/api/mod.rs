@@ -197,7 +197,7 @@ pub fn peer_routes(
     peer_routes_of(membership, dialer, request_vote, services)
 }
 
-/// Like [`peer_routes`], but also accepts a handle without a store, as the consensus thread has.
+/// Like [`peer_routes`], but also accepts the consensus thread's handle, which has no store.
 pub(crate) fn peer_routes_of<S>(
     membership: Membership<S>,
     dialer: Dialer,
@@ -219,7 +219,7 @@ pub(crate) fn peer_routes_of<S>(
     Routes::from(services.into_axum_router().layer(receive))
 }
 
-/// Adds reflection, in both versions that clients use. It lists only the services in `served`.
+/// Adds gRPC reflection (`v1` and `v1alpha`), which lists only the services in `served`.
 fn with_reflection(services: Routes, descriptors: &'static [u8], served: &[&str]) -> Routes {
     let builder = || {
         let builder = Builder::configure()

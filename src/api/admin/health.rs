@@ -32,7 +32,7 @@ async fn check(admin: &Admin, excluded: &[&str], serializable: bool) -> Result<(
     if !serializable && admin.server.require_leader().is_err() {
         return Err("RAFT NO LEADER".to_owned());
     }
-    // Report a member without data as healthy to a serializable check. That check is a liveness
+    // A member without data passes the serializable check, because that check is used as a liveness
     // probe, and a restart would not help.
     if serializable && admin.server.refuse_without_data().is_err() {
         return Ok(());

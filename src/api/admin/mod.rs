@@ -90,8 +90,8 @@ pub(crate) fn counting_router(
         .with_state(Admin { server, overview, versions, metrics: Arc::new(metrics), checks })
 }
 
-/// A route that answers HEAD and OPTIONS like GET: load balancers check with all three. The
-/// response has no CORS headers, so a browser's preflight permits nothing.
+/// Builds a route that answers HEAD and OPTIONS like GET, because load balancers probe with all
+/// three. The OPTIONS response has no CORS headers, so it permits no cross-origin request.
 fn readable<H, T>(handler: H) -> MethodRouter<Admin>
 where
     H: Handler<T, Admin>,

@@ -27,7 +27,7 @@ enum Check {
     SerializableRead,
     /// A client's linearizable read succeeds.
     LinearizableRead,
-    /// This release understands all committed entries.
+    /// Applying has not halted at a committed entry that this release is too old to understand.
     Apply,
     /// This member is a voter or a replica.
     NonLearner,
@@ -50,8 +50,8 @@ const READYZ: &[Check] = &[
 /// loading a snapshot, takes seconds per gigabyte.
 const WRITE_TIME_MAX: Duration = Duration::from_mins(5);
 
-/// Fails only if a hung write is locking the store. A write that is merely slow passes without a
-/// wait, because a restart would only apply it again.
+/// Fails if one write has locked the store for longer than `WRITE_TIME_MAX`. A merely slow write
+/// does not fail the check, because a restart would only repeat that write.
 fn store_is_readable(server: &Server) -> Result<(), String> {
     check_write_time(server.handle().store_gate().closed_for())
 }
@@ -206,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hung_write_fails_the_probe_and_a_long_one_does_not() {
+    fn probe_fails_only_if_a_write_locks_the_store_beyond_the_limit() {
         assert_eq!(check_write_time(Duration::from_mins(4)), Ok(()));
         let hung = check_write_time(Duration::from_mins(6));
         assert_eq!(hung, Err("the store has been locked by one write for 360 s".to_owned()));

@@ -131,7 +131,7 @@ async fn all_probes_pass_on_a_healthy_member() {
 }
 
 #[tokio::test]
-async fn v2_request_is_pointed_to_v3() {
+async fn v2_request_gets_404_with_a_hint_to_use_v3() {
     let (status, body) = get(&routes(|_| {}), "/v2/keys/greeting").await;
     assert!(status == 404 && body.contains("use v3"), "{status} {body}");
 }
@@ -210,7 +210,7 @@ async fn stopping_member_is_live_and_not_ready() {
 }
 
 #[tokio::test]
-async fn a_member_that_hangs_is_not_alive() {
+async fn stalled_event_loop_fails_livez() {
     let routes = routes(|status| status.alive = false);
     let (status, body) = get(&routes, "/livez").await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
@@ -218,14 +218,14 @@ async fn a_member_that_hangs_is_not_alive() {
 }
 
 #[tokio::test]
-async fn unknown_checks_are_not_found() {
+async fn unknown_probe_check_returns_404() {
     let routes = routes(|_| {});
     assert_eq!(get(&routes, "/readyz/nonsense").await.0, StatusCode::NOT_FOUND);
     assert_eq!(get(&routes, "/livez/linearizable_read").await.0, StatusCode::NOT_FOUND);
 }
 
 #[tokio::test]
-async fn every_path_accepts_only_methods_that_read() {
+async fn admin_routes_accept_only_get_head_and_options() {
     let routes = routes(|_| {});
     let paths = [
         "/",

@@ -163,8 +163,8 @@ fn address_in(urls: &[String], scheme: Scheme) -> Result<HostPort, Error> {
 }
 
 fn member(member: Member, schemes: Schemes) -> pb::Member {
-    // Keep a scheme that the address already has. A TLS member publishes its extra plain-text
-    // addresses that way.
+    // Add the default scheme only if the address has none. A TLS member publishes its extra
+    // plain-text addresses with an explicit scheme.
     let client_url =
         |addr: &String| if addr.contains("://") { addr.clone() } else { schemes.clients.url(addr) };
     pb::Member {

@@ -79,8 +79,8 @@ pub(crate) fn txn(request: pb::TxnRequest) -> Result<kv::TxnRequest, Status> {
     })
 }
 
-/// Whether a transaction may be served from possibly stale local state: it contains only
-/// serializable reads. As in etcd, a nested transaction rules that out.
+/// Whether the transaction contains only serializable reads, and so may be served from stale local
+/// state. As in etcd, a transaction with a nested transaction never qualifies.
 pub(crate) fn is_serializable(request: &pb::TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).all(|op| match &op.request {
         Some(Op::RequestRange(range)) => range.serializable,
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_conditions_are_refused() {
+    fn comparison_with_an_unknown_target_or_result_is_refused() {
         let mut unknown = condition(CompareTarget::Mod, None);
         unknown.target = 9;
         assert_eq!(compare(unknown).expect_err("refused").code(), Code::InvalidArgument);
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn txn_is_serializable_if_all_reads_are() {
+    fn txn_is_serializable_only_if_it_contains_only_serializable_reads() {
         let of =
             |success: Vec<_>, failure: Vec<_>| pb::TxnRequest { compare: vec![], success, failure };
         assert!(is_serializable(&of(vec![], vec![])));

@@ -226,7 +226,7 @@ impl Pace {
     }
 }
 
-/// Encodes `kv` as field `number`, up to the bytes of the value. The caller must append those.
+/// Encodes `kv` as field `number`, except for the value's bytes, which the caller must append.
 pub(crate) fn encode_key_value(number: u32, kv: &KeyValueRef<'_>, out: &mut Vec<u8>) {
     encode_head(number, key_value_len(kv), out);
     if !kv.key.is_empty() {

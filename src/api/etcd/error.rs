@@ -1,9 +1,10 @@
 //! Maps errors to gRPC statuses.
 //!
-//! Codes and texts are those of etcd, because its clients recognise errors by the exact text. Two
-//! codes differ: etcd sends "too many requests" and "not enough started members" with `UNKNOWN`,
-//! although its own table of errors has `RESOURCE_EXHAUSTED` and `FAILED_PRECONDITION`. The latter
-//! are used here; etcd's clients treat both in the same way.
+//! Codes and texts are those of etcd, because its clients recognise errors by the exact text.
+//!
+//! Two codes differ. "too many requests" has `RESOURCE_EXHAUSTED` here, and "not enough started
+//! members" has `FAILED_PRECONDITION`. etcd declares these codes but actually sends `UNKNOWN`. Its
+//! clients behave the same with either code.
 
 use tonic::{Code, Status};
 

@@ -107,7 +107,7 @@ struct KeepAlives {
     /// Becomes true when the member stops.
     stopping: watch::Receiver<bool>,
     /// Becomes true when the member has had no leader for too long. `None` if the client does not
-    /// require one.
+    /// require a leader.
     leaderless: Option<watch::Receiver<bool>>,
 }
 
@@ -151,7 +151,7 @@ impl KeepAlives {
             return Ok(());
         };
         let header = self.context.header_now(self.context.server.revision());
-        // Check the caller for every keep-alive, since each counts as a use of the token.
+        // Authenticate each keep-alive separately, so that each counts as a use of the token.
         let caller = self.caller.clone();
         let asked = self.context.server.lease_keep_alive(&caller, LeaseId(id)).await;
         let answer = asked.map_err(to_status)?;

@@ -22,8 +22,8 @@ impl LockService {
     }
 }
 
-/// The status for an `error` of a lock or an election. As in etcd, it has the usual text but the
-/// code `UNKNOWN`. `UNAVAILABLE` is kept, since clients retry those calls at another member.
+/// Converts a lock or election `error` to a status with the code `UNKNOWN`, as etcd does. Only
+/// `UNAVAILABLE` keeps its code, so that clients retry the call at another member.
 pub(super) fn uncoded(error: impl Into<Error>) -> Status {
     let status = to_status(error);
     if status.code() == Code::Unavailable { status } else { Status::unknown(status.message()) }

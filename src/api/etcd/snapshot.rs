@@ -96,8 +96,9 @@ impl Snapshots {
     }
 }
 
-/// The member list to store in the snapshot, without replicas, which etcd lacks. A rollback to etcd
-/// needs the list, because the members' flags disagree once the cluster has grown.
+/// The member list to store in the snapshot. Replicas are left out, because etcd has none. A
+/// rollback to etcd needs this list, since the command-line flags of older members do not name
+/// members that were added later.
 fn cluster_of(server: &Server) -> Cluster {
     let peer = |member: Member| Peer {
         id: member.id.get(),
@@ -229,7 +230,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn reading_client_keeps_its_snapshot() {
+    async fn snapshot_is_not_cancelled_while_the_client_reads() {
         let mut sending =
             Snapshots::default().begin(&server(), &Traffic::default()).expect("a permit is free");
         let mut blobs = 0;
@@ -242,7 +243,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn stalled_client_loses_its_snapshot() {
+    async fn snapshot_is_cancelled_when_the_client_stalls() {
         let mut sending =
             Snapshots::default().begin(&server(), &Traffic::default()).expect("a permit is free");
         assert!(sending.next().await.expect("the first blob is sent").is_some());

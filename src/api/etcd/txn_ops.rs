@@ -14,8 +14,8 @@ use super::error::to_status;
 /// level of nesting, etcd's per-list limit keeps a transaction below this.
 const OPS_MAX: usize = 32 << 10;
 
-/// Maximum number of levels of nested transactions, including the outermost. The decoder reads at
-/// most 100 nested messages, and each level has two: an operation, and what it contains.
+/// Maximum nesting depth of transactions, counting the outermost. The protobuf decoder allows 100
+/// nested messages, and each level uses two: the `RequestOp` and its content.
 const DEPTH_MAX: usize = 50;
 
 // Fields of `TxnRequest`.

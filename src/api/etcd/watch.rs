@@ -53,8 +53,8 @@ pub(crate) async fn watch(call: Call, body: Body) -> Result<Body, Status> {
     Ok(Body::new(StreamBody::new(frames.fuse())))
 }
 
-/// Maximum responses or requests handled in a row. The stream then polls for both again, so that
-/// neither starves the other.
+/// Maximum number of responses and requests handled between two calls of `wait`. The limit keeps
+/// responses from starving requests, and vice versa.
 const HANDLED_MAX: usize = 64;
 
 struct Conversation {
@@ -67,11 +67,11 @@ struct Conversation {
     writer: Writer,
     /// The fragments of the current response that still have to be written.
     fragments: VecDeque<(pb::WatchResponse, Events)>,
-    /// Whether the next response continues the current message.
+    /// Whether the next `WatchResponse` adds events to a gRPC message that has already begun.
     within_message: bool,
     /// The number of responses and requests handled since the last call of `wait`.
     handled: usize,
-    /// Whether the previous frame was full or replayed history, so the next may be ready at once.
+    /// Whether to yield before the next frame: the previous frame was full, or replayed history.
     is_busy: bool,
     /// An error from the request stream. It ends the call after the current frame has been sent.
     failure: Option<Status>,
@@ -210,7 +210,8 @@ impl Conversation {
         Ok(())
     }
 
-    /// Converts the error that ends the stream to a status. Reports lost history as a stalled call.
+    /// Converts the error that ends the stream to a status. `HistoryLost` is also counted and
+    /// logged as a stalled call.
     fn end(&self, why: Error) -> Status {
         if why == Error::HistoryLost {
             self.traffic.report_stalled_call("history was compacted while a watch read it");

@@ -58,8 +58,8 @@ impl<S> Calls for S where
 {
 }
 
-/// JSON is larger than its message, because of base64 and names. So the JSON of a request may be
-/// this many times as large as the largest message.
+/// A JSON request may be this many times as large as the largest protobuf message, to allow for
+/// base64 and field names.
 const JSON_BYTES_PER_MESSAGE_BYTE: usize = 2;
 
 /// The path prefix of etcd 3.4.
@@ -144,8 +144,8 @@ impl<S: Calls> Gateway<S> {
     }
 }
 
-/// Sets the CORS headers that let pages of `origin` read `response`. `api` has already refused
-/// disallowed origins.
+/// Sets the CORS headers that let pages of `origin` read `response`. `pipeline::origin` has already
+/// refused disallowed origins.
 fn allow(origin: HeaderValue, response: &mut Response) {
     const METHODS: HeaderValue = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
     const HEADERS: HeaderValue = HeaderValue::from_static("accept, content-type, authorization");

@@ -27,8 +27,8 @@ const METADATA_PREFIX: &str = "grpc-metadata-";
 /// Headers that become metadata without needing the prefix: the credentials and the trace context.
 const UNPREFIXED: [&str; 2] = ["authorization", "traceparent"];
 
-/// The gateway's timeout expires this much before the client's `grpc-timeout`. The router enforces
-/// that header too, but would respond in gRPC instead of JSON.
+/// The gateway times out this much before the client's `grpc-timeout`, so that the error is JSON.
+/// Otherwise the router would time out first, and respond in gRPC.
 const TIMEOUT_MARGIN: Duration = Duration::from_millis(5);
 
 /// An oversized body is drained up to this size before it is refused, because most clients read the

@@ -129,7 +129,7 @@ fn each_streamed_message_becomes_one_json_line() {
 }
 
 #[test]
-fn a_large_value_is_written_while_it_arrives() {
+fn large_value_is_converted_to_json_incrementally() {
     let pool = DescriptorPool::decode(CLIENT_DESCRIPTORS).expect("compiled in");
     let descriptor = pool.get_message_by_name("etcdserverpb.RangeResponse").expect("a message");
     let kvs = vec![key_value(&"v".repeat(100_000))];
@@ -369,7 +369,7 @@ async fn failed_stream_ends_with_an_error_line() {
 }
 
 #[tokio::test]
-async fn a_long_response_that_fails_is_cut_off() {
+async fn failure_after_the_headers_aborts_a_unary_response() {
     let value = "v".repeat(100_000);
     let kvs = vec![key_value(&value), key_value(&value)];
     let bytes = framed(&pb::RangeResponse { kvs, ..Default::default() });

@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn unary_request_arrives_whole_or_is_refused() {
+    async fn stalled_or_oversized_unary_request_is_refused() {
         assert_eq!(refused(endless()).await, Code::DeadlineExceeded);
         assert_eq!(refused(Body::from(vec![0; BYTES_MAX + 1])).await, Code::ResourceExhausted);
         let whole = receive(request(CHECK, Body::from("whole"))).await.expect("passed on");
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_is_passed_on_at_once() {
+    async fn streaming_request_is_passed_on_without_buffering() {
         let stream = request("/raft.v1.Raft/AppendEntries", endless());
         receive(stream).await.expect("passed on");
     }

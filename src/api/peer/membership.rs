@@ -23,7 +23,7 @@ use crate::raft::{
 
 /// Limits the callers that wait for DNS lookups.
 const LOOKUPS_MAX: usize = 64;
-/// The timeout of a DNS lookup: half the time that a joining node waits for a response (`start`).
+/// The timeout of a DNS lookup. It is half the timeout of a joining node's request.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 // Every address that is accepted here must fit into the log.
@@ -102,8 +102,8 @@ fn status_of(error: NotRegistered) -> Status {
     }
 }
 
-/// The status for a member that has lost its data directory and could not rejoin. Unlike in
-/// `refusal`, a missing quorum and a wrong address are retryable: the quorum may return, and an
+/// The status for a refused rejoin of a member that has lost its data directory. Unlike `refusal`,
+/// this makes a missing quorum and a wrong address retryable, because the quorum may return, and an
 /// operator may correct the address.
 fn refusal_to_rejoin(error: NotRegistered) -> Status {
     match error {
@@ -271,7 +271,7 @@ async fn check_capacity(
     checked.map_err(|why| Status::failed_precondition(why.to_string()))
 }
 
-/// The reply to a new member.
+/// Builds the reply to a successful join: the cluster id and the members' addresses.
 fn acceptance(membership: &handlers::Membership<NoStore>) -> wire::JoinReply {
     let members = membership.list().into_iter();
     let members = members
@@ -281,7 +281,7 @@ fn acceptance(membership: &handlers::Membership<NoStore>) -> wire::JoinReply {
     wire::JoinReply { cluster, members, ..wire::JoinReply::default() }
 }
 
-/// Refuses a caller whose certificate is not that of the member `id`, at its peer `address`.
+/// Refuses the caller unless its certificate matches the member `id` at the peer `address`.
 pub(super) fn check_caller(
     extensions: &Extensions,
     id: u64,

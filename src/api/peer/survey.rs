@@ -51,7 +51,7 @@ pub(crate) type Call = (Report, oneshot::Sender<Report>);
 /// Implements `raft.v1.Survey`.
 pub(crate) struct SurveyService {
     calls: mpsc::Sender<Call>,
-    /// The error message for a caller whose call is dropped without a report.
+    /// The error message for the caller if this member drops the call without replying.
     refusal: &'static str,
 }
 
@@ -155,9 +155,9 @@ fn encode(
 ) -> wire::DirectoryReport {
     let ancestry = encode_ancestry(&report).encode_to_vec();
     metadata.insert_bin(ANCESTRY, BinaryMetadataValue::from_bytes(&ancestry));
-    // In a request, fill `left` only from the new clusters that this member forced itself. Release
-    // 0.4.0 assumes that a caller with `left` did the forcing, and stops itself unless the original
-    // member with the caller's id still responds.
+    // In a request, list in `left` only the clusters that this member left by running
+    // `RAFT_FORCE_NEW_CLUSTER` itself. A peer on release 0.4.0 assumes that the caller did so. That
+    // peer then stops itself, unless the original member with the caller's id still responds.
     let mut forces = report.ancestry.forces;
     forces.retain(|force| direction == Direction::Response || force.by == report.id);
     let member = |(id, address): (NodeId, String)| wire::Address { id: id.get(), address };
@@ -213,11 +213,12 @@ fn decode(report: wire::DirectoryReport, metadata: &MetadataMap) -> Result<Repor
     parse_address(&report.address)?;
     let details: Option<wire::ReportDetails> = attachment(metadata, DETAILS);
     let has_leader = details.as_ref().map(|details| details.has_leader);
-    // Earlier releases send no details. There, only initial members report a cluster family.
+    // Earlier releases send no details. Infer whether such a sender is an initial member from the
+    // cluster family, which only initial members report in those releases.
     let details = details
         .unwrap_or(wire::ReportDetails { founder: report.family.is_some(), ..Default::default() });
-    // Earlier releases send no ancestry, so derive it from `left`. There, a member reports only the
-    // new clusters that it forced itself.
+    // Earlier releases send no ancestry, so derive it from `left`. In those releases, the sender
+    // itself forced every new cluster that it reports.
     let ancestry = attachment(metadata, ANCESTRY).unwrap_or_else(|| {
         let force =
             |&left| wire::ClusterForce { left, by: report.id, first: details.forced_at, at_ms: 0 };

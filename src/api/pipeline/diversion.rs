@@ -1,6 +1,6 @@
 //! Decides where a call is served when the member that received it is not ready (ADR 51).
 //!
-//! The decision comes before the call has any effect.
+//! The decision is made before the call has any effect, so a refused call is safe to retry.
 
 use std::time::Duration;
 

@@ -46,9 +46,9 @@ pub(super) enum Client {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Retry {
     ByStatus,
-    /// Send a `GOAWAY`, which also removes the connection from the client's round robin. The Go
-    /// client's streams need this: it logs in before each attempt, so the round robin could pick
-    /// this connection for every attempt.
+    /// Send a `GOAWAY`, which removes this connection from the client's round robin. The Go
+    /// client's streams need this. Each of their attempts makes two calls, a login and the stream,
+    /// so the round robin could pick this connection every time.
     ByGoAway,
     Never,
 }
@@ -62,8 +62,8 @@ pub(super) struct Failover {
 }
 
 impl Failover {
-    /// The status for a call that timed out. A write gets etcd's timeout error, because it may
-    /// still be applied, and the Go client would retry it after an early `DEADLINE_EXCEEDED`.
+    /// The status for a call that timed out. A write gets etcd's timeout error, which the Go client
+    /// does not retry, because the write may still be applied.
     pub(super) fn timed_out(call: Option<Self>) -> Status {
         if call.is_some_and(|call| call.method.is(WRITE)) {
             return to_status(RequestError::Timeout);
@@ -91,8 +91,8 @@ impl Failover {
         } else if self.has_deadline {
             Status::deadline_exceeded(reason.message())
         } else {
-            // Without a deadline, use the one `UNAVAILABLE` text that is always retried. The call
-            // may be a watch's login, where a final `DEADLINE_EXCEEDED` would end the watch.
+            // Without a deadline, use the only `UNAVAILABLE` text that the Go client always
+            // retries. `DEADLINE_EXCEEDED` could end a watch, if this call is the watch's login.
             Status::unavailable(NO_CONNECTION)
         }
     }

@@ -44,8 +44,8 @@ use super::response_body::trailers;
 /// The header that carries a [`ForwardedClient`] as base64 JSON. It is ignored outside tunnels.
 const CLIENT_HEADER: &str = "raft-forwarded-client";
 
-/// How long after the start of a search for a voter calls still wait for it: enough for a dial and
-/// an election. Later calls do not wait, so a partitioned member delays only its first calls.
+/// Calls wait for a voter only during this first part of a search, which suffices for a dial and an
+/// election. So a partitioned member delays only its first calls.
 const SEARCH_WAIT: Duration = Duration::from_secs(2);
 
 /// How often the forwarder looks at this member's state, and at the list of peers.
@@ -123,8 +123,8 @@ impl Forwarder {
 
     async fn follow_ready_voters(&self, tunnels: &Arc<dyn Tunnels>, started: Instant) {
         loop {
-            // If no peer is reachable, make calls wait only just after startup, while the peer
-            // connections are still being established.
+            // If no peer is reachable, measure `SEARCH_WAIT` from startup. Calls then wait only
+            // while the first peer connections are being established.
             let since = if tunnels.peers().is_empty() { started } else { Instant::now() };
             let mut search = pin!(first_ready_voter(tunnels));
             let found = timeout_at(since + SEARCH_WAIT, &mut search).await;
@@ -136,8 +136,8 @@ impl Forwarder {
             };
             info!(to = id.get(), "forwarding the calls of clients to a ready voter");
             self.0.send_replace(State::Connected(Upstream(channel)));
-            // Wait until the voter is no longer ready. Any message means that, since a health watch
-            // reports only changes.
+            // Wait until the voter is no longer ready. A health watch reports only changes, so the
+            // content of the next message is irrelevant.
             drop(health.message().await);
             self.0.send_replace(State::Searching);
         }

@@ -15,7 +15,7 @@ pub(crate) const WRITE: Flags = 1;
 pub(crate) const AUDITED: Flags = 2;
 /// The call may last for days, so it uses the memory budget of streams and is never logged as slow.
 pub(crate) const LONG: Flags = 4;
-/// Learners serve the call, as in etcd, because it needs neither recent data nor a quorum.
+/// The router admits the call at a learner, as in etcd. The handler may still refuse it.
 pub(crate) const LEARNER: Flags = 8;
 /// The request contains little more than a name, so it gets a much lower size limit.
 pub(crate) const SMALL: Flags = 16;
@@ -31,7 +31,8 @@ pub(crate) struct Method {
     pub(crate) kind: RpcKind,
     flags: Flags,
     /// The hand-written handler, or `None` to use tonic's generated server. Frequent calls and
-    /// large responses have one, because tonic costs more CPU and encodes a response all at once.
+    /// calls with large responses are hand-written, because tonic's server costs more CPU and
+    /// encodes each response all at once.
     pub(crate) handler: Option<Handler>,
 }
 

@@ -1,4 +1,4 @@
-//! What a member must have to answer a call itself.
+//! Classifies calls by what the local member needs to serve them, such as data or a quorum.
 
 use bytes::Bytes;
 use http::Request;
@@ -30,9 +30,10 @@ pub(super) enum Needs {
 }
 
 impl Needs {
-    /// Determines what `request` needs. Peeks at its single message even if the content is
-    /// irrelevant, so that an oversized message fails here with the proper error, instead of
-    /// breaking a stream in the tunnel.
+    /// Determines what `request` needs.
+    ///
+    /// A unary message that may be forwarded is always read here. An oversized message then fails
+    /// with the proper error, instead of breaking a stream in the tunnel.
     pub(super) async fn of(method: &Method, request: &mut Request<Body>) -> Result<Self, Status> {
         let of_read = |is_serializable| if is_serializable { Self::Data } else { Self::Quorum };
         Ok(match method.name {

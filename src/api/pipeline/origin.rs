@@ -29,7 +29,7 @@ pub struct Names {
     any: bool,
     own: String,
     listed: Vec<String>,
-    /// The allowed origins, in lower case. If set, `listed` no longer allows any origin.
+    /// The allowed origins, in lower case. If `None`, origins are checked against `listed` instead.
     origins: Option<Vec<String>>,
     plain_hosts: Option<Vec<String>>,
 }
@@ -154,7 +154,7 @@ fn host<B>(request: &Request<B>) -> Option<Authority> {
         return Some(authority.clone());
     }
     let host = request.headers().get(header::HOST)?;
-    // An invalid host name counts as an unlisted one.
+    // Replace an invalid host name by a placeholder that is on no allowlist.
     let unreadable = || Authority::from_static("unreadable.invalid");
     Some(Authority::try_from(host.as_bytes()).unwrap_or_else(|_| unreadable()))
 }
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn other_origins_are_refused() {
+    fn request_from_an_unlisted_origin_is_refused() {
         let host = ("host", "localhost:2379");
         for origin in [
             "http://evil.example.com",

@@ -1,8 +1,8 @@
 //! Delays a client's reconnection after a `GOAWAY`, so that its retry goes to another member.
 //!
-//! Clients reconnect at once, so the next HTTP/2 handshake from the client's IP address is paused.
-//! The pause also delays gRPC probes from that address, so it is shorter than their usual timeout
-//! of one second.
+//! Clients reconnect at once, so all HTTP/2 handshakes from the client's IP address are paused
+//! briefly. This also delays gRPC probes from that address, so the pause is shorter than their
+//! usual timeout of one second.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -28,7 +28,7 @@ const KEEP_ALIVE_PAUSE: Duration = Duration::from_millis(800);
 pub(super) struct Reconnects(Mutex<BTreeMap<Option<IpAddr>, Instant>>);
 
 impl Reconnects {
-    /// Begins the pause for the client whose call of `method` has got a `GOAWAY`.
+    /// Pauses new connections from the IP address of `client`, after a `GOAWAY` for `method`.
     pub(super) fn pause(&self, client: &ClientConnection, method: &Method, now: Instant) {
         let pause = if method.name == "LeaseKeepAlive" { KEEP_ALIVE_PAUSE } else { PAUSE };
         let mut ends = self.0.locked();

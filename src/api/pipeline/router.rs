@@ -30,7 +30,7 @@ use super::needs::Needs;
 use super::observer::{CallLogs, Observer};
 use super::reconnects::Reconnects;
 
-/// The target of a request. It is decided once, and all checks and the dispatch follow it.
+/// The target of a request. It is determined once, so that the checks and the dispatch agree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {
     /// The gRPC method at this index of [`METHODS`].
@@ -325,7 +325,7 @@ fn requires_leader(headers: &HeaderMap) -> bool {
     headers.get("hasleader").is_some_and(|value| value == "true")
 }
 
-/// The `x` of the version `3.x` that etcd's Go client sends with each call.
+/// Parses the minor version from the `client-api-version` header that etcd's Go client sends.
 fn client_minor_version(headers: &HeaderMap) -> Option<u8> {
     let version = headers.get("client-api-version")?.to_str().ok()?;
     version.strip_prefix("3.")?.split('.').next()?.parse().ok()

@@ -143,8 +143,8 @@ impl ClientService {
             Route::Method(at) if METHODS[at].is(SMALL) => NAME_BYTES_MAX,
             _ => self.multiplexer.message_bytes_max(),
         };
-        // Keep the message's memory reserved until the response if the call may wait: a long call
-        // for days, or a call to an unready member for seconds.
+        // If the call may have to wait, keep its message's memory reserved until the response. Long
+        // calls may wait for days, and calls to a member that is not ready for seconds.
         let mut keeps_message = kind != arrival
             || (arrival == RequestKind::Single && !self.multiplexer.server().is_ready());
         let delivery = if route == Route::Http {
@@ -154,7 +154,8 @@ impl ClientService {
                 .map_err(|status| Box::new(status.into_http()))?;
             let budget = if kind == RequestKind::Single { &self.calls } else { &self.streams };
             check_metadata(header_bytes, budget).map_err(|status| Box::new(status.into_http()))?;
-            // Keep a compressed message reserved too: it is cheap to send but may be large here.
+            // Keep a compressed message reserved too, because a client can send it cheaply even if
+            // it is large once decompressed.
             keeps_message |= encoding == Encoding::Gzip;
             BodyDelivery::grpc(arrival, encoding, bytes_max)
         };
@@ -162,7 +163,7 @@ impl ClientService {
         if let Some(connection) = connection {
             let message = keeps_message.then(UntilAnswered::default);
             let mut held = self.reservation(connection, kind);
-            // Reserve twice the headers' HTTP/2 size, which is what short headers take in memory.
+            // Count the headers twice: in memory, short headers take double their HTTP/2 size.
             held.resize(REQUEST_BYTES + 2 * header_bytes).map_err(|Exhausted| no_memory(route))?;
             let call = (route == Route::Http).then(|| json_call(request.uri().path())).flatten();
             let lines = call.filter(|call| JSON_STREAMS.contains(call));
@@ -195,7 +196,7 @@ impl ClientService {
     }
 }
 
-/// The route of `request`, if its sender may use it.
+/// Determines the route of `request`, or returns a refusal if the sender may not use that route.
 pub(super) fn route<B>(
     names: &Names,
     request: &Request<B>,
@@ -203,7 +204,7 @@ pub(super) fn route<B>(
 ) -> Result<Route, Box<Response<Body>>> {
     let (path, headers) = (request.uri().path(), request.headers());
     if connection.is_some_and(ClientConnection::is_probe) && !PROBE_PATHS.contains(&path) {
-        let why = "this connection serves health checks only";
+        let why = "a connection without a client certificate serves health checks only";
         return Err(Box::new(Status::permission_denied(why).into_http()));
     }
     let has_grpc_type = has_grpc_type(headers);

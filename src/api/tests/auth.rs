@@ -196,7 +196,7 @@ fn table(number: usize) -> Vec<(&'static str, Bytes, Needs)> {
         ("/etcdserverpb.Lease/LeaseRevoke", id(1), Identity),
         ("/etcdserverpb.Lease/LeaseKeepAlive", id(1), Identity),
         ("/etcdserverpb.Lease/LeaseTimeToLive", id(1), Identity),
-        // Listing leases needs key permissions, because the lock and election rows of earlier runs
+        // `LeaseLeases` needs key permissions here, because earlier `Lock` and `Campaign` calls
         // have attached keys to leases.
         ("/etcdserverpb.Lease/LeaseLeases", none(), Permission),
         ("/etcdserverpb.Cluster/MemberAdd", member.encode_to_vec().into(), Administration),
@@ -350,7 +350,7 @@ async fn enabling_auth_invalidates_earlier_read_permits() {
 }
 
 #[tokio::test]
-async fn a_login_needs_the_password() {
+async fn login_succeeds_only_with_the_correct_password() {
     let node = member(true).await;
     let text = "etcdserver: authentication is not enabled";
     assert_refused(login(&node, "root", "root").await, Code::FailedPrecondition, text);

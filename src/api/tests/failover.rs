@@ -109,7 +109,7 @@ async fn member_in_a_transient_state_returns_errors_that_clients_retry() {
 }
 
 #[tokio::test]
-async fn backup_needs_recent_data() {
+async fn member_without_recent_data_refuses_a_snapshot() {
     for (state, leads, change) in STATES {
         let node = member(leads).await;
         node.become_unready(change);

@@ -28,7 +28,7 @@ async fn health_is_answered_on_both_ports() {
 }
 
 #[tokio::test]
-async fn health_is_watched_on_both_ports() {
+async fn health_watch_reports_changes_and_ends_at_shutdown_on_both_ports() {
     for on_peer_port in [false, true] {
         let node = member(true).await;
         let mut health = HealthClient::new(if on_peer_port { node.peer } else { node.client });
@@ -51,7 +51,7 @@ async fn health_is_watched_on_both_ports() {
 }
 
 #[tokio::test]
-async fn the_peer_port_limits_watches_of_health() {
+async fn peer_port_limits_the_number_of_health_watches() {
     let node = member(true).await;
     let mut watches = Vec::new();
     let refused = loop {

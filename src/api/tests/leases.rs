@@ -67,7 +67,7 @@ async fn keep_alive_stream_with_hasleader_ends_when_the_leader_is_lost() {
 }
 
 #[tokio::test]
-async fn a_keep_alive_shows_the_revision_at_which_it_arrived() {
+async fn keep_alive_response_has_the_revision_from_when_the_request_arrived() {
     let node = member(true).await;
     grant(&node, 7).await;
     // The keep-alive waits until there is a leader again.

@@ -71,7 +71,7 @@ async fn merged_range_stream_equals_range_response() {
 }
 
 #[tokio::test]
-async fn a_range_larger_than_any_response_is_streamed() {
+async fn range_stream_serves_a_range_that_exceeds_the_response_limit() {
     let node = member(true).await;
     let mut kv = KvClient::new(node.client);
     let keys = 2 * RESPONSE_MEMORY_BYTES / 1024;

@@ -115,7 +115,7 @@ async fn watches_are_created_refused_and_cancelled_as_in_etcd() {
 }
 
 #[tokio::test]
-async fn large_deletion_is_one_message_or_marked_fragments() {
+async fn watch_response_for_a_large_deletion_is_fragmented_only_on_request() {
     const KEYS: usize = 1500;
     let node = member(true).await;
     let mut kv = KvClient::new(node.client.clone());

@@ -27,7 +27,8 @@ const SLOW_SYNC_US: u64 = 100_000;
 /// The window of recent samples that decides whether a disk is slow.
 const SYNC_WINDOW_MS: u64 = 60_000;
 const REPLICA_LAG_MS: u64 = 5000;
-/// Maximum findings per piece of advice. Clients could otherwise cause a thousand, one per alarm.
+/// Maximum findings per piece of advice. Each alarm is a finding, and clients can raise many
+/// alarms.
 const FINDINGS_MAX: usize = 16;
 
 /// The input of the rules: the local member's knowledge of the cluster.
@@ -79,7 +80,8 @@ pub(super) fn advise(facts: &Observations<'_>) -> Vec<Advice> {
         advisor.find(&cards::WAITING, facts.view.by.get(), awaited);
     }
     advisor.alarms();
-    // Without a leader, give no advice about other replicas: this member may be partitioned itself.
+    // While this member has no leader, skip the other replicas. They may only appear to be
+    // unreachable or stale because this member is partitioned.
     let is_judged = |view: &&MemberView| facts.has_leader || view.member.id == facts.view.by;
     for view in facts.view.members.iter().filter(|view| view.member.replica).filter(is_judged) {
         advisor.replica(view);
@@ -133,7 +135,7 @@ impl Advisor<'_> {
         let is_empty = |view: &MemberView| {
             view.report.as_ref().is_some_and(|report| report.conditions.is_empty())
         };
-        // While there is no leader, do not count members without data: they cannot elect one.
+        // While there is no leader, count only voters with data, since the others cannot elect one.
         let counts =
             |view: &&MemberView| !facts.is_away(view) && (facts.has_leader || !is_empty(view));
         let (all, present) = (voters().count(), voters().filter(counts).count());
@@ -248,8 +250,8 @@ impl Advisor<'_> {
         self.quota(&raisers);
     }
 
-    /// Adds quota advice about the member that uses the largest share of its quota, since quotas
-    /// may differ. `raisers`, the members that raised `NOSPACE`, count even if unreachable.
+    /// Adds advice about the member that is closest to its quota. Unreachable members are skipped,
+    /// unless they are in `raisers`, the members that raised `NOSPACE`.
     fn quota(&mut self, raisers: &[u64]) {
         let facts = self.facts;
         let members = facts.view.members.iter().filter(|view| !view.member.replica);
@@ -290,7 +292,7 @@ impl Advisor<'_> {
             self.find(&cards::SECOND_CLUSTER, id, &format!("found a second cluster at {address}"));
         }
         if conditions.is_rolled_back {
-            self.find(&cards::ROLLED_BACK, id, "came up without writes that it had acknowledged");
+            self.find(&cards::ROLLED_BACK, id, "restarted without writes that it had acknowledged");
         }
         if conditions.is_restore_ignored {
             self.find(&cards::RESTORE_IGNORED, id, "has RAFT_RESTORE, but its cluster began empty");
@@ -378,8 +380,8 @@ impl Advisor<'_> {
     fn archive(&mut self, view: &MemberView, report: &MemberReport) {
         let Some(archive) = &report.conditions.archive else { return };
         let (id, lag_s) = (view.member.id.get(), archive.lag_ms / 1000);
-        // Only the leader uploads, so report a follower's archive lag only if the leader reports no
-        // archive problem itself.
+        // Report a follower's archive lag only if the leader reports no archive problem. Only the
+        // leader uploads, so the follower's lag would merely repeat the leader's finding.
         let is_leader_unaware = self.facts.reports().any(|(_, leader)| {
             let is_sound =
                 |archive: &ArchiveReport| archive.error.is_none() && !is_overdue(archive);

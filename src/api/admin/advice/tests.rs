@@ -18,7 +18,7 @@ fn id(number: u64) -> NodeId {
     NodeId::new(number).unwrap()
 }
 
-/// The kinds of advice at member 1, the leader of three, after `change`.
+/// Applies `change` to a cluster of three, and returns the kinds of advice that its leader gives.
 fn kinds(reached: &[u64], change: impl FnOnce(&mut [MemberView])) -> String {
     let advice = advice(reached, change, |_| ());
     advice.into_iter().map(|advice| advice.kind).collect::<Vec<_>>().join(" ")
@@ -100,7 +100,7 @@ fn advice_appears_exactly_at_each_threshold() {
 }
 
 #[test]
-fn follower_reports_a_leader_that_does_not_archive() {
+fn overdue_archive_at_a_ready_follower_produces_advice() {
     let with_lag = |lag_ms, ready| {
         with_report(|report| {
             report.ready = ready;
@@ -193,7 +193,7 @@ fn snapshot_transfer_progress_is_shown_for_every_role() {
 }
 
 #[test]
-fn silent_member_that_asks_to_rejoin_is_not_down() {
+fn silent_member_is_reported_as_rebuilding_until_its_rejoin_request_expires() {
     let advice = [10_000, 40_000].map(|now_ms| {
         kinds(&[2], |members| {
             members[2].silent = Some((Duration::ZERO, String::new()));

@@ -7,7 +7,8 @@ macro_rules! pages {
     ($($name:literal,)*) => { [$(($name, include_str!(concat!("../../../../docs/", $name))),)*] };
 }
 
-/// The pages that advice cards link to, plus their link targets. `.dockerignore` lists them too.
+/// The embedded pages: those that advice cards link to, and some related pages. Keep this list in
+/// step with `.dockerignore`.
 const PAGES: &[(&str, &str)] = &pages![
     "archive.md",
     "backup.md",
@@ -110,7 +111,7 @@ fn anchor_of(title: &str) -> String {
 mod tests {
     use super::*;
 
-    /// Each text between `before` and the next double quote.
+    /// Returns each substring of `text` that lies between `before` and the next double quote.
     fn quoted_after<'a>(text: &'a str, before: &'a str) -> Vec<&'a str> {
         text.split(before).skip(1).filter_map(|rest| rest.split('"').next()).collect()
     }
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_file_is_named_instead_of_linked() {
+    fn link_to_an_unserved_file_is_rendered_as_plain_text() {
         let page = render("## A `b`\n[one](adr/1.md#x), [two](../deploy/README.md) ![c](c.png)");
         let expected = "<h2 id=\"a-b\">A <code>b</code></h2>\n<p>one (docs/adr/1.md#x in the \
                         repository), two (deploy/README.md in the repository) </p>\n</main>\n";

@@ -32,7 +32,7 @@ pub(super) const NO_MEMORY: &str = "request memory exhausted (RAFT_REQUEST_MEMOR
 /// ahead of it.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// The base reservation of every request covers a message of this size.
+/// Messages up to this size need no extra reservation: each request's base reservation covers them.
 const SMALL_BYTES: usize = 4 << 10;
 
 /// How many messages a client sends in a request.
@@ -54,9 +54,9 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    /// Creates the counter from the empty reservation `held`. It reserves at most
-    /// `message_bytes_max`, since larger messages are refused. If `until_answered` is given, it
-    /// takes over the reservation when the body ends.
+    /// Creates the counter from the empty reservation `held`, which grows up to
+    /// `message_bytes_max`. When the body ends, the reservation moves to `until_answered`, if that
+    /// is given.
     pub(super) fn new(
         held: Held,
         message_bytes_max: usize,
@@ -74,11 +74,11 @@ impl Memory {
 /// How the data of a request is passed on to its service.
 #[derive(Debug)]
 pub(super) enum BodyDelivery {
-    /// HTTP, passed on as it arrives and collected by the service. Holds the byte count so far.
+    /// A plain HTTP body, which the service collects itself. The number is the bytes received.
     Collected(usize),
-    /// A stream of JSON objects, as it arrives.
+    /// A stream of JSON objects, which is passed on as it arrives.
     StreamedJson(JsonObjects),
-    /// gRPC, in whole messages.
+    /// A gRPC body, which is passed on in complete messages.
     Assembled(Assembly),
 }
 
@@ -305,7 +305,7 @@ impl<B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Unpin> Arriving<B> {
         Ok(Some(message))
     }
 
-    /// Hands the reservation to the request, if it must be held until the response.
+    /// Moves the reservation to `until_answered`, if set, so that it outlives this body.
     fn transfer_reservation(&mut self) {
         let kept = self.memory.take_if(|memory| memory.until_answered.is_some());
         if let Some(Memory { held, until_answered: Some(until_answered), .. }) = kept {

@@ -137,7 +137,7 @@ struct State {
     ready: VecDeque<Bytes>,
     /// How much of the message the client has not taken yet, encoded or not.
     left_bytes: u64,
-    /// The reservation for the memory that `parts` keep allocated.
+    /// The reservation for the memory that `parts` hold.
     reservation: Option<Reservation>,
     /// When the client last read a chunk. `None` between messages, when the client has nothing to
     /// read and so cannot be stalled.
@@ -230,8 +230,8 @@ impl State {
         if out.is_empty() && value.is_none() {
             return false;
         }
-        // Attach this step's share of the reservation to the piece that is sent last: the value if
-        // there is one, and otherwise `out`.
+        // Attach the reservation for the newly encoded data to the piece that is sent last: `value`
+        // if present, and otherwise `out`.
         let mut reservation =
             self.reservation.as_mut().map(|reservation| reservation.split(held_bytes));
         let value = value.filter(|value| !value.is_empty());

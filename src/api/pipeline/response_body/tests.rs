@@ -201,7 +201,7 @@ async fn cancelled_response_ends_with_a_status_and_frees_its_memory() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_on_a_slow_link_gets_large_values() {
+async fn slow_client_is_not_treated_as_stalled_during_a_large_value() {
     let found = machine().store().find(&range(false)).expect("the range is readable");
     let parts = Parts::range(HEADER, found).await;
     let mut left_bytes = 5 + parts.len as usize;
