@@ -31,8 +31,8 @@ pub fn trials() -> Vec<Trial> {
         failovers_and_failed_requests_leave_no_gap,
         every_listed_revision_is_restorable_under_all_faults,
         long_outage_is_reported_as_a_gap,
-        lost_or_damaged_object_is_never_passed_over,
-        late_entries_refuse_a_restore_by_time,
+        restore_fails_at_a_lost_or_damaged_object_and_offers_the_nearest_point,
+        restore_by_time_is_refused_among_entries_that_were_timestamped_late,
         rolled_back_cluster_begins_another_history,
         emptied_cluster_begins_another_history,
         cluster_begins_a_new_history_when_its_copy_continues_the_old_one,
@@ -144,7 +144,7 @@ fn long_outage_is_reported_as_a_gap() -> Outcome {
     })
 }
 
-pub fn lost_or_damaged_object_is_never_passed_over() -> Outcome {
+pub fn restore_fails_at_a_lost_or_damaged_object_and_offers_the_nearest_point() -> Outcome {
     simulate(2, async |mut world| {
         world.start_at(0).await;
         world.write(25).await;
@@ -173,7 +173,7 @@ pub fn lost_or_damaged_object_is_never_passed_over() -> Outcome {
     })
 }
 
-pub fn late_entries_refuse_a_restore_by_time() -> Outcome {
+pub fn restore_by_time_is_refused_among_entries_that_were_timestamped_late() -> Outcome {
     simulate(1, async |mut world| {
         world.start_at(0).await;
         for (successor, is_late) in [(1, false), (2, true)] {

@@ -121,7 +121,7 @@ pub fn new_cluster_forms_at_a_freed_address() -> Result<(), Failed> {
 
 /// A copy of the whole cluster runs at other addresses, and its `RAFT_JOIN` names a member of the
 /// original cluster.
-pub fn staging_copy_stops_nobody() -> Result<(), Failed> {
+pub fn staging_copy_that_contacts_production_fences_nobody() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
         let green = world.found(Color::Green, TOKEN, 3);
@@ -134,7 +134,7 @@ pub fn staging_copy_stops_nobody() -> Result<(), Failed> {
 }
 
 /// The dead member and the other cluster's new member have the same address and the same id, 4.
-pub fn joiner_at_a_dead_members_address_stops_nobody() -> Result<(), Failed> {
+pub fn other_cluster_reusing_a_dead_members_address_fences_nobody() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let ((mut world, mut green), mut blue) = (two_clusters(seed)?, BLUE.to_vec());
         let dead = world.grow(&mut blue)?;
@@ -155,7 +155,7 @@ pub fn joiner_at_a_dead_members_address_stops_nobody() -> Result<(), Failed> {
 
 /// The last running member of the green cluster has no quorum. Its settings list its two dead peers
 /// at the addresses of blue members.
-pub fn mistyped_member_addresses_stop_nobody() -> Result<(), Failed> {
+pub fn mistyped_addresses_that_reach_another_cluster_fence_nobody() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, green) = two_clusters(seed)?;
         for at in [1, 2] {
@@ -180,7 +180,7 @@ pub(super) fn restore(world: &mut World, hosts: &[usize], backup: u64) -> Result
     world.settle(hosts)
 }
 
-pub fn restored_quorum_outlives_an_old_machine() -> Result<(), Failed> {
+pub fn restored_quorum_keeps_serving_and_fences_a_returning_old_member() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
         world.kill(2);
@@ -195,7 +195,7 @@ pub fn restored_quorum_outlives_an_old_machine() -> Result<(), Failed> {
 
 /// The restored cluster has a new token, so it treats the old machine as a non-member and does not
 /// fence it.
-pub fn old_machine_serves_nothing_beside_another_cluster() -> Result<(), Failed> {
+pub fn old_member_serves_no_data_after_a_restore_with_a_new_token() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
         world.kill(2);
@@ -210,7 +210,7 @@ pub fn old_machine_serves_nothing_beside_another_cluster() -> Result<(), Failed>
 }
 
 /// The operator undoes a restore on two machines, but forgets the third.
-pub fn restored_minority_stops_nobody() -> Result<(), Failed> {
+pub fn restored_minority_does_not_fence_the_original_cluster() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
         let volumes = [0, 1].map(|at| (at, world.copy(at)));
@@ -229,7 +229,7 @@ pub fn restored_minority_stops_nobody() -> Result<(), Failed> {
 
 /// The only initial member loses its disk after `RAFT_RESTORE` was unset, and forms an empty
 /// cluster. Only the members that joined later still have the data.
-pub fn emptied_initial_member_of_a_restored_cluster_yields() -> Result<(), Failed> {
+pub fn emptied_initial_member_of_a_restored_cluster_is_fenced() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, mut members) = (World::new(seed, 1), vec![0]);
         restore(&mut world, &[0], 1)?;
@@ -258,7 +258,7 @@ pub(super) fn forced_copy(world: &mut World, original: usize) -> usize {
     copy
 }
 
-pub fn forced_copy_stops_itself() -> Result<(), Failed> {
+pub fn cluster_forced_from_a_cloned_volume_fences_itself() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
         let copy = forced_copy(&mut world, 0);
@@ -277,7 +277,7 @@ pub fn forced_copy_stops_itself() -> Result<(), Failed> {
     })
 }
 
-pub fn forced_copy_of_a_removed_member_stops_itself() -> Result<(), Failed> {
+pub fn cluster_forced_from_a_clone_of_a_removed_member_fences_itself() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, mut members) = (World::formed(seed, 3)?, BLUE.to_vec());
         let copy = forced_copy(&mut world, 0);
@@ -335,7 +335,7 @@ pub fn rolled_back_followers_are_rebuilt_in_turn() -> Result<(), Failed> {
 
 /// The leader dies before the rolled-back member has caught up. The third member was down, so it
 /// lacks the lost writes too.
-pub fn rolled_back_member_elects_no_older_log() -> Result<(), Failed> {
+pub fn rolled_back_member_rejects_candidates_that_lack_its_lost_entries() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
         let [leader, rolled_back, absent] = roles(&world)?;
@@ -386,7 +386,7 @@ pub(super) fn roll_back_all(world: &mut World, members: &[usize], delay_ms: u64)
     newest
 }
 
-pub fn newest_volume_snapshot_is_elected() -> Result<(), Failed> {
+pub fn member_with_the_newest_volume_snapshot_is_elected() -> Result<(), Failed> {
     with_seeds(2 * SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
         let newest = roll_back_all(&mut world, &BLUE, seed % 2 * 2000);

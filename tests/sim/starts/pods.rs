@@ -215,7 +215,7 @@ pub fn stateful_set_that_lost_all_volumes_forms_a_new_cluster() -> Result<(), Fa
 
 /// Pod 1 loses its volume and restarts with settings that list no other pod. So it begins a second
 /// history, in which pods 2 and 3 are not members.
-pub fn pod_keeps_data_that_another_history_does_not_list() -> Result<(), Failed> {
+pub fn pod_keeps_its_data_when_a_new_empty_cluster_does_not_list_it() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut set = grown(seed)?;
         set.delete_all();
@@ -236,7 +236,7 @@ pub fn pod_keeps_data_that_another_history_does_not_list() -> Result<(), Failed>
 }
 
 /// Simulates `kubectl scale`, which adds pods without updating their settings.
-pub fn pods_that_the_settings_lack_get_no_data() -> Result<(), Failed> {
+pub fn pods_missing_from_the_settings_do_not_join() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut set = Set::install(seed, 1, 1)?;
         (1..3).for_each(|at| set.create(at));

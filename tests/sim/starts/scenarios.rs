@@ -82,7 +82,7 @@ pub fn an_emptied_member_is_rebuilt_by_peers_that_never_met_it() -> Result<(), F
 
 /// The late member must join even under `Formation::Never`, and even if the cluster has no quorum
 /// without it.
-pub fn a_late_initial_member_follows() -> Result<(), Failed> {
+pub fn initial_member_that_starts_late_joins_the_formed_cluster() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::new(seed, 3);
         world.kill(2);
@@ -118,7 +118,7 @@ pub fn bootstrap_policy_decides_when_a_cluster_forms() -> Result<(), Failed> {
 
 /// The emptied members are fenced whether or not they have accepted writes. They stay fenced after
 /// the member with the data goes down again.
-pub fn emptied_majority_yields_permanently() -> Result<(), Failed> {
+pub fn emptied_majority_stays_fenced_after_meeting_the_member_with_data() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
         world.kill(2);
@@ -141,7 +141,7 @@ pub fn emptied_majority_yields_permanently() -> Result<(), Failed> {
 }
 
 /// The conflict is mutual: each side has recorded directory ids that the other side does not have.
-pub fn emptied_cluster_yields_when_one_volume_returns() -> Result<(), Failed> {
+pub fn emptied_cluster_is_fenced_when_an_old_volume_returns() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
         let volume = world.copy(2);
@@ -156,7 +156,7 @@ pub fn emptied_cluster_yields_when_one_volume_returns() -> Result<(), Failed> {
 
 /// The members that joined have a quorum without the emptied initial member, and know no address of
 /// the older history.
-pub fn members_that_joined_the_newer_history_yield_too() -> Result<(), Failed> {
+pub fn members_that_joined_the_newer_history_are_fenced_too() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, _) = grown(seed)?;
         let (before, mut newer) = (world.writes(0).len(), vec![0]);
@@ -214,7 +214,7 @@ fn split_by_rollback(world: &mut World, in_one_term: bool) -> Result<usize, Fail
 
 /// Surveys are off, as with a leader of an earlier release, so the Raft core must detect the
 /// conflict.
-pub fn a_contradicted_member_stops_with_its_data() -> Result<(), Failed> {
+pub fn member_is_fenced_when_the_leader_contradicts_its_committed_log() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
         let keeper = split_by_rollback(&mut world, false)?;

@@ -64,7 +64,7 @@ fn assert_whole(world: &mut World, voters: &[usize]) -> Result<(), Failed> {
     ensure(world.leader().is_some_and(|leader| voters.contains(&leader)), "no voter leads")
 }
 
-pub fn learner_hands_the_newest_log_over() -> Result<(), Failed> {
+pub fn rolled_back_voters_recover_the_newest_log_from_a_learner() -> Result<(), Failed> {
     with_seeds(2 * SEEDS, |seed| {
         let voters: Vec<usize> = (0..[1, 3][seed as usize % 2]).collect();
         let mut world = World::formed(seed, voters.len())?;
@@ -137,7 +137,7 @@ pub fn rolled_back_voters_recover_committed_entries_from_a_replica() -> Result<(
 }
 
 /// Voters would wait 3 s for an absent learner. A leader within 2.5 s shows that they did not wait.
-pub fn absent_replica_delays_no_start() -> Result<(), Failed> {
+pub fn restarting_voters_do_not_wait_for_an_absent_replica() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, voters) = (World::formed(seed, 3)?, [0, 1, 2]);
         let replica = add(&mut world, &voters, Change::add_replica)?;
