@@ -130,12 +130,13 @@ impl Kind {
         self.group() == Group::Instances
     }
 
-    /// Whether all members are down.
+    /// Whether the fault takes all members down.
     pub fn is_outage(self) -> bool {
         matches!(self, Self::Outage | Self::ColdStart)
     }
 
-    /// Whether the fault ends once its instance has lost its lease, unless the user gives a time.
+    /// Whether the fault lasts until its instance loses its lease. A duration given by the user
+    /// overrides this.
     pub fn has_goal(self) -> bool {
         matches!(self, Self::KillInstance | Self::FreezeInstance | Self::CutOff)
     }
@@ -214,7 +215,7 @@ pub struct Request {
     /// For the delays: the time added in each direction [default: 100]
     #[arg(long, value_name = "MS")]
     pub delay_ms: Option<Ms>,
-    /// The duration that a schedule has chosen, which applies if the user gives none.
+    /// The duration chosen by the schedule. Used only if `duration_ms` is not set.
     #[arg(skip)]
     #[serde(skip)]
     pub planned_ms: Option<Ms>,
@@ -233,7 +234,7 @@ pub struct Fault {
     /// The fault's index in `Record::faults`.
     pub id: usize,
     pub kind: Kind,
-    /// The index of the member; none for all members, and for a fault of an instance.
+    /// The index of the target member. `None` if the fault targets all members or an instance.
     pub member: Option<usize>,
     pub instance: Option<InstanceId>,
     /// The target as the request has named it, such as `standby`.
@@ -264,7 +265,7 @@ impl Fault {
         !self.kind.has_goal() && self.member.is_none_or(|target| target == member)
     }
 
-    /// The target, as a request names it.
+    /// The target's name in the syntax of a request, such as `node2` or `2`.
     pub fn target(&self) -> Option<String> {
         self.member.map(member_name).or(self.instance.map(InstanceId::number))
     }
@@ -279,7 +280,7 @@ impl Fault {
         }
     }
 
-    /// The fault as the API gives it.
+    /// The fault's JSON representation in the lab's API.
     pub fn json(&self) -> Value {
         json!({
             "id": self.id, "kind": self.kind, "target": self.target().as_deref().unwrap_or("all"),
@@ -288,7 +289,8 @@ impl Fault {
         })
     }
 
-    /// The delay of bytes on `hop` in a cluster of `size` voters; none while they are held back.
+    /// The delay that this fault adds on `hop` in a cluster of `size` voters, or `None` if it
+    /// blocks `hop`.
     fn passage(&self, hop: Hop, size: usize) -> Option<Duration> {
         let (is_held, is_late) = match hop {
             Hop::Peers { from, to } => {
@@ -315,7 +317,7 @@ impl Fault {
     }
 }
 
-/// The delay of bytes on `hop` under all `active` faults; none while they are held back.
+/// The total delay that the `active` faults add on `hop`, or `None` if any of them blocks `hop`.
 pub fn passage(active: &[Fault], hop: Hop, size: usize) -> Option<Duration> {
     active.iter().map(|fault| fault.passage(hop, size)).sum()
 }
@@ -345,7 +347,7 @@ impl Fault {
 mod tests {
     use super::*;
 
-    /// The pairs of members between which bytes are held back, as `from` and `to`.
+    /// Lists the links that the fault blocks. For example, "01" is the link from member 0 to 1.
     fn cut(kind: Kind, member: Option<usize>, size: usize) -> String {
         let active = [Fault::sample(kind, member, 0, 1)];
         let pairs = (0..size).flat_map(|from| (0..size).map(move |to| (from, to)));

@@ -64,7 +64,7 @@ pub enum Roster {
 pub struct Instance {
     /// Each run of the instance, oldest first. Only the last run may still be in progress.
     pub lives: Vec<Life>,
-    /// The command that runs, if the lab has started it.
+    /// Identifies the instance's running processes, if the lab has started them.
     pub launch: Option<Launch>,
     pub ready: Answers,
     pub leads: Answers,
@@ -79,7 +79,7 @@ pub struct Life {
     pub ended: Option<Ms>,
 }
 
-/// Identifies the processes that descend from a command that the lab has started.
+/// Identifies all processes descended from one command started by the lab.
 #[derive(Clone, Debug)]
 pub struct Launch {
     pub group: i32,
@@ -104,7 +104,7 @@ impl Instance {
         }
     }
 
-    /// The latest life that began by `at`.
+    /// The latest run of the instance that began at or before `at`.
     pub fn life_at(&self, at: Ms) -> Option<&Life> {
         self.lives.iter().rfind(|life| life.began <= at)
     }
@@ -184,7 +184,7 @@ impl Answers {
         self.periods.last().map(|period| period.answer)
     }
 
-    /// The answer that held at `at`, in words.
+    /// The report text of the probe result that was current at time `at`.
     pub fn wording_at(&self, at: Ms) -> &str {
         let period = self.periods.iter().rfind(|period| period.first.start <= at);
         period.map_or("gave no answer", |period| &period.wording)

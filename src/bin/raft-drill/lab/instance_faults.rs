@@ -79,7 +79,7 @@ fn choose(
     }
 }
 
-/// A fault of an instance, from its beginning to its end.
+/// An active fault that targets an instance. Dropping it resumes any frozen processes.
 pub struct Strike<'s> {
     stage: &'s Stage,
     id: InstanceId,
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn fault_outlasts_a_lease_despite_an_early_successor() {
+    fn leader_counts_as_replaced_only_after_one_of_its_leases_ends() {
         let stage = Stage::new(3, 0, true);
         let mut leading = Instance::default();
         leading.begin_life(0);

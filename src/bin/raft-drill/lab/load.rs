@@ -1,4 +1,5 @@
-//! A background load for the page: one writer that fails over as a careful client does.
+//! The background load shown on the lab's web page: one writer that retries failed puts at the next
+//! member.
 
 use super::fault::Ms;
 use super::login::{self, Passwords};

@@ -45,12 +45,12 @@ impl Members {
         self.processes.members[0].system
     }
 
-    /// The member's client port behind the proxy.
+    /// The member's real client address, to which the proxy forwards.
     pub fn address(&self, member: usize) -> SocketAddr {
         loopback(self.processes.members[member].client_port)
     }
 
-    /// A connection that does not pass the proxy.
+    /// Opens a connection to the member that bypasses the proxy.
     pub fn link(&self, member: usize) -> Arc<Link> {
         Arc::new(Link::open(self.processes.endpoints().swap_remove(member)))
     }

@@ -1,9 +1,10 @@
 //! `raft-drill lab`: a cluster behind a proxy, in which to test an application's failover.
 //!
-//! `setup` starts the `members` as processes, and every connection to them passes the `proxy`. The
-//! `testbed` begins and ends each `fault`, for the `server` or for the schedule of a `run`. The
-//! probes of the `application`, the `wire` and the `monitor` fill the `record`, in which the
-//! `judge` finds mistakes. The `verdict` weighs each `finding`, and the `report` shows the verdict.
+//! - `setup` starts the cluster's `members` as processes, behind the `proxy`.
+//! - `testbed` injects each `fault`, on a request to the `server` or on the schedule of a `run`.
+//! - `record` stores probe results (`application`), traffic (`wire`) and cluster state (`monitor`).
+//! - `judge` checks the record, and creates a `finding` for each mistake of the application.
+//! - `verdict` decides whether the run passed, and `report` presents the result.
 
 mod application;
 mod fault;

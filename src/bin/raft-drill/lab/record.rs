@@ -17,12 +17,12 @@ const BYTES_MAX: usize = 512 << 20;
 
 const TOO_MUCH: &str = "the traffic outgrew the lab's record of 512 MiB: lower the load";
 
-/// The client's name for the lab's own load and for the probes, whose calls are not recorded.
+/// The client name given to the lab's own load and to probes. Their calls are not recorded.
 pub const LAB: &str = "the lab";
 
 #[derive(Clone, Default)]
 pub struct Record {
-    /// The wall clock at the time 0.
+    /// The wall-clock time at which the lab started. All `Ms` times are relative to it.
     pub began: Option<SystemTime>,
     /// All faults, ordered by start time. A fault's id is its index.
     pub faults: Vec<Fault>,
@@ -45,15 +45,14 @@ pub struct Record {
     pub roster: Roster,
     pub instances: Vec<Instance>,
 
-    /// For each member, the requests since the last fault.
+    /// The number of requests that each member has received since the latest fault began.
     pub requests: Vec<u64>,
     pub processes: Vec<Process>,
     /// For each client, its index in `processes`. A client is one user agent within one process.
     pub clients: BTreeMap<Arc<str>, usize>,
     /// The process groups of the probes that run.
     pub probes: BTreeSet<i32>,
-    /// The calls that have no response yet, and the watches that have not ended, by a serial
-    /// number.
+    /// The calls in flight, keyed by serial number. `open_watches` uses the same keys.
     pub open_calls: BTreeMap<u64, Call>,
     pub open_watches: BTreeMap<u64, Watch>,
     pub serial: u64,
@@ -71,7 +70,7 @@ pub struct Record {
     pub queues: BTreeSet<Vec<u8>>,
     /// The keys that clients have ever watched.
     pub watched: BTreeSet<Keys>,
-    /// When the client of a silent connection sent a ping.
+    /// The connection and time of each HTTP/2 ping that a client sent during a `silent` fault.
     pub pings: BTreeSet<(Connection, Ms)>,
     /// The digests of the writes whose responses the active `lose-reply` fault has dropped.
     pub lost_replies: BTreeSet<u64>,
@@ -98,7 +97,7 @@ pub struct Course {
     /// Whether `--change-watched` is set. The lab then changes watched keys from the first fault
     /// on.
     pub changes_watched: bool,
-    /// The first key that the lab has created, because it found no watched key to write again.
+    /// The first key that `--change-watched` created because no watched key could be rewritten.
     pub invented_key: Option<Vec<u8>>,
     /// When the command had exited by itself, and was started again.
     pub restarts: Vec<Ms>,
@@ -117,7 +116,7 @@ pub struct Course {
 /// A local process of the application. All callers on one remote host count as one process.
 #[derive(Clone, Debug, Default)]
 pub struct Process {
-    /// The program and its process id, or the address.
+    /// The program name and process id, or the IP address if the process is unknown.
     pub name: String,
     pub program: String,
     pub pid: Option<i32>,
@@ -222,7 +221,7 @@ impl Record {
         !self.calls.is_empty() || self.open_calls.values().any(|call| *call.client != *LAB)
     }
 
-    /// Ends the run `now`, with all calls and watches that are still open.
+    /// Ends the run at `now`, and records all open calls and watches as ending then.
     pub fn close(&mut self, now: Ms) {
         if self.end == 0 {
             self.end = now;

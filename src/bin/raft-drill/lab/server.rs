@@ -128,7 +128,7 @@ fn check_origin(headers: &HeaderMap, advertised: &str) -> Result<(), &'static st
             || ends.iter().any(|end| name.ends_with(end))
     });
     if !is_private {
-        return Err("the lab is not served under this name: give it with --advertise");
+        return Err("the lab does not accept this host name: pass the name to --advertise");
     }
     match text(header::ORIGIN) {
         Some(origin) if origin.strip_prefix("http://") != Some(host) => {

@@ -163,7 +163,7 @@ impl Setup {
         }
     }
 
-    /// Where this host reaches `port`.
+    /// The address at which a process on this host can connect to `port`.
     fn local(&self, port: &Port) -> SocketAddr {
         let ip =
             if self.listen.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { self.listen };

@@ -15,7 +15,7 @@ pub struct Stage {
     /// Whether this is `lab run`. It uses longer timeouts, because it runs unattended and possibly
     /// on a busy CI runner.
     pub is_scheduled: bool,
-    /// Each instance's host name, if the probes name one for each.
+    /// Each instance's host name. Empty unless a probe URL has a different host per instance.
     pub hosts: Vec<String>,
     pub active: watch::Sender<Vec<Fault>>,
     /// Whether the proxy accepts connections for each member.
@@ -57,7 +57,7 @@ impl Stage {
         self.active.borrow().iter().any(|fault| fault.kind == kind && fault.concerns(member))
     }
 
-    /// The delay of bytes on `hop` of a connection from `process`; none while they are held back.
+    /// The delay on `hop` for a connection from `process`, or `None` if a fault blocks it.
     pub fn passage(&self, active: &[Fault], hop: Hop, process: Option<usize>) -> Option<Duration> {
         let cuts_off = |fault: &Fault| {
             fault.kind == Kind::CutOff

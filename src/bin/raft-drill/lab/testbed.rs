@@ -148,10 +148,11 @@ impl Testbed {
                 }
             }
         };
-        timeout(self.member_timeout(), known).await.map_err(|_| "no member leads now".to_owned())
+        let no_leader = |_| "the cluster has no leader".to_owned();
+        timeout(self.member_timeout(), known).await.map_err(no_leader)
     }
 
-    /// The member that `target` names; none for all.
+    /// Resolves `target` to a member's index, or to `None` for the target `all`.
     async fn resolve(&self, target: &str, kind: Kind) -> Result<Option<usize>, String> {
         let size = if kind.needs_voter() { self.stage.voters } else { self.stage.size };
         let most =
@@ -190,7 +191,9 @@ impl Testbed {
             request.duration_ms.or(request.planned_ms).unwrap_or(kind.default_duration());
         let delay = request.delay_ms.unwrap_or(DELAY);
         if !DURATIONS.contains(&duration) || delay > DELAY_MAX {
-            return Err(format!("a duration is {DURATIONS:?} ms, a delay at most {DELAY_MAX} ms"));
+            return Err(format!(
+                "the duration must be in {DURATIONS:?} ms, and the delay at most {DELAY_MAX} ms"
+            ));
         }
         if let Some(why) = self.obstacle(kind) {
             return Err(format!("{name} cannot be played: {why}"));
@@ -441,7 +444,7 @@ impl Testbed {
     }
 }
 
-/// For each member, the recent calls of the clients that have never called another member.
+/// Counts, per member, the recent calls from clients that have only ever used that member.
 fn pinned_calls(record: &Record, now: Ms) -> Vec<u64> {
     let mut clients: BTreeMap<&str, Vec<&Call>> = BTreeMap::new();
     for call in record.calls.iter().filter(|call| call.is_unary()) {

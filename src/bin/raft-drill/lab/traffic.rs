@@ -114,7 +114,7 @@ pub enum Ending {
 /// call.
 #[derive(Clone, Debug, Default)]
 pub struct Call {
-    /// The user agent and the instance.
+    /// The client's name: its user agent, instance and process.
     pub client: Arc<str>,
     pub connection: Option<Connection>,
     pub member: usize,
@@ -128,9 +128,9 @@ pub struct Call {
     pub revision: i64,
     /// The key ranges whose state the response returned.
     pub reads: Vec<Keys>,
-    /// The request lets the member answer from its own state.
+    /// Whether the read is serializable, so that the member may answer from its local state.
     pub is_serializable: bool,
-    /// The reads have returned only the number of keys.
+    /// Whether all reads in the call are count-only.
     pub is_count: bool,
     pub write: Option<Write>,
     pub lease: i64,
@@ -143,9 +143,10 @@ pub struct Call {
 pub struct Write {
     /// A hash of the request.
     pub digest: u64,
-    /// A hash of the key and the value without their digits, which tells writers apart.
+    /// A hash of the key and the start of the value, ignoring digits. It distinguishes writers even
+    /// if their values contain counters.
     pub shape: u64,
-    /// The write depends on a comparison.
+    /// Whether the write is in a transaction with a comparison.
     pub is_guarded: bool,
     pub is_delete: bool,
 }
@@ -186,7 +187,7 @@ pub struct Watch {
     pub created: Option<Ms>,
     pub ended: Ms,
     pub ending: Ending,
-    /// The revisions whose events were passed to the client, in order, and when.
+    /// The revision and delivery time of each event passed to the client, in order.
     pub delivered: Vec<(i64, Ms)>,
 }
 

@@ -19,7 +19,7 @@ const UNRECOVERED: &str =
     "the application's calls still failed, but the run ended too soon to judge that";
 const NO_FAULT: &str = "no fault was played";
 const NO_LOGIN: &str = "the application never logged in: give it ETCDCTL_USER and ETCDCTL_PASSWORD";
-const CRASH_LOOP: &str = "the command still failed again and again after the faults";
+const CRASH_LOOP: &str = "the command kept crashing again and again after the faults had ended";
 /// This many crashes within one recovery timeout before the end of a run count as a crash loop.
 const CRASHES_MAX: usize = 3;
 
@@ -72,7 +72,7 @@ pub struct Verdict {
     /// The grouped findings, with failures before warnings.
     pub charges: Vec<Charge>,
     pub tally: Tally,
-    /// The rules that had nothing to judge, and why.
+    /// The rules that this run did not exercise, each with the reason.
     pub untested: BTreeMap<Rule, &'static str>,
     /// For each fault, the client that took longest to recover.
     pub slowest: Vec<Option<(Recovery, Arc<str>)>>,
@@ -163,7 +163,7 @@ fn harm_by_counter(record: &Record, charges: &[Charge]) -> Option<String> {
         failures().all(|finding| finding.rule == Rule::NotReady || finding.doubt.is_some());
     let why = format!(
         "the application failed when --change-watched created {key}, which it may be unable to \
-         decode: put a key of your own there first, which the lab then writes again unchanged"
+        decode: create your own key there first, and the lab will rewrite that key unchanged"
     );
     (is_suspect && is_only_evidence).then_some(why)
 }
@@ -181,8 +181,10 @@ fn shortfall(record: &Record) -> Option<String> {
     (played < planned).then(|| format!("only {played} of {planned} faults were played"))
 }
 
-/// Whether the application received no response or event since the first fault, or in the second
-/// half of that time received none and had no open watch.
+/// Whether the application was too idle to be judged. This holds in two cases:
+///
+/// - It received no response or event after the first fault began.
+/// - In the second half of the fault period, it received none and had no open watch.
 fn is_idle(record: &Record) -> bool {
     let begin = record.faults.first().map_or(record.end, |fault| fault.from);
     let middle = begin.midpoint(record.end);

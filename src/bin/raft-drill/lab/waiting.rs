@@ -22,11 +22,12 @@ pub async fn for_recovery(stage: &Stage, limit: Ms) -> Result<(), String> {
             sleep(REVIEW_INTERVAL).await;
         }
     };
-    let late = |_| "the cluster hardly served after a fault: is this host too busy?".to_owned();
+    let late =
+        |_| "the cluster was mostly unavailable after a fault: is this host too busy?".to_owned();
     timeout(Duration::from_millis(RECOVERY_MAX + 5 * limit), recovered).await.map_err(late)
 }
 
-/// Waits until all faults have ended, and any harm has had the time to show.
+/// Waits until all faults have ended and the recovery timeout has elapsed.
 pub async fn for_verdict(stage: &Stage, limit: Ms) -> Result<(), String> {
     let is_early = || {
         stage.record().faults.iter().any(|fault| {

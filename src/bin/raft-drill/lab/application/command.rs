@@ -1,4 +1,4 @@
-//! The user's commands: the application, and those of the probes and of `--verify`.
+//! Runs the user's commands: the application, the probe scripts and the `--verify` script.
 
 use super::procfs::{self, TOKEN_VARIABLE};
 use crate::lab::instance::{InstanceId, Launch, NUMBER_VARIABLE};
@@ -34,7 +34,7 @@ pub type Environment = Vec<(&'static str, String)>;
 pub struct Launcher {
     pub stage: Arc<Stage>,
     pub environment: Environment,
-    /// Output is recorded, but not passed on.
+    /// If set, a command's output is only recorded, and not echoed to the terminal.
     pub is_quiet: bool,
 }
 
@@ -216,7 +216,7 @@ impl Drop for Application {
     }
 }
 
-/// How a command has failed, if it has.
+/// Describes a failed exit, or returns `None` for a successful one.
 pub fn failure(status: Option<ExitStatus>) -> Option<String> {
     match status {
         Some(status) if status.success() => None,

@@ -58,14 +58,14 @@ impl ApplicationArgs {
     pub fn check(&self) -> Result<(), String> {
         if self.instances > Some(1) && self.leads.as_ref().is_some_and(Probe::is_one_url) {
             return Err(format!(
-                "--leads has one URL for all instances: name the instance in the URL, and keep \
-                 your shell out with single quotes: 'http://127.0.0.1:800${NUMBER_VARIABLE}/leader'"
+                "--leads has one URL for all instances: name the instance in the URL, in single \
+                 quotes to prevent expansion: 'http://127.0.0.1:800${NUMBER_VARIABLE}/leader'"
             ));
         }
         Ok(())
     }
 
-    /// Each instance's host, if a probe's URL names one for each.
+    /// Each instance's host name. Empty unless a probe URL has a different host per instance.
     pub fn hosts(&self) -> Vec<String> {
         let ids = || (0..self.instances.unwrap_or_default()).map(InstanceId::from_index);
         let hosts = |probe: &Probe| ids().map(|id| probe.own_host(id)).collect();

@@ -1,4 +1,4 @@
-//! `--ready` and `--leads`: ask each instance, all the time, whether it works and whether it leads.
+//! The `--ready` and `--leads` probes, which poll each instance for readiness and leadership.
 
 use super::command::Launcher;
 use crate::lab::instance::{Answer, InstanceId, Ms, NUMBER_VARIABLE, Question};
@@ -18,8 +18,8 @@ const ANSWER_WITHIN: Ms = 5000;
 /// The timeout of a `--ready` script until its first success. The script may be a whole test of
 /// unknown duration.
 const FIRST_PASS_WITHIN: Ms = 300_000;
-/// The exit codes with which curl (7, 28, 52, 56), `timeout` (124) and the shell (126, 127) say
-/// that they got no answer.
+/// The exit codes that count as "no answer" instead of "no": connection errors of curl (7, 28, 52,
+/// 56), an expired `timeout` (124), and a command that the shell cannot run (126, 127).
 const SILENT_CODES: [i32; 7] = [7, 28, 52, 56, 124, 126, 127];
 
 #[derive(Clone, Debug)]
@@ -64,7 +64,7 @@ impl Probe {
         first.is_some() && first == second
     }
 
-    /// The host in the URL of `id`, if each instance has its own.
+    /// The host in the probe URL of instance `id`, or `None` unless the host differs per instance.
     pub fn own_host(&self, id: InstanceId) -> Option<String> {
         let host = |id| Some(self.url(id)?.host()?.trim_matches(['[', ']']).to_owned());
         host(id).filter(|name| host(InstanceId::from_index(id.index() + 1)).as_ref() != Some(name))
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn status_of_the_instances_url_is_the_answer() {
+    async fn url_probe_maps_the_http_status_to_an_answer() {
         let (launcher, second) = (launcher(), InstanceId::from_index(1));
         for (response, expected) in [
             ("HTTP/1.1 204 OK", Yes),
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn exit_code_of_the_script_is_the_answer() {
+    async fn script_probe_maps_the_exit_code_to_an_answer() {
         let launcher = launcher();
         for (script, within, expected) in [
             (r#"test "$ETCD_ENDPOINTS $LAB_INSTANCE" = "here 1""#, WITHIN, Yes),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 /// A call that takes longer than this counts as stalled, even if it succeeds.
 const SLOW: Ms = 1500;
-/// A client is busy if its latest calls, up to this many, are spread over `BUSY_FOR`.
+/// The number of recent calls to examine. A client counts as busy if they span at least `BUSY_FOR`.
 const LATEST_CALLS: usize = 30;
 const BUSY_FOR: Ms = 900;
 /// The longest interval between regular calls for which the lab predicts the client's next call.

@@ -14,7 +14,8 @@ const ABANDONED_WITHIN: Ms = 1000;
 
 impl Case<'_> {
     pub(super) fn judge_contenders(&self, leased_keys: &LeasedKeys, judgement: &mut Judgement) {
-        // For each key and lease, the first attempt to put it, unless any attempt was answered.
+        // Map each lease and key to the first attempt at its put, or to `None` if any attempt got a
+        // response.
         let mut unanswered = BTreeMap::<(i64, &[u8]), Option<&Call>>::new();
         for call in leased_keys.leases.values().flat_map(|lease| &lease.calls) {
             let first = unanswered.entry((call.lease, &call.key)).or_insert(Some(call));

@@ -37,7 +37,7 @@ impl<'r, T: Default> Ranges<'r, T> {
     }
 }
 
-/// For each of the `ranges`, its changes in order.
+/// Maps each of the key `ranges` to the changes within it, in revision order.
 pub fn changes_by_keys<'r>(
     record: &'r Record,
     ranges: impl Iterator<Item = &'r Keys>,

@@ -1,5 +1,5 @@
-//! Leases that expired while their client wanted them, judged by what came of that: did the client
-//! get another lease, and did its keys return?
+//! Rules for leases that expired while their client still needed them. The client is expected to
+//! get a new lease and to put its keys again.
 
 use super::leased_keys::{Lease, LeasedKey, LeasedKeys, NOTICED_WITHIN};
 use super::{Case, Finding, Judgement, Rule, fault_at, seconds};
@@ -135,7 +135,8 @@ impl Case<'_> {
         for leased_key in &leased_keys.all {
             let key = &leased_key.put.key[..];
             let Some(lease) = leased_keys.leases.get(&leased_key.put.lease) else { continue };
-            // A key that was once kept alive is meant to stay, also under its next lease.
+            // Expect the client to restore the key if a fault interrupted its keep-alives. If this
+            // lease was never renewed, expect that only if an earlier lease of the key was.
             let is_wanted = if lease.is_kept() { self.is_hit(lease) } else { kept.contains(key) };
             kept.extend(lease.is_kept().then_some(key));
             let Some(end) = leased_key.end.filter(|_| leased_key.is_lost && is_wanted) else {
@@ -195,7 +196,7 @@ impl Case<'_> {
         // Credit this client with the restored keys only if it asked for a new lease. Otherwise
         // another client put them, as happens with a lock.
         let is_own_return = has_recovered && usage.last_grant > lease.renewed.ended;
-        let doubt = is_own_return.then_some("other keys of that lease have returned");
+        let doubt = is_own_return.then_some("other keys of that lease were put again");
         let doubt = doubt.or(leased_key.is_queued.then_some("it may no longer need this lock"));
         let finding = of_lease(Rule::RegistrationLost, lease, at, what, doubt);
         Some(Finding { key: leased_key.put.key.clone(), ..finding })
@@ -203,8 +204,8 @@ impl Case<'_> {
 
     /// `keep-alive-stopped`: keep-alives end at a fault, and the client gets no new lease.
     ///
-    /// Only a keep-alive that was seen to fail proves that the client did not let the lease end on
-    /// purpose.
+    /// The finding is only a warning unless a keep-alive was seen to fail, because the client may
+    /// have let the lease expire on purpose.
     fn stopped(&self, lease: &Lease, expiry: Ms, usage: &LeaseUsage) -> Option<Finding> {
         let Lease { renewed, attempts, .. } = lease;
         // The client knows of the expiry if a keep-alive was answered, or if it retried until the
@@ -228,7 +229,7 @@ impl Case<'_> {
         );
         let failure = attempts.iter().find(|call| self.is_disturbed(call.ended));
         let doubt = match failure {
-            _ if told.is_some() => Some("the client saw the lease end, and may need no other"),
+            _ if told.is_some() => Some("the client saw the lease end, and may not need a new one"),
             None => Some("no keep-alive was seen to fail, so the client may have let it end"),
             Some(_) => None,
         };

@@ -139,8 +139,8 @@ impl Case<'_> {
 
     /// `deposed-holder`: the `old` holder writes without a comparison while `new` holds the lock.
     ///
-    /// The mistake is proven if both write the same keys with the lock, and `new` was seen to wait
-    /// without writing them.
+    /// The mistake is proved if both contenders write the same key pattern while holding the lock,
+    /// and `new` did not write it while waiting.
     fn overlap(&self, old: &Tenure, new: &Tenure, writes: &Writes) -> Option<Finding> {
         let (client, rival) = (&old.lease.renewed.client, &new.lease.renewed.client);
         let is_of = |tenure: &Tenure, write: &Call| {
@@ -222,8 +222,8 @@ impl Case<'_> {
             after.dedup_by_key(|(shape, _)| *shape == holder_shape);
             let (_, write) = after.iter().find(|(shape, _)| *shape == holder_shape)?;
             let what = format!(
-                "After {} had gone with its lease, writes like its holder's took {} turns with \
-                 those of another writer, without a comparison.",
+                "After {} expired with its lease, the old holder appears to have kept writing \
+                 without a comparison, alternating {} times with another writer.",
                 quoted(&old.leased_key.put.key),
                 after.len()
             );

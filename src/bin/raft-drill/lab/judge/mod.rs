@@ -122,7 +122,8 @@ pub fn lock_queue(record: &Record, limit: Ms) -> LockQueue {
     }
 }
 
-/// Whether the cluster served too little for the lack of findings to mean anything.
+/// Whether the cluster served for less than half of the fault period, not counting planned outages.
+/// Such a run cannot pass.
 pub fn is_starved(record: &Record) -> bool {
     let time = record.faults.first().map_or(record.end, |first| first.from)..record.end;
     let outages = record.faults.iter().filter(|fault| fault.kind.is_outage());
@@ -138,7 +139,7 @@ pub fn backoff_end(fault: &Fault) -> Option<Ms> {
         .then(|| fault.to + (fault.to - fault.from))
 }
 
-/// The latest fault that began before `at`.
+/// The latest fault that began at or before `at`.
 pub fn fault_at(record: &Record, at: Ms) -> Option<&Fault> {
     record.faults[..record.faults.partition_point(|fault| fault.from <= at)].last()
 }
@@ -159,16 +160,16 @@ struct Case<'r> {
     limit: Ms,
     /// Counts the time in which some member would have served any request of any instance.
     served: Clock,
-    /// Counts the time in which a client can be blamed for not calling. Unlike `served`, it
-    /// excludes backoffs, instance starts, and faults with a silent or frozen member, where an
-    /// attempt may not show on the wire.
+    /// Counts the time in which a client can be blamed for not calling. This is `served` minus
+    /// backoffs, instance starts, and `silent` and `freeze` faults. During those faults, the proxy
+    /// may not see a client's attempts.
     fair: Clock,
     /// Counts the serving time between faults, excluding backoffs and instance starts.
     calm: Clock,
     /// Each client's calls, ordered by send time. Successful logins are omitted, because they do
     /// not show that the client works.
     calls: BTreeMap<&'r str, Vec<&'r Call>>,
-    /// When each client's process ended, if another of the same program has taken its place.
+    /// The exit time of each client whose process was replaced by a new process.
     exits: BTreeMap<&'r str, Ms>,
 }
 
@@ -240,8 +241,8 @@ impl<'r> Case<'r> {
         self.calls.get(client).map_or(&[], Vec::as_slice)
     }
 
-    /// When the process of `client` that ran at `at` was replaced, or else the end of the run. The
-    /// new process need not resume the old watches or leases.
+    /// The first time from `at` on when the process of `client` was replaced, or else the end of
+    /// the run. Rules stop there, because the new process need not resume old watches or leases.
     fn exit_after(&self, client: &str, at: Ms) -> Ms {
         let restarts = self.restarts();
         let next = restarts.get(restarts.partition_point(|exit| *exit < at));
@@ -294,7 +295,8 @@ impl<'r> Case<'r> {
         fault_at(self.record, at).is_some_and(|fault| at <= fault.to + 1000)
     }
 
-    /// Whether a call to `member` between `from` and `to` could have failed without a trace.
+    /// Whether `member` refused connections at some time between `from` and `to`. The proxy cannot
+    /// record calls that fail this way.
     fn may_have_refused(&self, member: usize, from: Ms, to: Ms) -> bool {
         self.record.faults.iter().any(|fault| {
             fault.kind.refuses() && fault.concerns(member) && fault.from <= to && from <= fault.to

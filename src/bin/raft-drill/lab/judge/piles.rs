@@ -50,8 +50,7 @@ impl Case<'_> {
              The number rose with {} faults.",
             rises.len()
         );
-        let doubt =
-            (rises.len() < RISES_PROVED).then_some("the further watches may have a purpose");
+        let doubt = (rises.len() < RISES_PROVED).then_some("the extra watches may be intended");
         (rises.len() >= rises_min)
             .then(|| finding(Rule::WatchesPiledUp, watches[0], rises[0], what, doubt))
     }

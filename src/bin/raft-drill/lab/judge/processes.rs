@@ -1,4 +1,4 @@
-//! What each process of the application has open, for the page.
+//! Lists each application process's connections, watches, leases and locks for the lab's web page.
 
 use super::leased_keys::LeasedKeys;
 use super::recovery::{absences, is_fresh};
@@ -26,13 +26,13 @@ pub struct View {
     watches: BTreeMap<String, Vec<String>>,
     /// The time to live of each lease, by its id.
     leases: BTreeMap<String, i64>,
-    /// Whether the process holds each lock, or else waits for it.
+    /// For each lock, `true` if the process holds it, and `false` if the process waits for it.
     locks: BTreeMap<String, bool>,
     /// The longest wait for a success since the latest fault began.
     recovery_ms: Option<Ms>,
     /// Whether some client in this process has not recovered from a fault.
     is_absent: bool,
-    /// A finding that fails the run names this process, or its instance.
+    /// Whether this process or its instance has a finding that fails the run.
     has_failed: bool,
 }
 

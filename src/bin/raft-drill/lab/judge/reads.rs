@@ -6,8 +6,8 @@ use crate::lab::fault::{Ms, member_name};
 use crate::lab::traffic::{Call, Change, Keys};
 use std::collections::BTreeMap;
 
-/// A client has rejected a response if it reads again, at another member, this many times sooner
-/// than usual.
+/// A response counts as rejected if the client rereads at another member in less than 1/`HASTE` of
+/// its previous pause.
 const HASTE: Ms = 4;
 
 impl Case<'_> {

@@ -13,7 +13,7 @@ use crate::lab::record::Record;
 const ABSENCES: [Rule; 3] = [Rule::NeverRecovered, Rule::WatchAbandoned, Rule::RegistrationLost];
 /// A client that called within this time before an outage is expected to call again afterwards.
 const ACTIVE_WITHIN: Ms = 2000;
-/// The lab waits for the end of a lease that nobody renews, if its time to live is at most this.
+/// The longest TTL for which the lab waits until an unrenewed lease expires.
 const TTL_MAX: Ms = 30_000;
 
 /// Whether waiting longer could change the verdict. `limit` is the recovery timeout.

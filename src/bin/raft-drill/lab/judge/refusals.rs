@@ -70,7 +70,7 @@ impl<'r> Case<'r> {
         clients.filter_map(|calls| self.silence(calls, fault))
     }
 
-    /// How long each client has waited in silence for the member of `fault`.
+    /// How long each client went without a successful call because `fault` took its member down.
     pub(super) fn silent_waits(
         &self,
         fault: &'r Fault,
@@ -100,7 +100,8 @@ impl<'r> Case<'r> {
     fn wait_for_member(&self, fault: &Fault, silence: &Silence) -> Option<Finding> {
         let Silence { last, next, time } = silence;
         let length = self.served.during(time.start..time.end.min(fault.to));
-        // Keep-alives may wait without harm, unless their lease ends meanwhile.
+        // A delayed unary call always counts as harm. A delayed keep-alive counts only if its lease
+        // expired meanwhile.
         let lease_end = self.record.lease_ends.get(&last.lease);
         let is_harmed = last.is_unary()
             || next.is_some_and(Call::is_unary)

@@ -13,7 +13,7 @@ const RECENT: Ms = 10_000;
 /// Counts of the situations that the rules check.
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
-    /// Calls other than keep-alives and watches, since the first fault.
+    /// Calls since the first fault, excluding keep-alives, watches, `Lock` and `Campaign`.
     pub calls: usize,
     pub calls_failed: usize,
     pub watches_broken: usize,
@@ -50,7 +50,7 @@ impl Tally {
             }
             Rule::WatchAbandoned | Rule::WatchesPiledUp => (self.watches_broken, "no watch broke"),
             Rule::EventsSkipped | Rule::EventsRepeated => {
-                (self.watches_resumed, "no watch of keys that change was resumed")
+                (self.watches_resumed, "no watch on changing keys was resumed")
             }
             Rule::WatchStranded => {
                 (self.watches_cut_off, "no watch was at a member that was cut off for long")
@@ -66,7 +66,9 @@ impl Tally {
             Rule::RegistrationLost | Rule::RegistrationUnleased => {
                 (self.keys_lost, "no key ended with its lease")
             }
-            Rule::DeposedHolder => (self.holders_deposed, "no holder lost a lock to another"),
+            Rule::DeposedHolder => {
+                (self.holders_deposed, "no holder lost a lock to another client")
+            }
             Rule::WriteRepeated => (self.replies_lost, "no reply to a write was lost"),
             Rule::ReadWentBack => (self.serializable_reads, "no read was serializable"),
             Rule::NotReady => (self.asks_ready.into(), "no --ready was given"),

@@ -1,5 +1,5 @@
-//! Locks that are wanted, and have no acting holder. With `--leads`, the instances' own answers
-//! replace these rules.
+//! Rules for locks that clients wait for, but that no client actively holds. These rules are
+//! skipped if `--leads` is given, because that probe detects a missing leader directly.
 
 use super::leased_keys::{LeasedKey, LeasedKeys};
 use super::locks::{Tenure, locks};
@@ -64,8 +64,8 @@ impl Case<'_> {
             let first = refused.next()?;
             let time = self.fair.during(first.sent..refused.next_back()?.sent);
             let what = format!(
-                "For {} of service, {} had no holder, and the cluster refused each campaign, as it \
-                 does for a lease that has ended.",
+                "For {} of service, {} had no holder, and the cluster refused each campaign. The \
+                 campaigns may use a lease that has expired.",
                 seconds(time),
                 quoted(lock)
             );

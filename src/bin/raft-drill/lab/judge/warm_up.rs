@@ -11,10 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The traffic is steady once nothing new has appeared for this long.
 const QUIET: Ms = 3000;
-/// New watches and new kinds of writes delay the faults only this long after a client's start.
+/// The longest time after a client's start for which new watches and new key patterns can postpone
+/// the first fault.
 const GROWTH_MAX: Ms = 10_000;
-/// The faults begin at the latest this long after the first call, even without a long-running
-/// client.
+/// The longest wait for steady traffic. It starts when the last instance is first served, or
+/// without instances when the first client connects.
 const STEADY_WITHIN: Ms = 30_000;
 /// How long to wait for the other instances once the first is ready. In some applications, standbys
 /// never become ready.

@@ -16,7 +16,8 @@ const CONSUMED_AFTER: Ms = 2000;
 /// A watch that is closed within this time after an event counts as closed because of the event,
 /// not because of a timeout.
 const QUIET: Ms = 300;
-/// The proxy may see the end of a watch this much later than the beginning of the next.
+/// The maximum overlap between a watch and its replacement. The proxy may see the old watch close
+/// after the new one has opened.
 const CLOSED_WITHIN: Ms = 100;
 /// A client with at least this many single-event watches counts as watching in a loop.
 const LOOP: usize = 5;
@@ -211,9 +212,9 @@ impl<'r> Series<'_, 'r> {
             _ if is_locked_out => None,
             Some((change, doubt)) => {
                 what = format!("{what} {}", miss(change));
-                // The watch counts as long-lived if it has delivered an event. It also does if it
-                // predates the first fault under `--change-watched`, which changes no key until
-                // then.
+                // Count the watch as long-lived if it has delivered an event. With
+                // `--change-watched`, keys change only from the first fault on, so also count a
+                // watch opened before that fault.
                 let is_early = watches().any(|watch| watch.requested < case.first_fault());
                 let is_lasting = watches().any(|watch| !watch.delivered.is_empty())
                     || is_early && case.record.course.changes_watched;
@@ -285,7 +286,7 @@ impl<'r> Series<'_, 'r> {
         let what = format!("The watch was resumed at revision {}. {}", next.first, miss(change));
         let may_be_other = is_new || !is_interrupted && (!is_quiet || is_own(change));
         let is_unproved = loops && !(knows_position && is_interrupted);
-        let doubt = doubt.or(is_unproved.then_some("it may want any change, and not each change"));
+        let doubt = doubt.or(is_unproved.then_some("the client may not need every single change"));
         let doubt = doubt.or(may_be_other.then_some("the second watch may have another purpose"));
         Some(finding(Rule::EventsSkipped, watch, watch.ended, what, doubt))
     }
@@ -306,7 +307,7 @@ impl<'r> Series<'_, 'r> {
             "The watch was resumed at revision {}, and got at least {count} of its events again.",
             next.first
         );
-        let doubt = Some("the client may drop them");
+        let doubt = Some("the client may discard duplicate events");
         (count > 0).then(|| finding(Rule::EventsRepeated, watch, watch.ended, what, doubt))
     }
 
@@ -379,7 +380,9 @@ impl<'r> Series<'_, 'r> {
         let doubt = match self.worst(self.missed(&until_then, to.saturating_sub(1), is_old), to) {
             Some((change, doubt)) => {
                 what = format!("{what} {}", miss(change));
-                doubt.or(is_waiting.then_some("its pings or its timeout may be slower than that"))
+                doubt
+                    .or(is_waiting
+                        .then_some("the client may use a longer ping interval or timeout"))
             }
             None if fault.kind == Kind::Silent => return None,
             None if self.changes.iter().any(|change| (from..to).contains(&change.at)) => {

@@ -269,8 +269,8 @@ impl<'r> Case<'r> {
             Some(self.idle_time(&gap.time, leased_keys)).filter(|time| *time > self.allowance(gap));
         let length = seconds(idle.or(stuck)?);
         let what = match work.kind {
-            Kind::Puts | Kind::Share => "Such keys were written",
-            Kind::Deletions => "Such keys were deleted",
+            Kind::Puts | Kind::Share => "Keys of this pattern were written",
+            Kind::Deletions => "Keys of this pattern were deleted",
             Kind::Lock => "The lock changed hands",
         };
         let what = format!(
@@ -295,7 +295,7 @@ impl<'r> Case<'r> {
         let doubt = if stuck.is_some() {
             None
         } else if work.kind == Kind::Share {
-            Some("another instance went on with such keys")
+            Some("another instance kept writing keys of this pattern")
         } else if !has_failed {
             Some("no call was seen to fail, so the work may have been finished")
         } else {

@@ -56,7 +56,8 @@ impl Case<'_> {
             return None;
         }
         let what = format!(
-            "The put was applied at revision {}, and after the lost reply again at {}.",
+            "The put was applied at revision {}. Its reply was lost, and the retry applied it \
+             again at {}.",
             first.revision, second.revision
         );
         Some(Finding {

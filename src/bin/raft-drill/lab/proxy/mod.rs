@@ -30,7 +30,7 @@ const BACKOFF: Duration = Duration::from_millis(10);
 const DRAIN: Duration = Duration::from_millis(20);
 
 const HANDSHAKE: &str = "a client's TLS handshake failed: connect with TLS, trust the CA in \
-                         ETCDCTL_CACERT, and use no certificate but that in ETCDCTL_CERT";
+                         ETCDCTL_CACERT, and take any client certificate from ETCDCTL_CERT";
 
 /// Who dials a port.
 #[derive(Clone)]
@@ -40,7 +40,7 @@ pub enum Caller {
     /// failure.
     Probe(Option<TlsAcceptor>),
     Member(usize),
-    /// Any of etcd's members, which advertise these peer ports.
+    /// An unidentified etcd member. The value lists all members' advertised peer ports.
     Etcd(Arc<[u16]>),
 }
 
@@ -63,7 +63,7 @@ pub struct Route {
     pub target: SocketAddr,
 }
 
-/// Listens on `port` whenever the member does.
+/// Accepts and forwards connections on `port`. Closes the port while the member is down.
 pub async fn serve(port: Port, route: Route, stage: Arc<Stage>) {
     loop {
         until_listening(&stage, route.to, true).await;

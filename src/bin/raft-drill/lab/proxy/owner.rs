@@ -69,8 +69,8 @@ impl Candidates {
     }
 }
 
-/// The index of the process that has connected from `peer` to `local`. None for the lab's own
-/// connections.
+/// The index in `Record::processes` of the process that connected from `peer` to `local`. `None`
+/// for the lab itself, a probe, or a caller that has already disconnected.
 pub async fn process(stage: &Stage, peer: SocketAddr, local: SocketAddr) -> Option<usize> {
     let [peer, local] = [peer, local].map(|a| SocketAddr::new(a.ip().to_canonical(), a.port()));
     let found = if peer.ip().is_loopback() || peer.ip() == local.ip() {

@@ -84,7 +84,7 @@ impl<'r> Report<'r> {
         [("report.html", self.render(Self::write_html)), ("junit.xml", self.junit())]
     }
 
-    /// The faults with their figures, as the API gives them.
+    /// Each fault with its wait, downtime and takeover time, as JSON for the API.
     pub fn faults(&self) -> Vec<Value> {
         let fault = |fault: &Fault| {
             let (wait, downtime, takeover) = self.figures(fault);
@@ -106,7 +106,7 @@ impl<'r> Report<'r> {
         self.record.faults.iter().map(fault).collect()
     }
 
-    /// The verdict as the API gives it.
+    /// The verdict as JSON for the API.
     pub fn json(&self) -> String {
         let outcome = match self.verdict.outcome {
             Outcome::Passed => "passed",

@@ -1,6 +1,6 @@
 //! `--change-watched`: the lab changes the keys that clients watch, so that a broken watch misses
-//! something. The changes begin with the first fault, because some clients lose their place only if
-//! a watch breaks before its first event.
+//! events. The changes begin only with the first fault, because some clients resume at a wrong
+//! revision only if a watch breaks before its first event.
 //!
 //! The lab rewrites an existing key with its current value, because the application may be unable
 //! to decode any other. It creates counter keys only if no watch covers a key that can be
@@ -36,7 +36,7 @@ enum Change {
 struct Store {
     existing: BTreeSet<Vec<u8>>,
     ever_leased: BTreeSet<Vec<u8>>,
-    /// For each key, the writes that depended on a comparison.
+    /// The number of conditional writes applied to each key.
     guarded_writes: BTreeMap<Vec<u8>, usize>,
     counters: BTreeSet<Vec<u8>>,
     changes_seen: usize,

@@ -50,7 +50,8 @@ fn aimed(fault: &Fault, finding: &Finding) -> String {
     }
 }
 
-/// The scenarios that may repeat `finding`, by the number of their faults, the likeliest first.
+/// The scenarios that may reproduce `finding`, in the order to try them: shortest and likeliest
+/// first.
 fn candidates(record: &Record, finding: &Finding) -> Vec<String> {
     let Some(fault) = fault_at(record, finding.at).or(record.faults.first()) else {
         return Vec::new();
@@ -66,7 +67,8 @@ fn candidates(record: &Record, finding: &Finding) -> Vec<String> {
     all
 }
 
-/// The lab's command line `words`, with another scenario.
+/// Rebuilds the lab's command line from `words`, with `scenario` as `--scenario` and without
+/// `--reduce`.
 fn command(words: &[String], scenario: &str) -> String {
     let (options, application) = words.split_at(words.iter().take_while(|w| *w != "--").count());
     let is_kept = |(at, word): &(usize, &String)| {

@@ -116,7 +116,7 @@ impl std::str::FromStr for Step {
         parts.truncate(parts.len() - usize::from(duration.is_some()));
         let checked = match parts[1..] {
             _ if duration.is_some_and(|ms| !DURATIONS.contains(&ms)) => {
-                Err("a duration is 100ms to 60m".to_owned())
+                Err("the duration must be between 100ms and 60m".to_owned())
             }
             [] => Ok(()),
             [target] => check_target(kind, target),
@@ -141,7 +141,7 @@ fn member_number(target: &str) -> Option<usize> {
 }
 
 fn check_target(kind: Kind, target: &str) -> Result<(), String> {
-    let duration = "and a duration has a unit, as in 30s";
+    let duration = "and a duration needs a unit, as in 30s";
     if kind.hits_instance() {
         let is_known = INSTANCE_TARGETS.contains(&target) || InstanceId::parse(target).is_some();
         let advice = || format!("a target is leader, standby or an instance's number, {duration}");
@@ -150,16 +150,16 @@ fn check_target(kind: Kind, target: &str) -> Result<(), String> {
         let others = TARGETS.join(", ");
         Err(format!("a target is a member such as node1, or one of {others}, {duration}"))
     } else if kind.is_global() && target != "all" {
-        Err("it concerns all members".to_owned())
+        Err("this fault concerns all members, and takes no target".to_owned())
     } else if kind.needs_member() && target == "all" {
-        Err("it needs one member; `outage` and `lose-quorum` hit all".to_owned())
+        Err("this fault needs one member; `outage` and `lose-quorum` hit all".to_owned())
     } else {
         Ok(())
     }
 }
 
 impl Step {
-    /// Refuses a target that a lab of this size lacks.
+    /// Rejects a target whose number exceeds the lab's number of `members` or `instances`.
     pub fn check_size(&self, members: usize, instances: usize) -> Result<(), String> {
         let target = self.target.as_deref().unwrap_or_default();
         match InstanceId::parse(target) {
@@ -184,8 +184,8 @@ enum Phase {
     Early,
     Outage,
     Standby,
-    /// Reveals whether earlier faults broke the standby, before `Withholding` hides that by
-    /// expiring all leases.
+    /// Forces a takeover, to test whether earlier faults broke the standby. It precedes
+    /// `Withholding`, which would hide such damage by expiring all leases.
     FirstTakeover,
     Withholding,
     Late,
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn seed_decides_the_schedule_of_every_kind() {
+    fn scenario_all_has_every_fault_and_is_reproducible_by_seed() {
         assert_eq!(planned("all", 7), planned("all", 7));
         assert_ne!(planned("all", 7), planned("all", 8));
         let mut faults = planned("all", 7);
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn scenario_lists_groups_faults_targets_and_durations() {
+    fn scenario_parser_accepts_valid_steps_and_rejects_invalid_ones() {
         let count = |name: &str| name.parse::<Scenario>().map(|scenario| scenario.steps.len()).ok();
         let names = ["clients", "kill,kill:node2", "protocol,pause", "outage:all", "instances"];
         assert_eq!(names.map(count), [3, 2, 6, 1, 7].map(Some));

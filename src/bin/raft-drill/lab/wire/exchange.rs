@@ -35,8 +35,8 @@ const METHODS: [(Method, &str, &str); 12] = [
 ];
 
 const UNDECODED: &str = "a message was compressed, or could not be decoded";
-pub const LOGIN: &str = "a client turned authentication on, which locks the lab out: leave that to \
-                         the lab's --login";
+pub const LOGIN: &str = "a client turned authentication on, which locks the lab out: use the lab's \
+                         --login instead";
 
 /// A request in flight. `serial` is its key in the record's `open_calls`, and in `open_watches` if
 /// it creates a watch.

@@ -9,7 +9,8 @@ const HEAD_BYTES_MAX: usize = 1 << 20;
 pub struct Reader {
     message: u32,
     state: State,
-    /// The number of a response to `HEAD`, which has no body whatever its headers say.
+    /// The sequence number of the response to a `HEAD` request. That response has no body,
+    /// regardless of its headers.
     pub bodiless: Option<u32>,
 }
 

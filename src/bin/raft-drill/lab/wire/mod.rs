@@ -187,7 +187,8 @@ impl Tap {
     /// answered.
     pub fn response(&mut self, bytes: &[u8]) -> Option<usize> {
         self.responses.extend_from_slice(bytes);
-        // The stream of the latest pieces, and where in `bytes` they begin.
+        // `run` holds the stream of the latest consecutive pieces, and their start offset in
+        // `bytes`.
         let (mut run, mut offset) = ((None, 0), 0);
         loop {
             let piece = match &mut self.protocol {

@@ -20,7 +20,7 @@ pub struct Piece {
     pub stream: u32,
     pub raw: Bytes,
     pub part: Part,
-    /// The sender's message ends here.
+    /// Whether this is the last piece of its request or response.
     pub is_last: bool,
 }
 

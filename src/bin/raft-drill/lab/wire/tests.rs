@@ -1,4 +1,4 @@
-//! The tap reads connections however their bytes are split, and changes none of them.
+//! Tests that `Tap` parses a connection however its bytes are split, and forwards them unchanged.
 
 use super::Tap;
 use crate::lab::fault::{Fault, Kind};
@@ -87,7 +87,7 @@ fn only_the_first_reply_to_an_applied_write_is_lost() {
 }
 
 #[test]
-fn only_the_first_attempt_at_a_write_of_the_target_is_lost() {
+fn lose_request_drops_only_the_target_instances_first_attempt_at_a_write() {
     let (stage, _) = tap(None);
     let [caller, other] = [0, 1].map(|index| Some(InstanceId::from_index(index)));
     stage.record().instances = vec![Instance::default(); 2];

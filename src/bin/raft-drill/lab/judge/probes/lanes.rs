@@ -53,7 +53,7 @@ impl State {
 pub struct Lane {
     pub id: InstanceId,
     pub name: String,
-    /// In order of time.
+    /// The instance's states with their time spans, in chronological order.
     pub periods: Vec<(State, Range<Ms>)>,
 }
 

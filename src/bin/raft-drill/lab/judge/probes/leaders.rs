@@ -82,7 +82,7 @@ impl Inquiry<'_, '_> {
     fn two_leaders(&self, overlap: &Overlap) -> Option<Finding> {
         let Overlap { pair: [first, second], time } = overlap;
         let hint = if time.start < self.case.first_fault() {
-            " That began before any fault: does --leads ask each instance, by $LAB_INSTANCE?"
+            " That began before any fault: does --leads use $LAB_INSTANCE to ask each instance?"
         } else {
             ""
         };

@@ -1,7 +1,7 @@
 //! The rules that rest on the application's own answers to `--ready` and `--leads`.
 //!
-//! Each rule finds the gaps in which something was wrong, and then counts only the part of a gap in
-//! which the application could have done better.
+//! Each rule finds gaps: spans in which the application had no leader, was not ready, or had not
+//! reconnected. A gap counts against the application only while recovery was possible.
 
 mod conduct;
 mod lanes;
@@ -126,8 +126,8 @@ impl<'c, 'r> Inquiry<'c, 'r> {
         is_waiting && record.end < since + LEASE_WAIT_MAX + self.case.limit
     }
 
-    /// Whether the instance of the latest fault has only just come back. Its next campaign may show
-    /// two leaders, and no probe says when that campaign is over.
+    /// Whether the instance targeted by the latest fault has only just returned. The lab then waits
+    /// a fixed time, because the instance's next campaign may produce two leaders.
     fn is_rejoining(&self) -> bool {
         let record = self.case.record;
         let Some(fault) = record.faults.last() else { return false };

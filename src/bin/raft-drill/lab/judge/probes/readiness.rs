@@ -90,7 +90,8 @@ impl Inquiry<'_, '_> {
         self.service.and(&conduct.able).without(&self.case.fault_times(|_| true))
     }
 
-    /// The times in which one of several instances ran, and was not ready.
+    /// The gaps in which an individual instance was running but not ready. Empty unless there are
+    /// several instances and standbys also report ready.
     pub(super) fn absences(&self) -> Vec<(InstanceId, Gap)> {
         let (record, mut all) = (self.case.record, Vec::new());
         if self.conducts.len() < 2 || !are_standbys_ready(record, &self.conducts) {
@@ -119,7 +120,7 @@ impl Inquiry<'_, '_> {
             .unwrap_or_default();
         let probed = &record.instances[instance.map_or(able, InstanceId::index)];
         let what = format!(
-            "For {}, of which {} count, --ready {}.",
+            "For {}, of which {} count towards the timeout, --ready {}.",
             seconds(gap.time.end - gap.time.start),
             seconds(gap.counted),
             probed.ready.wording_at(last)
@@ -143,7 +144,7 @@ impl Inquiry<'_, '_> {
     }
 }
 
-/// `never-recovered`: an instance that has started again makes no call that succeeds.
+/// `never-recovered`: a restarted instance makes no successful call.
 fn never_connected(id: InstanceId, gap: &Gap) -> Finding {
     let what = format!(
         "The instance started again. In {} of service, none of its calls succeeded.",

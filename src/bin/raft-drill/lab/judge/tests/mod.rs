@@ -17,8 +17,8 @@ use crate::lab::fault::{Fault, Kind, Ms};
 use crate::lab::record::{Process, Record};
 use crate::lab::traffic::{Call, Change, Ending, Keys, Method, Watch, Write};
 
-/// A minute of service, with a fault of the first member from 10 s to 23 s. The key `a` changes
-/// every second, at the revision of that second.
+/// A record of 60 s in which the cluster always serves, and member 0 has a fault from 10 s to 23 s.
+/// The key `a` changes every second, to revision N at second N.
 pub fn record(kind: Kind) -> Record {
     let change = |s: u64| Change {
         at: s * 1000,
@@ -59,7 +59,8 @@ fn put(key: &str, value: u64, at: Ms) -> Call {
     Call { key: key.into(), write, revision, ..call(Method::Put, at, at + 1, Ending::Answered) }
 }
 
-/// A change whose revision is its time, as for a `put`. Without a lease, it is a deletion.
+/// Builds a change of `key` with `at` as both its time and revision. A `lease` of 0 makes it a
+/// deletion.
 fn change(key: &str, lease: i64, at: Ms) -> Change {
     Change { at, revision: at.cast_signed(), key: key.into(), is_delete: lease == 0, lease }
 }

@@ -155,7 +155,7 @@ fn no_leader_is_reported_if_all_probes_say_no_after_lease_expiry() {
                 r.calls.last_mut().unwrap().sent = 118_000;
                 r.calls.last_mut().unwrap().ended = 118_001;
             }),
-            (Clean, "the election has a timeout without a gap of a lease", |r| {
+            (Clean, "the election uses a timeout instead of a lease", |r| {
                 r.changes.clear();
                 leads(r, 1, &[(0, No), (50, Yes)]);
             }),
@@ -182,7 +182,7 @@ fn no_leader_is_reported_if_all_probes_say_no_after_lease_expiry() {
 }
 
 #[test]
-fn application_has_to_be_ready_while_the_cluster_serves() {
+fn application_that_stays_unready_while_the_cluster_serves_is_reported() {
     const DOWN: &[(Ms, Answer)] = &[(0, Yes), (10, No), (24, Yes)];
     const UP: &[(Ms, Answer)] = &[(0, Yes)];
     let mistake = || {
@@ -232,7 +232,7 @@ fn application_has_to_be_ready_while_the_cluster_serves() {
 }
 
 #[test]
-fn restarted_instance_has_to_reach_the_cluster() {
+fn restarted_instance_that_never_reaches_the_cluster_is_reported() {
     let mistake = || {
         let mut record = failover(Kind::ColdStart);
         record.instances[0].lives[1].served = None;

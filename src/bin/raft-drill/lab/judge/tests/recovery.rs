@@ -72,7 +72,7 @@ fn finding_is_kept_if_the_client_recovers_only_after_the_next_fault() {
 }
 
 #[test]
-fn page_shows_each_process_with_what_it_holds() {
+fn process_view_lists_connections_watches_leases_and_locks() {
     let mut record =
         Record { queues: [b"s/".to_vec()].into(), leases: [5].into(), ..overdue_lease(60) };
     process(&mut record, "", "app", 0..60_000);
