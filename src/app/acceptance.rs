@@ -1,9 +1,9 @@
 //! Delays accepting client connections until a peer has accepted this member. Meanwhile the
 //! connections wait in the kernel's accept queue.
 //!
-//! If the peers know this member by another data directory, its first node stops within
-//! milliseconds, and the cluster rebuilds a second node. The first node could not forward any call,
-//! and would close the connections that it had accepted.
+//! The delay matters if the peers know this member by another data directory. The member then stops
+//! its node within milliseconds, and starts a new node for the rebuild. The stopped node would have
+//! closed any connections that it had accepted.
 
 use std::sync::Arc;
 use std::time::Duration;

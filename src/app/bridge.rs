@@ -140,8 +140,8 @@ pub(crate) struct TransportOutbox {
 impl TransportOutbox {
     /// Drops the round-trip times and directory ids of removed members.
     ///
-    /// With an archive, a directory id is kept while the configuration lists its member as removed,
-    /// because the archive recognises its history by the directory of the last writer.
+    /// If archiving is on, the directory ids of members in `config.removed` are kept. The uploader
+    /// needs them to recognise a history that a removed member wrote last.
     fn forget_removed(&self, table: &PeerTable) {
         let DriverInbox { directories, round_trips, host, remedies, .. } = &self.inbox;
         round_trips.retain(&table.peers);

@@ -46,8 +46,8 @@ pub(super) enum Phase {
 }
 
 impl Phase {
-    /// How long the early server waits before it accepts connections. Most phases end sooner, and
-    /// then the node itself serves or forwards the calls of the queued connections.
+    /// How long the early server waits before it accepts connections. Most phases end sooner, so
+    /// the queued connections usually reach the real node.
     fn delay(self) -> Duration {
         match self {
             Self::Identify | Self::FindCluster(_) => Duration::from_millis(750),
@@ -55,9 +55,9 @@ impl Phase {
         }
     }
 
-    /// The protocols served in this phase. A member that is merely restarting refuses gRPC, because
-    /// a gRPC client spreads its calls over all connected members and does not retry a failed
-    /// write.
+    /// The protocols served in this phase. gRPC is off while the data directory is read. A
+    /// connected gRPC client would send some of its writes here, and would not retry them when they
+    /// fail.
     fn protocols(self) -> api::Protocols {
         match self {
             Self::Identify | Self::FindCluster(_) => api::Protocols::All,
@@ -69,10 +69,10 @@ impl Phase {
     fn activity(self, config: &NodeConfig) -> &'static str {
         match self {
             Self::Identify if config.etcd_data_dir.is_some() => {
-                "imports etcd's data, or waits for the other members to name its id or their data"
+                "imports etcd's data, or waits for the other members to report its id or their data"
             }
-            Self::Identify => "waits for the other members to name its id",
-            Self::FindCluster(_) => "looks for its cluster, or reads the backup to begin with",
+            Self::Identify => "waits to learn its id from the other members",
+            Self::FindCluster(_) => "looks for its cluster, or reads the backup to restore",
             Self::Open(_) => "reads its data directory",
         }
     }

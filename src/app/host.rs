@@ -43,8 +43,8 @@ impl Host {
         matches!(self, Self::Process).then_some(quota_bytes)
     }
 
-    /// Whether this member's address is certainly unknown to other clusters. If so, a new cluster
-    /// can form without waiting for their calls.
+    /// Whether no existing cluster can know this member's address. If so, the member may form a new
+    /// cluster at once, without waiting to be contacted by an existing one.
     pub(crate) fn is_private(&self) -> bool {
         match self {
             Self::Process => testpoints::ENABLED && std::env::var_os(FORM_AT_ONCE).is_some(),

@@ -70,7 +70,7 @@ struct Loaded {
     memory_watch: Option<std::sync::mpsc::Sender<()>>,
 }
 
-/// The state that the [`Handle`] shares with the threads, and the threads' ends of its channels.
+/// The threads' side of the [`Handle`]: the shared state and the other ends of its channels.
 struct Links {
     machine: Arc<RwLock<Machine>>,
     requests: mpsc::Receiver<Event<ReplyChannels>>,

@@ -72,7 +72,7 @@ impl Remedies {
                 Cause::Foreign { found, expected }.remedy(&self.config).render(&self.config)
             }
             storage::Error::Locked { .. } => {
-                "Stop that process, or give this one a RAFT_DATA_DIR of its own".to_owned()
+                "Stop that process, or give this member a RAFT_DATA_DIR of its own".to_owned()
             }
             storage::Error::Io { source, .. }
                 if source.kind() == std::io::ErrorKind::PermissionDenied =>

@@ -13,13 +13,13 @@ use crate::os::sync::MutexExt;
 use crate::raft::NodeId;
 use crate::telemetry::metrics::Metrics;
 
-/// A round trip is too long if it exceeds the shortest election timeout divided by this. A leader
-/// steps down after one timeout without replies, so little margin would be left for delays.
+/// The warning threshold for a round trip is the shortest election timeout divided by this. The
+/// margin is needed because a leader steps down after one timeout without replies.
 const LIMIT_DIVISOR: u32 = 2;
 /// The recommended election timeout, in round trips.
 const TIMEOUT_ROUND_TRIPS: u32 = 5;
-/// How long round trips must stay too long before the warning is logged. This filters out process
-/// pauses, after which all pending pings return late but at the same moment.
+/// How long round trips must stay above the threshold before the warning is logged. The delay
+/// filters out process pauses, after which all late pings return at once.
 const WARNING_DELAY: Duration = Duration::from_secs(2);
 
 /// The round-trip times to all peers.
@@ -105,7 +105,8 @@ impl RoundTrips {
 mod tests {
     use super::*;
 
-    /// The changes for round trips given as (time of arrival, duration), under a limit of 75 ms.
+    /// Observes samples of (arrival time, round-trip time) with a 75 ms limit, and returns the
+    /// changes.
     fn changes(samples_ms: &[(u64, u64)]) -> Vec<Change> {
         let (ms, start, mut seen) = (Duration::from_millis, Instant::now(), Seen::default());
         let observe = |&(at, took)| seen.observe(ms(took), ms(75), start + ms(at));

@@ -50,7 +50,7 @@ pub fn run_full(config: &NodeConfig) -> ExitCode {
     // signal that arrives while the log is being read would otherwise be lost.
     let mut signals = match Signals::new() {
         Ok(signals) => signals,
-        Err(error) => exit::fatal(exit::BUG, &format!("signals cannot be received: {error}")),
+        Err(error) => exit::fatal(exit::BUG, &format!("cannot install signal handlers: {error}")),
     };
     security::warn_of_open_ports(config);
     match Starter::new(config, Host::Process, &mut signals) {

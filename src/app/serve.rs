@@ -75,7 +75,7 @@ pub(super) struct Network {
     pub(super) peer_calls: Arc<OnceLock<PeerCalls>>,
     /// Passes the tunnels of other members to the client port.
     pub(super) tunnels: mpsc::Sender<Tunnel>,
-    /// The ids of this cluster's predecessors, which it left by forcing a new cluster.
+    /// The ids that this cluster had before each use of `RAFT_FORCE_NEW_CLUSTER`.
     pub(super) left: Vec<u64>,
     pub(super) attributes: Attributes,
     pub(super) host: Host,

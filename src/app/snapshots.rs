@@ -20,8 +20,8 @@ use crate::raft::SnapshotMeta;
 use crate::storage::{Disk, SnapshotStore};
 use crate::transport::{SnapshotSink, SnapshotSource, Snapshots};
 
-/// The minimum pause between two pieces while the sender is throttled. The sender cannot measure
-/// the time that a piece costs the network and the consensus thread.
+/// The minimum pause between two pieces while the sender is throttled. It allows for each piece's
+/// load on the network and the consensus thread, which the throttle does not measure.
 const SEND_PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// The sending and the receiving side of a member's snapshot transfers.
@@ -56,8 +56,8 @@ impl<D: Disk> Snapshots for Transfers<D> {
         // waiting for this snapshot anyway.
         let throttle = Throttle::new(&Demand::default());
         off_loop(move || {
-            // The lock blocks until the previous snapshot is loaded. This is intended, because that
-            // load needs the memory.
+            // This lock deliberately blocks until the previous snapshot is loaded, so that the two
+            // snapshots do not compete for memory.
             let applier = applier.locked();
             let (store, staging) = (applier.snapshots.clone(), applier.staging.clone());
             drop(applier);

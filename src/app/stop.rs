@@ -48,8 +48,8 @@ pub(crate) enum Shutdown {
 }
 
 impl Node {
-    /// Stops the node gracefully, and blocks for up to `grace`. Threads that are still waiting for
-    /// the disk after that are left to end with the process.
+    /// Stops the node gracefully. Clients get up to `grace`, and the archive and the node's threads
+    /// may take a few seconds more. Threads that still hang after that end with the process.
     pub fn stop(self, grace: Duration) {
         self.end(Shutdown::Graceful(grace));
     }
@@ -103,7 +103,7 @@ impl Node {
             ];
             if let Some(part) = end_by(deadline.max(Instant::now() + THREADS_TIMEOUT), parts) {
                 warn!(
-                    "{part} did not end in time, perhaps because of the disk: the process ends now"
+                    "{part} did not stop in time, perhaps because the disk hangs; exiting anyway"
                 );
             }
         } else {
@@ -180,7 +180,7 @@ fn describe_leadership(led: bool, leader: Option<NodeId>) -> Result<String, Stri
         (true, Some(next)) => Ok(format!("leadership transferred to member {next}")),
         (false, Some(leader)) => Ok(format!("member {leader} leads: no leadership to transfer")),
         (true, None) => {
-            Err("leadership given up; no other leader is known here: is there a quorum?".to_owned())
+            Err("this member stepped down, but knows no new leader; is there a quorum?".to_owned())
         }
         (false, None) => {
             Err("this member stops without knowing a leader; is there a quorum?".to_owned())

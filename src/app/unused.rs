@@ -30,9 +30,9 @@ fn without_effect(
         found.push((
             "RAFT_REPLACES",
             format!(
-                "node {own} is a member already, and {old} still is. A machine takes the place of \
-                 another when it joins: with an id that was never used (RAFT_NODE_ID) and an empty \
-                 data directory. `member remove` removes {old} without a replacement"
+                "node {own} is a member already, and {old} still is a member too. RAFT_REPLACES \
+                 works only when a node joins, with an unused RAFT_NODE_ID and an empty data \
+                 directory. To remove {old} without a replacement, use `member remove`"
             ),
         ));
     }

@@ -29,7 +29,7 @@ use super::host::Host;
 use super::remedies::Remedies;
 
 /// Maximum number of removed files queued for freeing: 32 GiB of log. The queue is long because one
-/// snapshot releases as many log bytes as the store has. With a full queue, the log writer would
+/// snapshot can release a log as large as the store. If the queue were full, the log writer would
 /// spend seconds freeing the files itself.
 pub(super) const REMOVED_MAX: u64 = 512;
 

@@ -33,7 +33,7 @@ const SKEW_MAX: Duration = Duration::from_hours(1);
 pub(super) struct Clocks {
     client: PeerClient,
     first: OnceCell<()>,
-    /// The time of the last poll, and the latest clock reading that it found.
+    /// The time of the last poll, and its reading of the peer clock that was furthest ahead.
     last: Mutex<(Instant, Option<SystemTime>)>,
 }
 
@@ -42,8 +42,8 @@ impl Clocks {
         Arc::new(Self { client, first: OnceCell::new(), last: Mutex::new((Instant::now(), None)) })
     }
 
-    /// The latest time among the local clock and the clocks of the members at `others`. Calls wait
-    /// only for the first poll; later polls run in the background.
+    /// The current time by the clock that is furthest ahead, among this member and `others`.
+    /// Callers wait only for the first poll; later polls run in the background.
     pub(super) async fn latest(self: Arc<Self>, others: Vec<String>) -> SystemTime {
         self.first.get_or_init(|| self.ask(&others)).await;
         let mut last = self.last();

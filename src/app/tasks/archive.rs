@@ -31,9 +31,8 @@ const FEED_BYTES_MIN: u64 = 2 << 20;
 const FEED_BYTES_MAX: u64 = 64 << 20;
 /// The size of the largest store that a verification replays if no memory limit is known.
 const REPLAY_BYTES_UNLIMITED: u64 = 256 << 20;
-/// The cap on the disk space reserved for the log while a base snapshot waits on disk for its
-/// upload. Below the cap, the reserve is a quarter of the disk. Space for a local snapshot is
-/// reserved in addition.
+/// While a base snapshot is spooled to disk, a quarter of the disk stays free for the log, up to
+/// this many bytes. Space for a local snapshot is reserved in addition.
 const LOG_RESERVE_BYTES: u64 = 256 << 20;
 /// Maximum time for the last upload of a member that stops.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -168,13 +167,13 @@ fn check_directory(path: &Path, data_dir: &Path) -> Result<(), String> {
         }
         Some(PathProblem::Url | PathProblem::Relative) => warn!(
             %directory,
-            "RAFT_ARCHIVE_URL has no scheme, so the archive is a local directory and no bucket. If \
-             that is meant, begin the path with / or ./"
+            "RAFT_ARCHIVE_URL has no scheme, so the archive is a local directory, not a bucket. If \
+             that is intended, begin the path with / or ./"
         ),
         Some(PathProblem::OwnDisk) => warn!(
             %directory,
-            "a new archive begins on this machine's own disk, and is lost with that disk. If \
-             another file system belongs there, mount it"
+            "a new archive begins on this machine's own disk, and would be lost with that disk. If \
+             the directory should be on another file system, mount that file system"
         ),
         None => {}
     }

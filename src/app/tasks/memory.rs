@@ -36,7 +36,7 @@ pub(crate) fn follow_limit(config: &NodeConfig, write_memory_bytes: usize) {
         request_memory_bytes = config.client_limits.request_memory_bytes,
         watch_memory_bytes = config.client_limits.watch_memory_bytes,
         connections_max = config.client_limits.connections,
-        "the defaults of the quota and of the budgets follow the memory limit"
+        "lowered the default quota and memory budgets to fit the memory limit"
     );
 }
 

@@ -24,12 +24,13 @@ use crate::os::threads::{SystemError, start_thread};
 use crate::start::capacity::IDLE_BYTES;
 use crate::telemetry::log_limit::LogLimit;
 
-/// The memory limit divided by this stays free, for the kernel and for growth between two checks.
+/// The guard keeps one eighth of the memory limit free, for the kernel and for growth between
+/// checks.
 const RESERVE_DIVISOR: u64 = 8;
 
-/// Even in a shortage, connections may hold the memory limit divided by this.
+/// Client connections may use 1/32 of the memory limit even when memory is short.
 const GRANTED_DIVISOR: u64 = 32;
-/// The minimum of that allowance for connections: enough for a few of the largest requests.
+/// Client connections may always use this much memory: enough for a few of the largest requests.
 const GRANTED_BYTES_MIN: u64 = 8 << 20;
 
 /// The assumed maximum growth rate of memory use. The next check is scheduled before growth at this

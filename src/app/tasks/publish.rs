@@ -34,9 +34,9 @@ pub(crate) async fn publish(handle: Handle, attributes: Attributes, joins_as_rep
             Ok(status) if !status.shutting_down && !status.removed => {}
             Ok(_) | Err(_) => return,
         }
-        // A replica includes its replica mark every time, because a leader of release 0.2.0 drops
-        // the mark when it accepts attributes without it. This also restores the mark after the
-        // replica itself has run release 0.2.0.
+        // A replica always marks its attributes as a replica's, because a leader of release 0.2.0
+        // would otherwise drop the stored mark. This also restores a mark that was lost while the
+        // replica itself ran release 0.2.0.
         let is_replica =
             handle.status().replica || (claims_role && handle.membership().stays_learner(id));
         let marked = if is_replica { attributes.clone().of_replica() } else { attributes.clone() };
@@ -61,11 +61,11 @@ pub(crate) async fn publish(handle: Handle, attributes: Attributes, joins_as_rep
 fn warn_of_other_role(is_replica: bool, joins_as_replica: bool) {
     let why = match (is_replica, joins_as_replica) {
         (true, false) => {
-            "the log says that this member is a replica. `member promote` changes that"
+            "the log says that this member is a replica. Use `member promote` to make it a voter"
         }
         (false, true) => {
-            "the log says that this member is no replica. A machine becomes a replica when it \
-             joins: with an id that was never used (RAFT_NODE_ID) and an empty data directory"
+            "the log says that this member is no replica. A node can become a replica only when it \
+             joins, with an unused RAFT_NODE_ID and an empty data directory"
         }
         (true, true) | (false, false) => return,
     };

@@ -87,7 +87,7 @@ fn scrub(disk: &RealDisk, interval: Duration, requests: &Requests, metrics: &Met
             continue;
         }
         for damage in &damages {
-            warn!("{damage}. A new snapshot is made, so that the damaged data is not needed");
+            warn!("{damage}. Writing a new snapshot, so that the damaged data is no longer needed");
         }
         if requests.blocking_send(Event::SaveSnapshot).is_err() {
             return;
@@ -103,9 +103,8 @@ fn is_emptied_within(disk: &RealDisk, pause: Duration, requests: &Requests) -> b
     let began = Instant::now();
     loop {
         thread::sleep(pause.saturating_sub(began.elapsed()).min(PRESENCE_INTERVAL));
-        // A missing identity file means that the directory was emptied, since the file is written
-        // before this thread starts. Read it before checking that the node runs: after the node has
-        // ended, an empty directory may just be a rebuild.
+        // Treat a missing identity file as an emptied directory, but only if the node still runs
+        // after the read. Once the node has stopped, a rebuild may have emptied the directory.
         let is_emptied = matches!(storage::identity(disk), Ok(None));
         let runs = requests.upgrade().is_some_and(|requests| !requests.is_closed());
         if !runs || is_emptied || began.elapsed() >= pause {

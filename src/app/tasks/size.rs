@@ -45,7 +45,7 @@ pub(crate) async fn follow(pod: Pod, server: Server, peers: Arc<dyn PeerReports>
             let latest = remove_surplus(&pod, &server, &*peers, members).await.err();
             let latest = latest.map(|why| why.to_string());
             if let Some(why) = latest.as_ref().filter(|_| latest != failure) {
-                warn!(why, "the members of surplus pods are not removed yet");
+                warn!(why, "could not remove the members of surplus pods; retrying");
             }
             failure = latest;
         }

@@ -36,8 +36,8 @@ use crate::transport::{self, CallTimeouts, Callee, PeerClient};
 pub(crate) const QUEUE_MAX: usize = 64;
 /// How often the task checks whether an exchange of reports is due.
 const POLL_INTERVAL: Duration = Duration::from_millis(SURVEY_RETRY_MS);
-/// The poll interval while no exchange is urgent. An event can switch back to [`POLL_INTERVAL`] at
-/// once.
+/// The poll interval while no exchange is urgent. After an event that makes an exchange urgent, the
+/// task returns to [`POLL_INTERVAL`] at once.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a fenced member tries to send its final report, which says why it stops.
 const FINAL_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -129,8 +129,8 @@ struct Task {
     floor: EntryId,
     newcomers: Vec<NodeId>,
     stored: Lineage,
-    /// The peer process for which each address and finding was last logged. A finding is logged
-    /// again only after that peer has restarted.
+    /// For each address and finding, the id of the peer's process when the finding was logged. A
+    /// finding is logged again only after that peer has restarted.
     logged: BTreeMap<(String, Finding), u64>,
     /// While the member is stalled: when the stall began, and the reason that was last logged.
     stalled: Option<(Instant, Option<Stall>)>,
@@ -303,7 +303,7 @@ impl Task {
         if finding == Finding::Recreated
             && let Err(error) = self.member.directories.locked().forget(peer_report.id)
         {
-            warn!(%error, "the record of a peer's earlier directory was not deleted");
+            warn!(%error, "could not delete the record of a peer's earlier data directory");
         }
         let key = (peer_report.address.clone(), finding);
         if (self.logged.len() < LOGGED_MAX || self.logged.contains_key(&key))
@@ -333,7 +333,7 @@ impl Task {
             let meaning = match why {
                 PeerRejection::Removed => "this member was removed from the cluster",
                 PeerRejection::ClusterLeft => "the peer belongs to a forced new cluster",
-                PeerRejection::OtherDirectory => "the peer knows it with another data directory",
+                PeerRejection::OtherDirectory => "the peer expects a different data directory",
                 PeerRejection::ClusterHasData => "the cluster has data that this member lacks",
             };
             warn!(peer = by.get(), ?why, "a peer rejects this member: {meaning}");
@@ -377,9 +377,8 @@ impl Task {
         conditions.is_restore_ignored = self.survey.is_restore_ignored();
     }
 
-    /// Logs a lasting stall with its remedy. Only an empty member also puts the stall into its
-    /// conditions. For a member of a cluster, the operator advice has better information than the
-    /// survey.
+    /// Logs a lasting stall with its remedy. A member without data also adds the stall to its
+    /// conditions. Other members do not, because the advice rules describe their problem better.
     fn report_stall(&mut self, local: &Local) {
         let Some(stall) = self.survey.stall(local) else {
             if self.stalled.take().is_some() {
@@ -405,7 +404,7 @@ impl Task {
         let disk = self.disk.clone();
         let written = off_loop(move || fence.write(&disk).map_err(std::io::Error::other)).await;
         if let Err(error) = written {
-            error!(%error, "the fence was not written: a restart would serve this directory");
+            error!(%error, "could not write the fence: a restart would serve this directory");
         }
         let local = self.local(LATEST).await?;
         let local_report = self.survey.report(&local);
@@ -430,13 +429,13 @@ fn log_finding(config: &NodeConfig, finding: Finding, peer_report: &Report) {
         Finding::Rival => &Cause::Rival(peer_report.address.clone()).explain(config),
         Finding::Clone => "a second process runs on a clone of this data directory, and is refused",
         Finding::Forced => {
-            "a process at no member's address has forced a new cluster with a member's data, or \
-             has joined such a cluster. That cluster is a copy and has to stop, unless the forced \
-             member stays away from this one"
+            "a process at an unknown address belongs to a cluster that was forced from a member's \
+             data. That cluster counts as a copy and has to stop, unless the original member \
+             stays absent from this cluster"
         }
         Finding::OtherHistory => {
-            "a peer has another data directory than this history knows, and has to stop. The data \
-             here is kept: see \"Two histories\" in docs/recovery.md"
+            "a peer has another data directory than the one recorded for it, and has to stop. The \
+             data here is kept: see \"Two histories\" in docs/recovery.md"
         }
         Finding::Recreated => "a peer got a new data directory before this member had any data",
         Finding::RolledBack => {

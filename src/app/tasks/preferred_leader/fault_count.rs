@@ -34,7 +34,7 @@ impl FaultCount {
             && let Ok(Err(error)) =
                 spawn_blocking(move || LEADER_FAULTS.write(&disk, faults.into())).await
         {
-            warn!(%error, "cannot record the faults of this preferred leader");
+            warn!(%error, "could not save this preferred leader's fault count");
         }
     }
 
@@ -43,7 +43,7 @@ impl FaultCount {
         if let Some(Err(error)) = self.disk.map(|disk| disk.remove(LEADER_FAULTS.name))
             && error.kind() != ErrorKind::NotFound
         {
-            warn!(%error, "cannot clear the faults of this preferred leader");
+            warn!(%error, "could not delete this preferred leader's saved fault count");
         }
     }
 }

@@ -90,8 +90,8 @@ impl Voters {
         let leader = leader.get();
         match outcome {
             Ok(Ok(())) => detail!(leader, "leadership was transferred to this preferred leader"),
-            Ok(Err(why)) => warn!(leader, why = why.message(), "leadership was refused"),
-            Err(_) => warn!(leader, why = "no reply", "leadership was refused"),
+            Ok(Err(why)) => warn!(leader, why = why.message(), "the request for leadership failed"),
+            Err(_) => warn!(leader, why = "no reply", "the request for leadership failed"),
         }
     }
 }

@@ -24,8 +24,8 @@ const TEMPORARY: &str = ".tmp";
 /// backup's full name.
 const KEEP_EXTENSION: &str = "keep";
 
-/// A backup on the data directory's file system must leave a reserve free: the total size divided
-/// by this.
+/// A backup on the data directory's file system must leave a tenth of that file system free, up to
+/// `RESERVE_BYTES_MAX`.
 const RESERVE_DIVISOR: u64 = 10;
 /// The maximum size of the reserve that a backup must leave free.
 const RESERVE_BYTES_MAX: u64 = 4 << 30;
@@ -50,7 +50,7 @@ pub(super) enum Error {
     /// The backup would use disk space that is reserved for the data directory.
     #[error(
         "{} (RAFT_BACKUP_DIR) shares the file system of the data directory: {} MiB are left there, \
-         and the member needs {} of them",
+         and {} MiB must stay free for the member",
         .dir.display(), .left_bytes >> 20, .needed_bytes >> 20
     )]
     Room {

@@ -162,8 +162,8 @@ impl Backups {
     async fn keep_ahead(&self, revision: i64) -> Result<(), Error> {
         let (dir, names) = (self.settings.dir.clone(), self.names.clone());
         let ahead = file::run_blocking(move || match names.keep_ahead(&dir, revision)? {
-            // If the store is empty, also check backups with other cluster ids: the lost cluster
-            // had another id if it was restored or forced.
+            // If the store is empty, its data may have been lost. Check backups with other cluster
+            // ids too, because a restored or forced cluster had a different id.
             None if revision == EMPTY_REVISION => Ok(names.ahead_in_any_cluster(&dir, revision)),
             ahead => Ok(ahead),
         });
