@@ -19,7 +19,7 @@ pub struct Catalog {
     pub(super) states: Vec<Name>,
     /// The complete base snapshots, oldest first.
     pub(super) bases: Vec<Base>,
-    /// Other histories that this history's leaders found being written at the same time.
+    /// The histories that other clusters were seen writing at the same time as this one.
     pub(super) overlaps: Vec<History>,
     /// The unbroken sequences of segments, each as (index before its first entry, last segment).
     runs: Vec<(u64, Label)>,
@@ -48,8 +48,8 @@ pub struct Range {
 #[expect(clippy::struct_field_names, reason = "the suffix is the unit")]
 pub(super) struct Retention {
     pub(super) period_ms: u64,
-    /// The largest difference between two consecutive segment timestamps that counts as elapsed
-    /// time.
+    /// A larger gap between two consecutive segment timestamps does not count towards a segment's
+    /// age.
     pub(super) step_max_ms: u64,
     /// The age of the newest segment, by a monotonic clock.
     pub(super) newest_age_ms: u64,

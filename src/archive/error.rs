@@ -44,8 +44,8 @@ pub enum Error {
     LaterRelease(String),
     /// The replayed state differs from the state that the cluster recorded.
     #[error(
-        "the replayed store differs from the cluster's, as the object {0} records it. A member had \
-         corrupt data, or a copy of the cluster wrote to the same archive"
+        "the replayed store differs from the cluster's state recorded in the object {0}. A member \
+         had corrupt data, or a copy of the cluster wrote to the same archive"
     )]
     Mismatch(String),
     /// The target time is ambiguous, because an entry was committed at an unknown time between
@@ -63,8 +63,8 @@ pub enum Error {
          --since {0} --until {1}` lists their changes"
     )]
     ClockRanBackwards(i64, i64),
-    /// This history is encrypted with this key id, but the member lacks the key and would upload
-    /// plain text.
+    /// The member would upload plain text, because it lacks the key of an encrypted history. The
+    /// fields are the history's name and the key id.
     #[error(
         "history {0} is encrypted with the key {1:08x}, so this member uploads no plain text: set \
          RAFT_ARCHIVE_KEY_FILE to a file with that key. To end the encryption, put the line `none` \
@@ -78,7 +78,7 @@ pub enum Error {
         encryption(*.0)
     )]
     OtherKey(u32),
-    /// Another cluster is currently writing this history to the same archive.
+    /// Another cluster is writing to the same archive. The field is the name of its history.
     #[error(
         "another cluster writes history {0} to the same archive, so every restore needs \
          `--history`. Give each cluster its own RAFT_ARCHIVE_URL"

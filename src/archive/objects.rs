@@ -99,8 +99,7 @@ impl<B: Bucket> Archive<B> {
         Ok(histories)
     }
 
-    /// Lists the other histories that the leaders of `history` found being written at the same
-    /// time.
+    /// Lists the histories that other clusters were seen writing at the same time as `history`.
     async fn overlaps(&self, history: History) -> Result<Vec<History>, Error> {
         let folder = format!("{history}/{OVERLAPS}");
         let mut others = Vec::new();

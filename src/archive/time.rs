@@ -59,7 +59,7 @@ pub(super) fn parse<Z: TimeZone>(raw: &str, now: &DateTime<Z>) -> Result<Span, &
     if let Some(seconds) = lower.strip_prefix('@') {
         let time = DateTime::from_timestamp(seconds.parse().map_err(|_| FORMS)?, 0);
         let time = time.filter(|time| YEARS.contains(&time.year()));
-        let time = time.ok_or("@ takes seconds since 1970, and no smaller unit")?;
+        let time = time.ok_or("the number after @ must be seconds since 1970, not milliseconds")?;
         return Ok(Span::new(time.timestamp_millis(), SECOND_MS));
     }
     // Accept the timestamp at the end of a backup's file name.

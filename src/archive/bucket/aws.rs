@@ -219,8 +219,8 @@ impl Profile {
         }
         Err(format!(
             "the AWS profile {:?} gets its credentials by {}, which raft-node does not support. \
-             Give a member keys or a web identity. For a command, first run: eval \"$(aws \
-             configure export-credentials --format env)\"",
+             Give a member access keys or a web identity. Before a one-off command, run: eval \
+             \"$(aws configure export-credentials --format env)\"",
             self.name,
             found.join(" and ")
         ))
@@ -233,7 +233,7 @@ impl Profile {
         if is_on(set, "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS", "ignore_configured_endpoint_urls") {
             set.retain(|name, _| !name.starts_with(ENDPOINTS[0]));
         } else {
-            // Some providers of S3 tell their users to nest the endpoint in the profile itself.
+            // Also accept `s3.endpoint_url` in the profile itself, as some S3 providers recommend.
             let endpoint = (value(&self.services, "s3.endpoint_url"))
                 .or(self.get("endpoint_url"))
                 .or(self.get("s3.endpoint_url"));

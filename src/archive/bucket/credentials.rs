@@ -87,8 +87,8 @@ fn azure(set: &mut Variables, uses_metadata: bool) -> bool {
         return false;
     };
     if !uses_metadata {
-        // Fix the credential type, so that incomplete credentials do not fall back to the metadata
-        // service.
+        // Set the credential type explicitly, so that incomplete credentials do not fall back to
+        // the metadata service.
         set.insert("AZURE_CREDENTIAL_TYPE".to_owned(), (*kind).to_owned());
     }
     true

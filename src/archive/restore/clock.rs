@@ -106,8 +106,8 @@ fn decide(stamps: &[Stamp], end: Point, time_ms: u64) -> Result<(), Conflict> {
         stamp.at < end || (stamp.at == end && (!stamp.is_label || stamp.earliest_ms <= time_ms))
     });
     let (before, after) = stamps.split_at(cut);
-    // The timestamps next to the cut enclose the target. Look for a later time before the cut, or
-    // an earlier time after it.
+    // A clock ran backwards if a timestamp before the cut is later than the last one there, or if a
+    // timestamp after the cut is earlier than the first one there.
     let at_end = before.iter().rev().take_while(|stamp| stamp.at == end);
     let left_ms = at_end.map(|stamp| stamp.latest_ms).max().unwrap_or(time_ms).min(time_ms);
     let right_ms = after.first().map_or(time_ms, |stamp| stamp.earliest_ms.max(time_ms));
@@ -124,9 +124,9 @@ fn decide(stamps: &[Stamp], end: Point, time_ms: u64) -> Result<(), Conflict> {
     Err(Conflict { revisions: (from.revision, to.revision), early })
 }
 
-/// Finds a backward clock step that may have happened after `time_ms`. The clock was set at an
-/// unknown time after its last timestamp, so it may have passed the target twice. Returns the index
-/// in `stamps` of that last timestamp, and the log position after the step.
+/// Finds a backward clock step so close to `time_ms` that the clock may have passed `time_ms`
+/// twice. The exact time of the step is unknown. Returns the index of the highest timestamp before
+/// the step, and the log position after the step.
 fn step_back_near(stamps: &[Stamp], time_ms: u64) -> Option<(usize, Point)> {
     let mut peak = (0, 0);
     stamps.iter().enumerate().find_map(|(place, stamp)| {

@@ -89,8 +89,8 @@ pub fn select<'a>(
     let mut candidates = all.clone();
     candidates.retain(|&Span { catalog: Catalog { history, .. }, range }| match (named, target) {
         (Some(name), _) => name == history.to_string() || name == history.number.to_string(),
-        // Besides the newest history, keep those that end above its first revision: the newest may
-        // have begun by accident, from lost or old disks.
+        // Keep the newest history, and every history that ends above the newest one's first
+        // revision. The newest may have begun by accident, on empty or outdated disks.
         (None, Target::Latest) => {
             *history == newest.catalog.history || range.to.revision > newest.range.from.revision
         }
@@ -129,7 +129,7 @@ pub fn select<'a>(
             let ranges: Vec<Range> = catalogs.iter().flat_map(Catalog::ranges).collect();
             return Err(target.outside(&ranges));
         }
-        _ => ("several histories fit", candidates),
+        _ => ("several histories match", candidates),
     };
     let line = |Span { catalog, range }: &Span<'_>| {
         format!("\n  {}: from {} to {}", catalog.history, range.from, range.to)

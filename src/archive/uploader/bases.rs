@@ -30,7 +30,7 @@ const PART_ATTEMPTS: u32 = 4;
 const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 fn behind() -> Error {
-    Error::Unavailable("the upload of segments is behind".to_owned())
+    Error::Unavailable("cannot write a base snapshot or hash while uploads fail".to_owned())
 }
 
 impl<B: Bucket, M: Member> Uploader<B, M> {
@@ -64,9 +64,9 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
         let chain_bytes = size_bytes(catalog.chain(base));
         let now_ms = self.feed.now_ms();
         let age = Duration::from_millis(now_ms.abs_diff(base.label.time_ms));
-        // Renew the base snapshot even in an idle cluster, or a bucket lifecycle rule would delete
-        // the only one. The exception is a snapshot with a future timestamp: until an entry
-        // follows, it would still sort after its replacement.
+        // Renew an old base snapshot even in an idle cluster, because a bucket lifecycle rule could
+        // delete it. But do not renew one with a future timestamp while the cluster is idle,
+        // because it would still sort after its replacement.
         let is_renewable = chain_bytes > 0 || base.label.time_ms < now_ms;
         base.parts.iter().chain(catalog.chain(base)).any(has_other_key)
             || chain_bytes > CHAIN_BYTES_MIN.max(2 * size_bytes(&base.parts))

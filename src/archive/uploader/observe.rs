@@ -69,7 +69,8 @@ impl Health {
 }
 
 impl<B: Bucket, M: Member> Uploader<B, M> {
-    /// Records the outcome of `job`. Logs only the first failure and the recovery.
+    /// Records the outcome of `job`, and logs failures and the recovery. A repeated failure is
+    /// logged only once, unless it is a failed verification.
     pub(super) fn note<T>(&self, job: Job, outcome: Result<T, Error>) -> Option<T> {
         let errors = &mut self.health.borrow_mut().errors;
         let error = match outcome {

@@ -23,13 +23,13 @@ use super::{Member, State, Tip, Uploader};
 const TAIL_ENTRIES: u64 = 512;
 /// Maximum number of archived segments whose entries are compared with this member's log.
 const COMPARED_MAX: usize = 4;
-/// Inspections are at least this many times their duration apart, so they take at most about a
-/// twentieth of a leader's time.
+/// The next inspection waits for this multiple of the last inspection's duration. So inspections
+/// take at most about 5% of the leader's time.
 const PAUSE_PER_INSPECTION: u32 = 20;
 /// The time after which the next inspection is due, in upload intervals.
 const INTERVALS_PER_INSPECTION: u32 = 18;
-/// After this many upload intervals without new entries, a copy of the cluster may have continued
-/// the history.
+/// A cluster counts as idle after this many upload intervals without new entries. A copy of the
+/// cluster may continue the history during an idle period.
 const IDLE_INTERVALS: u32 = 3;
 
 /// The state of the leader's periodic check for segments that other writers have added to its
@@ -144,8 +144,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             warn!(
                 archived = format!("{key_id:08x}"),
                 own = format!("{:08x}", self.archive.keys.current().0),
-                "the archive changes to this member's key, because its key file lacks the previous \
-                 key. A restore needs both keys: give all members the same RAFT_ARCHIVE_KEY_FILE"
+                "this member lacks the archive's previous key, and now encrypts with its own. A \
+                 restore needs both keys: give all members the same RAFT_ARCHIVE_KEY_FILE"
             );
         }
     }

@@ -56,8 +56,8 @@ impl<B: Bucket, M: Member> Uploader<B, M> {
             if self.is_taken_over(history, tip, tip.end != head).await? {
                 warn!(
                     %history,
-                    "a copy of this cluster writes to the same archive, so this cluster leaves the \
-                     history to the copy. Give the copy another RAFT_ARCHIVE_URL"
+                    "a copy of this cluster writes to the same archive, so this cluster begins a \
+                     new history. Give the copy another RAFT_ARCHIVE_URL"
                 );
                 self.metrics.verification_failures.inc();
                 return Ok(Shipped::TakenOver);
