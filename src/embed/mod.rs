@@ -213,9 +213,9 @@ impl Builder {
     }
 }
 
-/// A free port, and on Linux a socket that reserves it while the member is stopped. That socket
-/// does not listen, so the member can also bind the port, and connections are refused while it is
-/// down.
+/// Finds a free port. On Linux, also returns a socket that keeps the port reserved while the member
+/// is stopped. The socket does not listen, so the member can still bind the port, and connections
+/// are refused while the member is down.
 fn reserve_port() -> io::Result<(SocketAddr, Option<TcpSocket>)> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
