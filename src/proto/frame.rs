@@ -44,15 +44,15 @@ pub(crate) fn payload(mut bytes: Bytes, bytes_max: usize) -> Result<Bytes, Statu
     }
     check_length(head.length, bytes_max)?;
     if bytes.len() < HEAD_BYTES + head.length {
-        return Err(Status::internal("the request ended within its message"));
+        return Err(Status::internal("the request message is truncated"));
     }
     bytes.truncate(HEAD_BYTES + head.length);
     bytes::Buf::advance(&mut bytes, HEAD_BYTES);
     Ok(bytes)
 }
 
-/// Refuses an oversized message as Go's gRPC does. tonic's `OUT_OF_RANGE` would mean a compacted or
-/// future revision to a client of etcd.
+/// Refuses an oversized message with `RESOURCE_EXHAUSTED`, as grpc-go does. tonic would send
+/// `OUT_OF_RANGE`, which etcd's clients take for a compacted or future revision.
 pub(crate) fn check_length(length: usize, bytes_max: usize) -> Result<(), Status> {
     if length <= bytes_max {
         return Ok(());
@@ -109,7 +109,7 @@ mod tests {
         for (bytes, why) in [
             (&b""[..], "Missing request message."),
             (b"\0\0\0", "Missing request message."),
-            (b"\0\0\0\0\x03ab", "the request ended within its message"),
+            (b"\0\0\0\0\x03ab", "the request message is truncated"),
             (b"\x01\0\0\0\x03abc", "the message is compressed, and no grpc-encoding says how"),
             (b"\0\0\0\0\x04abcd", "grpc: received message larger than max (4 vs. 3)"),
         ] {

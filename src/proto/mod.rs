@@ -63,7 +63,7 @@ pub(crate) const CONDITIONS_KEY: &str = "raft-conditions-bin";
 /// The metadata key in a `JoinRequest` for the node's quota and memory limit, as JSON.
 pub(crate) const CAPACITY_KEY: &str = "raft-capacity-bin";
 
-/// The metadata key in a refused join for the id with which the node would be accepted.
+/// The metadata key with which a refused join suggests a node id that would be accepted.
 pub(crate) const ID_TO_USE_KEY: &str = "raft-id-to-use";
 
 /// The metadata key that marks a rebuild as refused because the member's data may be the only copy.
