@@ -13,8 +13,8 @@ use raft_node::{app, cli};
 /// The binary uses mimalloc, which returns free pages to the system within seconds. glibc's
 /// allocator retains freed memory, so a member whose data shrank would stay at its peak size.
 ///
-/// mimalloc is built without transparent huge pages: the kernel zeroes 2 MiB at the first touch of
-/// each, which costs up to a quarter of a put's CPU time.
+/// mimalloc is built without transparent huge pages. The kernel zeroes each 2 MiB page on first
+/// use, which would cost up to a quarter of a put's CPU time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

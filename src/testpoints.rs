@@ -135,7 +135,7 @@ instruments! {
 }
 
 instruments! {
-    /// A deliberate bug. The discriminants are public, so new ones go at the end.
+    /// A deliberate bug. Add new variants at the end, because the discriminants are public.
     Mutant {
         // The Raft core: first elections, then replication and commitment.
         VoteBlind = "a vote is granted to a candidate whose log is not up to date (§5.4.1)",
