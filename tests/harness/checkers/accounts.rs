@@ -36,7 +36,7 @@ type Role = BTreeMap<(Bytes, Bytes), PermissionKind>;
 /// All users and roles at one time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Accounts {
-    /// Requests need an identity.
+    /// Whether authentication is on, so that requests need an identity.
     enabled: bool,
     revision: u64,
     /// The roles of each user.
@@ -70,7 +70,7 @@ impl Accounts {
             Request::Write(Command::Auth(_) | Command::Compact(_)) => {
                 return self.permit_administration(sender);
             }
-            // See `model`: no history has them.
+            // The other commands, such as leases and alarms, occur in no history (see `model`).
             Request::Write(_) => return Ok(()),
         }
         self.permit_all(sender, &needs)
@@ -101,9 +101,9 @@ impl Accounts {
         }
         let Sender::User(name) = sender else { return Err(Error::UserEmpty) };
         let roles = self.users.get(&**name).ok_or(Error::PermissionDenied)?;
-        let granted = |but: PermissionKind| -> Vec<Span> {
+        let granted = |excluded: PermissionKind| -> Vec<Span> {
             let permissions = roles.iter().filter_map(|role| self.roles.get(role)).flatten();
-            let counting = permissions.filter(|(_, kind)| **kind != but);
+            let counting = permissions.filter(|(_, kind)| **kind != excluded);
             counting.map(|((key, range_end), _)| span(key, range_end)).collect()
         };
         let reads = granted(PermissionKind::Write);
@@ -125,7 +125,7 @@ impl Accounts {
                     }
                 }
                 self.enabled = true;
-                // The one change that raises no revision.
+                // Enabling is the only change that does not raise the auth revision.
                 return Ok(());
             }
             AuthRequest::Disable => self.enabled = false,
@@ -167,7 +167,7 @@ impl Accounts {
             | AuthRequest::RoleGet { .. }
             | AuthRequest::RoleList => panic!("histories with {request:?} are not judged"),
         }
-        // A grant counts also where the role has the permission already.
+        // A grant raises the auth revision even if the role already has the permission.
         let grants = matches!(request, AuthRequest::RoleGrantPermission { .. });
         self.revision += u64::from(grants || *self != before);
         Ok(())
@@ -204,7 +204,7 @@ impl Accounts {
         Ok(())
     }
 
-    /// Authentication stays on only while there is an administrator.
+    /// Refuses to remove the user or role `root` while authentication is on.
     fn keep_root(&self, name: &str) -> Result<(), Error> {
         if self.enabled && name == ROOT { Err(Error::InvalidAuthManagement) } else { Ok(()) }
     }
@@ -253,11 +253,11 @@ impl Needs {
     }
 
     fn put(&mut self, put: &PutRequest) {
-        let one = span(&put.key, &Bytes::new());
+        let keys = span(&put.key, &Bytes::new());
         if put.prev_kv {
-            self.reads.push(one.clone());
+            self.reads.push(keys.clone());
         }
-        self.writes.push(one);
+        self.writes.push(keys);
     }
 
     fn delete(&mut self, delete: &DeleteRangeRequest) {

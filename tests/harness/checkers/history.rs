@@ -24,9 +24,9 @@ pub struct OperationId(pub usize);
 /// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Freshness {
-    /// It sees every write that was acknowledged before it began.
+    /// The read sees every write that was acknowledged before it began.
     Linearizable,
-    /// It may see any state that the member has had.
+    /// The read may see any state that the member has had.
     Serializable,
 }
 
@@ -54,7 +54,7 @@ pub enum Answer {
     Refused {
         /// The reason.
         error: Error,
-        /// The revision of the store then, if it is known: over gRPC an error has no header.
+        /// The store's revision at the refusal, if known. A gRPC error has no header to carry it.
         revision: Option<i64>,
     },
 }
@@ -92,12 +92,12 @@ pub enum Outcome {
         /// The answer.
         answer: Answer,
     },
-    /// It certainly had no effect, and never will.
+    /// The operation certainly had no effect, and never will.
     NoEffect {
-        /// When the client knew.
+        /// When the client learned this outcome.
         at: Time,
     },
-    /// No response: it may have taken effect, may do so later, or never.
+    /// There was no response. The operation may have taken effect, may do so later, or never.
     Unknown,
 }
 
@@ -131,7 +131,7 @@ impl Operation {
 pub struct History {
     /// The revision of the empty store before the first operation: 1 for a new store.
     pub base: i64,
-    /// The operations. One without an end has the outcome [`Outcome::Unknown`].
+    /// The operations. An operation with no recorded end has the outcome [`Outcome::Unknown`].
     pub operations: Vec<Operation>,
 }
 
@@ -177,7 +177,7 @@ impl History {
 
     fn end(&mut self, id: OperationId, at: Time, outcome: Outcome) {
         let operation = &mut self.operations[id.0];
-        assert!(operation.outcome == Outcome::Unknown, "{operation:?} ended before");
+        assert!(operation.outcome == Outcome::Unknown, "{operation:?} has already ended");
         assert!(operation.called <= at, "{operation:?} ended at {at:?}, before it began");
         operation.outcome = outcome;
     }

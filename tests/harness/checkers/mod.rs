@@ -33,7 +33,7 @@ pub enum Verdict {
     Undecided(String),
 }
 
-/// The longest evidence that is still readable.
+/// The evidence of a violation is truncated to this length, so that it stays readable.
 const EVIDENCE_CHARS_MAX: usize = 6000;
 
 impl Verdict {

@@ -1,6 +1,6 @@
-//! The model with which the checker by revisions compares responses: the model of the keys from the
-//! store's own tests (`kv::testing`), with users, roles and permissions. The search executes
-//! requests at any of its states, and adds and removes revisions.
+//! The model that computes the expected responses for the `revisions` checker. It adds users, roles
+//! and permissions to the key model of the store's own tests (`kv::testing`). The checker's search
+//! can execute a request in any past state, and can push and pop revisions.
 //!
 //! Deliberately absent: leases and alarms. Histories with them are not checked.
 
@@ -38,7 +38,7 @@ pub struct Outcome {
     pub administers: bool,
 }
 
-/// No history has leases.
+/// The empty set of leases: checked histories contain none.
 static NO_LEASES: Leases = Leases::new();
 
 /// The keys at every revision, and users and roles after each change of them.
@@ -46,7 +46,7 @@ static NO_LEASES: Leases = Leases::new();
 pub struct Model {
     /// The keys.
     pub keys: testing::Model,
-    /// Users and roles at first, and after each change.
+    /// The initial users and roles, followed by their state after each change.
     accounts: Vec<Accounts>,
 }
 
@@ -56,12 +56,12 @@ impl Model {
         Self { keys: testing::Model::new(base), accounts: vec![Accounts::default()] }
     }
 
-    /// Users and roles after all changes of them.
+    /// The latest users and roles.
     pub fn accounts(&self) -> &Accounts {
-        self.accounts.last().expect("the first are always there")
+        self.accounts.last().expect("the initial accounts are never removed")
     }
 
-    /// Adds a change of users or roles, and returns how many there are now.
+    /// Records the users and roles after a change, and returns the number of changes so far.
     pub fn push_accounts(&mut self, accounts: Accounts) -> usize {
         self.accounts.push(accounts);
         self.accounts.len() - 1
@@ -80,7 +80,7 @@ impl Model {
 
     /// Whether an operation is valid and permitted.
     fn accept(&self, state: State, operation: &Operation) -> Result<(), Error> {
-        // An invalid request is rejected before it matters who sent it.
+        // Validation comes before the permission check.
         match &operation.request {
             Request::Write(command) => testing::validate(command)?,
             Request::Range(range, _) => testing::validate_key(&range.key)?,
@@ -99,7 +99,7 @@ impl Model {
         };
         let changes = execution.into_changes();
         let is_write = matches!(request, Request::Write(_));
-        assert!(is_write || changes.is_empty(), "{request:?} is said to read only");
+        assert!(is_write || changes.is_empty(), "the read-only {request:?} changed keys");
         Ok(Outcome { answer, changes, administers: false })
     }
 

@@ -24,12 +24,12 @@ use super::search::{self, Branch, Call, Effect, Expect, Found};
 /// Steps after which the search for one key gives up.
 const STEPS_MAX: usize = 4_000_000;
 
-/// Judges a history.
+/// Checks whether a history is linearizable, key by key.
 pub fn check(history: &History) -> Verdict {
     check_within(history, STEPS_MAX)
 }
 
-/// [`check`] with another budget for each key.
+/// Like [`check`], with at most `steps_max` search steps for each key.
 pub fn check_within(history: &History, steps_max: usize) -> Verdict {
     let mut undecided = None;
     for key in keys(history) {
@@ -55,7 +55,7 @@ pub fn check_within(history: &History, steps_max: usize) -> Verdict {
 fn explain(history: &History, key: &Bytes, calls: &[Call]) -> String {
     let answered = calls.iter().filter(|call| call.returned.is_some());
     let last =
-        answered.max_by_key(|call| call.returned).expect("without answers there is an order");
+        answered.max_by_key(|call| call.returned).expect("a violation needs an answered call");
     let overlaps = |call: &&Call| {
         call.operation != last.operation && call.returned.is_none_or(|end| end >= last.called)
     };
@@ -65,7 +65,7 @@ fn explain(history: &History, key: &Bytes, calls: &[Call]) -> String {
     before.sort_by_key(|call| std::cmp::Reverse(call.returned));
     let show = |call: &Call| format!("  {:?}", history.operations[call.operation]);
     let lines =
-        |some: &[&Call]| some.iter().take(8).map(|one| show(one)).collect::<Vec<_>>().join("\n");
+        |some: &[&Call]| some.iter().take(8).map(|call| show(call)).collect::<Vec<_>>().join("\n");
     format!(
         "key {key:?} has no order of the first {} answers.\nThe last of them:\n{}\n\
          It overlaps:\n{}\nThe latest before it:\n{}",
@@ -90,7 +90,7 @@ fn keys(history: &History) -> BTreeSet<Bytes> {
             Request::Write(Command::Txn(txn)) | Request::ReadTxn(txn, _) => {
                 txn_keys(txn, &mut keys);
             }
-            // Without any key: see `model` for leases.
+            // These commands name no key. Checked histories contain no leases (see `model`).
             Request::Write(
                 Command::Compact(_)
                 | Command::LeaseGrant(_)
@@ -145,42 +145,44 @@ fn call(key: &Bytes, at: usize, operation: &Operation) -> Option<Call> {
     Some(Call { called: operation.called, returned, branches, operation: at })
 }
 
-/// What an answered operation did and saw.
+/// What an answered operation read from `key` and wrote to it.
 fn answered(key: &Bytes, request: &Request, answer: &Answer) -> Branch {
-    let mut met = Met { key, branch: Branch { expects: Vec::new(), effect: Effect::Keep } };
+    let mut accesses =
+        KeyAccesses { key, branch: Branch { expects: Vec::new(), effect: Effect::Keep } };
     match (request, answer) {
         (Request::Write(Command::Put(put)), Answer::Written(Response::Put(response))) => {
-            met.put(put, response.prev_kv.as_ref().map(|kv| &kv.value));
+            accesses.put(put, response.prev_kv.as_ref().map(|kv| &kv.value));
         }
         (
             Request::Write(Command::DeleteRange(delete)),
             Answer::Written(Response::DeleteRange(response)),
-        ) => met.delete(delete, response),
+        ) => accesses.delete(delete, response),
         (Request::Write(Command::Txn(txn)), Answer::Written(Response::Txn(response)))
         | (Request::ReadTxn(txn, Freshness::Linearizable), Answer::ReadTxn(response)) => {
-            met.txn(txn, response);
+            accesses.txn(txn, response);
         }
         (Request::Range(range, Freshness::Linearizable), Answer::Range(response)) => {
-            met.range(range, response);
+            accesses.range(range, response);
         }
         (Request::Write(Command::Put(put)), Answer::Refused { error: Error::KeyNotFound, .. })
             if put.key == *key =>
         {
-            met.branch.expects.push(Expect::Absent);
+            accesses.branch.expects.push(Expect::Absent);
         }
         _ => {}
     }
-    met.branch
+    accesses.branch
 }
 
 /// The reads and writes of one key, in the order of an operation's parts.
-struct Met<'a> {
+struct KeyAccesses<'a> {
     key: &'a Bytes,
     branch: Branch,
 }
 
-impl Met<'_> {
-    /// Records a read. After the operation's own write, it says nothing about the earlier value.
+impl KeyAccesses<'_> {
+    /// Records a read, unless the operation has already written the key: such a read does not show
+    /// the value before the operation.
     fn see(&mut self, expect: Expect) {
         if self.branch.effect == Effect::Keep {
             self.branch.expects.push(expect);
@@ -270,8 +272,8 @@ impl Met<'_> {
     }
 }
 
-/// The condition that a comparison puts on a register's value; `None` if it compares numbers that
-/// only revisions explain.
+/// The condition that a comparison puts on a register's value. `None` if the result depends on
+/// metadata, such as revisions, which this checker does not model.
 fn condition(compare: &Compare) -> Option<Expect> {
     match (&compare.target, compare.result) {
         (CompareTarget::Value(given), result) => Some(Expect::Compares(result, given.clone())),

@@ -17,16 +17,15 @@
 //! have the permission, and every other response one at which the user had it. Only the log shows
 //! when they changed.
 //!
-//! This checker does not detect what no response shows: a lost write that no client read again,
-//! unless the log is given. Without the log, a compaction without a response may explain any error
-//! about compacted revisions, at any time.
+//! Without the log, this checker has two limits. It misses a lost write that no client read again.
+//! And it lets an unanswered compaction explain any error about compacted revisions, at any time.
 
 use super::Verdict;
 use super::history::{Answer, Freshness, History, Operation, Outcome, Request, Time};
 use super::timeline::{self, Log, Timeline};
 
-/// Judges a history. With the committed `log`, in order, each command with the revision that the
-/// store had after it, nothing about unanswered writes is guessed.
+/// Checks whether a history is strictly serializable. If the committed `log` is given, the checker
+/// takes the effects of unanswered writes from it instead of searching for them.
 pub fn check(history: &History, log: Option<&Log>) -> Verdict {
     let history = &without_earlier(history);
     let timeline = match timeline::build(history, log) {
@@ -49,7 +48,7 @@ pub fn check(history: &History, log: Option<&Log>) -> Verdict {
     Verdict::Linearizable
 }
 
-/// The history without the reads that validly showed a state from before its start.
+/// Removes the serializable reads that returned a state from before the start of the history.
 fn without_earlier(history: &History) -> History {
     let is_earlier = |operation: &Operation| {
         let shown = operation.returned().and_then(|(_, answer)| answer.revision());
@@ -87,13 +86,13 @@ fn events(operations: &[Operation]) -> Vec<Event> {
 struct Sweep<'a> {
     operations: &'a [Operation],
     timeline: &'a Timeline,
-    /// For each operation that made a step, that step.
+    /// For each operation, the index of the timeline step that it caused, if any.
     made: Vec<Option<usize>>,
-    /// The place that each operation took.
+    /// For each operation, the position in the timeline that was assigned to it.
     places: Vec<usize>,
-    /// The latest position that the store is known to have reached, and the operation that shows
-    /// it.
+    /// The latest position that the store is known to have reached.
     floor: usize,
+    /// The operation whose response proves that the store has reached `floor`.
     known_by: Option<usize>,
 }
 
@@ -114,12 +113,14 @@ impl<'a> Sweep<'a> {
         self.places[at] = match (self.made[at], operation.returned()) {
             (Some(place), answer) => {
                 if place <= self.floor {
-                    return Err(self.inverted(at, "made a change before it was asked for"));
+                    return Err(self.describe_violation(at, "took effect before it was called"));
                 }
                 let explained = answer
                     .is_none_or(|(_, answer)| self.timeline.explains(place - 1, operation, answer));
                 if !explained {
-                    return Err(self.inverted(at, "could not be answered so there"));
+                    return Err(
+                        self.describe_violation(at, "has a response that is wrong at its position")
+                    );
                 }
                 place
             }
@@ -137,7 +138,8 @@ impl<'a> Sweep<'a> {
         }
     }
 
-    /// The first position that explains a response which created no revision.
+    /// For an operation that created no revision, finds the first position that explains its
+    /// response.
     fn find(&self, at: usize, end: Time, answer: &Answer) -> Result<usize, String> {
         let operation = &self.operations[at];
         let all = match answer.revision() {
@@ -156,14 +158,17 @@ impl<'a> Sweep<'a> {
                 return Ok(place);
             }
         }
-        Err(self.inverted(at, "shows no state that the store had between its call and its end"))
+        Err(self.describe_violation(
+            at,
+            "shows no state that the store had between its call and its end",
+        ))
     }
 
-    fn inverted(&self, at: usize, what: &str) -> String {
+    fn describe_violation(&self, at: usize, what: &str) -> String {
         let operation = &self.operations[at];
         let known = self.known_by.map(|by| &self.operations[by]);
         let state = self.timeline.steps[self.floor].state;
-        format!("{operation:#?}\n{what}: before it, {state:?} was known by\n{known:#?}")
+        format!("{operation:#?}\n{what}. The store had reached {state:?}, as shown by\n{known:#?}")
     }
 }
 

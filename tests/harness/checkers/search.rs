@@ -21,7 +21,7 @@ use raft_node::kv::CompareResult;
 
 use super::history::Time;
 
-/// What a call requires of the register before it.
+/// A condition on the register's value just before a call takes effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Expect {
     /// There is no value.
@@ -35,7 +35,7 @@ pub enum Expect {
 }
 
 impl Expect {
-    /// The register holds exactly that.
+    /// Expects the register to hold exactly `value`.
     pub fn is(value: &Bytes) -> Self {
         Self::Compares(CompareResult::Equal, value.clone())
     }
@@ -82,29 +82,29 @@ impl Branch {
 /// One operation, projected onto the register.
 #[derive(Clone, Debug)]
 pub struct Call {
-    /// When it began.
+    /// When the call began.
     pub called: Time,
-    /// When it ended; none: it may take effect at any time after its call, or never.
+    /// When the call returned. If `None`, it may take effect at any time after it began, or never.
     pub returned: Option<Time>,
     /// Its possible executions: exactly one if it was answered.
     pub branches: Vec<Branch>,
-    /// Which operation of the history it is.
+    /// The index of the operation in the history.
     pub operation: usize,
 }
 
 /// The result of the search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// There is such an order.
+    /// A valid order exists.
     Order,
-    /// There is none.
+    /// No valid order exists.
     NoOrder,
-    /// Too many steps.
+    /// The search reached its limit of steps.
     GaveUp,
 }
 
-/// Removes unanswered writes of values that no call accepts. They explain nothing, and would have
-/// to be tried at very many positions.
+/// Removes the unanswered writes whose value no other call can have read. No valid order needs
+/// them, and the search would try them at very many positions.
 pub fn without_unseen(calls: Vec<Call>) -> Vec<Call> {
     let seen = |value: Option<&Bytes>, but: usize| {
         calls.iter().enumerate().filter(|(at, _)| *at != but).any(|(_, call)| {
@@ -165,7 +165,7 @@ fn search_from(calls: &[Call], first_turn: Turn, steps_max: usize) -> Found {
     Found::GaveUp
 }
 
-/// A call or a return, by its number.
+/// The start or the return of a call, with the index of that call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Entry {
     Call(usize),
@@ -177,7 +177,7 @@ struct Placed {
     entry: usize,
     branch: usize,
     held: Option<Bytes>,
-    /// Nothing else needs to be tried in its place.
+    /// Whether backtracking can skip the alternatives to this call.
     forced: bool,
     turn: Turn,
 }
@@ -207,18 +207,19 @@ struct Search<'a> {
     entries: Vec<Entry>,
     next: Vec<usize>,
     previous: Vec<usize>,
-    /// Where the calls' returns are.
+    /// For each call, the index of its return in `entries`.
     returns: Vec<Option<usize>>,
     held: Option<Bytes>,
     placed: Vec<Placed>,
     fingerprint: u128,
     tried: HashSet<(u128, Option<Bytes>)>,
-    /// Answered calls that have no place yet.
+    /// The number of answered calls that are not placed yet.
     unplaced: usize,
-    /// What to try next: an entry, and from which of its branches on.
+    /// The index of the entry to try next.
     at: usize,
+    /// The first branch of that entry's call that is yet to be tried.
     branch: usize,
-    /// That entry alone is to be tried.
+    /// Whether only the entry `at` needs to be tried at this position.
     forced: bool,
     first_turn: Turn,
     turn: Turn,
@@ -269,15 +270,15 @@ impl<'a> Search<'a> {
 
     fn begin(&mut self) {
         let first = self.next[self.entries.len()];
-        let looker = self.looker(first);
-        self.forced = looker.is_some();
+        let matching_read = self.matching_read(first);
+        self.forced = matching_read.is_some();
         self.turn = self.first_turn;
-        self.at = looker.unwrap_or(first);
+        self.at = matching_read.unwrap_or(first);
         self.branch = 0;
     }
 
-    /// The first call that can be placed here, must be placed somewhere, and changes nothing.
-    fn looker(&self, first: usize) -> Option<usize> {
+    /// Finds the first answered, read-only call that can be placed here.
+    fn matching_read(&self, first: usize) -> Option<usize> {
         let mut at = first;
         while let Some(Entry::Call(number)) = self.entries.get(at) {
             let call = &self.calls[*number];
@@ -292,7 +293,7 @@ impl<'a> Search<'a> {
         None
     }
 
-    /// Places a call, skips one, or backtracks. False if there is nothing to undo.
+    /// Places a call, skips one, or backtracks. Returns false when the search is exhausted.
     fn step(&mut self) -> bool {
         match self.entries.get(self.at) {
             Some(Entry::Call(number)) => {
@@ -300,7 +301,7 @@ impl<'a> Search<'a> {
                     return true;
                 }
                 if self.forced {
-                    return self.take_back();
+                    return self.backtrack();
                 }
                 self.at = self.next[self.at];
                 self.branch = 0;
@@ -312,8 +313,8 @@ impl<'a> Search<'a> {
                 self.branch = 0;
                 true
             }
-            // Nothing that could come before this return is left to try.
-            Some(Entry::Return(_)) | None => self.take_back(),
+            // Backtrack: every call that could come before this return has been tried.
+            Some(Entry::Return(_)) | None => self.backtrack(),
         }
     }
 
@@ -333,7 +334,7 @@ impl<'a> Search<'a> {
                 Effect::Keep => self.held.clone(),
                 Effect::Set(value) => value.clone(),
             };
-            let fingerprint = self.fingerprint ^ print(number);
+            let fingerprint = self.fingerprint ^ fingerprint_of(number);
             if self.tried.insert((fingerprint, then.clone())) {
                 let held = std::mem::replace(&mut self.held, then);
                 let (entry, forced, turn) = (self.at, self.forced, self.turn);
@@ -353,7 +354,7 @@ impl<'a> Search<'a> {
     }
 
     /// Backtracks to the last call that had an alternative, undoing it and all later ones.
-    fn take_back(&mut self) -> bool {
+    fn backtrack(&mut self) -> bool {
         while let Some(placed) = self.placed.pop() {
             let forced = placed.forced;
             self.undo(placed);
@@ -373,7 +374,7 @@ impl<'a> Search<'a> {
         }
         self.relink(placed.entry);
         self.unplaced += usize::from(self.calls[number].returned.is_some());
-        self.fingerprint ^= print(number);
+        self.fingerprint ^= fingerprint_of(number);
         self.is_placed[number] = false;
         self.held = placed.held;
         self.at = placed.entry;
@@ -410,7 +411,7 @@ fn twins(calls: &[Call]) -> Vec<Option<usize>> {
 }
 
 /// A distinct fingerprint for each call (`SplitMix64`, twice).
-fn print(number: usize) -> u128 {
+fn fingerprint_of(number: usize) -> u128 {
     let mix = |seed: u64| {
         let mut word = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

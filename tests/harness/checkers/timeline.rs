@@ -1,10 +1,10 @@
 //! The order of all changes: which operation made each revision, and the state of the store after
 //! it.
 //!
-//! Most of it follows from the responses, since each change has its own revision. A revision that
-//! no response contains was made by an operation without a response. The log shows which one.
-//! Without the log, a search tries the remaining operations, and every response that shows the
-//! revision limits it.
+//! Most of the order follows from the responses, since each change has its own revision. A revision
+//! that no response claims was made by an unanswered operation. The log, if given, identifies that
+//! operation. Otherwise a search tries each unanswered operation, and rejects those that contradict
+//! a response.
 
 use std::collections::BTreeMap;
 
@@ -33,12 +33,12 @@ pub struct Step {
     pub owner: Option<usize>,
 }
 
-/// A change that takes no revision of the store.
+/// A change that does not raise the store's revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Unnumbered {
     /// A compaction to this revision.
     Compacted(i64),
-    /// A change of users or roles, with the number of such changes including it.
+    /// The n-th change of users or roles, counted from 1.
     Accounts(usize),
 }
 
@@ -51,18 +51,19 @@ impl State {
     }
 }
 
-/// All states, in order, with all versions behind them.
+/// All states of the store in order, and the model that holds their data.
 pub struct Timeline {
     pub model: Model,
     pub steps: Vec<Step>,
-    /// Targets of unanswered compactions that no log confirms.
+    /// The target revisions of unanswered compactions, which may have happened. Empty if the log is
+    /// given.
     pub maybe_compacted: Vec<i64>,
-    /// The request behind each change of users and roles.
+    /// The request that caused each change of users and roles.
     administered: Vec<AuthRequest>,
 }
 
 impl Timeline {
-    /// The places of the states that have this revision.
+    /// The indices in `steps` of the states that have this revision.
     pub fn at(&self, revision: i64) -> std::ops::Range<usize> {
         let from = self.steps.partition_point(|step| step.state.revision < revision);
         let to = self.steps.partition_point(|step| step.state.revision <= revision);
@@ -88,8 +89,8 @@ impl Timeline {
         self.explains(place, operation, answer) && !(may_administer && administers())
     }
 
-    /// Whether an operation that got `answer` led to this state by a change of users or roles.
-    /// Operations with equal requests and responses are interchangeable.
+    /// Whether `operation`, which got `answer`, can be the change of users or roles that led to the
+    /// state at `place`. Operations with equal requests and responses are interchangeable.
     pub fn administered(&self, place: usize, operation: &Operation, answer: &Answer) -> bool {
         let Request::Write(Command::Auth(asked)) = &operation.request else { return false };
         let Some(before) = place.checked_sub(1) else { return false };
@@ -162,9 +163,9 @@ struct Builder<'a> {
     used: Vec<bool>,
     /// Responses that change nothing, by their revision.
     answered: BTreeMap<i64, Vec<usize>>,
-    /// Reads of the past, by the revision that they asked for.
+    /// Historical reads, by the revision that they asked for.
     past: BTreeMap<i64, Vec<usize>>,
-    /// The data that responses show of each revision: a key, and its value unless omitted.
+    /// The keys and values in responses, by their `mod_revision`. An omitted value is empty.
     seen: BTreeMap<i64, Vec<(&'a Bytes, &'a Bytes)>>,
     /// Changes that create no revision, by the revision at which they applied, with their operation
     /// if known.
@@ -176,7 +177,7 @@ struct Builder<'a> {
     /// The operation that made each revision, in the current guess of the search.
     makers: Vec<usize>,
     answers: usize,
-    /// The furthest that the search came, and what stopped it there.
+    /// The highest revision at which the search failed, and the reason.
     furthest: (i64, String),
 }
 
@@ -213,7 +214,8 @@ impl<'a> Builder<'a> {
             builder.read_log(log)?;
             return Ok(builder);
         }
-        let administers = |one: &Operation| matches!(one.request, Request::Write(Command::Auth(_)));
+        let administers =
+            |operation: &Operation| matches!(operation.request, Request::Write(Command::Auth(_)));
         if operations.iter().any(administers) {
             let why = "without a log it is not known when users and roles changed";
             return Err(Verdict::Undecided(why.to_owned()));
@@ -238,10 +240,11 @@ impl<'a> Builder<'a> {
                 }
                 (Outcome::Unknown | Outcome::NoEffect { .. }, _) => continue,
             };
-            // An operation may see its own intermediate writes, which are gone when it ends.
-            let own = answer.revision().filter(|_| claims_change(answer));
+            // Skip the keys that this operation wrote itself: it may have read intermediate values
+            // that are gone when it ends.
+            let written_revision = answer.revision().filter(|_| claims_change(answer));
             each_shown(answer, &mut |kv| {
-                if own != Some(kv.mod_revision) {
+                if written_revision != Some(kv.mod_revision) {
                     self.seen.entry(kv.mod_revision).or_default().push((&kv.key, &kv.value));
                 }
             });
@@ -250,7 +253,7 @@ impl<'a> Builder<'a> {
             if claims_change(answer) {
                 if let Some(other) = self.claims.insert(revision, at) {
                     let both = [&self.operations[other], operation];
-                    return violation(format!("revision {revision} is of both {both:#?}"));
+                    return violation(format!("two writes claim revision {revision}: {both:#?}"));
                 }
                 continue;
             }
@@ -295,7 +298,7 @@ impl<'a> Builder<'a> {
                 now.revision = *revision;
             }
             if *revision != now.revision {
-                let what = format!("{command:?} is said to have led to revision {revision}");
+                let what = format!("{command:?} is logged with revision {revision}");
                 return violation(format!("the log skips or goes back: at {now:?}, {what}"));
             }
         }
@@ -304,14 +307,17 @@ impl<'a> Builder<'a> {
             return violation(format!("revision {at} is not in the log: {operation:#?}"));
         }
         if self.last > now.revision {
-            return violation(format!("revision {} was shown, but not logged", self.last));
+            return violation(format!(
+                "revision {} is in a response, but not in the log",
+                self.last
+            ));
         }
         self.last = now.revision;
         self.logged = Some(logged);
         Ok(())
     }
 
-    /// Users or roles were changed while the store was at `revision`, or stayed as they were.
+    /// Applies a logged auth request at `revision`, and records it if it changes users or roles.
     fn administer(&mut self, revision: i64, request: &AuthRequest) {
         let model = &mut self.timeline.model;
         let mut accounts = model.accounts().clone();
@@ -326,7 +332,7 @@ impl<'a> Builder<'a> {
     /// Finds the operation that made each revision, such that all responses are explained.
     fn search(&mut self) -> Result<(), Verdict> {
         let revisions = usize::try_from(self.last - self.first.revision);
-        let mut next_candidate = vec![0; 1 + revisions.expect("the first is the lowest")];
+        let mut next_candidate = vec![0; 1 + revisions.expect("no revision precedes the first")];
         if let Err(what) = self.check_answers(self.first) {
             return violation(what);
         }
@@ -352,14 +358,14 @@ impl<'a> Builder<'a> {
         Ok(())
     }
 
-    /// Assigns the next revision to the first candidate from `from` on that explains all responses
-    /// at that revision. Returns that candidate.
+    /// Assigns the next revision to the first candidate that explains all responses at that
+    /// revision, starting at index `from`. Returns the index of that candidate.
     fn advance(&mut self, from: usize) -> Option<usize> {
         let revision = self.timeline.model.keys.revision() + 1;
         let before = self.before(revision);
         let candidates = self.candidates(revision);
         if candidates.is_empty() {
-            self.stopped(revision, || "nobody wrote it".to_owned());
+            self.stopped(revision, || "no operation can have written it".to_owned());
         }
         for (place, maker) in candidates.iter().copied().enumerate().skip(from) {
             self.answers += 1;
@@ -381,14 +387,14 @@ impl<'a> Builder<'a> {
         None
     }
 
-    /// Why this operation, with `outcome`, cannot have made the revision.
+    /// Why the operation `maker`, with `outcome`, cannot have made `revision`. `None` if it can.
     fn misfit(&self, revision: i64, maker: usize, outcome: &model::Outcome) -> Option<String> {
         let Operation { request, .. } = &self.operations[maker];
         let expected = &outcome.answer;
         if let Some((_, answer)) = self.operations[maker].returned()
             && !same(expected, answer)
         {
-            return Some(format!("{request:?} was told {answer:?} instead of {expected:?}"));
+            return Some(format!("{request:?} returned {answer:?} instead of {expected:?}"));
         }
         if outcome.changes.is_empty() {
             return Some(format!("{request:?} changes nothing: {expected:?}"));
@@ -396,11 +402,11 @@ impl<'a> Builder<'a> {
         let unseen = |(key, value): &&(&Bytes, &Bytes)| {
             let now = outcome.changes.iter().rfind(|(changed, _)| changed == *key);
             let now = now.and_then(|(_, now)| now.as_ref());
-            // An omitted value matches any.
+            // An empty value matches any value, because a response may omit values.
             now.is_none_or(|kv| kv.value != **value && !value.is_empty())
         };
         let (key, value) = self.seen.get(&revision)?.iter().find(unseen)?;
-        Some(format!("it showed {key:?} = {value:?}, which is not by {request:?}"))
+        Some(format!("a response shows {key:?} = {value:?}, which {request:?} did not write"))
     }
 
     /// The operations that could have made a revision.
@@ -450,7 +456,7 @@ impl<'a> Builder<'a> {
             maybe.map(|compacted| State { compacted: *compacted, ..first }).collect();
         for at in self.answered.get(&revision).into_iter().flatten() {
             let operation = &self.operations[*at];
-            let (_, answer) = operation.returned().expect("only those are in the list");
+            let (_, answer) = operation.returned().expect("the list has only answered operations");
             let hidden = hidden.iter().filter(|_| is_compacted(answer));
             let mut expected = None;
             let fits = states.iter().chain(hidden).any(|state| {
@@ -461,7 +467,7 @@ impl<'a> Builder<'a> {
                 fits
             });
             if !fits {
-                return Err(format!("{operation:#?}\nshould have been told {expected:?}"));
+                return Err(format!("{operation:#?}\nshould have returned {expected:?}"));
             }
         }
         Ok(())
@@ -470,17 +476,18 @@ impl<'a> Builder<'a> {
     /// Checks later historical reads of this revision now, so that a wrong guess is pruned at once.
     /// They are compared again, in full, when their own revision is reached.
     fn check_past(&mut self, revision: i64) -> Result<(), String> {
-        // Without permissions: whether this one was permitted is decided at the time of its call.
+        // Use the initial state, in which authentication is off. The read's permission depends on
+        // when it was called, not on the revision that it reads.
         let state = State { revision, ..self.first };
         for at in self.past.get(&revision).into_iter().flatten() {
             let operation = &self.operations[*at];
             self.answers += 1;
             let outcome = self.timeline.model.outcome(state, operation);
-            if let Some((_, Answer::Range(told))) = operation.returned()
+            if let Some((_, Answer::Range(received))) = operation.returned()
                 && let Answer::Range(now) = &outcome.answer
-                && (&now.kvs, now.count) != (&told.kvs, told.count)
+                && (&now.kvs, now.count) != (&received.kvs, received.count)
             {
-                return Err(format!("{operation:#?}\nshould have been told {now:?}"));
+                return Err(format!("{operation:#?}\nshould have returned {now:?}"));
             }
         }
         Ok(())
@@ -509,7 +516,7 @@ fn violation<T>(what: String) -> Result<T, Verdict> {
     Err(Verdict::violation(what))
 }
 
-/// Every state of a key that an answer shows.
+/// Calls `show` for every key-value pair in `answer`.
 fn each_shown<'a>(answer: &'a Answer, show: &mut impl FnMut(&'a KeyValue)) {
     fn of_txn<'a>(txn: &'a TxnResponse, show: &mut impl FnMut(&'a KeyValue)) {
         for response in &txn.responses {
