@@ -8,7 +8,7 @@ use super::docker::{MOVED, built_before, compose, compose_in, docker};
 use crate::cluster::Lead;
 use crate::{Client, eventually, within};
 
-/// The published ports of members 1 to 5: for clients, for peers.
+/// The published client port and peer port of members 1 to 5.
 const PORTS: [(u16, u16); 5] =
     [(2379, 5001), (22379, 5002), (32379, 5003), (42379, 5004), (52379, 5005)];
 
@@ -21,8 +21,8 @@ pub const PREFERRED: u64 = 1;
 /// The network that Raft runs over.
 const PEERS: &str = "raft_peers";
 
-/// Removes everything, including the members of the profiles. No graceful stop: no data is kept,
-/// and the last leader would wait for a successor.
+/// The compose arguments that remove everything, including the members of the profiles. They skip
+/// the graceful stop, because no data is kept and the last leader would wait for a successor.
 const DOWN: [&str; 6] =
     ["--profile=grow", "--profile=replica", "down", "--volumes", "--remove-orphans", "--timeout=0"];
 
@@ -47,9 +47,9 @@ pub fn name(id: u64) -> String {
     format!("node{id}")
 }
 
-#[allow(clippy::unused_self, reason = "whoever holds one knows that the containers exist")]
+#[allow(clippy::unused_self, reason = "`self` proves that the containers exist")]
 impl Containers {
-    /// Builds the image, unless one was named, and starts three new members.
+    /// Builds the image, unless `NODE_IMAGE` is set, and starts three new members.
     pub fn up() -> Result<Self, String> {
         if built_before().is_none() {
             println!("building the image (some minutes, the first time)");
@@ -60,14 +60,14 @@ impl Containers {
         Ok(containers)
     }
 
-    /// Throws the members and their data away. The caller then starts the first three by itself.
+    /// Removes the containers and their data. The caller must then start members 1 to 3.
     pub fn clear(&mut self) -> Result<(), String> {
         compose(&DOWN)?;
         self.ids = FIRST.to_vec();
         Ok(())
     }
 
-    /// Throws the members and their data away, and makes new ones, not yet started.
+    /// Removes the containers and their data, and creates new containers without starting them.
     pub fn create_anew(&mut self) -> Result<(), String> {
         self.clear()?;
         compose(&["up", "--no-start", "--no-build"]).map(drop)
@@ -78,13 +78,14 @@ impl Containers {
         compose(&["up", "-d", "--no-build"]).map(drop)
     }
 
-    /// A new cluster of three, settled: ids that an earlier test used up are free again.
+    /// Replaces the cluster with three new members, and waits until they are healthy. Ids that an
+    /// earlier test removed can then be used again.
     pub async fn begin_anew(&mut self) -> Lead {
         self.start_anew().unwrap_or_else(|error| panic!("{error}"));
         self.settled().await
     }
 
-    /// Leaves nothing behind.
+    /// Removes all containers, networks and volumes of the cluster.
     pub fn down(&self) {
         if let Err(error) = compose(&DOWN) {
             println!("the cluster could not be taken down: {error}");
@@ -99,12 +100,12 @@ impl Containers {
         }
     }
 
-    /// All ids.
+    /// The ids of all members.
     pub fn ids(&self) -> Vec<u64> {
         self.ids.clone()
     }
 
-    /// All ids but `id`.
+    /// The ids of all members except `id`.
     pub fn others(&self, id: u64) -> Vec<u64> {
         self.ids.iter().copied().filter(|other| *other != id).collect()
     }
@@ -116,17 +117,18 @@ impl Containers {
             let request = pb::MemberListRequest { linearizable: true };
             let list = client.timely(client.members().member_list(request)).await;
             let members = list.map_err(|status| status.to_string())?.members;
-            let seen: Vec<_> = members.iter().map(|one| (one.id, one.is_learner)).collect();
+            let seen: Vec<_> =
+                members.iter().map(|member| (member.id, member.is_learner)).collect();
             let wanted: Vec<_> = ids.iter().map(|id| (*id, false)).collect();
             if seen == wanted { Ok(()) } else { Err(format!("(id, learner): {seen:?}")) }
         })
         .await;
     }
 
-    /// A member that was removed ends with code 0, and docker does not start it again.
+    /// Asserts that a removed member exits with code 0, and that docker does not restart it.
     pub async fn stays_down(&self, id: u64) {
         self.ends(id, 0, 0).await;
-        self.has_the_files_policy(id);
+        self.assert_restart_policy(id);
     }
 
     /// Waits until docker has restarted the member `restarts` times, and leaves it stopped after an
@@ -141,7 +143,7 @@ impl Containers {
     }
 
     /// Asserts the restart policy of the compose file: ten retries after a non-zero exit code.
-    fn has_the_files_policy(&self, id: u64) {
+    fn assert_restart_policy(&self, id: u64) {
         let policy = "{{.HostConfig.RestartPolicy.Name}} \
                       {{.HostConfig.RestartPolicy.MaximumRetryCount}}";
         assert_eq!(self.inspect(id, policy), "on-failure 10");
@@ -154,7 +156,7 @@ impl Containers {
         self.discard(id);
         compose_in(&[variable], &["up", "--no-start", "--no-build", &name(id)])
             .unwrap_or_else(|error| panic!("{error}"));
-        self.has_the_files_policy(id);
+        self.assert_restart_policy(id);
         let fewer = format!("--restart=on-failure:{restarts}");
         docker(&["update", &fewer, &name(id)]).unwrap_or_else(|error| panic!("{error}"));
         self.docker("start", id);
@@ -165,13 +167,13 @@ impl Containers {
         docker(&["rm", "--force", &name(id)]).unwrap_or_else(|error| panic!("{error}"));
     }
 
-    /// Creates a container again at its other address, with its data.
+    /// Recreates a member's container with its data, at the address that [`MOVED`] gives it.
     pub fn relocate(&self, id: u64) {
         compose(&["-f", MOVED, "up", "-d", "--no-build", "--no-deps", &name(id)])
             .unwrap_or_else(|error| panic!("{error}"));
     }
 
-    /// New connections to a member, as from the host.
+    /// A new client that reaches a member through its published ports.
     pub fn client(&self, id: u64) -> Client {
         let (client, peer) = PORTS[id as usize - 1];
         let (client, peer) = (format!("127.0.0.1:{client}"), format!("127.0.0.1:{peer}"));
@@ -194,8 +196,8 @@ impl Containers {
         docker(&words).unwrap_or_else(|error| panic!("{error}"));
     }
 
-    /// Undoes [`Self::cut`], without telling docker more than a user would.
-    pub fn mend(&self, id: u64) {
+    /// Undoes [`Self::cut`] with a plain `docker network connect`, as a user would.
+    pub fn reconnect(&self, id: u64) {
         let words = ["network", "connect", PEERS, &name(id)];
         docker(&words).unwrap_or_else(|error| panic!("{error}"));
     }
@@ -245,23 +247,27 @@ impl Containers {
                 _ => self.docker("start", id),
             }
             if !found.contains(PEERS) {
-                self.mend(id);
+                self.reconnect(id);
             }
         }
         self.docker_says(&self.ids(), "healthy").await;
-        self.handed_over().await;
+        self.no_transfer_pending().await;
         self.led(&self.ids()).await
     }
 
-    /// Waits until the preferred leader, if it is a member, expects no transfer. docker's own
-    /// verdict may be from before a short fault.
-    pub async fn handed_over(&self) {
+    /// Waits until no leadership transfer to the preferred leader is pending. It asks that member
+    /// directly, because docker's health status may date from before a short fault.
+    pub async fn no_transfer_pending(&self) {
         if !self.ids.contains(&PREFERRED) {
             return;
         }
         let client = self.client(PREFERRED);
         eventually("the preferred leader to expect no transfer", async || {
-            client.serves("preferred-leader").await.then_some(()).ok_or("it does".to_owned())
+            client
+                .serves("preferred-leader")
+                .await
+                .then_some(())
+                .ok_or("a transfer is pending".to_owned())
         })
         .await;
     }
@@ -272,7 +278,7 @@ impl Containers {
         eventually(&format!("{ids:?} to agree on a leader"), async || agreed(&clients).await).await
     }
 
-    /// Waits until a member has applied what another one has in its log by now.
+    /// Waits until member `id` has applied up to the current Raft index of member `with`.
     pub async fn caught_up(&self, id: u64, with: u64) {
         let goal = self.client(with).status().await.expect("a healthy member").raft_index;
         let client = self.client(id);

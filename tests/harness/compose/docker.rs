@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::launch::{Process, compose_tool};
 
-/// The project of these tests: its volumes are nobody else's.
+/// The compose project of these tests. It keeps their volumes apart from a user's cluster.
 pub const PROJECT: &str = "raft-node-test";
 
 /// The longest that one command may take; a build of the image has its own limit.
@@ -14,26 +14,26 @@ const LIMIT: Duration = Duration::from_mins(2);
 const BUILD_LIMIT: Duration = Duration::from_mins(30);
 const PULL_LIMIT: Duration = Duration::from_mins(1);
 
-/// `docker` with these words. Its output, or everything about its failure.
+/// Runs `docker` with the arguments `words`. Returns its output, or a description of its failure.
 pub fn docker(words: &[&str]) -> Result<String, String> {
     run(&[&["docker"], words].concat(), LIMIT)
 }
 
-/// The users' own file. cargo runs tests in the top folder.
+/// The compose file that users run, relative to the repository root, where cargo runs tests.
 const FILE: &str = "docker-compose.yml";
 
-/// Other addresses for the first three.
+/// A compose override that gives members 1 to 3 other addresses.
 pub const MOVED: &str = "tests/deploy/compose/moved.yml";
 
-/// The compose tool with these words, for this project.
+/// Runs the compose tool on the test project, with the arguments `words`.
 pub fn compose(words: &[&str]) -> Result<String, String> {
     compose_in(&[], words)
 }
 
-/// The same where the shell has these variables.
+/// Like [`compose`], with additional environment variables, each as `NAME=value`.
 pub fn compose_in(variables: &[String], words: &[&str]) -> Result<String, String> {
     let limit = if words.contains(&"build") { BUILD_LIMIT } else { LIMIT };
-    // Set, so that an `.env` file of the work tree's own cluster does not count here.
+    // Set the member ids explicitly, to override any `.env` file in the work tree.
     let ids = (1..=5).flat_map(|n| [format!("NODE{n}_ID={n}"), format!("NODE{n}_REPLACES=")]);
     let variables: Vec<String> = ids.chain(variables.iter().cloned()).collect();
     let shell: Vec<&str> = ["env"].into_iter().chain(variables.iter().map(|v| &v[..])).collect();
@@ -42,8 +42,8 @@ pub fn compose_in(variables: &[String], words: &[&str]) -> Result<String, String
     run(&[&shell, tool, &files, words].concat(), limit)
 }
 
-/// Runs a command as a user types it into a shell in `directory`; `docker compose` is whichever
-/// tool there is.
+/// Runs `command` in a shell in `directory`, as a user would type it. `docker compose` is replaced
+/// by the installed compose tool.
 pub fn typed(
     command: &str,
     directory: &Path,
@@ -59,12 +59,12 @@ pub fn typed(
     run(&words, LIMIT)
 }
 
-/// Whether the compose tool knows `up --wait`.
+/// Whether the compose tool supports `up --wait`.
 pub fn has_wait() -> bool {
     compose(&["up", "--help"]).is_ok_and(|help| help.contains("--wait"))
 }
 
-/// Why the tests cannot run here; nothing if they can.
+/// Why the tests cannot run on this machine, or `None` if they can.
 pub fn obstacle() -> Option<String> {
     if let Err(error) = docker(&["version", "--format", "{{.Server.Version}}"]) {
         return Some(format!("no docker engine answers ({error})"));
@@ -87,7 +87,7 @@ pub fn obstacle() -> Option<String> {
     None
 }
 
-/// The image that is to be tested as it is.
+/// The existing image that `NODE_IMAGE` names. If it is set, the tests build no image.
 pub fn built_before() -> Option<String> {
     std::env::var("NODE_IMAGE").ok().filter(|image| !image.is_empty())
 }
@@ -109,7 +109,7 @@ fn base_image_obstacle() -> Option<String> {
 fn run(words: &[&str], limit: Duration) -> Result<String, String> {
     let command = words.join(" ");
     let broken = |error: std::io::Error| format!("`{command}`: {error}");
-    // Files, since nobody reads a pipe while the command is waited for.
+    // Capture the output in files. A pipe could fill up, since nothing reads it during the wait.
     let (out, err) = (tempfile::NamedTempFile::new(), tempfile::NamedTempFile::new());
     let (out, err) = (out.map_err(broken)?, err.map_err(broken)?);
     let mut program = Command::new(words[0]);
@@ -129,11 +129,11 @@ fn run(words: &[&str], limit: Duration) -> Result<String, String> {
     let said = |file: &Path| std::fs::read_to_string(file).map_err(broken);
     let (out, err) = (said(out.path())?, said(err.path())?);
     if status.success() {
-        // A member logs to its standard error, which `docker logs` keeps apart.
+        // For `docker logs`, return the standard error, because that is where a member logs.
         let said = if words.get(1) == Some(&"logs") { &err } else { &out };
         return Ok(said.trim().to_owned());
     }
-    let told: Vec<&str> = out.lines().chain(err.lines()).collect();
-    let last = told[told.len().saturating_sub(30)..].join("\n");
+    let lines: Vec<&str> = out.lines().chain(err.lines()).collect();
+    let last = lines[lines.len().saturating_sub(30)..].join("\n");
     Err(format!("`{command}`: {status}: {last}"))
 }

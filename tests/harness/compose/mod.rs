@@ -22,13 +22,14 @@ use libtest_mimic::Failed;
 
 use crate::trials;
 
-/// A test: gets the one cluster, which it settles before it does anything to it.
+/// A test. It gets the shared cluster, and must first heal it (see `Containers::settled`).
 pub type Test = for<'a> fn(&'a mut Containers) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
 
 /// The cluster, from the first test that runs until the end.
 static CONTAINERS: Mutex<Option<Containers>> = Mutex::new(None);
 
-/// A test that failed has poisoned the lock. That does no harm: the next one settles the cluster.
+/// Locks the shared cluster. A lock that a failed test poisoned is harmless, because each test
+/// first heals the cluster.
 fn containers() -> MutexGuard<'static, Option<Containers>> {
     CONTAINERS.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -49,9 +50,9 @@ fn run(test: Test) -> Result<(), Failed> {
         *containers = Some(Containers::up()?);
     }
     let containers = containers.as_mut().expect("just started");
-    // A later test may begin with new containers, whose logs tell nothing of this one.
-    let told = catch_unwind(AssertUnwindSafe(|| trials::block_on(test(containers))));
-    told.inspect_err(|_| containers.print_logs()).unwrap_or_else(|panic| resume_unwind(panic));
+    // Print the logs as soon as a test fails, because a later test may replace the containers.
+    let outcome = catch_unwind(AssertUnwindSafe(|| trials::block_on(test(containers))));
+    outcome.inspect_err(|_| containers.print_logs()).unwrap_or_else(|panic| resume_unwind(panic));
     Ok(())
 }
 

@@ -10,7 +10,7 @@ use crate::history::Recorder;
 use crate::load::{find_all, settle_unclaimed};
 use crate::{Client, Load, TIMEOUT, eventually};
 
-/// Between two requests of one client: docker and compose run beside them, on the same cores.
+/// The pause between two requests of one client. It leaves CPU time for docker and compose.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// The load of all clients on all members.
@@ -20,7 +20,7 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    /// Starts, and waits until writes are acknowledged.
+    /// Starts the load at all members, and waits until writes are acknowledged.
     pub async fn start(containers: &Containers) -> Self {
         Self::start_at(containers, &containers.ids()).await
     }
@@ -28,7 +28,7 @@ impl Traffic {
     /// Starts the load at the members `ids`, some of which may join later.
     pub async fn start_at(containers: &Containers, ids: &[u64]) -> Self {
         let clients: Vec<Client> = ids.iter().map(|id| containers.client(*id)).collect();
-        let recorder = Recorder::since(forget_earlier(&clients[0]).await);
+        let recorder = Recorder::since(empty_store(&clients[0]).await);
         let clients: Vec<Client> =
             clients.iter().map(|client| client.recorded(&recorder)).collect();
         let traffic = Self { load: Load::paced(&clients, PAUSE), recorder };
@@ -49,9 +49,9 @@ impl Traffic {
         for id in containers.ids() {
             let client = containers.client(id);
             find_all(&client, &history).await;
-            let own = held_by(&client).await;
-            let (first, wanted) = held.get_or_insert_with(|| (id, own.clone()));
-            assert_eq!(*wanted, own, "members {first} and {id} hold different data");
+            let data = held_by(&client).await;
+            let (first, wanted) = held.get_or_insert_with(|| (id, data.clone()));
+            assert_eq!(*wanted, data, "members {first} and {id} hold different data");
         }
         let (writes, acked, reads) = history.counts();
         let gap = history.longest_gap();
@@ -64,14 +64,14 @@ impl Traffic {
 }
 
 /// Empties the store, as the checkers assume, and returns its revision.
-async fn forget_earlier(client: &Client) -> i64 {
+async fn empty_store(client: &Client) -> i64 {
     let everything = pb::DeleteRangeRequest {
         key: vec![0].into(),
         range_end: vec![0].into(),
         ..pb::DeleteRangeRequest::default()
     };
-    // Long enough for the member's own answer: a deletion that this client gave up might still
-    // happen, and delete what the load writes.
+    // Use a long deadline. A deletion that timed out in the client might still be applied later,
+    // and would delete the writes of the load.
     let client = client.with_deadline(TIMEOUT);
     let answer = eventually("the store to be emptied", async || {
         let answer = client.timely(client.kv().delete_range(everything.clone())).await;
@@ -84,19 +84,19 @@ async fn forget_earlier(client: &Client) -> i64 {
 /// A member's own revision and data.
 type Held = (i64, Vec<KeyValue>);
 
-/// A member's local data, once two reads agree that have a linearizable read between them:
-/// abandoned writes may still be in flight.
+/// A member's local data, once it is the same before and after a linearizable read. It may still
+/// change at first, because abandoned writes may be in flight.
 async fn held_by(client: &Client) -> Held {
-    eventually(&format!("member {} to come to rest", client.id), async || {
-        let before = own(client).await?;
+    eventually(&format!("the data of member {} to stop changing", client.id), async || {
+        let before = local_data(client).await?;
         client.get("any").await.map_err(|error| error.to_string())?;
-        let after = own(client).await?;
+        let after = local_data(client).await?;
         if before == after { Ok(after) } else { Err("still changing".to_owned()) }
     })
     .await
 }
 
-async fn own(client: &Client) -> Result<Held, String> {
+async fn local_data(client: &Client) -> Result<Held, String> {
     let everything = pb::RangeRequest {
         key: vec![0].into(),
         range_end: vec![0].into(),
