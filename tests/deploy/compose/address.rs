@@ -1,11 +1,11 @@
-//! A member moves to another address under load, by the compose file.
+//! A compose override moves a member to another address under load.
 
 use harness::compose::containers::Containers;
 use harness::compose::traffic::Traffic;
 use harness::eventually;
 use raft_node::proto::etcdserverpb as pb;
 
-/// Its container is created again at an address that the others' environment does not know.
+/// Recreates a follower's container at an address that is not in the other members' variables.
 pub async fn changed(containers: &mut Containers) {
     let lead = containers.begin_anew().await;
     let traffic = Traffic::start(containers).await;

@@ -1,5 +1,5 @@
-//! Members that exit with a code for which a restart does not help: docker gives up, and works
-//! again after the cause is corrected. `manual` tests code 0.
+//! If a member exits with an error that a restart cannot fix, docker stops restarting it. The
+//! member starts again once the cause is corrected. The module `manual` tests exit code 0.
 
 use harness::compose::containers::{Containers, name};
 use harness::compose::docker::{compose, docker};
@@ -13,16 +13,16 @@ const RESTARTS: u32 = 3;
 pub async fn docker_gives_up(containers: &mut Containers) {
     containers.begin_anew().await;
     // In the second case the container has the data of member 3, but another identity.
-    for (id, variable, code, told) in [
+    for (id, variable, code, message) in [
         (2, "NODE2_ID=none", CONFIGURATION, "RAFT_NODE_ID"),
         (3, "NODE3_ID=9", DISK, "belongs to node 3"),
     ] {
         containers.start_with(id, variable.to_owned(), RESTARTS);
         containers.ends(id, code, RESTARTS).await;
         let log = docker(&["logs", &name(id)]).unwrap_or_else(|error| panic!("{error}"));
-        assert!(log.contains(told), "{log}");
+        assert!(log.contains(message), "{log}");
     }
-    // The cause is repaired: the file is as it was.
+    // Correct the cause: recreate the containers with the compose file's default ids.
     compose(&["up", "-d", "--no-build"]).unwrap_or_else(|error| panic!("{error}"));
     containers.settled().await;
 }

@@ -20,7 +20,7 @@ pub struct Fault {
     undo: fn(&Containers, u64),
     /// Docker's state of the container during the fault, and its exit code.
     state: (&'static str, &'static str),
-    /// Whether its clients still reach it.
+    /// Whether clients can still reach the member during the fault.
     reachable: bool,
 }
 
@@ -43,7 +43,7 @@ pub const PAUSE: Fault = Fault {
 /// `docker network disconnect`, and `docker network connect`.
 pub const CUT: Fault = Fault {
     hit: Containers::cut,
-    undo: Containers::mend,
+    undo: Containers::reconnect,
     state: ("running", "0"),
     reachable: true,
 };
@@ -52,32 +52,32 @@ pub const CUT: Fault = Fault {
 const REFUSAL_MAX: Duration = Duration::from_secs(1);
 
 impl Fault {
-    /// The others elect a leader.
+    /// Injects the fault into the leader. The other members must elect a new leader.
     pub async fn of_the_leader(&self, containers: &Containers) {
         despite_stalls(async || {
             let lead = containers.settled().await;
-            let (new, calm) = self.inject_and_heal(containers, lead.id).await;
-            assert!(new.term > lead.term, "{lead:?} was lost, and {new:?} leads");
-            calm
+            let (new, rejoin_result) = self.inject_and_heal(containers, lead.id).await;
+            assert!(new.term > lead.term, "the term did not rise from {lead:?} to {new:?}");
+            rejoin_result
         })
         .await;
     }
 
-    /// The others notice nothing.
+    /// Injects the fault into a follower. The leader and the term must not change.
     pub async fn of_a_follower(&self, containers: &Containers) {
         despite_stalls(async || {
             let lead = containers.settled().await;
             let follower = containers.others(lead.id)[0];
-            let (still, calm) = self.inject_and_heal(containers, follower).await;
-            calm?;
-            let what = || format!("{still:?} followed on {lead:?} without {follower}");
+            let (still, rejoin_result) = self.inject_and_heal(containers, follower).await;
+            rejoin_result?;
+            let what = || format!("the fault of follower {follower} changed {lead:?} to {still:?}");
             (still == lead).then_some(()).ok_or_else(what)
         })
         .await;
     }
 
-    /// Returns the leader after the fault, and whether it outlasted the member's return. An
-    /// unexpected election is an error; a wrong health report, a lost write or a stale read panics.
+    /// Returns the leader during the fault, and an error if the victim's return caused an
+    /// unexpected election. Panics on a wrong health report, a lost write or a stale read.
     async fn inject_and_heal(
         &self,
         containers: &Containers,
@@ -88,7 +88,7 @@ impl Fault {
         let others = containers.others(victim);
         let lead = containers.led(&others).await;
         traffic.acknowledged(100).await;
-        health::tell_the_lead(containers, &others).await;
+        health::probes_report_leader(containers, &others).await;
         let state = containers.inspect(victim, "{{.State.Status}} {{.State.ExitCode}}");
         assert_eq!(state, format!("{} {}", self.state.0, self.state.1));
         if self.reachable {
@@ -101,19 +101,19 @@ impl Fault {
         containers.docker_says(&containers.ids(), "healthy").await;
         containers.caught_up(victim, before.id).await;
         traffic.acknowledged(100).await;
-        containers.handed_over().await;
+        containers.no_transfer_pending().await;
         let after = containers.led(&containers.ids()).await;
-        health::tell_the_lead(containers, &containers.ids()).await;
+        health::probes_report_leader(containers, &containers.ids()).await;
         traffic.judge(containers).await;
-        let what = || format!("{after:?} followed on {before:?} when {victim} returned");
-        let handed_back = Lead { id: PREFERRED, term: before.term + 1 };
-        let expected = if victim == PREFERRED { handed_back } else { before };
+        let what = || format!("unexpected {after:?} after {victim} returned; before: {before:?}");
+        let transferred_back = Lead { id: PREFERRED, term: before.term + 1 };
+        let expected = if victim == PREFERRED { transferred_back } else { before };
         (lead, (after == expected).then_some(()).ok_or_else(what))
     }
 }
 
-/// A member without its peers is alive, says that it is not ready and does not lead, reads its own
-/// data, and refuses everything that needs a majority, soon and with etcd's error.
+/// Asserts the behaviour of a partitioned member. It reports itself alive, but not ready and not
+/// leading. It serves serializable reads, and promptly refuses requests that need a quorum.
 async fn is_cut_off(containers: &Containers, id: u64) {
     health::tells(containers, id, Truth { ready: false, leads: false }).await;
     let client = containers.client(id);
@@ -126,7 +126,7 @@ async fn is_cut_off(containers: &Containers, id: u64) {
     assert!(took < 2 * REFUSAL_MAX, "the refusals took {took:?}: {write}, {read}");
     client.get_local("any").await.expect("its own data can be read");
     let beat = client.timely(client.registration().send_heart_beat(Signal { flag: true })).await;
-    assert!(!beat.expect("an answer").flag, "member {id} is in touch with no leader");
+    assert!(!beat.expect("an answer").flag, "partitioned member {id} reports a leader");
     let nodes = client.timely(client.registration().get_nodes(Empty {})).await;
     assert_eq!(nodes.expect("an answer").nodes.len(), 3);
 }

@@ -28,19 +28,21 @@ const STEPS: [&str; 11] = [
 /// A generous timeout for the run, in seconds.
 const LIMIT_S: &str = "420";
 
-/// No step interrupts writes for a second; the rest is margin for a busy machine.
+/// The longest allowed time without a write. Each step needs less than a second; the rest is margin
+/// for a busy machine.
 const GAP_MAX_MS: &str = "3000";
 
 pub async fn every_step(containers: &mut Containers) {
     despite_stalls(async || day(containers).await).await;
 }
 
-/// One game day. A step that fails or is void is an error, since a busy host may explain a gap or
-/// an election. It explains no lost write.
+/// Runs one game day. A failed or inconclusive step returns an error, so that it can be retried: a
+/// busy host can cause a gap or an election. A lost write panics.
 async fn day(containers: &mut Containers) -> Result<(), String> {
-    containers.clear().expect("nothing in the way");
+    containers.clear().expect("the old containers are removed");
     let root = tempfile::tempdir().expect("a directory");
-    // The drill keeps the next ids in the `.env` beside the compose file: not in the work tree's.
+    // Use a copy of the compose file, because the drill writes the next member ids to the `.env`
+    // beside it.
     let directory = root.path().join(PROJECT);
     std::fs::create_dir(&directory).expect("a directory");
     std::fs::write(directory.join("docker-compose.yml"), COMPOSE_FILE).expect("a file");
@@ -57,7 +59,7 @@ async fn day(containers: &mut Containers) -> Result<(), String> {
         .arg("--report")
         .arg(&reports)
         .output()
-        .expect("it starts");
+        .expect("the command starts");
     let progress = String::from_utf8_lossy(&day.stderr);
     println!("{progress}");
     let report: Value = serde_json::from_slice(&day.stdout).expect("a report");
@@ -68,19 +70,20 @@ async fn day(containers: &mut Containers) -> Result<(), String> {
     assert_eq!(report["read_back"]["lost"]["count"], 0, "{report}");
     assert_eq!(report["stale"]["count"], 0, "{report}");
     let result = |step: &Value| step["result"].as_str().expect("a word").to_owned();
-    if let Some(step) = steps.iter().find(|step| !may_be(&result(step))) {
+    if let Some(step) = steps.iter().find(|step| !is_acceptable(&result(step))) {
         return Err(step.to_string());
     }
     assert!(report["read_back"]["checked"].as_u64() > Some(1000), "{report}");
     let page = std::fs::read_to_string(reports.join("report.html")).expect("a page");
     assert!(page.contains("0 lost writes"), "{page}");
-    let next_ids = std::fs::read_to_string(directory.join(".env")).expect("ids were used up");
+    let next_ids = std::fs::read_to_string(directory.join(".env")).expect("the drill wrote .env");
     assert_eq!(next_ids, "NODE4_ID=6\nNODE5_ID=7\n");
     containers.settled().await;
     Ok(())
 }
 
-/// Two of the faults need root. Where everything is required, nothing is skipped.
-fn may_be(result: &str) -> bool {
+/// Whether a step's result is acceptable. Two faults need root, so a step may be skipped, unless
+/// all tests are required.
+fn is_acceptable(result: &str) -> bool {
     result == "passed" || (result == "skipped" && !all_are_required())
 }

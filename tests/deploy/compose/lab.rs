@@ -6,7 +6,7 @@ use harness::{eventually, http};
 
 const PAGE: &str = "127.0.0.1:2378";
 
-/// Removes the container, which holds the members' ports, also if the test fails.
+/// Removes the lab's container on drop, so that it frees the members' ports even if the test fails.
 struct Removal;
 
 impl Drop for Removal {
@@ -16,9 +16,9 @@ impl Drop for Removal {
 }
 
 pub async fn in_one_container(containers: &mut Containers) {
-    containers.clear().expect("nothing in the way");
+    containers.clear().expect("the old containers are removed");
     let _removal = Removal;
-    compose(&["--profile", "lab", "up", "-d", "--no-build", "lab"]).expect("it starts");
+    compose(&["--profile", "lab", "up", "-d", "--no-build", "lab"]).expect("the command starts");
     eventually("the lab", async || {
         http::request(PAGE, "GET", "/api/state").await.map_err(|error| error.to_string())
     })

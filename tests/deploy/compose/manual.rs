@@ -1,5 +1,5 @@
-//! The commands of `docs/membership.md`, by which a cluster grows, shrinks and replaces a machine,
-//! from top to bottom.
+//! Runs, in order, the commands of `docs/membership.md` that grow a cluster, shrink it and replace
+//! a machine.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use raft_node::proto::etcdserverpb as pb;
 const MANUAL: &str = include_str!("../../../docs/membership.md");
 const COMPOSE_FILE: &str = include_str!("../../../docker-compose.yml");
 
-/// The section, by its heading.
+/// The heading of the section under test.
 const SECTION: &str = "## Grow, shrink, replace";
 
 /// The voters after each command that changes the membership, in the order of the page.
@@ -31,9 +31,9 @@ fn commands() -> Vec<&'static str> {
     section.lines().filter_map(|line| line.strip_prefix("$ ")).collect()
 }
 
-/// The shipped compose file, with election timeouts that no busy machine reaches: only the commands
-/// are under test.
-fn patient_compose_file() -> String {
+/// The shipped compose file with long election timeouts, so that a busy machine causes no election
+/// while the commands are tested.
+fn compose_file_with_long_timeouts() -> String {
     const ANCHOR: &str = "  RAFT_CLUSTER_TOKEN: compose\n";
     assert!(COMPOSE_FILE.contains(ANCHOR), "the file has its environment");
     let timeouts = "  RAFT_HEARTBEAT_INTERVAL_MS: 100\n  \
@@ -44,11 +44,12 @@ fn patient_compose_file() -> String {
 
 /// Runs the commands in a directory that is named after the project and has its own `.env`.
 pub async fn grow_shrink_replace(containers: &mut Containers) {
-    containers.clear().expect("nothing in the way");
+    containers.clear().expect("the old containers are removed");
     let root = tempfile::tempdir().expect("a directory");
     let directory = root.path().join(PROJECT);
     std::fs::create_dir(&directory).expect("a directory");
-    std::fs::write(directory.join("docker-compose.yml"), patient_compose_file()).expect("a file");
+    std::fs::write(directory.join("docker-compose.yml"), compose_file_with_long_timeouts())
+        .expect("a file");
     crate::procedures::link_scripts(&directory);
     run("docker compose up -d --no-build", &directory).await;
     containers.voters(&[1, 2, 3], 1).await;
@@ -68,10 +69,10 @@ pub async fn grow_shrink_replace(containers: &mut Containers) {
             continue;
         }
         let (change, voters) = changes.next().expect("a change that this test knows");
-        assert!(command.contains(change), "{command:?}, where {change:?} was to come");
+        assert!(command.contains(change), "expected {change:?}, but the page has {command:?}");
         containers.voters(voters, 1).await;
     }
-    assert!(changes.next().is_none(), "the page ends before {VOTERS:?} does");
+    assert!(changes.next().is_none(), "the page lacks some of the changes in {VOTERS:?}");
     for machine in [1, 2, 3, 4, 5] {
         eventually(&format!("machine {machine} to hold what was written"), async || {
             let kept = containers.client(machine).get("kept").await;
@@ -85,15 +86,16 @@ pub async fn grow_shrink_replace(containers: &mut Containers) {
     let list = client.timely(client.members().member_list(request)).await.expect("the members");
     let mut names: Vec<String> = list.members.into_iter().map(|member| member.name).collect();
     names.sort();
-    assert_eq!(names, ["node1", "node2", "node3", "node4", "node5"], "as their containers");
-    // The ids are in `.env`: the same command again changes nothing.
+    assert_eq!(names, ["node1", "node2", "node3", "node4", "node5"], "the container names");
+    // Repeating `up` must not recreate the containers, because their new ids are saved in `.env`.
     let created = |machine| containers.inspect(machine, "{{.Id}}");
     let before = [created(2), created(5)];
     run("docker compose --profile grow up -d node2 node5", &directory).await;
-    assert_eq!([created(2), created(5)], before, "machines were made anew");
+    assert_eq!([created(2), created(5)], before, "the containers were recreated");
 }
 
-/// Retries the command, since a member may still be joining, or an election be in progress.
+/// Runs a command. An `etcdctl` command is retried, because a member may still be joining or an
+/// election may be in progress.
 async fn run(command: &str, directory: &Path) {
     let shell =
         [("ETCDCTL_API", "3"), ("ETCDCTL_ENDPOINTS", ENDPOINTS), ("COMPOSE_PROJECT_NAME", PROJECT)];

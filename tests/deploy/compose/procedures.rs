@@ -1,5 +1,5 @@
-//! Every `console` block of the pages for emergencies, in the shell that the tutorial leaves
-//! behind. Commands for Kubernetes and systemd stand in `sh` blocks, which need another cluster.
+//! Runs every `console` block of the manual's emergency procedures, with the variables that the
+//! tutorial exports. `sh` blocks are skipped: they are for Kubernetes and systemd.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -15,11 +15,11 @@ pub const RECOVERY: &str = include_str!("../../../docs/recovery.md");
 const PAGES: [&str; 3] = [include_str!("../../../docs/runbooks.md"), BACKUP, RECOVERY];
 
 const REVISION_FIELD: &str = "\"Revision\" : ";
-/// The bump `auto` exceeds this revision at any time after April 2026.
+/// A restore with the revision bump `auto` exceeds this revision at any time after April 2026.
 const BUMPED_REVISION_MIN: u64 = 1_000_000_000_000;
 
-/// A part of a block, and what the block prints if it has done its job. Exit codes are not enough:
-/// a pipeline succeeds although its `grep` finds nothing.
+/// Pairs of a text that identifies a block, and a text that the block must print. Exit codes are
+/// not enough, because a pipeline can succeed although its `grep` finds nothing.
 const PRINTED: [(&str, &str); 8] = [
     ("grep -E 'leader", "node1 is the leader"),
     ("grep 'writes resumed'", "gap_ms="),
@@ -31,7 +31,8 @@ const PRINTED: [(&str, &str); 8] = [
     ("RAFT_FORCE_NEW_CLUSTER=true", "FORCE_NEW_CLUSTER=1@"),
 ];
 
-/// `ETCD` names a binary beside `etcdutl`. Root may have no `sudo`. `healthy` is `--wait` for
+/// Shell code that runs before each block. It adds the folder of `ETCD` to `PATH` for `etcdutl`,
+/// defines `sudo` for root, who may lack it, and defines `healthy`, which replaces `--wait` for
 /// docker-compose 1.29.
 const PRELUDE: &str = r#"
 [[ -z $ETCD ]] || PATH=${ETCD%/*}:$PATH
@@ -45,8 +46,9 @@ healthy() {
 "#;
 
 pub async fn as_written(containers: &mut Containers) {
-    containers.clear().expect("nothing in the way");
-    // The folder's name is not the project's, so no volume's name can be derived from it.
+    containers.clear().expect("the old containers are removed");
+    // The folder is not named after the project, so a command that derives a volume's name from the
+    // folder fails.
     let root = tempfile::tempdir().expect("a directory");
     let directory = root.path();
     write_compose_file(directory);
@@ -76,9 +78,10 @@ pub async fn as_written(containers: &mut Containers) {
     assert!(unseen.is_empty(), "the pages no longer have {unseen:?}");
 }
 
-/// Each command must come to print what the page shows. The reader waits between the sections.
+/// Runs the tutorial, and retries each command until it prints what the page shows. After each
+/// block, waits for a healthy cluster, as a reader would.
 pub async fn tutorial(containers: &mut Containers) {
-    containers.clear().expect("nothing in the way");
+    containers.clear().expect("the old containers are removed");
     let root = tempfile::tempdir().expect("a directory");
     let directory = root.path();
     write_compose_file(directory);
@@ -100,9 +103,9 @@ pub async fn tutorial(containers: &mut Containers) {
     }
 }
 
-/// The two blocks of the archive's page.
+/// Runs the two docker blocks of `docs/archive.md`: the start with an archive, and the restore.
 pub fn archive_as_written(containers: &mut Containers) {
-    containers.clear().expect("nothing in the way");
+    containers.clear().expect("the old containers are removed");
     let root = tempfile::tempdir().expect("a directory");
     let directory = root.path();
     write_compose_file(directory);
@@ -110,7 +113,7 @@ pub fn archive_as_written(containers: &mut Containers) {
     let page = include_str!("../../../docs/archive.md");
     let both: Vec<_> = blocks(page, "console").filter(|block| block.contains("$ docker")).collect();
     let [start, restore] = both[..] else { panic!("{both:?}") };
-    // The test deletes the volume, so it must not be somebody's own.
+    // Fail if the volume already exists: it may hold a user's data, and the test deletes it.
     let unused = "$ if docker volume inspect raft_archive; then exit 1; fi\n";
     let writes = "$ for n in $(seq 2 45); do etcdctl put greeting $n; done\n\
                   $ until docker exec node1 raft-node archive list | grep 'to revision 45'; do \
@@ -147,7 +150,7 @@ pub fn run(block: &str, directory: &Path) -> String {
         if command.contains("--wait") && !has_wait() {
             command = command.replace("--wait", "--detach") + "\nhealthy";
         }
-        writeln!(script, "{command}").expect("a string grows");
+        writeln!(script, "{command}").expect("writing to a string cannot fail");
     }
     assert!(script.contains("export ETCDCTL_ENDPOINTS="), "the tutorial sets the endpoints");
     let shell = [("COMPOSE_PROJECT_NAME", PROJECT)];

@@ -1,5 +1,5 @@
-//! TLS on both ports, by the commands of `docs/security.md`. It stays on through the procedures of
-//! the other pages.
+//! Enables TLS on both ports with the commands of `docs/security.md`, and checks that TLS stays on
+//! through the backup and recovery procedures.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,7 +13,8 @@ use crate::procedures::{BACKUP, RECOVERY, TUTORIAL, blocks, run, write_compose_f
 const MANUAL: &str = include_str!("../../../docs/security.md");
 const START_REPLICA: &str = "$ docker compose up --wait replica";
 
-/// A copy, because the certificates are made beside the scripts.
+/// A command that copies the scripts. A link would not do: they write certificates into their own
+/// folder.
 const SCRIPTS: &str = concat!(
     "mkdir -p deploy/tls && from='",
     env!("CARGO_MANIFEST_DIR"),
@@ -21,7 +22,7 @@ const SCRIPTS: &str = concat!(
 );
 
 pub async fn started_by_the_manual(containers: &mut Containers) {
-    containers.clear().expect("nothing in the way");
+    containers.clear().expect("the old containers are removed");
     let root = tempfile::tempdir().expect("a directory");
     let directory = root.path();
     write_compose_file(directory);
@@ -36,9 +37,10 @@ pub async fn started_by_the_manual(containers: &mut Containers) {
         typed(&command, &certificates, &[])
     };
     verify("node2/peer/cert.pem").expect("members accept each other");
-    verify("client/cert.pem").expect_err("no client speaks for a member");
-    let stranger = "etcdctl --command-timeout=2s --cacert=ca.pem get greeting";
-    let refused = typed(stranger, &certificates, &[]).expect_err("it shows no certificate");
+    verify("client/cert.pem").expect_err("the peer CA must reject a client certificate");
+    let without_certificate = "etcdctl --command-timeout=2s --cacert=ca.pem get greeting";
+    let refused =
+        typed(without_certificate, &certificates, &[]).expect_err("a client needs a certificate");
     assert!(!refused.contains("took longer"), "{refused}");
     let wrong_ca = docker(&["exec", "node2", "raft-drill", "leader", "--cacert=/tls/peer/ca.pem"]);
     assert!(wrong_ca.expect_err("the member is not verified").contains("Check --cacert"));
@@ -72,14 +74,15 @@ fn replica_runs() -> bool {
     running.lines().any(|container| container == "replica")
 }
 
-/// A procedure for the whole cluster must have stopped the replica, although it is in a profile.
+/// Asserts that the preceding procedure has also stopped the replica, which is in a compose profile
+/// of its own. Then starts the replica again.
 async fn restart_replica(directory: &Path) {
     assert!(!replica_runs(), "the replica runs on with its old settings and data");
     run(START_REPLICA, directory);
     reads_over_tls("replica").await;
 }
 
-/// The container's `etcdctl` has a CA file, and so speaks only TLS.
+/// Waits until a read in `container` succeeds. Its `etcdctl` has a CA file, so it uses only TLS.
 async fn reads_over_tls(container: &str) {
     within(Duration::from_mins(1), &format!("{container} to answer"), async || {
         let value = docker(&["exec", container, "etcdctl", "get", "greeting"])?;

@@ -1,5 +1,5 @@
-//! The commands on the advice cards, typed after `docker stop node1`: under `docker exec`, and on
-//! the host in the shell that the tutorial leaves behind.
+//! Runs the commands on the console's advice cards after `docker stop node1`: once through `docker
+//! exec`, and once on the host with the variables that the tutorial exports.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -12,7 +12,7 @@ const CARDS: &str = include_str!("../../../src/api/admin/advice/cards.rs");
 const PLOTS: &str = include_str!("../../../src/api/admin/console/cluster/plots.js");
 const TUTORIAL: &str = include_str!("../../../docs/tutorial.md");
 
-/// Each command, and a part of its true answer.
+/// Each advised command, and a text that its output must contain.
 const ANSWERS: [(&str, &str); 6] = [
     ("raft-node health --cluster", "node1 STOPPED\nnode2 SERVING\nnode3 SERVING"),
     ("etcdctl get '' --prefix --keys-only --limit 100", "greeting"),
@@ -27,7 +27,7 @@ fn quoted_after<'a>(source: &'a str, before: &'a str) -> impl Iterator<Item = &'
     source.split(before).skip(1).filter_map(|rest| rest.split('"').next())
 }
 
-pub async fn commands_tell_the_truth(containers: &mut Containers) {
+pub async fn advised_commands_work(containers: &mut Containers) {
     let advised: BTreeSet<&str> = quoted_after(CARDS, "command: Some(\"").collect();
     assert_eq!(advised, ANSWERS.map(|(command, _)| command).into(), "each command needs an answer");
     assert_eq!(CARDS.matches("command: Some(").count(), CARDS.matches("command: Some(\"").count());
@@ -45,14 +45,16 @@ pub async fn commands_tell_the_truth(containers: &mut Containers) {
     }
 }
 
-/// `place` is what the user types before a command.
+/// Runs all advised commands, each after the prefix `place`, which selects where it runs.
 async fn type_all(containers: &Containers, place: &str, tools: &Path) {
-    // A command that names a stopped member may fail, so only its output counts.
+    // Check only the output, not the exit code: a command that contacts a stopped member may fail.
     let run = |command: &str| {
         let printed = typed(&format!("{place} {command} 2>&1 || true"), tools, &[]);
         printed.unwrap_or_else(|error| panic!("{error}"))
     };
-    let load = quoted_after(PLOTS, "const LOAD_COMMAND = \"").next().expect("the console has one");
+    let load = quoted_after(PLOTS, "const LOAD_COMMAND = \"")
+        .next()
+        .expect("the console has a load command");
     let loaded = run(&load.replace("--duration-s 60", "--duration-s 1"));
     assert!(containers.client(2).sure_value("load/0000000099").await.is_some(), "{load}: {loaded}");
 

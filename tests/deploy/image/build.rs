@@ -1,4 +1,4 @@
-//! How the compose file gets its image: by one build, and never from a registry.
+//! The compose file must build its image once, and never pull it from a registry.
 
 use std::io::ErrorKind;
 use std::net::TcpListener;
@@ -8,17 +8,17 @@ use harness::compose::docker::{PROJECT, docker, typed};
 
 const COMPOSE_FILE: &str = include_str!("../../../docker-compose.yml");
 
-/// A stand-in for the real file, which builds in a moment.
+/// A minimal replacement for the real `Dockerfile`, so that the build is fast.
 const DOCKERFILE: &str = "FROM scratch\nCOPY Dockerfile /\nENTRYPOINT [\"/none\"]\n";
 
 pub fn once_and_without_registry(containers: &mut Containers) {
-    containers.clear().expect("nothing in the way");
+    containers.clear().expect("the old containers are removed");
     let root = tempfile::tempdir().expect("a directory");
     std::fs::write(root.path().join("docker-compose.yml"), COMPOSE_FILE).expect("a file");
     std::fs::write(root.path().join("Dockerfile"), DOCKERFILE).expect("a file");
-    // The image's name makes this port its registry.
+    // Detect pulls: the image is named so that docker would use this listener as its registry.
     let registry = TcpListener::bind("127.0.0.1:0").expect("a port");
-    registry.set_nonblocking(true).expect("an option of every socket");
+    registry.set_nonblocking(true).expect("a non-blocking socket");
     let image = format!("{}/raft-node", registry.local_addr().expect("an address"));
     let shell = [("COMPOSE_PROJECT_NAME", PROJECT), ("NODE_IMAGE", &image)];
     let compose = |words: &str| {
@@ -39,8 +39,8 @@ pub fn once_and_without_registry(containers: &mut Containers) {
         let mut names: Vec<&str> = names.lines().collect();
         names.sort_unstable();
         assert_eq!(names.join(" "), created, "{words}");
-        containers.clear().expect("they can be removed");
-        docker(&["image", "rm", &image]).expect("it was built");
+        containers.clear().expect("the containers are removed");
+        docker(&["image", "rm", &image]).expect("the image was built");
     }
     let pull = registry.accept().map_err(|error| error.kind());
     assert_eq!(pull.err(), Some(ErrorKind::WouldBlock), "compose asked the registry");

@@ -1,6 +1,6 @@
 //! Tests the image, and the cluster that the README's quick start makes of it.
 
-#![allow(clippy::print_stdout, reason = "a test tells what it found")]
+#![allow(clippy::print_stdout, reason = "the tests print their results")]
 
 mod advice;
 mod build;
@@ -15,12 +15,12 @@ const TESTS: [(&str, Test); 9] = [
     ("containers_have_minimal_privileges", |c| Box::pin(start::confined(c))),
     ("image_contains_raft_drill", |c| Box::pin(start::tool_of_the_image(c))),
     ("every_member_serves_node_registration", |c| Box::pin(start::node_registration(c))),
-    ("every_probe_agrees_about_every_member", |c| Box::pin(health::all_probes_agree(c))),
+    ("health_probes_report_the_actual_state", |c| Box::pin(health::all_probes_agree(c))),
     ("advised_commands_are_right_in_a_container_and_on_the_host", |c| {
-        Box::pin(advice::commands_tell_the_truth(c))
+        Box::pin(advice::advised_commands_work(c))
     }),
-    ("taken_ports_are_moved_by_variables", |c| Box::pin(ports::moved(c))),
-    ("the_readme_walk_forces_an_election_twice", |c| Box::pin(walk::twice(c))),
+    ("variables_move_published_ports_that_are_in_use", |c| Box::pin(ports::moved(c))),
+    ("readme_quick_start_works_twice_in_a_row", |c| Box::pin(walk::twice(c))),
     ("image_is_built_once_and_never_pulled", |c| {
         Box::pin(async { build::once_and_without_registry(c) })
     }),

@@ -8,7 +8,7 @@ use harness::{eventually, free_port, http};
 
 pub async fn moved(containers: &mut Containers) {
     const UP: [&str; 3] = ["up", "-d", "--no-build"];
-    containers.clear().expect("nothing in the way");
+    containers.clear().expect("the old containers are removed");
     let taken = [2379, 5001].map(|port| TcpListener::bind(("127.0.0.1", port)).expect("a port"));
     compose_in(&[], &UP).expect_err("node1's ports are taken");
 

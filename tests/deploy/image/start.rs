@@ -11,8 +11,8 @@ use harness::compose::traffic::Traffic;
 use harness::{despite_stalls, eventually};
 use raft_node::proto::node::{Empty, NodeInfo, RequestVoteArgs, Signal};
 
-/// From the start of the first container until docker calls all of them healthy: that includes the
-/// time for which node1 must be stable before it asks for leadership.
+/// The longest allowed time from the start of the first container until docker reports all as
+/// healthy. It includes the time for which node1 must be stable before it asks for leadership.
 const START_MAX: Duration = Duration::from_secs(8);
 
 pub async fn in_time(containers: &mut Containers) {
@@ -36,11 +36,11 @@ async fn start(containers: &mut Containers) -> Duration {
     })
     .await;
     let start = Instant::now();
-    starting.await.expect("no panic").expect("they start");
+    starting.await.expect("no panic").expect("the containers start");
     containers.docker_says(&containers.ids(), "healthy").await;
     let lead = containers.led(&containers.ids()).await;
     let took = start.elapsed();
-    assert_eq!(lead.id, PREFERRED, "docker calls it healthy once it leads");
+    assert_eq!(lead.id, PREFERRED, "node1 must lead once docker reports it healthy");
     println!("    healthy under leader {} in {took:?}", lead.id);
     took
 }
@@ -54,29 +54,33 @@ pub async fn confined(containers: &Containers) {
         assert_eq!(options, "[no-new-privileges:true]");
         let version = r#"{{index .Config.Labels "org.opencontainers.image.version"}}"#;
         assert_eq!(containers.inspect(id, version), env!("CARGO_PKG_VERSION"));
-        let processes = docker(&["top", &name(id), "-eo", "pid,uid,args"]).expect("it runs");
+        let processes =
+            docker(&["top", &name(id), "-eo", "pid,uid,args"]).expect("the command runs");
         let processes: Vec<&str> = processes.lines().skip(1).map(str::trim).collect();
         let is_node = |line: &&str| {
             let mut words = line.split_whitespace().skip(1);
             words.next() == Some("65532") && words.next() == Some("/raft-node")
         };
         assert!(processes.iter().all(is_node), "member {id} runs {processes:?}");
-        assert!(docker(&["exec", &name(id), "/bin/sh", "-c", "true"]).is_err(), "it has a shell");
+        assert!(
+            docker(&["exec", &name(id), "/bin/sh", "-c", "true"]).is_err(),
+            "the image has a shell"
+        );
     }
 }
 
-/// Runs the image's tool with the command of the manual, and by its name alone.
+/// Runs the tools in the image: `raft-drill` as the manual shows it, then each tool without a path.
 pub async fn tool_of_the_image(containers: &Containers) {
     const MANUAL: &str = include_str!("../../../docs/drills.md");
     containers.settled().await;
     let commands = MANUAL.lines().filter_map(|line| line.strip_prefix("$ "));
     let command =
         commands.filter(|command| command.contains("raft-drill hash ")).collect::<String>();
-    let told = typed(&command, Path::new("/"), &[]).unwrap_or_else(|error| panic!("{error}"));
-    assert!(told.ends_with("all members agree"), "{command}: {told}");
+    let output = typed(&command, Path::new("/"), &[]).unwrap_or_else(|error| panic!("{error}"));
+    assert!(output.ends_with("all members agree"), "{command}: {output}");
     let version = docker(&["exec", &name(1), "raft-drill", "--version"]);
     assert_eq!(version, Ok(format!("raft-drill {}", env!("CARGO_PKG_VERSION"))));
-    // By the cluster's names, which need the image's resolver.
+    // Use a member's host name, to check that name resolution works in the image.
     let save = "etcdctl --endpoints=node2:2379 snapshot save /dev/shm/saved.db";
     let status = "etcdutl snapshot status /dev/shm/saved.db";
     for command in [save, status, "raft-drill put k v", "raft-drill get k", "raft-drill leader"] {
@@ -84,13 +88,13 @@ pub async fn tool_of_the_image(containers: &Containers) {
     }
 }
 
-/// Clients generated from `proto/node.proto` get true answers.
+/// Clients generated from `proto/node.proto` get correct responses.
 pub async fn node_registration(containers: &Containers) {
-    despite_stalls(async || answers_truly(containers).await).await;
+    despite_stalls(async || check_responses(containers).await).await;
 }
 
 /// Returns an error if there was an election meanwhile, which none of these calls may cause.
-async fn answers_truly(containers: &Containers) -> Result<(), String> {
+async fn check_responses(containers: &Containers) -> Result<(), String> {
     let lead = containers.settled().await;
     let members: Vec<NodeInfo> = containers
         .ids()
@@ -108,8 +112,9 @@ async fn answers_truly(containers: &Containers) -> Result<(), String> {
                 return Err(format!("member {id} is in touch with no leader"));
             }
         }
-        let next_term = i32::try_from(lead.term).expect("a young cluster") + 1;
-        // Known and of a newer term, but there is a leader; stale; unknown.
+        let next_term = i32::try_from(lead.term).expect("the term fits an i32") + 1;
+        // Three candidates must be refused: a member with a newer term (because there is a leader),
+        // a member with a stale term, and a non-member.
         for (candidate, term) in [(id % 3 + 1, next_term), (id % 3 + 1, 0), (9, next_term)] {
             let args =
                 RequestVoteArgs { candidate_id: candidate.to_string(), candidate_term: term };

@@ -12,10 +12,11 @@ const IGNORE_FILE: &str = include_str!("../../../.dockerignore");
 
 const SHELL: [(&str, &str); 1] = [("COMPOSE_PROJECT_NAME", PROJECT)];
 
-/// Twice in a row: the second time begins with node1 stopped, and with the data of the first. Then
-/// the teardown, after which the ids and the overlay of an earlier cluster are gone.
+/// Runs the quick start twice. The second run begins with node1 stopped, and with the data of the
+/// first. Then checks that the README's teardown removes the member ids and the compose override of
+/// an earlier cluster.
 pub async fn twice(containers: &mut Containers) {
-    containers.clear().expect("nothing in the way");
+    containers.clear().expect("the old containers are removed");
     let root = tempfile::tempdir().expect("a directory");
     let directory = root.path().join(PROJECT);
     std::fs::create_dir(&directory).expect("a directory");
@@ -38,11 +39,11 @@ pub async fn twice(containers: &mut Containers) {
     containers.settled().await;
 }
 
-/// The terms before and after the stop.
+/// Runs the quick start once, and returns the Raft terms before and after it stops node1.
 async fn walk(containers: &Containers, directory: &Path) -> [u64; 2] {
     let block = README.split("```console").nth(1).and_then(|rest| rest.split("\n```").next());
     let mut terms = Vec::new();
-    for step in block.expect("the README begins with the walk").split("\n$ ").skip(1) {
+    for step in block.expect("the README has a quick start").split("\n$ ").skip(1) {
         let (command, shown) = step.split_once('\n').unwrap_or((step, ""));
         println!("    $ {command}");
         if command.contains(" up ") {
@@ -56,7 +57,7 @@ async fn walk(containers: &Containers, directory: &Path) -> [u64; 2] {
         }
     }
     terms.push(containers.led(&[2, 3]).await.term);
-    let terms: [u64; 2] = terms.try_into().expect("the walk starts the cluster once");
+    let terms: [u64; 2] = terms.try_into().expect("the quick start runs `up` once");
     let log = run("docker compose logs", directory);
     assert!(log.contains("console=\"http://127.0.0.1:22379/\""), "{log}");
     for words in [" is the leader (term ", "; writes resumed after "] {
@@ -67,7 +68,8 @@ async fn walk(containers: &Containers, directory: &Path) -> [u64; 2] {
     terms
 }
 
-/// All that the walk reads of a clone. The work tree itself may have the `.env` of another cluster.
+/// Copies the files that the quick start needs. It cannot run in the work tree, which may have the
+/// `.env` of another cluster.
 fn copy_sources(directory: &Path) {
     let context = IGNORE_FILE.lines().filter_map(|line| line.strip_prefix('!'));
     let mut copy = Command::new("cp");
@@ -75,8 +77,8 @@ fn copy_sources(directory: &Path) {
     assert!(copy.args(context).arg(directory).status().expect("cp runs").success());
 }
 
-/// As typed, with the layers that the start of the suite has left in docker's cache. An image that
-/// `NODE_IMAGE` names is not rebuilt. For docker-compose 1.29 this does what `--wait` does.
+/// Runs the README's `up` command. Its build uses the layers cached at the start of the suite, and
+/// is skipped if `NODE_IMAGE` is set. For docker-compose 1.29, `--wait` is emulated.
 async fn up(containers: &Containers, command: &str, directory: &Path) {
     let build = if built_before().is_some() { "--no-build" } else { "--build" };
     let command = command.replace("--build", build);
