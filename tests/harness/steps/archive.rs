@@ -15,12 +15,12 @@ pub const INTERVAL: &str = "RAFT_ARCHIVE_INTERVAL_MS";
 pub fn command(cluster: &mut Cluster, arguments: &[&str]) -> (i32, String) {
     let mut command = cluster.member(1).command();
     command.current_dir(cluster.root()).arg("archive").args(arguments);
-    let output = command.output().expect("it runs");
+    let output = command.output().expect("the command runs");
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     (output.status.code().expect("an exit code"), text)
 }
 
-/// Waits until the listing offers `revision`, and returns the listing.
+/// Waits until `archive list` shows that `revision` is restorable, and returns the listing.
 pub async fn archived(cluster: &mut Cluster, revision: i64) -> String {
     eventually(&format!("revision {revision} in the archive"), async || {
         let (_, text) = command(cluster, &["list"]);
@@ -48,7 +48,8 @@ pub async fn keys(client: &Client, revision: i64) -> Vec<raft_node::proto::mvccp
     client.range(all).await.expect("a read").kvs
 }
 
-/// Writes keys, and deletes their prefix a second later. Returns the time and revision between.
+/// Writes keys, and deletes their prefix a second later. Returns a time and the revision between
+/// the writes and the deletion.
 pub async fn delete_a_prefix(cluster: &mut Cluster) -> (String, i64) {
     archived(cluster, 1).await;
     let mut revision = 0;

@@ -8,7 +8,8 @@ use clap::{Arg, Command};
 /// Asserts that each path argument of `program` and its commands refuses a URL, and takes a path.
 /// Returns the number of such arguments.
 pub fn assert_paths_refuse_urls(program: &Command) -> usize {
-    let is_path = |one: &&Arg| one.get_value_parser().type_id() == TypeId::of::<PathBuf>();
+    let is_path =
+        |argument: &&Arg| argument.get_value_parser().type_id() == TypeId::of::<PathBuf>();
     let mut count = 0;
     for argument in program.get_arguments().filter(is_path) {
         let alone = Arg::new("path").value_parser(argument.get_value_parser().clone());

@@ -23,7 +23,7 @@ impl Browser {
         let port = free_port();
         let mut driver = Command::new("chromedriver");
         driver.arg(format!("--port={port}")).stdout(Stdio::null()).stderr(Stdio::null());
-        // The browser is in the same group.
+        // Use a new process group, so that `drop` can kill the driver together with its browser.
         let driver = driver.process_group(0).spawn().expect("chromedriver is installed");
         let addr = format!("127.0.0.1:{port}");
         eventually("chromedriver", async || {
@@ -80,7 +80,8 @@ impl Browser {
         self.post("/execute/sync", &json!({"script": script, "args": []})).await
     }
 
-    /// Waits until `script` returns true. It may fail meanwhile, as it does while a page loads.
+    /// Waits until `script` returns true. Errors are retried, since scripts fail while a page
+    /// loads.
     pub async fn until(&self, script: &str, args: &[&str]) {
         eventually(&format!("{script} with {args:?}"), async || {
             let call = json!({"script": script, "args": args});
@@ -107,11 +108,11 @@ impl Browser {
         self.until(script, &[selector, &count.to_string()]).await;
     }
 
-    /// Presses the control whose name begins with `name`; in the dialog, if that is open.
+    /// Clicks the control whose name begins with `name`. If a dialog is open, looks only inside it.
     pub async fn press(&self, name: &str) {
         let script = "const scope = document.querySelector('dialog[open]') ?? document; \
             const control = [...scope.querySelectorAll('button:enabled, a, summary')] \
-                .find((one) => (one.ariaLabel ?? one.innerText).startsWith(arguments[0])); \
+                .find((item) => (item.ariaLabel ?? item.innerText).startsWith(arguments[0])); \
             control?.click(); return Boolean(control)";
         self.until(script, &[name]).await;
     }

@@ -5,10 +5,11 @@ use crate::{Member, eventually};
 
 pub const LANES: &str = "#timeline > .lanes > svg";
 
-/// Waits until `raft-node doctor`, with the variables of `member`, prints `text` and exits so.
+/// Waits until `raft-node doctor`, run with the variables of `member`, prints `text` and exits with
+/// `code`.
 pub async fn doctor_says(member: &Member, code: i32, text: &str) {
     eventually(text, async || {
-        let output = member.command().arg("doctor").output().expect("it runs");
+        let output = member.command().arg("doctor").output().expect("the command runs");
         let printed = String::from_utf8([output.stdout, output.stderr].concat()).expect("text");
         if output.status.code() == Some(code) && printed.contains(text) {
             Ok(())
@@ -19,7 +20,7 @@ pub async fn doctor_says(member: &Member, code: i32, text: &str) {
     .await;
 }
 
-/// Waits until both the card and the doctor have `text`.
+/// Waits until both `raft-node doctor` and the console's advice card `kind` show `text`.
 pub async fn advised(browser: &Browser, member: &Member, kind: &str, text: &str) {
     doctor_says(member, 1, text).await;
     browser.open(&member.client_addr, "cluster").await;

@@ -1,4 +1,4 @@
-//! The return of a member that lost its disk.
+//! Checks that a member has recovered from the loss of its disk.
 
 use crate::Cluster;
 

@@ -1,4 +1,4 @@
-//! Runs of the binary that end by themselves, and its exit codes.
+//! Runs the binary until it exits, for tests of its error messages and exit codes.
 
 use std::process::Output;
 

@@ -1,4 +1,4 @@
-//! A member for calls of the JSON gateway.
+//! Starts a member, and calls its JSON gateway.
 
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! A machine with one command line and one data directory, on which etcd runs, or its replacement.
+//! A host that runs either etcd or raft-node, with the same command line and data directory.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -17,11 +17,11 @@ pub struct Host {
     pub data_dir: PathBuf,
     pub client_addr: String,
     pub peer_addr: String,
-    /// Of both ports. For `https`, `flags` must name the certificates.
+    /// The URL scheme of both ports. For `https`, `flags` must name the certificates.
     pub scheme: &'static str,
     /// Flags other than its name, directory and addresses.
     pub flags: Vec<String>,
-    /// Variables for this program.
+    /// Environment variables for raft-node. etcd does not get them.
     pub variables: Vec<(&'static str, String)>,
     log: PathBuf,
     child: Option<Child>,
@@ -62,39 +62,40 @@ impl Host {
         self.start(command);
     }
 
-    /// Runs the same command line with this program.
-    pub fn start_swapped(&mut self) {
-        self.start(self.swapped());
+    /// Starts raft-node with etcd's command line.
+    pub fn start_migrated(&mut self) {
+        self.start(self.raft_node());
     }
 
-    /// Starts this program, expects it to refuse, and returns its log.
+    /// Starts raft-node, asserts that it exits with a configuration error, and returns its log.
     pub async fn refusal(&mut self) -> String {
-        self.start_swapped();
+        self.start_migrated();
         assert_eq!(self.exit().await.code(), Some(EXIT_CONFIGURATION));
         self.log()
     }
 
-    /// The exit code and the report of the dry run.
+    /// Runs the import's dry run (`--check`), and returns its exit code and report.
     pub fn check(&self) -> (i32, String) {
         self.run("--check")
     }
 
     /// The exit code and the report of a `command` such as `--revert`.
     pub fn run(&self, command: &str) -> (i32, String) {
-        let mut swapped = self.swapped();
-        let output = self.add_flags(&mut swapped).arg(command).output().expect("it runs");
+        let mut raft_node = self.raft_node();
+        let output =
+            self.add_flags(&mut raft_node).arg(command).output().expect("the command runs");
         (output.status.code().expect("a code"), String::from_utf8_lossy(&output.stdout).into())
     }
 
-    /// Like [`run`](Self::run), with the name, the directory and `arguments` alone.
+    /// Like [`run`](Self::run), but passes only `--name`, `--data-dir` and `arguments`.
     pub fn run_bare(&self, arguments: &[&str]) -> (i32, String) {
-        let mut swapped = self.swapped();
-        swapped.args(["--name", &self.name, "--data-dir"]).arg(&self.data_dir).args(arguments);
-        let output = swapped.output().expect("it runs");
+        let mut raft_node = self.raft_node();
+        raft_node.args(["--name", &self.name, "--data-dir"]).arg(&self.data_dir).args(arguments);
+        let output = raft_node.output().expect("the command runs");
         (output.status.code().expect("a code"), String::from_utf8_lossy(&output.stdout).into())
     }
 
-    fn swapped(&self) -> Command {
+    fn raft_node(&self) -> Command {
         let mut command = Command::new(crate::programs::node());
         command.arg("etcd").env_clear().envs(self.variables.clone());
         command
@@ -120,14 +121,17 @@ impl Host {
     }
 
     pub fn signal(&self, signal: Signal) {
-        let pid = Pid::from_child(self.child.as_ref().expect("it runs"));
+        let pid = Pid::from_child(self.child.as_ref().expect("the member is running"));
         kill_process(pid, signal).expect("signal the member");
     }
 
     pub async fn exit(&mut self) -> ExitStatus {
-        let child = self.child.as_mut().expect("it runs");
+        let child = self.child.as_mut().expect("the member is running");
         let status = eventually("the member to end", async || {
-            child.try_wait().expect("ask for its end").ok_or_else(|| "it runs".to_owned())
+            child
+                .try_wait()
+                .expect("poll the exit status")
+                .ok_or_else(|| "the member is running".to_owned())
         })
         .await;
         self.child = None;
@@ -167,7 +171,8 @@ impl Host {
         .await;
     }
 
-    /// Waits until etcd's files are retired, and returns their checksums.
+    /// Waits until raft-node has moved etcd's files to `member.imported`, and returns their
+    /// checksums.
     pub async fn retired_files(&self) -> BTreeMap<OsString, u32> {
         self.logged("stale, and retired").await;
         self.files_in("member.imported")

@@ -9,15 +9,16 @@ use raft_node::proto::etcdserverpb::auth_client::AuthClient;
 use crate::eventually;
 use crate::steps::host::Host;
 
-/// `make.sh` in that folder has the commands that wrote it. cargo runs tests in the top folder.
+/// The fixture's folder, relative to the repository root. `make.sh` in that folder generated it.
 const FIXTURE: &str = "src/etcd/data_dir/testdata";
 
 const SEGMENT: &str = "member/wal/0000000000000000-0000000000000000.wal";
 
-/// The address of a learner that the log adds near its end. No test owns that port.
+/// The address of a learner that the fixture's log adds near its end. No test reserves this port.
 const LEARNER: &[u8] = b"127.0.0.1:23802";
 
-/// The directory as if etcd had crashed before it added the learner, with its database behind.
+/// Copies the fixture to `to`, as if etcd had crashed just before it added the learner: the log
+/// ends there, and the database lags behind the log.
 pub fn copy_fixture(to: &Path) {
     let from = Path::new(FIXTURE);
     for folder in ["member/snap", "member/wal"] {
@@ -32,7 +33,8 @@ pub fn copy_fixture(to: &Path) {
     let added = log.windows(LEARNER.len()).position(|bytes| bytes == LEARNER).expect("the learner");
     let mut frame = 0;
     loop {
-        // A frame is eight bytes that begin with the length, and a record padded to eight.
+        // A frame is an 8-byte header that starts with the record's length, followed by the record,
+        // padded to a multiple of 8 bytes.
         let length = u32::from_le_bytes(log[frame..frame + 4].try_into().expect("four bytes"));
         let next = frame + 8 + (length as usize).next_multiple_of(8);
         if next > added {

@@ -20,8 +20,8 @@ impl Launched {
         for name in ["RAFT_NODE_ID", "RAFT_PEER_LISTEN", "RAFT_CLIENT_LISTEN", "RAFT_DATA_DIR"] {
             member.unset(name);
         }
-        let (name, peer_url) =
-            (format!("m{number}"), format!("{peer_scheme}://{}", member.peer_addr));
+        let name = format!("m{number}");
+        let peer_url = format!("{peer_scheme}://{}", member.peer_addr);
         let flags = format!(
             "--name {name} --data-dir {} --listen-peer-urls {peer_url} --bcrypt-cost 4 \
              --listen-client-urls {client_scheme}://{} --election-timeout 1000",
@@ -35,7 +35,7 @@ impl Launched {
         Self::new(number, root, "http", "http")
     }
 
-    /// With certificates that name only the host, as kubeadm's do.
+    /// A member with TLS on both ports. Its certificate names only the host, as kubeadm's do.
     pub fn with_certificates(number: u64, root: &TempDir, files: &Files) -> Self {
         let mut launched = Self::new(number, root, "https", "https");
         let pair = files.authority.issue(&launched.name, &["127.0.0.1"]);
@@ -65,7 +65,7 @@ impl Launched {
 
 pub fn initial_cluster(members: &[&Launched]) -> String {
     let entries: Vec<_> =
-        members.iter().map(|one| format!("{}={}", one.name, one.peer_url)).collect();
+        members.iter().map(|member| format!("{}={}", member.name, member.peer_url)).collect();
     format!("--initial-cluster {}", entries.join(","))
 }
 

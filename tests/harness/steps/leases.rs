@@ -26,7 +26,7 @@ pub async fn time_left(client: &Client, id: i64) -> pb::LeaseTimeToLiveResponse 
     leases(client).lease_time_to_live(request).await.expect("an answer").into_inner()
 }
 
-/// One keep-alive; none if no member answers it now.
+/// Sends one keep-alive. Returns the lease's TTL, or `None` if the call fails.
 pub async fn keep_alive(client: &Client, id: i64) -> Option<i64> {
     let requests = tokio_stream::iter([pb::LeaseKeepAliveRequest { id }]);
     let mut answers = leases(client).lease_keep_alive(requests).await.ok()?.into_inner();

@@ -11,7 +11,7 @@ pub fn lines(cluster: &mut Cluster, id: u64, words: &[&str]) -> Vec<String> {
     log.lines().filter(holds).map(str::to_owned).collect()
 }
 
-/// Waits until a member's log holds such a line.
+/// Waits until a line of a member's log contains all of `words`, and returns the last such line.
 pub async fn logged(cluster: &mut Cluster, id: u64, words: &[&str]) -> String {
     within(Duration::from_secs(30), &format!("{words:?} in the log of {id}"), async || {
         lines(cluster, id, words).pop().ok_or_else(|| cluster.member(id).log())

@@ -2,12 +2,12 @@
 
 use crate::{Client, Cluster};
 
-/// One value: large, so that few writes make a long log.
+/// The size of each value. It is large, so that few writes make a long log.
 const VALUE_BYTES: usize = 128 << 10;
 
 const KEYS: usize = 16;
 
-/// More than is kept in memory for stragglers, so that only a snapshot can help.
+/// More log than a leader keeps in memory. A follower that misses this much needs a snapshot.
 pub const FAR_BEHIND_BYTES: usize = 80 << 20;
 
 /// Overwrites the same keys until `log_bytes` went through the log. The data stays small, so

@@ -29,7 +29,7 @@ pub fn run(command: &mut Command) -> (bool, String) {
 pub async fn logs(cluster: &mut Cluster, id: u64, words: &str) {
     eventually(&format!("member {id} to log {words:?}"), async || {
         let log = cluster.member(id).log();
-        if log.contains(words) { Ok(()) } else { Err("it has not".to_owned()) }
+        if log.contains(words) { Ok(()) } else { Err("the log has no such line".to_owned()) }
     })
     .await;
 }

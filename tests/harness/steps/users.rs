@@ -5,7 +5,7 @@ use crate::{Cluster, Options, eventually};
 
 pub const PUT: &str = r#"{"key":"YQ=="}"#;
 
-/// A call in JSON, with a token or none.
+/// Calls the JSON gateway of member `id`. An empty `token` sends no `Authorization` header.
 pub async fn call(cluster: &mut Cluster, id: u64, path: &str, token: &str, body: &str) -> Answer {
     let addr = cluster.member(id).client_addr.clone();
     let header = format!("Authorization: {token}\r\n");
@@ -20,15 +20,16 @@ pub async fn done(cluster: &mut Cluster, id: u64, path: &str, token: &str, body:
     answer.body
 }
 
-/// The token of a user whose password is the name.
+/// Logs in as `name`, with the name as the password, and returns the token.
 pub async fn login(cluster: &mut Cluster, id: u64, name: &str) -> String {
     let body = format!(r#"{{"name":"{name}","password":"{name}"}}"#);
     let answer = done(cluster, id, "auth/authenticate", "", &body).await;
     let (_, token) = answer.split_once(r#""token":""#).expect("a token");
-    token.split('"').next().expect("its end").to_owned()
+    token.split('"').next().expect("a closing quote").to_owned()
 }
 
-/// A cluster that knows `root`, and `ann` who may read and write `a`; and its leader.
+/// Starts a cluster with authentication and two users: `root`, and `ann`, who may read and write
+/// the key `a`. Returns the cluster and its leader's id.
 pub async fn with_users(options: Options) -> (Cluster, u64) {
     let mut cluster = Cluster::start(options.env("RAFT_BCRYPT_COST", "4")).await;
     let lead = cluster.settled().await;
