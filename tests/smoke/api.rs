@@ -71,7 +71,7 @@ async fn node_registration_reports_cluster_state() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pages_of_a_healthy_member() {
+async fn healthy_member_serves_its_http_pages() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.client(1).put("k", "v").await.expect("a write");
     let addr = cluster.member(1).client_addr.clone();
@@ -94,8 +94,8 @@ async fn pages_of_a_healthy_member() {
     let commit = Some(env!("BUILD_COMMIT")).filter(|commit| !commit.is_empty());
     assert_eq!(status.get("node_commit"), Some(&serde_json::json!(commit)), "{status}");
     assert_eq!(status["peers"], serde_json::json!([]), "{status}");
-    let told = format!("starting version=\"{}\"", env!("CARGO_PKG_VERSION"));
-    cluster.member(1).logged(&told).await;
+    let start_line = format!("starting version=\"{}\"", env!("CARGO_PKG_VERSION"));
+    cluster.member(1).logged(&start_line).await;
     let metrics = get(&addr, "/metrics").await;
     assert_eq!(metrics.status, 200);
     assert!(metrics.body.contains("etcd_server_has_leader 1"), "{}", metrics.body);
@@ -120,7 +120,7 @@ async fn keys_are_written_and_read_in_json() {
         "create_revision": revision, "mod_revision": revision,
     });
     assert_eq!((&range["kvs"], &range["count"]), (&json!([kv]), &json!("1")));
-    assert_eq!(range.get("more"), None, "what is false is absent");
+    assert_eq!(range.get("more"), None, "false fields are omitted");
     for limit in [json!(1), json!("1")] {
         let all = json!({"key": "AA==", "rangeEnd": "AA==", "limit": limit});
         assert_eq!(called(&addr, "/v3/kv/range", &all).await["more"], true, "{limit}");
@@ -165,7 +165,7 @@ async fn puts_return_or_keep_the_previous_value() {
     let first = client.timely(client.kv().put(asks.clone())).await.expect("a write");
     assert_eq!(first.prev_kv, None);
     let second = client.timely(client.kv().put(asks)).await.expect("a write");
-    assert_eq!(&second.prev_kv.expect("the former").value[..], b"1");
+    assert_eq!(&second.prev_kv.expect("the previous value").value[..], b"1");
     let keeps = pb::PutRequest { ignore_value: true, ..put("k", "") };
     client.timely(client.kv().put(keeps)).await.expect("a write");
     let kept = client.get("k").await.expect("a read");
@@ -194,7 +194,7 @@ async fn transactions_run_success_or_failure_branch() {
     };
     let done = txn(client, request("1")).await.expect("a transaction");
     assert!(done.succeeded);
-    assert_eq!(revision(done.header.as_ref()), 3, "one revision for all");
+    assert_eq!(revision(done.header.as_ref()), 3, "all writes share one revision");
     let Some(Response::ResponseRange(read)) = &done.responses[2].response else {
         panic!("{done:?}");
     };

@@ -31,7 +31,7 @@ async fn each_invalid_variable_gets_one_error_line() {
     ] {
         assert_eq!(told.lines().filter(|told| told.contains(line)).count(), 1, "{line}\n{told}");
     }
-    assert!(!cluster.member(1).data_dir.exists(), "a refused node leaves nothing behind");
+    assert!(!cluster.member(1).data_dir.exists(), "a refused start must create no directory");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -41,7 +41,7 @@ async fn the_health_command_asks_the_running_node() {
         let arguments = if service.is_empty() { vec!["health"] } else { vec!["health", service] };
         refused(member, &arguments).status.code()
     };
-    assert_eq!(asked(cluster.member(1), ""), Some(1), "nobody is there");
+    assert_eq!(asked(cluster.member(1), ""), Some(1), "the node is not running yet");
     cluster.member(1).start();
     cluster.settled().await;
     for service in ["", "ready", "leader", "etcdserverpb.KV"] {
@@ -51,12 +51,12 @@ async fn the_health_command_asks_the_running_node() {
     cluster.member(1).freeze();
     let start = std::time::Instant::now();
     assert_eq!(asked(cluster.member(1), ""), Some(1), "a frozen node is not healthy");
-    assert!(start.elapsed() < Duration::from_secs(10), "docker would have given up");
+    assert!(start.elapsed() < Duration::from_secs(10), "too slow for docker's health check");
     cluster.member(1).thaw();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn doctor_needs_no_client_certificate_and_exits_by_its_findings() {
+async fn doctor_needs_no_client_certificate_and_exits_with_1_on_problems() {
     let files = tls::Files::new();
     let mut cluster = files.cluster(Options::default()).await;
     doctor_says(cluster.member(1), 1, "does not answer").await;

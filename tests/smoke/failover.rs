@@ -32,10 +32,10 @@ async fn cluster_forms_in_any_start_order() {
     cluster.member(2).start();
     let alone = cluster.client(2).clone();
     eventually("a lone member to be alive", async || {
-        if alone.serves("").await { Ok(()) } else { Err("it is not".to_owned()) }
+        if alone.serves("").await { Ok(()) } else { Err("not serving".to_owned()) }
     })
     .await;
-    assert!(!alone.serves("ready").await, "a lone member of three is ready for nothing");
+    assert!(!alone.serves("ready").await, "one member of three must not be ready");
     assert!(alone.with_deadline(Duration::from_secs(20)).put("k", "v").await.is_err());
     cluster.member(3).start();
     cluster.settled().await;
@@ -56,15 +56,15 @@ async fn minority_refuses_writes_and_linearizable_reads() {
     }
     let alone = cluster.client(lead.id).clone();
     steps_down(&alone).await;
-    // Refused promptly, not only at the client's deadline.
-    let impatient = alone.with_deadline(REFUSED_WITHIN);
-    let write = impatient.put("k", "lost").await.expect_err("no majority");
-    let read = impatient.get("k").await.expect_err("no majority");
+    // The member must refuse promptly, before the client's deadline.
+    let client = alone.with_deadline(REFUSED_WITHIN);
+    let write = client.put("k", "lost").await.expect_err("no majority");
+    let read = client.get("k").await.expect_err("no majority");
     for status in [&write, &read] {
         assert_eq!(status.code(), tonic::Code::Unavailable, "{status:?}");
         assert!(status.message().starts_with("etcdserver: "), "{status:?}");
     }
-    let local = alone.get_local("k").await.expect("its own data needs nobody");
+    let local = alone.get_local("k").await.expect("a serializable read needs no quorum");
     assert_eq!(&local.kvs[0].value[..], b"before");
     for id in others {
         cluster.restart(id);
@@ -77,13 +77,13 @@ async fn minority_refuses_writes_and_linearizable_reads() {
 
 /// Waits until a leader without a quorum reports that it has stepped down.
 async fn steps_down(leader: &Client) {
-    within(TIMEOUT, "the leader to see that it leads nobody", async || {
+    within(TIMEOUT, "the leader to step down", async || {
         let status = leader.status().await.map_err(|status| status.to_string())?;
         if leader.serves("leader").await || leader.serves("ready").await || status.leader != 0 {
-            return Err(format!("it takes {} for the leader", status.leader));
+            return Err(format!("the member reports leader {}", status.leader));
         }
         Ok(())
     })
     .await;
-    assert!(leader.serves("").await, "it is alive all the same");
+    assert!(leader.serves("").await, "the member must still report itself alive");
 }

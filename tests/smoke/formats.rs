@@ -10,7 +10,7 @@ use harness::{Cluster, Options};
 use raft_node::proto::etcdserverpb as pb;
 use serde_json::json;
 
-/// Copies a fixture to `directory`, and gives each segment its length again.
+/// Copies a fixture to `directory`, and pads each log segment with zeros to its original length.
 fn unpack(format: &str, directory: &Path) {
     const LENGTH_AT: usize = 0x51;
     fs::create_dir_all(directory).expect("create");
@@ -19,14 +19,14 @@ fn unpack(format: &str, directory: &Path) {
         let entry = entry.expect("an entry");
         let mut bytes = fs::read(entry.path()).expect("a file");
         if entry.file_name().to_string_lossy().starts_with("wal-") {
-            let length = bytes[LENGTH_AT..].first_chunk().expect("a start");
+            let length = bytes[LENGTH_AT..].first_chunk().expect("a segment header");
             bytes.resize(u64::from_le_bytes(*length) as usize, 0);
         }
         fs::write(directory.join(entry.file_name()), bytes).expect("write");
     }
 }
 
-/// A member that serves a fixture, after the content that all fixtures share was checked.
+/// Starts a member on a fixture, and checks the content that all fixtures share.
 async fn opened(format: &str) -> Cluster {
     let mut cluster = Cluster::prepare(Options::single()).await;
     let directory = cluster.member(1).data_dir.clone();

@@ -23,10 +23,10 @@ fn question(service: &str) -> HealthCheckRequest {
 async fn health_is_answered_on_both_ports() {
     let cluster = Cluster::start(Options::single()).await;
     let client = cluster.client(1);
-    let own: [(HealthClient<Channel>, &str); 2] =
+    let ports: [(HealthClient<Channel>, &str); 2] =
         [(client.health(), "etcdserverpb.KV"), (client.peer_health(), "proto.NodeRegistration")];
-    for (mut health, own) in own {
-        for service in ["", "ready", "leader", own, "grpc.health.v1.Health"] {
+    for (mut health, port_service) in ports {
+        for service in ["", "ready", "leader", port_service, "grpc.health.v1.Health"] {
             let answer = client.timely(health.clone().check(question(service))).await;
             let answer = answer.unwrap_or_else(|status| panic!("{service}: {status}"));
             assert_eq!(answer.status(), ServingStatus::Serving, "{service}");
@@ -107,7 +107,8 @@ async fn reflection_lists_served_services() {
         let Some(MessageResponse::ListServicesResponse(list)) = answer else {
             panic!("{answer:?}");
         };
-        let listed: BTreeSet<String> = list.service.into_iter().map(|one| one.name).collect();
+        let listed: BTreeSet<String> =
+            list.service.into_iter().map(|service| service.name).collect();
         for service in services.iter().chain(&["grpc.health.v1.Health"]) {
             assert!(listed.contains(*service), "{service} is not in {listed:?}");
         }

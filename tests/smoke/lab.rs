@@ -1,10 +1,10 @@
-//! The lab starts, and guards its faults.
+//! The lab starts, and its fault API refuses cross-origin requests.
 
 use harness::http;
 use harness::lab::Lab;
 
 #[tokio::test]
-async fn other_sites_cannot_cause_faults() {
+async fn cross_origin_request_cannot_inject_a_fault() {
     let lab = Lab::start(&[]).await;
     for (origin, status) in [("example.org", 403), (lab.addr.as_str(), 200)] {
         let mut connection = http::Connection::open(&lab.addr).await.expect("the lab listens");

@@ -5,28 +5,29 @@ use harness::steps::import::{content, copy_fixture};
 use harness::steps::launcher::{Launched, directory, initial_cluster, voters};
 use rustix::process::Signal;
 
-/// Kubespray changes the state to `existing` after the first start, and others change the list.
+/// Deployment tools change the bootstrap flags after the first start: Kubespray sets
+/// `--initial-cluster-state existing`, and other tools change the member list.
 #[tokio::test]
 async fn cluster_forms_and_restarts_with_changed_bootstrap_flags() {
     let root = directory();
     let mut all = [1, 2, 3].map(|number| Launched::new(number, &root, "https", "http"));
     let flags = format!("{} --peer-auto-tls", initial_cluster(&all.each_ref()));
-    for one in &mut all {
-        one.start(&flags);
+    for launched in &mut all {
+        launched.start(&flags);
     }
     all[0].client().surely_put("key", "value").await;
     let before = voters(&all[1].client(), &["m1", "m2", "m3"]).await;
     let changes = ["--initial-cluster-state existing", "--initial-cluster-token other", ""];
-    for one in &mut all {
-        one.member.kill();
+    for launched in &mut all {
+        launched.member.kill();
     }
     // The third member has lost its disk.
     std::fs::remove_dir_all(&all[2].member.data_dir).expect("removed");
-    for (one, change) in all.iter_mut().zip(changes) {
-        one.start(&format!("{flags} {change}"));
+    for (launched, change) in all.iter_mut().zip(changes) {
+        launched.start(&format!("{flags} {change}"));
     }
-    for one in &all {
-        assert_eq!(one.client().sure_value("key").await, Some(b"value".to_vec()));
+    for launched in &all {
+        assert_eq!(launched.client().sure_value("key").await, Some(b"value".to_vec()));
     }
     assert_eq!(voters(&all[0].client(), &["m1", "m2", "m3"]).await, before);
 }
@@ -39,10 +40,11 @@ async fn directory_of_a_crashed_etcd_is_imported_once() {
     copy_fixture(&host.data_dir);
     let files = host.etcd_files();
     for is_first_start in [true, false] {
-        host.start_swapped();
+        host.start_migrated();
         host.healthy().await;
         assert_eq!(host.log().contains("etcd's data are imported"), is_first_start);
-        // Only the log has the keys in `app/`, and the revocation that removes `leased/old`.
+        // The import must replay etcd's log: the database lacks the keys in `app/`, and the lease
+        // revocation that removes `leased/old`.
         let expected = ["app/a=1", "app/b=1", "counter=3", "kept2=1", "leased/new=1"];
         assert_eq!(content(&host).await, expected);
         host.client().get("counter").await.expect_err("authentication is on");

@@ -6,7 +6,8 @@ use harness::steps::leases::{grant, put_under, time_left};
 use harness::steps::users::{PUT, call, done, login, with_users};
 use harness::{Cluster, Options, TIMEOUT, eventually};
 
-/// An expiry that finds no quorum is retried: no key outlives its lease permanently.
+/// If a lease expires while there is no quorum, its revocation is retried until its keys are
+/// deleted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn expired_lease_is_revoked_once_quorum_returns() {
     let mut cluster = Cluster::start(Options::default()).await;

@@ -13,13 +13,13 @@ async fn member_removed_while_down_exits_on_return() {
     let new = cluster.settled().await;
     cluster.restart(away);
     cluster.ended_as_removed(away).await;
-    assert_eq!(cluster.settled().await, new, "it disturbed nobody");
+    assert_eq!(cluster.settled().await, new, "the removed member must cause no election");
 }
 
 /// The removed member joined later, so its address is only in the log, and its vote is needed until
 /// the cluster has left the joint configuration.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_second_member_of_two_is_removed_although_it_joined_later() {
+async fn joined_member_can_be_removed_from_a_cluster_of_two() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.join(2, &[1], &[]);
     cluster.voters(&[1, 2], 1).await;

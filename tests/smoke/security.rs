@@ -28,24 +28,25 @@ async fn login_and_revocation_apply_on_all_members_and_after_restarts() {
             if cluster.client(id).serves("ready").await { Ok(()) } else { Err(id.to_string()) }
         })
         .await;
-        eventually("the token to count again", async || {
+        eventually("the token to be accepted again", async || {
             let answer = call(&mut cluster, id, "kv/put", &ann, PUT).await;
             if answer.status == 200 { Ok(()) } else { Err(answer.body) }
         })
         .await;
     }
 
-    let [one, other] = cluster.others(lead)[..] else { panic!("three members") };
-    done(&mut cluster, one, "auth/user/revoke", &root, r#"{"name":"ann","role":"a"}"#).await;
+    let [first, other] = cluster.others(lead)[..] else { panic!("three members") };
+    done(&mut cluster, first, "auth/user/revoke", &root, r#"{"name":"ann","role":"a"}"#).await;
     for id in [lead, other] {
         refused(&mut cluster, id, "kv/put", &ann, 403).await;
         refused(&mut cluster, id, "kv/range", &ann, 403).await;
     }
     done(&mut cluster, other, "auth/user/delete", &root, r#"{"name":"ann"}"#).await;
-    refused(&mut cluster, one, "kv/put", &ann, 401).await;
+    refused(&mut cluster, first, "kv/put", &ann, 401).await;
 }
 
-/// As Kubernetes does it: the files are links into a folder that is itself a link, which is moved.
+/// Replaces the certificates as Kubernetes does: each file is a symlink into `..data`, which is
+/// itself a symlink that is switched to a new folder.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificates_are_renewed_while_a_member_runs() {
     let files = Files::new();
@@ -61,12 +62,12 @@ async fn certificates_are_renewed_while_a_member_runs() {
     let broken = files.path("broken");
     std::fs::create_dir(&broken).expect("a folder");
     let data = files.path("..data");
-    let swap = |to: &Path| {
+    let switch_to = |to: &Path| {
         let next = files.path("..next");
         symlink(to, &next).expect("a link");
-        std::fs::rename(next, &data).expect("the link moves at once");
+        std::fs::rename(next, &data).expect("the link is replaced");
     };
-    swap(&old);
+    switch_to(&old);
 
     let mut cluster = files.cluster(Options::single()).await;
     for (variable, name) in [("CERT_FILE", "tls.pem"), ("KEY_FILE", "tls-key.pem")] {
@@ -83,18 +84,18 @@ async fn certificates_are_renewed_while_a_member_runs() {
     };
     assert!(serves("ca.pem").await && !serves("renewed-ca.pem").await);
 
-    swap(&broken);
+    switch_to(&broken);
     logs(&mut cluster, 1, "the old ones stay").await;
     assert!(serves("ca.pem").await);
     assert_eq!(run(cluster.member(1).command().arg("health")), (true, "SERVING\n".to_owned()));
-    swap(&new);
+    switch_to(&new);
     within(Duration::from_secs(20), "the new certificate to be served", async || {
-        if serves("renewed-ca.pem").await { Ok(()) } else { Err("it is not".to_owned()) }
+        if serves("renewed-ca.pem").await { Ok(()) } else { Err("not serving".to_owned()) }
     })
     .await;
     assert!(!serves("ca.pem").await);
-    let told = cluster.member(1).log().matches("the old ones stay").count();
-    assert_eq!(told, 1, "once for all looks");
+    let warnings = cluster.member(1).log().matches("the old ones stay").count();
+    assert_eq!(warnings, 1, "repeated reload failures are logged once");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -14,12 +14,12 @@ async fn an_emptied_directory_is_rebuilt_and_its_member_votes_again() {
     let lead = cluster.settled().await;
     let traffic = Load::start(cluster.clients());
     traffic.acknowledged(50).await;
-    // A follower that was down, and the leader while it runs.
+    // Empty the directory of a follower that is down, and then that of the running leader.
     for (id, is_down) in [(cluster.others(lead.id)[0], true), (lead.id, false)] {
         if is_down {
             cluster.kill(id);
         }
-        // A running member may add a file during the removal.
+        // Retry, because a running member may add a file during the removal.
         let directory = cluster.member(id).data_dir.clone();
         eventually("the data to be removed", async || {
             fs::remove_dir_all(&directory).map_err(|error| error.to_string())
@@ -36,16 +36,16 @@ async fn an_emptied_directory_is_rebuilt_and_its_member_votes_again() {
     traffic.stop().await.judge(&mut cluster).await;
 }
 
-/// GHSA-chh6-ppwq-jh92.
+/// Guards against the vulnerability of etcd's advisory GHSA-chh6-ppwq-jh92.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_directory_is_accessible_only_to_its_owner() {
     let mut cluster = Cluster::start(Options::single()).await;
-    let directory = fs::metadata(&cluster.member(1).data_dir).expect("it was made");
+    let directory = fs::metadata(&cluster.member(1).data_dir).expect("the directory exists");
     assert_eq!(directory.permissions().mode() & 0o777, 0o700);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bump_raises_the_revision_and_is_part_of_the_cluster_id() {
+async fn restore_bump_raises_the_revision_and_changes_the_cluster_id() {
     const SAVED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/backup/testdata/etcd-3.5.1.db");
     let mut ids = Vec::new();
     for bump in [0, 1000, 1001] {
@@ -55,14 +55,14 @@ async fn bump_raises_the_revision_and_is_part_of_the_cluster_id() {
         if bump == 0 {
             cluster.member(1).logged("revisions continue from the backup's").await;
         }
-        // The directory remembers both.
+        // The restored data and the bump persist, so a restart needs neither variable.
         cluster.kill(1);
         cluster.member(1).unset("RAFT_RESTORE");
         cluster.member(1).unset("RAFT_RESTORE_BUMP_REVISION");
         cluster.restart(1);
         cluster.settled().await;
         let found = cluster.client(1).get("t2").await.expect("a read");
-        let header = found.header.expect("always");
+        let header = found.header.expect("a header");
         assert_eq!((header.revision, found.kvs[0].mod_revision), (8 + bump, 7));
         let before =
             pb::RangeRequest { key: "t2".into(), revision: 7 + bump, ..Default::default() };
@@ -75,7 +75,7 @@ async fn bump_raises_the_revision_and_is_part_of_the_cluster_id() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn crash_leaves_no_gap_and_stop_uploads_the_last_writes() {
+async fn archive_has_every_revision_after_a_crash_and_a_stop() {
     let folder = tempfile::tempdir().expect("a folder");
     let options = Options::single().env("RAFT_ARCHIVE_URL", folder.path().display().to_string());
     let mut cluster = Cluster::start(options.env(INTERVAL, "1h")).await;
