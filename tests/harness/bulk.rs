@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 
 use super::Client;
 
-/// Keys in one transaction; etcd permits no more.
+/// The number of keys in one transaction: the most that etcd permits.
 const KEYS_PER_TXN: usize = 128;
 
 /// The size of a value of [`fill_large`].
@@ -59,20 +59,20 @@ pub async fn read_whole(addr: &str, request: &pb::RangeRequest) -> usize {
     while let Some(data) = body.data().await {
         let data = data.expect("a part of the response");
         received += data.len();
-        body.flow_control().release_capacity(data.len()).expect("it was received");
+        body.flow_control().release_capacity(data.len()).expect("only received bytes are released");
     }
     received
 }
 
 /// Sends `request`, and returns the unread response body.
 pub async fn ask(addr: &str, request: &pb::RangeRequest) -> h2::RecvStream {
-    let stream = TcpStream::connect(addr).await.expect("it listens");
+    let stream = TcpStream::connect(addr).await.expect("the member listens");
     let (mut client, connection) = h2::client::Builder::new()
         .initial_window_size(4 << 20)
         .initial_connection_window_size(4 << 20)
         .handshake::<_, Bytes>(stream)
         .await
-        .expect("it speaks HTTP/2");
+        .expect("the HTTP/2 handshake succeeds");
     tokio::spawn(async move { drop(connection.await) });
     let head = ::http::Request::post(format!("http://{addr}/etcdserverpb.KV/Range"))
         .header("content-type", "application/grpc")
@@ -82,8 +82,8 @@ pub async fn ask(addr: &str, request: &pb::RangeRequest) -> h2::RecvStream {
     let (response, mut body) = client.send_request(head, false).expect("a stream");
     let mut framed = BytesMut::new();
     framed.put_u8(0);
-    framed.put_u32(u32::try_from(request.encoded_len()).expect("it is short"));
-    request.encode(&mut framed).expect("there is room");
-    body.send_data(framed.freeze(), true).expect("it is sent");
+    framed.put_u32(u32::try_from(request.encoded_len()).expect("the request is below 4 GiB"));
+    request.encode(&mut framed).expect("the buffer grows");
+    body.send_data(framed.freeze(), true).expect("the request is sent");
     response.await.expect("an answer").into_body()
 }

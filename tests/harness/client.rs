@@ -20,7 +20,7 @@ use tonic_health::pb::health_client::HealthClient;
 use super::checkers::{Answer, Freshness, Request};
 use super::history::{self, Recorder};
 
-/// Longer than any response should take, even during a failover.
+/// The default deadline of a call. It is longer than any response should take, even in a failover.
 const DEADLINE: Duration = Duration::from_secs(10);
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -45,7 +45,7 @@ fn channel(dialer: &Dialer, addr: &str, connect_timeout: Duration) -> Channel {
 }
 
 impl Client {
-    /// Connects at the first call, and again after a connection broke.
+    /// Creates a client that connects at its first call, and reconnects after a broken connection.
     pub fn new(id: u64, client_addr: &str, peer_addr: &str) -> Self {
         Self::dialling(&Dialer::plain(), id, client_addr, peer_addr)
     }
@@ -70,8 +70,8 @@ impl Client {
         Self { deadline, ..self.clone() }
     }
 
-    /// A copy with its own connections, which may take the whole deadline to open. They belong to
-    /// the caller's runtime.
+    /// A copy with new connections, which belong to the caller's runtime. Their connect timeout is
+    /// the client's deadline.
     #[must_use]
     pub fn reconnected(&self) -> Self {
         Self {
@@ -93,7 +93,7 @@ impl Client {
     }
 
     /// Makes `call`, and records the request and the response.
-    async fn tell<T>(
+    async fn call_and_record<T>(
         &self,
         request: impl FnOnce() -> Request,
         call: impl Future<Output = Result<tonic::Response<T>, Status>>,
@@ -121,12 +121,12 @@ impl Client {
         ClusterClient::new(self.channel.clone())
     }
 
-    /// Health on the client port.
+    /// The gRPC health service on the client port.
     pub fn health(&self) -> HealthClient<Channel> {
         HealthClient::new(self.channel.clone())
     }
 
-    /// Health on the peer port.
+    /// The gRPC health service on the peer port.
     pub fn peer_health(&self) -> HealthClient<Channel> {
         HealthClient::new(self.peer.clone())
     }
@@ -146,25 +146,26 @@ impl Client {
         self.peer.clone()
     }
 
-    /// Awaits `call`, with a client-side `DEADLINE_EXCEEDED`: the member may be frozen.
+    /// Awaits `call`, or returns `DEADLINE_EXCEEDED` at the client's deadline. The client enforces
+    /// the deadline itself, because the member may be frozen.
     pub async fn timely<T>(
         &self,
         call: impl Future<Output = Result<tonic::Response<T>, Status>>,
     ) -> Result<T, Status> {
         match tokio::time::timeout(self.deadline, call).await {
             Ok(answer) => answer.map(tonic::Response::into_inner),
-            Err(_) => Err(Status::deadline_exceeded("by the test's own clock")),
+            Err(_) => Err(Status::deadline_exceeded("the test client's deadline has passed")),
         }
     }
 
-    /// Puts, and returns the revision of the write.
+    /// Writes one key, and returns the revision of the write.
     pub async fn put(&self, key: &str, value: impl Into<Vec<u8>>) -> Result<i64, Status> {
         let (key, value): (Bytes, Bytes) = (key.to_owned().into(), value.into().into());
         let asked = kv::PutRequest { key: key.clone(), value: value.clone(), ..Default::default() };
         let request = pb::PutRequest { key, value, ..pb::PutRequest::default() };
         let mut service = self.kv();
         let response = self
-            .tell(
+            .call_and_record(
                 || Request::Write(kv::Command::Put(asked)),
                 service.put(request),
                 |response| Answer::Written(kv::Response::Put(history::put(response))),
@@ -181,7 +182,7 @@ impl Client {
         let request = pb::DeleteRangeRequest { key, prev_kv: true, ..Default::default() };
         let mut service = self.kv();
         let response = self
-            .tell(
+            .call_and_record(
                 || Request::Write(kv::Command::DeleteRange(asked)),
                 service.delete_range(request),
                 |response| Answer::Written(kv::Response::DeleteRange(history::deleted(response))),
@@ -191,7 +192,8 @@ impl Client {
         Ok((revision, response.deleted > 0))
     }
 
-    /// Puts both keys, in one transaction, if the first holds `expected`; else reads the first.
+    /// Compare-and-swap in one transaction: writes `value` to both keys if `first` holds
+    /// `expected`, and otherwise reads `first`. Returns whether the comparison succeeded.
     pub async fn swap(
         &self,
         [first, second]: [&str; 2],
@@ -220,7 +222,7 @@ impl Client {
         let request = history::swap([first, second], expected, value);
         let mut service = self.kv();
         let response = self
-            .tell(
+            .call_and_record(
                 || Request::Write(kv::Command::Txn(asked)),
                 service.txn(request),
                 |response| Answer::Written(kv::Response::Txn(history::txn(response))),
@@ -229,7 +231,8 @@ impl Client {
         Ok(response.succeeded)
     }
 
-    /// Puts until it is acknowledged: on a busy machine the leader may change at any time.
+    /// Retries a put until it is acknowledged. On a busy machine, the leader may change at any
+    /// time.
     pub async fn surely_put(&self, key: &str, value: impl Into<Vec<u8>>) {
         let value = value.into();
         super::eventually(&format!("{} to take a write", self.id), async || {
@@ -252,7 +255,7 @@ impl Client {
             if request.serializable { Freshness::Serializable } else { Freshness::Linearizable };
         let asked = history::range(&request);
         let mut service = self.kv();
-        self.tell(
+        self.call_and_record(
             || Request::Range(asked, freshness),
             service.range(request),
             |response| Answer::Range(history::ranged(response)),
@@ -271,7 +274,7 @@ impl Client {
         Ok(self.get(key).await?.kvs.into_iter().next().map(|kv| kv.value.to_vec()))
     }
 
-    /// Reads one key from this member's own data.
+    /// Reads one key from this member's local data (a serializable read).
     pub async fn get_local(&self, key: &str) -> Result<pb::RangeResponse, Status> {
         self.range(pb::RangeRequest {
             key: key.to_owned().into(),

@@ -15,15 +15,15 @@ use super::{Client, Member, eventually, stalls, within};
 /// How the processes are set up.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// How many members.
+    /// The number of members.
     pub members: u64,
     /// Whether the connections between members run through links that can be cut and slowed.
     pub links: bool,
     /// Heartbeat interval, minimum and maximum election timeout, in milliseconds.
     pub timing_ms: (u64, u64, u64),
-    /// More variables, for every member.
+    /// Additional environment variables for every member.
     pub env: Vec<(&'static str, String)>,
-    /// Where members 1, 2, and so on run; on loopback, if there are none.
+    /// The addresses and network namespaces of members 1, 2, and so on. The default is loopback.
     pub sites: Vec<Site>,
     /// How clients reach the members.
     pub dialer: Dialer,
@@ -32,14 +32,19 @@ pub struct Options {
 impl Default for Options {
     /// Three members with the default timing.
     fn default() -> Self {
-        let timing_ms = (50, 150, 300);
-        let (env, sites, dialer) = (Vec::new(), Vec::new(), Dialer::plain());
-        Self { members: 3, links: false, timing_ms, env, sites, dialer }
+        Self {
+            members: 3,
+            links: false,
+            timing_ms: (50, 150, 300),
+            env: Vec::new(),
+            sites: Vec::new(),
+            dialer: Dialer::plain(),
+        }
     }
 }
 
 impl Options {
-    /// One member.
+    /// The options for a cluster of one member.
     pub fn single() -> Self {
         Self { members: 1, ..Self::default() }
     }
@@ -51,13 +56,13 @@ impl Options {
         Self { timing_ms: (100, 2000, 4000), ..self }
     }
 
-    /// With links between the members.
+    /// Routes the traffic between members through proxies that a test can cut or slow.
     #[must_use]
     pub fn linked(self) -> Self {
         Self { links: true, ..self }
     }
 
-    /// With one more variable.
+    /// Adds an environment variable for every member.
     #[must_use]
     pub fn env(mut self, name: &'static str, value: impl Into<String>) -> Self {
         self.env.push((name, value.into()));
@@ -94,12 +99,14 @@ pub struct Lead {
 impl Cluster {
     /// Starts the processes and waits until all are ready under one leader.
     ///
-    /// Only this first start skips the waiting that protects an emptied member. A restart, and a
-    /// start after [`Self::prepare`], are those of production.
+    /// In production, a member with an empty directory waits before it forms a cluster, in case it
+    /// has lost its data. Only this first start skips that wait: a restart, or a start after
+    /// [`Self::prepare`], does not.
     pub async fn start(options: Options) -> Self {
         let mut cluster = Self::prepare(options).await;
         for id in cluster.ids().into_iter().rev() {
-            // Member 1 campaigns at once, and would wait for a timeout if nobody heard that.
+            // Start member 1 only when the others listen. It campaigns at once, and if its vote
+            // requests were lost, it would wait for an election timeout.
             if id == 1 {
                 cluster.until_alive(&cluster.others(id)).await;
             }
@@ -143,11 +150,11 @@ impl Cluster {
             members.iter().map(|member| (member.id, member.peer_addr.clone())).collect();
         let net = if options.links { Some(Net::between(&real).await) } else { None };
         for member in &mut members {
-            let seen_by_it = real.iter().map(|(id, addr)| match &net {
+            let peer_entries = real.iter().map(|(id, addr)| match &net {
                 Some(net) if *id != member.id => format!("{id}={}", net.addr(member.id, *id)),
                 _ => format!("{id}={addr}"),
             });
-            let peers = seen_by_it.collect::<Vec<_>>().join(",");
+            let peers = peer_entries.collect::<Vec<_>>().join(",");
             member.set("RAFT_PEERS", &peers);
         }
         let recorder = Recorder::default();
@@ -161,7 +168,7 @@ impl Cluster {
         Self { members, clients, net, env, sites, dialer, recorder, root }
     }
 
-    /// Starts a machine that joins as `id` through the members `by`, with the extra variables
+    /// Starts a new member `id` that joins through the members `by`, with the extra variables
     /// `more`.
     pub fn join(&mut self, id: u64, by: &[u64], more: &[(&str, &str)]) {
         let asked: Vec<String> = by.iter().map(|id| self.member(*id).peer_addr.clone()).collect();
@@ -201,20 +208,21 @@ impl Cluster {
             let list = client.timely(client.members().member_list(request)).await;
             let members = list.map_err(|status| status.to_string())?.members;
             let seen: Vec<(u64, bool)> =
-                members.iter().map(|one| (one.id, one.is_learner)).collect();
+                members.iter().map(|member| (member.id, member.is_learner)).collect();
             let wanted: Vec<(u64, bool)> = ids.iter().map(|id| (*id, false)).collect();
             if seen == wanted { Ok(()) } else { Err(format!("(id, learner): {seen:?}")) }
         })
         .await;
     }
 
-    /// Asks `by` to remove `id`, until it is done.
+    /// Asks member `by` to remove member `id`, and retries until it is removed.
     pub async fn remove(&mut self, id: u64, by: u64) {
         let client = self.client(by).clone();
         super::eventually(&format!("{id} to be removed"), async || {
             let request = pb::MemberRemoveRequest { id };
             match client.timely(client.members().member_remove(request)).await {
-                // An earlier attempt may have succeeded.
+                // `NotFound` counts as success, because an earlier attempt may have removed the
+                // member.
                 Err(status) if status.code() != tonic::Code::NotFound => Err(status.to_string()),
                 Ok(_) | Err(_) => Ok(()),
             }
@@ -222,7 +230,7 @@ impl Cluster {
         .await;
     }
 
-    /// Waits until a member that was removed has ended, cleanly and by itself.
+    /// Waits until a removed member has exited by itself, and asserts exit code 0.
     pub async fn ended_as_removed(&mut self, id: u64) {
         let status = self.member(id).exit(Duration::from_secs(20)).await;
         let log = self.member(id).log();
@@ -230,22 +238,22 @@ impl Cluster {
         assert!(log.contains("removed from the cluster"), "{log}");
     }
 
-    /// The directory that holds everything.
+    /// The directory that holds the data directories and logs of all members.
     pub fn root(&self) -> &std::path::Path {
         self.root.path()
     }
 
-    /// All ids.
+    /// The ids of all members.
     pub fn ids(&self) -> Vec<u64> {
         self.members.iter().map(|member| member.id).collect()
     }
 
-    /// All ids but `id`.
+    /// The ids of all members except `id`.
     pub fn others(&self, id: u64) -> Vec<u64> {
         self.ids().into_iter().filter(|other| *other != id).collect()
     }
 
-    /// A member.
+    /// The member with this id.
     pub fn member(&mut self, id: u64) -> &mut Member {
         self.members.iter_mut().find(|member| member.id == id).expect("a member")
     }
@@ -272,17 +280,17 @@ impl Cluster {
         self.net.as_ref().expect("a cluster with links")
     }
 
-    /// SIGKILL.
+    /// Kills a member with SIGKILL.
     pub fn kill(&mut self, id: u64) {
         self.member(id).kill();
     }
 
-    /// Starts a member that ended.
+    /// Starts a member that is not running.
     pub fn restart(&mut self, id: u64) {
         self.member(id).start();
     }
 
-    /// SIGTERM, and its end with code 0.
+    /// Stops a member with SIGTERM, and asserts that it exits with code 0.
     pub async fn stop(&mut self, id: u64) {
         let member = self.member(id);
         member.terminate();
@@ -290,14 +298,15 @@ impl Cluster {
         assert_eq!(status.code(), Some(0), "member {id} did not stop cleanly: {status}");
     }
 
-    /// The leader that all running members follow, once all are ready and its quorum is confirmed.
+    /// Waits until all running members are ready and follow one leader with a confirmed quorum.
+    /// Returns that leader.
     pub async fn settled(&mut self) -> Lead {
         let running: Vec<u64> =
             self.members.iter().filter(|member| member.runs()).map(|member| member.id).collect();
         self.settled_among(&running).await
     }
 
-    /// The leader that all of `ids` follow, once all are ready and its quorum is confirmed.
+    /// Like [`Self::settled`], but only for the members `ids`.
     pub async fn settled_among(&mut self, ids: &[u64]) -> Lead {
         eventually(&format!("{ids:?} to follow one leader"), async || {
             let mut leads = Vec::new();
@@ -310,7 +319,7 @@ impl Cluster {
                 return Err(format!("{leads:?}"));
             }
             if !self.client(lead.id).serves("leader").await {
-                return Err(format!("{lead:?}, who does not confirm it"));
+                return Err(format!("{lead:?} does not report itself as the leader"));
             }
             for id in ids {
                 if !self.client(*id).serves("ready").await {
@@ -332,12 +341,12 @@ impl Cluster {
             let client = self.client(lead.id).clone();
             let request = pb::MoveLeaderRequest { target_id: id };
             let moved = client.timely(client.maintenance().move_leader(request)).await;
-            Err(format!("{lead:?}, asked to hand over: {moved:?}"))
+            Err(format!("{lead:?} was asked to transfer its leadership: {moved:?}"))
         })
         .await;
     }
 
-    /// The new leader, once the other members have replaced `old`.
+    /// Waits until the other members have elected a successor of `old`, and returns it.
     pub async fn replaced(&mut self, old: Lead) -> Lead {
         let others = self.others(old.id);
         let new = self.settled_among(&others).await;
@@ -360,7 +369,7 @@ impl Cluster {
         outcome.inspect_err(|_| self.members.iter().for_each(Member::print_log))
     }
 
-    /// Waits until `id` has applied everything that `by` has.
+    /// Waits until member `id` reaches the current applied index of member `by`.
     pub async fn caught_up(&mut self, id: u64, by: u64) {
         let goal = self.client(by).status().await.expect("the status").raft_applied_index;
         within(Duration::from_mins(1), &format!("{id} to apply {goal}"), async || {

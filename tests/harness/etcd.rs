@@ -1,4 +1,4 @@
-//! Real etcd, to compare with: the binary that `ETCD` names (`.ci/fetch-etcd` gets one).
+//! Runs real etcd for comparison. `ETCD` holds the path of its binary, which `.ci/fetch-etcd` gets.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -25,12 +25,12 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// A cluster of one.
+    /// Starts a cluster of one member.
     pub async fn start() -> Self {
         Self::cluster(1).await.remove(0)
     }
 
-    /// A new cluster of `count` members with etcd's own timing.
+    /// Starts a cluster of `count` members with etcd's default timing.
     pub async fn cluster(count: usize) -> Vec<Self> {
         let peer_urls: Vec<String> = (0..count).map(|_| free_url()).collect();
         let spawn = |index| Self::spawn(tempfile::tempdir().expect("a folder"), &peer_urls, index);
@@ -41,7 +41,8 @@ impl Etcd {
         members
     }
 
-    /// A cluster of one that `etcdutl` has restored from `file`, `bump` revisions later.
+    /// Restores the snapshot `file` with `etcdutl`, raising its revision by `bump`, and starts one
+    /// member on it.
     pub async fn restored(file: &Path, bump: i64) -> Self {
         let directory = tempfile::tempdir().expect("a folder");
         let peer_urls = [free_url()];

@@ -1,5 +1,6 @@
-//! Files that the code's own tables generate: the man pages in `deploy/man`, which `clap_mangen`
-//! renders, and the references of the manual. With `UPDATE_GOLDENFILES=1`, a test writes its file.
+//! Checks that generated files are up to date: the man pages in `deploy/man`, which `clap_mangen`
+//! renders, and the reference sections of the manual. With `UPDATE_GOLDENFILES=1`, a test rewrites
+//! its file.
 
 use std::fs;
 use std::io::{self, Write};
@@ -12,10 +13,10 @@ pub fn assert_man_page(program: Command) {
     let mut program = program.disable_help_subcommand(true);
     program.build();
     let path = format!("deploy/man/{}.1", program.get_name());
-    assert_current(&path, &render(&program).expect("a vector takes all"));
+    assert_current(&path, &render(&program).expect("writing to a vector cannot fail"));
 }
 
-/// Compares `text` with all that follows the line `heading` in a page.
+/// Asserts that, in the page at `path`, everything after the line `heading` equals `text`.
 pub fn assert_section(path: &str, heading: &str, text: &str) {
     let page = fs::read_to_string(path).expect("the page can be read");
     let (before, _) = page.split_once(&format!("\n{heading}\n")).expect("the page has the heading");
@@ -30,7 +31,7 @@ fn assert_current(path: &str, text: &str) {
     assert!(is_current, "{path} is out of date: run this test with UPDATE_GOLDENFILES=1");
 }
 
-/// One page for all commands. It names no version, so that a release does not change it.
+/// Renders one man page for all commands. It has no version, so that a release does not change it.
 fn render(program: &Command) -> io::Result<String> {
     let (man, mut page) = (Man::new(program.clone()).source(program.get_name()), Vec::new());
     man.render_title(&mut page)?;
@@ -43,7 +44,7 @@ fn render(program: &Command) -> io::Result<String> {
         writeln!(page, ".SH NOTES\n.nf\n{text}\n.fi")?;
     }
     let page = String::from_utf8(page).map_err(io::Error::other)?;
-    // Each section begins with the same definition of an apostrophe.
+    // Each rendered section repeats roff's definition of an apostrophe. Keep only the first one.
     let is_kept = |(at, line): &(usize, &str)| *at < 2 || !line.contains(".ds Aq");
     Ok(page.lines().enumerate().filter(is_kept).flat_map(|(_, line)| [line, "\n"]).collect())
 }
@@ -52,7 +53,7 @@ fn render_commands(parent: &Command, page: &mut Vec<u8>) -> io::Result<()> {
     for command in parent.get_subcommands().filter(|command| !command.is_hide_set()) {
         let (man, mut part) = (Man::new(command.clone()), Vec::new());
         man.render_description_section(&mut part)?;
-        // clap_mangen's synopsis lacks the values of options.
+        // Use clap's usage line, because clap_mangen's synopsis omits the values of options.
         let usage = command.clone().render_usage().to_string().replace('-', r"\-");
         writeln!(part, ".SH SYNOPSIS\n{}", usage.trim_start_matches("Usage: "))?;
         man.render_options_section(&mut part)?;

@@ -35,7 +35,7 @@ impl Default for Recorder {
 }
 
 impl Recorder {
-    /// For a cluster that holds no key and is at `revision`.
+    /// Creates a recorder for a cluster that holds no key and is at `revision`.
     pub fn since(revision: i64) -> Self {
         let history = History { base: revision, ..History::default() };
         Self { shared: Arc::new(Mutex::new(history)), start: Instant::now() }
@@ -212,7 +212,7 @@ pub fn range(request: &pb::RangeRequest) -> RangeRequest {
     }
 }
 
-/// [`Client::swap`](super::Client::swap) on the wire.
+/// The protobuf request that [`Client::swap`](super::Client::swap) sends.
 pub fn swap([first, second]: [&str; 2], expected: &str, value: &str) -> pb::TxnRequest {
     let put = |key: &str| pb::RequestOp {
         request: Some(Asked::RequestPut(pb::PutRequest {

@@ -24,7 +24,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::TIMEOUT;
 
-/// Shorter than [`TIMEOUT`], so that a test that polls can try again.
+/// The timeout of one request. It is shorter than [`TIMEOUT`], so that a polling test can retry.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Body = BoxBody<Bytes, Infallible>;
@@ -46,7 +46,7 @@ impl Answer {
         let mut head = String::new();
         for (name, value) in &parts.headers {
             let value = String::from_utf8_lossy(value.as_bytes()).to_ascii_lowercase();
-            write!(head, "{name}: {value}\r\n").expect("a string grows");
+            write!(head, "{name}: {value}\r\n").expect("writing to a string cannot fail");
         }
         let body = body.collect().await.map_err(io::Error::other)?.to_bytes();
         let body = String::from_utf8_lossy(&body).into_owned();
@@ -77,12 +77,12 @@ pub async fn request_with(
     timeout(REQUEST_TIMEOUT, exchange).await?
 }
 
-/// A GET that must get a response.
+/// Sends a GET request, and panics if there is no response.
 pub async fn get(addr: &str, path: &str) -> Answer {
     request(addr, "GET", path).await.unwrap_or_else(|error| panic!("GET {path}: {error}"))
 }
 
-/// The value of a metric without labels of the server at `addr`.
+/// Reads the unlabelled metric `name` from the server at `addr`.
 pub async fn gauge(addr: &str, name: &str) -> u64 {
     let page = get(addr, "/metrics").await.body;
     let line = page.lines().find(|line| line.split_whitespace().next() == Some(name));
@@ -90,7 +90,7 @@ pub async fn gauge(addr: &str, name: &str) -> u64 {
     value.and_then(|value| value.parse().ok()).unwrap_or_else(|| panic!("no {name}"))
 }
 
-/// A POST that must get a response.
+/// Sends a POST request, and panics if there is no response.
 pub async fn post(addr: &str, path: &str, body: &str) -> Answer {
     Exchange::begin(addr, path, "", Some(body)).await.whole().await
 }
@@ -156,7 +156,8 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    /// Sends the head and `body`. Without a body, [`Self::send`] sends one in chunks.
+    /// Sends the request head and `body`. If `body` is `None`, the caller streams the body with
+    /// [`Self::send`].
     pub async fn begin(addr: &str, path: &str, headers: &str, body: Option<&str>) -> Self {
         let mut connection = Connection::open(addr).await.expect("connect");
         let length = body.map(|body| format!("Content-Length: {}\r\n", body.len()));
@@ -185,7 +186,7 @@ impl Exchange {
             return;
         }
         let chunks = self.chunks.as_ref().expect("the body has not ended");
-        // If the server has closed the connection, the response says why.
+        // Ignore send errors: if the server has closed the connection, its response has the reason.
         chunks.send(Ok(Frame::data(chunk.to_owned().into()))).await.ok();
         chunks.reserve().await.ok();
     }
@@ -202,7 +203,7 @@ impl Exchange {
         }
     }
 
-    /// Takes the next line from the body of the response. None at its end.
+    /// Takes the next line of the response body. Returns `None` at the end of the body.
     pub async fn line(&mut self) -> Option<String> {
         loop {
             if let Some(end) = self.received.iter().position(|byte| *byte == b'\n') {
@@ -219,7 +220,7 @@ impl Exchange {
     /// Reads the response to its end.
     pub async fn whole(&mut self) -> Answer {
         self.response().await;
-        let rest = timeout(TIMEOUT, Answer::read(self.response.take().expect("it has come")));
+        let rest = timeout(TIMEOUT, Answer::read(self.response.take().expect("it was just set")));
         let mut answer = rest.await.expect("the body in time").expect("the whole body");
         answer.body.insert_str(0, &String::from_utf8_lossy(&self.received));
         answer
@@ -233,10 +234,10 @@ impl Exchange {
         self.response.as_mut().expect("the response is not read to its end twice")
     }
 
-    /// Reads the next frame of the body. False at its end.
+    /// Reads the next frame of the response body. Returns false at the end of the body.
     async fn read(&mut self) -> bool {
         let Ok(frame) = timeout(TIMEOUT, self.response().await.body_mut().frame()).await else {
-            panic!("no more came after {}", self.received.escape_ascii());
+            panic!("the response stalled after {}", self.received.escape_ascii());
         };
         let Some(frame) = frame else { return false };
         self.received.extend(frame.expect("a frame").into_data().unwrap_or_default());

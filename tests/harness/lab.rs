@@ -11,7 +11,7 @@ use super::{eventually, http};
 
 /// A lab, which is killed on drop.
 pub struct Lab {
-    /// The lab itself.
+    /// The process of `raft-drill lab`.
     pub process: Process,
     /// The address of the page and the API.
     pub addr: String,
@@ -51,13 +51,13 @@ impl Lab {
         std::fs::read_to_string(self.dir.path().join("log")).expect("a log")
     }
 
-    /// The value that the lab has printed for the application.
+    /// The value of the environment variable `name`, from the lab's `export` lines.
     pub fn variable(&self, name: &str) -> String {
         let (log, export) = (self.log(), format!("export {name}="));
         log.lines().find_map(|line| line.strip_prefix(&export)).expect(name).to_owned()
     }
 
-    /// The answer of `/api/state`.
+    /// The response of `/api/state`.
     pub async fn state(&self) -> Value {
         serde_json::from_str(&http::get(&self.addr, "/api/state").await.body).expect("JSON")
     }

@@ -1,6 +1,6 @@
-//! An ordinary client beside a fault or a load: it sends one request at a time, and records each
-//! answer and each failure. It has its own thread and connections, so it does not wait for other
-//! work of the test.
+//! A probe that measures an ordinary client's latency during a fault or a load. It sends one
+//! request at a time, and records each response and each failure. It has its own thread and
+//! connections, so it does not wait for other work of the test.
 //!
 //! Tests print its latency and assert only that it is served: the members, the load and this client
 //! share one machine, which may be slow.
@@ -23,13 +23,13 @@ pub enum Asks {
     GetLocal,
 }
 
-/// Between two requests.
+/// The pause between two requests.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// A running client. It ends soon after this is dropped.
+/// A running probe. Its thread ends soon after this handle is dropped.
 pub struct LatencyProbe {
     thread: JoinHandle<Seen>,
-    /// The thread has the other end.
+    /// Dropping this receiver stops the thread, which holds the sender.
     until: mpsc::Receiver<()>,
 }
 
@@ -80,7 +80,7 @@ impl LatencyProbe {
         let Self { thread, until } = self;
         drop(until);
         let ended = tokio::task::spawn_blocking(move || thread.join()).await;
-        ended.expect("it only waits").expect("the client does not panic")
+        ended.expect("joining a thread does not panic").expect("the client does not panic")
     }
 
     /// Runs a client for `how_long`, and returns its results.
@@ -92,14 +92,15 @@ impl LatencyProbe {
 }
 
 impl Seen {
-    /// A percentile of the latency; none without a response.
+    /// A percentile of the latency, or `None` if no request was answered.
     pub fn percentile(&self, percent: usize) -> Option<Duration> {
         let mut took: Vec<Duration> = self.answers.iter().map(|answer| answer.took).collect();
         took.sort_unstable();
         took.get(took.len() * percent / 100).copied()
     }
 
-    /// Whether the client was answered, and never failed. Prints its latency beside `trouble`.
+    /// Returns an error if a request failed or none was answered, and otherwise prints the p99
+    /// latency. `trouble` names the fault or load in the output.
     pub fn served(&self, trouble: &str) -> Result<(), String> {
         let Self { who, failures, .. } = self;
         let p99 = self.percentile(99).filter(|_| failures.is_empty());
@@ -110,7 +111,7 @@ impl Seen {
     }
 }
 
-/// Stops `probes`. An error unless each was [served](Seen::served) beside `trouble`.
+/// Stops `probes`, and returns an error unless each passes [`Seen::served`].
 pub async fn all_served(probes: Vec<LatencyProbe>, trouble: &str) -> Result<(), String> {
     let mut wrong = Vec::new();
     for probe in probes {
@@ -132,15 +133,15 @@ where
         })
         .join()
     });
-    thread.await.expect("it only waits").expect("the load does not panic")
+    thread.await.expect("joining a thread does not panic").expect("the load does not panic")
 }
 
 /// Sends requests until the probe is stopped or dropped.
 async fn ask(client: Client, asks: Asks, served: mpsc::Sender<()>) -> Seen {
-    // Connections belong to the runtime that makes them.
+    // Reconnect on this thread, because a connection belongs to the runtime that opened it.
     let client = client.reconnected();
     // Creates the key that is read.
-    eventually("the client beside to write", async || request(&client, Asks::Put).await).await;
+    eventually("the probe's first write", async || request(&client, Asks::Put).await).await;
     served.send(()).await.ok();
     let who = format!("{asks:?} at member {}", client.id);
     let mut seen = Seen { who, ..Seen::default() };

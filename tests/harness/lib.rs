@@ -6,7 +6,7 @@
 //! timing belongs to a serial suite, and is repeated if the host stalled ([`despite_stalls`]). When
 //! a test fails, the logs of all members are printed.
 
-#![allow(missing_docs, reason = "public only to the suites, and many names say it all")]
+#![allow(missing_docs, reason = "only the suites use this crate, and many names need no comment")]
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -55,38 +55,38 @@ pub use stalls::despite_stalls;
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The polling interval for conditions.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Polls `look` until it succeeds, and returns its value. The error of `look` describes what it saw
-/// instead, for the failure message.
-pub async fn eventually<T>(what: &str, look: impl AsyncFnMut() -> Result<T, String>) -> T {
-    within(TIMEOUT, what, look).await
+/// Polls `check` until it succeeds, and returns its value. The error of `check` describes what it
+/// saw instead, for the failure message.
+pub async fn eventually<T>(what: &str, check: impl AsyncFnMut() -> Result<T, String>) -> T {
+    within(TIMEOUT, what, check).await
 }
 
 /// [`eventually`], with another limit.
 pub async fn within<T>(
     limit: Duration,
     what: &str,
-    look: impl AsyncFnMut() -> Result<T, String>,
+    check: impl AsyncFnMut() -> Result<T, String>,
 ) -> T {
-    in_time(limit, what, look).await.unwrap_or_else(|late| panic!("{late}"))
+    in_time(limit, what, check).await.unwrap_or_else(|late| panic!("{late}"))
 }
 
-/// [`within`], for an attempt of [`despite_stalls`]: an error says what took longer.
+/// Like [`within`], but returns an error on timeout, so that [`despite_stalls`] can retry.
 pub async fn in_time<T>(
     limit: Duration,
     what: &str,
-    mut look: impl AsyncFnMut() -> Result<T, String>,
+    mut check: impl AsyncFnMut() -> Result<T, String>,
 ) -> Result<T, String> {
     let start = Instant::now();
     loop {
-        let seen = match look().await {
+        let seen = match check().await {
             Ok(found) => return Ok(found),
             Err(seen) => seen,
         };
         if start.elapsed() >= limit {
             return Err(format!("waited {limit:?} for {what}; last seen: {seen}"));
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

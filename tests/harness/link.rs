@@ -37,7 +37,7 @@ struct State {
     there: Way,
     /// From the dialled member to the dialling one.
     back: Way,
-    /// Connections are reset and new ones closed at once.
+    /// Whether the link is cut: it resets open connections, and closes new ones at once.
     cut: bool,
 }
 
@@ -57,7 +57,7 @@ pub struct Net {
 }
 
 impl Net {
-    /// A link from each to every other of `members`, which are ids and peer addresses.
+    /// Opens a link from every member to every other. `members` lists ids and peer addresses.
     pub async fn between(members: &[(u64, String)]) -> Self {
         let mut links = BTreeMap::new();
         for (from, _) in members {
@@ -86,7 +86,7 @@ impl Net {
         }
     }
 
-    /// Connections between `id` and the others break, and no new one can be made.
+    /// Breaks the connections between `id` and the other members, and prevents new ones.
     pub fn cut(&self, id: u64) {
         for pair in self.of(id) {
             self.links[&pair].state.send_modify(|state| state.cut = true);
@@ -100,7 +100,7 @@ impl Net {
         }
     }
 
-    /// The reads of all links so far. While members are idle, each is one message.
+    /// The total number of socket reads by all links. In an idle cluster, one read is one message.
     pub fn reads(&self) -> u64 {
         self.links.values().map(|link| link.reads.load(Ordering::Relaxed)).sum()
     }
@@ -148,7 +148,7 @@ async fn accept(
     }
 }
 
-/// One connection, until either side closes it or the link is cut.
+/// Forwards one connection, until either side closes it or the link is cut.
 async fn connection(
     caller: TcpStream,
     target: String,
@@ -157,7 +157,7 @@ async fn connection(
 ) {
     let mut until_cut = state.clone();
     let pumps = async {
-        // A silent network lets no handshake through either.
+        // Dial the target only when both directions are open: a silent link also drops handshakes.
         let mut opened = state.clone();
         opened.wait_for(|state| state.there != Way::Silent && state.back != Way::Silent).await.ok();
         let Ok(dialled) = TcpStream::connect(&target).await else {
@@ -174,7 +174,7 @@ async fn connection(
     };
     tokio::select! {
         () = pumps => {}
-        // The link itself is gone, or cut.
+        // Close the connection when the link is cut or dropped.
         _ = until_cut.wait_for(|state| state.cut) => {}
     }
 }
@@ -187,7 +187,7 @@ async fn pump(
     reads: &AtomicU64,
     way: fn(&State) -> Way,
 ) {
-    let (pieces, mut on_their_way) = mpsc::channel::<(Instant, Vec<u8>)>(PIECES_MAX);
+    let (pieces, mut in_flight) = mpsc::channel::<(Instant, Vec<u8>)>(PIECES_MAX);
     let reader = async move {
         let mut piece = vec![0; PIECE_BYTES];
         while let Ok(count) = from.read(&mut piece).await {
@@ -198,8 +198,8 @@ async fn pump(
         }
     };
     let writer = async {
-        while let Some((since, piece)) = on_their_way.recv().await {
-            let Ok(delay) = passage(&mut state, way).await else {
+        while let Some((since, piece)) = in_flight.recv().await {
+            let Ok(delay) = wait_until_open(&mut state, way).await else {
                 return;
             };
             tokio::time::sleep_until(since + delay).await;
@@ -210,20 +210,20 @@ async fn pump(
     };
     tokio::pin!(reader, writer);
     tokio::select! {
-        // What was sent before the end still arrives.
+        // When the sender closes, still deliver the data that is in flight.
         () = &mut reader => writer.await,
         () = &mut writer => {}
     }
 }
 
 /// Waits until this direction is open, and returns its delay.
-async fn passage(
+async fn wait_until_open(
     state: &mut watch::Receiver<State>,
     way: fn(&State) -> Way,
 ) -> Result<Duration, watch::error::RecvError> {
     let open = state.wait_for(|state| way(state) != Way::Silent).await?;
     match way(&open) {
         Way::Open(delay) => Ok(delay),
-        Way::Silent => unreachable!("just waited for the contrary"),
+        Way::Silent => unreachable!("`wait_for` returns only when the link is open"),
     }
 }

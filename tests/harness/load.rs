@@ -17,12 +17,12 @@ use super::{Client, Cluster, eventually};
 const WRITERS: usize = 6;
 const READERS: usize = 3;
 const KEYS: usize = 5;
-/// Between two requests of one client: the machine has other tests to run.
+/// The pause between two requests of one client. It leaves CPU time for other tests.
 const PAUSE: Duration = Duration::from_millis(4);
-/// The pause after a failed write. Each may or may not have been applied, and the linearizability
-/// search has to try both cases.
+/// The pause after a failed write. It keeps such writes rare, because the linearizability search
+/// must try each of them as applied and as not applied.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(50);
-/// After this timeout a client switches to any member: a frozen one would block it for ever.
+/// The deadline of each request. Without it, a frozen member would block a client for ever.
 const DEADLINE: Duration = Duration::from_millis(500);
 /// Concurrent reads during the read-back of a history. Reads that wait for the leader at the same
 /// time share one round of heartbeats.
@@ -67,8 +67,8 @@ impl Load {
             .map(|client| client.with_deadline(DEADLINE).recorded(&recorder))
             .collect();
         for writer in 0..WRITERS {
-            let own = members[writer % members.len()].clone();
-            tasks.spawn(write(writer, own, pause, Arc::clone(&shared)));
+            let member = members[writer % members.len()].clone();
+            tasks.spawn(write(writer, member, pause, Arc::clone(&shared)));
         }
         for _ in 0..READERS {
             tasks.spawn(read(members.clone(), pause, Arc::clone(&shared)));
@@ -93,7 +93,7 @@ impl Load {
             ended.expect("no client panics");
         }
         let history = self.recorder.told();
-        assert!(history.counts().2 > 0, "a load without reads shows nothing");
+        assert!(history.counts().2 > 0, "no read of the load was answered");
         Outcome { history, recorder: self.recorder }
     }
 }
@@ -156,14 +156,14 @@ async fn find(client: &Client, key: &[u8], value: &[u8], revision: i64) {
 /// Waits until all of `ids` hold the same local data: a write whose client gave up may still be in
 /// flight.
 pub async fn same_data(cluster: &Cluster, ids: &[u64]) {
-    eventually(&format!("{ids:?} to hold the same"), async || {
-        let first = own_data(cluster.client(ids[0])).await?;
+    eventually(&format!("{ids:?} to hold the same data"), async || {
+        let first = local_data(cluster.client(ids[0])).await?;
         for id in &ids[1..] {
-            let other = own_data(cluster.client(*id)).await?;
+            let other = local_data(cluster.client(*id)).await?;
             if other != first {
                 let differ = format!("{} has revision {}, {id} has {}", ids[0], first.0, other.0);
                 let same_revision = first.0 == other.0;
-                assert!(!same_revision, "{differ}, and other data:\n{first:?}\n{other:?}");
+                assert!(!same_revision, "{differ}, but their data differ:\n{first:?}\n{other:?}");
                 return Err(differ);
             }
         }
@@ -174,7 +174,7 @@ pub async fn same_data(cluster: &Cluster, ids: &[u64]) {
 }
 
 /// A member's revision and local data, after a linearizable read through it.
-async fn own_data(client: &Client) -> Result<(i64, Vec<KeyValue>), String> {
+async fn local_data(client: &Client) -> Result<(i64, Vec<KeyValue>), String> {
     client.get("any").await.map_err(|status| status.to_string())?;
     let everything = pb::RangeRequest {
         key: vec![0].into(),
@@ -188,7 +188,7 @@ async fn own_data(client: &Client) -> Result<(i64, Vec<KeyValue>), String> {
 
 /// Waits until the members' hashes of their whole histories are equal.
 async fn same_hash(cluster: &Cluster, ids: &[u64]) {
-    // One may have applied a compaction that another has yet to apply.
+    // Retry, because one member may have applied a compaction that another has yet to apply.
     eventually(&format!("{ids:?} to have one history"), async || {
         let mut hashes = Vec::new();
         for id in ids {
@@ -198,7 +198,7 @@ async fn same_hash(cluster: &Cluster, ids: &[u64]) {
             hashes.push(answer.map_err(|status| status.to_string())?.hash);
         }
         let same = hashes.iter().all(|hash| *hash == hashes[0]);
-        if same { Ok(()) } else { Err(format!("they hash theirs to {hashes:?}")) }
+        if same { Ok(()) } else { Err(format!("the hashes differ: {hashes:?}")) }
     })
     .await;
 }

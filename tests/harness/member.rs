@@ -1,4 +1,4 @@
-//! One `raft-node` process: started, signalled, waited for, and its log kept.
+//! Starts, signals and waits for one `raft-node` process, and keeps its log.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -39,7 +39,7 @@ fn program_under_test() -> PathBuf {
     other.unwrap_or_else(crate::programs::node)
 }
 
-/// A member's process and all that belongs to it.
+/// A member's process, with its addresses, files and environment.
 pub struct Member {
     /// `RAFT_NODE_ID`.
     pub id: u64,
@@ -97,7 +97,7 @@ impl Member {
         self.env.retain(|(known, _)| known != name);
     }
 
-    /// Its binary, with this member's environment and no other.
+    /// A command that runs the member's binary with only the member's environment variables.
     pub fn command(&self) -> Command {
         let mut command = match &self.namespace {
             None => Command::new(&self.program),
@@ -138,7 +138,7 @@ impl Member {
         self.start_logged(command);
     }
 
-    /// Starts the process with a standard error that is not its log.
+    /// Starts the process with its standard error redirected to `stderr` instead of the log file.
     pub fn start_logging_to(&mut self, stderr: impl Into<Stdio>) {
         let mut command = self.command();
         command.stdout(Stdio::null()).stderr(stderr);
@@ -159,7 +159,7 @@ impl Member {
     /// Fails if the process has ended by itself.
     pub fn assert_runs(&mut self) {
         let child = self.child.as_mut().expect("the member was started");
-        let ended = child.try_wait().expect("ask for raft-node's end");
+        let ended = child.try_wait().expect("poll raft-node's exit status");
         assert!(ended.is_none(), "member {} ended by itself: {ended:?}", self.id);
     }
 
@@ -177,31 +177,31 @@ impl Member {
         self.child.as_ref().expect("the member runs").signal(signal).expect("signal raft-node");
     }
 
-    /// SIGKILL, as `docker kill`: at once, whatever it is doing.
+    /// Kills the process with SIGKILL, as `docker kill` does.
     pub fn kill(&mut self) {
         drop(self.child.take().expect("the member runs"));
     }
 
-    /// SIGTERM, as `docker stop`: asks it to end.
+    /// Sends SIGTERM, as `docker stop` does.
     pub fn terminate(&self) {
         self.signal(Signal::TERM);
     }
 
-    /// SIGINT, as Ctrl-C: asks it to end.
+    /// Sends SIGINT, as Ctrl-C does.
     pub fn interrupt(&self) {
         self.signal(Signal::INT);
     }
 
-    /// SIGSTOP, as `docker pause`: it stands still and its connections stay open.
+    /// Suspends the process with SIGSTOP, like `docker pause`. Its connections stay open.
     pub fn freeze(&self) {
         self.signal(Signal::STOP);
-        // Its threads stop one by one, on a busy machine not at once.
+        // Wait until all of its threads have stopped, which can take a while on a busy machine.
         let waited =
             waitpid(Some(self.process()), WaitOptions::UNTRACED).expect("wait for raft-node");
         assert!(waited.is_some_and(|(_, status)| status.stopped()), "{waited:?}");
     }
 
-    /// SIGCONT: it goes on as if nothing had happened.
+    /// Resumes a frozen process with SIGCONT.
     pub fn thaw(&self) {
         self.signal(Signal::CONT);
     }
@@ -221,7 +221,7 @@ impl Member {
         usage::descriptors(self.process())
     }
 
-    /// The exit code of the process, once it ends by itself.
+    /// Waits up to `limit` for the process to exit, and returns its status.
     pub async fn exit(&mut self, limit: Duration) -> ExitStatus {
         let id = self.id;
         let child = self.child.as_mut().expect("the member runs");
@@ -231,7 +231,7 @@ impl Member {
                 break status;
             }
             assert!(start.elapsed() < limit, "member {id} did not end within {limit:?}");
-            tokio::time::sleep(super::LOOK_EVERY).await;
+            tokio::time::sleep(super::POLL_INTERVAL).await;
         };
         self.child = None;
         status
@@ -265,7 +265,7 @@ impl Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
-        // First, so that the log is complete.
+        // Kill the process first, so that the printed log is complete.
         self.child = None;
         if std::thread::panicking() {
             self.print_log();

@@ -12,7 +12,8 @@ pub struct Mount {
 }
 
 impl Mount {
-    /// Mounts a tmpfs at `path`. `options` begin with its size. Needs root.
+    /// Mounts a tmpfs at `path`, which needs root. `options` is the size, optionally followed by
+    /// more mount options.
     pub fn tmpfs(path: PathBuf, options: &str) -> Self {
         fs::create_dir_all(&path).expect("create the mount point");
         let output = Command::new("mount")
@@ -24,7 +25,7 @@ impl Mount {
         Self { path }
     }
 
-    /// Takes all free space.
+    /// Fills all free space with a ballast file.
     pub fn fill(&self) {
         let file = fs::File::create(self.path.join("ballast")).expect("create");
         let piece = vec![1; 1 << 16];
@@ -42,7 +43,7 @@ impl Mount {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        // Lazily: the processes that still use it end just after.
+        // Unmount lazily, because the processes that use the mount may not have exited yet.
         Command::new("umount").arg("-l").arg(&self.path).status().ok();
     }
 }

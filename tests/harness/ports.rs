@@ -24,7 +24,7 @@ pub fn free_port() -> u16 {
         if let Some(port) = unused.find(|port| *port != BLOCKED_BY_BROWSERS && is_free(*port)) {
             return port;
         }
-        // The tests that run at once may need more than the usual soft limit of 1,024.
+        // Raise the limit of open files: parallel tests may need more than the usual 1,024.
         super::silent::take_descriptors();
         let (first, lock) = claim_block();
         *unused = first..first + BLOCK_PORTS;
@@ -32,11 +32,11 @@ pub fn free_port() -> u16 {
     }
 }
 
-/// Binds without listening: a child that another test is starting inherits the socket for a moment,
-/// and a listening one would keep the member from its port.
+/// Whether `port` can be bound. The socket does not listen: a child that another test is spawning
+/// briefly inherits it, and a listening socket would then make the member's own bind fail.
 fn is_free(port: u16) -> bool {
     let socket = TcpSocket::new_v4().expect("a socket");
-    socket.set_reuseaddr(true).expect("an option of every socket");
+    socket.set_reuseaddr(true).expect("set SO_REUSEADDR");
     socket.bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port))).is_ok()
 }
 

@@ -13,8 +13,9 @@ pub fn drill() -> PathBuf {
     built("raft-drill")
 }
 
-/// cargo names the programs to a suite, but not to the compiler of a dependency such as this crate.
-/// A suite that is started by hand finds them above its own folder, `deps`.
+/// The path of the binary `name`, from `CARGO_BIN_EXE_<name>`. The variable is read at run time,
+/// because cargo does not set it when it compiles this crate. If a suite is started without cargo,
+/// the binary is in the parent of the suite's folder `deps`.
 fn built(name: &str) -> PathBuf {
     let above = || {
         let suite = env::current_exe().expect("a program has a path");

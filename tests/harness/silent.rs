@@ -5,7 +5,7 @@ use std::time::Duration;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::TcpStream;
 
-/// For a member that is slow to accept.
+/// The connect timeout. It is long, because a member may be slow to accept.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Raises this process's limit of open files to the hard limit.

@@ -4,8 +4,8 @@
 //! is an election that no fault caused. A thread that does nothing but sleep and sync a file
 //! measures such stalls, independently of the members and of the test's runtime.
 //!
-//! That thread cannot tell who keeps the disk busy. So only the serial suites use it, and the start
-//! of a cluster, which creates and syncs many files, does not count.
+//! That thread cannot distinguish a stall of the host from disk load that tests cause. So only the
+//! serial suites use it, and it ignores the start of a cluster, which creates and syncs many files.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -16,25 +16,27 @@ use std::time::{Duration, Instant};
 
 const ATTEMPTS_MAX: usize = 3;
 
-/// One heartbeat interval of a member. A shorter delay explains no election.
+/// The shortest delay that counts as a stall: one heartbeat interval. A shorter delay cannot cause
+/// an election.
 const STALL_MIN: Duration = Duration::from_millis(50);
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 
 thread_local! {
-    /// When the test of this thread last finished the start of a cluster.
+    /// When the test on this thread last finished starting a cluster.
     static STARTED_AT: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// Says that a cluster has started: no delay until now excuses a later failure.
+/// Ignores all stalls up to now, so that they cause no retry. Called once a cluster has started.
 pub fn disregard_earlier() {
     STARTED_AT.set(Some(Instant::now()));
 }
 
-/// Runs `attempt`, and fails the test on an error unless the host stalled meanwhile.
+/// Runs `attempt`. After an error, retries if the host stalled meanwhile, and otherwise fails the
+/// test.
 ///
-/// An attempt returns an error only for what a stall can explain. For anything else, such as a lost
-/// write, it panics.
+/// An attempt must return an error only for failures that a stall can cause. For any other failure,
+/// such as a lost write, it must panic.
 pub async fn despite_stalls(mut attempt: impl AsyncFnMut() -> Result<(), String>) {
     for number in 1..=ATTEMPTS_MAX {
         let meter = StallMeter::start();
@@ -47,7 +49,7 @@ pub async fn despite_stalls(mut attempt: impl AsyncFnMut() -> Result<(), String>
     panic!("all {ATTEMPTS_MAX} attempts failed, each with a stall of the host: see above");
 }
 
-/// Measures by how much a sleep and a sync of one byte overrun.
+/// Detects stalls: a thread repeatedly sleeps and syncs one byte, and times each round.
 struct StallMeter {
     stop: mpsc::Sender<()>,
     thread: JoinHandle<Vec<Instant>>,
@@ -56,7 +58,7 @@ struct StallMeter {
 impl StallMeter {
     fn start() -> Self {
         let (stop, stopped) = mpsc::channel();
-        // In the temporary directory, as the data of the members.
+        // Use the temporary directory, so that the file is on the same disk as the members' data.
         let file = tempfile::tempfile().expect("a temporary file");
         let started = Instant::now();
         Self { stop, thread: thread::spawn(move || sample(file, started, &stopped)) }
@@ -68,7 +70,8 @@ impl StallMeter {
     }
 }
 
-/// The times between the rounds of sleep and sync.
+/// Sleeps and syncs in rounds until it is stopped. Returns `started` and the end time of each
+/// round.
 fn sample(mut file: File, started: Instant, stopped: &mpsc::Receiver<()>) -> Vec<Instant> {
     let mut times = vec![started];
     loop {
@@ -81,7 +84,7 @@ fn sample(mut file: File, started: Instant, stopped: &mpsc::Receiver<()>) -> Vec
     }
 }
 
-/// The longest overrun of a round, without the time before `since`.
+/// The most by which a round exceeded `SAMPLE_INTERVAL`. Time before `since` does not count.
 fn longest_delay(times: &[Instant], since: Option<Instant>) -> Duration {
     let length = |round: &[Instant]| round[1] - since.map_or(round[0], |at| at.max(round[0]));
     times.windows(2).map(length).max().unwrap_or_default().saturating_sub(SAMPLE_INTERVAL)

@@ -42,7 +42,8 @@ impl Files {
     /// The variables that make a member present the certificate of `id` on both ports.
     pub fn variables(&self, id: u64) -> Vec<(&'static str, String)> {
         let (cert, key) = self.of_member(id).write(self.folder.path(), &format!("node{id}"));
-        let (ca, text) = (self.path("ca.pem"), |path: &Path| path.display().to_string());
+        let ca = self.path("ca.pem");
+        let text = |path: &Path| path.display().to_string();
         vec![
             ("RAFT_TLS_CERT_FILE", text(&cert)),
             ("RAFT_TLS_KEY_FILE", text(&key)),

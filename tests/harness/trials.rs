@@ -7,7 +7,7 @@ pub fn serial_arguments() -> Arguments {
     Arguments { test_threads: Some(1), ..Arguments::from_args() }
 }
 
-/// Whether the command line demands the tests that are otherwise ignored, as that of CI does.
+/// Whether the command line asks for the ignored tests too, as CI does.
 pub fn all_are_required() -> bool {
     let arguments = Arguments::from_args();
     arguments.include_ignored || arguments.ignored
