@@ -15,7 +15,7 @@ use tonic::transport::{Channel, Endpoint};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 
-/// One test counts the threads of the process.
+/// Makes the tests run one at a time, because one of them counts the threads of the process.
 static ALONE: Mutex<()> = Mutex::const_new(());
 
 fn client(endpoint: String) -> KvClient<Channel> {
@@ -44,7 +44,7 @@ async fn data_survives_kill_stop_and_restart() {
     let _alone = ALONE.lock().await;
     let mut cluster = Cluster::start(3).unwrap();
     let (endpoints, first) = (cluster.endpoints(), cluster.leader().unwrap());
-    // Larger than a segment of the log.
+    // The value is larger than a segment of the log.
     let value = vec![7; 1 << 20];
     client(endpoints[first].clone()).put(put(value.clone())).await.unwrap();
     cluster.member(first).kill().unwrap();
@@ -78,7 +78,8 @@ async fn member_takes_little_disk_and_drop_deletes_it() {
 #[tokio::test]
 async fn drop_ends_all_threads() {
     let _alone = ALONE.lock().await;
-    // The harness's threads are named after tests, which have an underscore, or after this binary.
+    // Count only the cluster's threads. The test runner names its threads after this binary or
+    // after a test, and every test name contains an underscore.
     let threads = || {
         let names = fs::read_dir("/proc/self/task").unwrap();
         let names =
@@ -108,7 +109,7 @@ async fn disk_error_is_returned() {
     // The log fails when it needs its next segment.
     let deadline = Instant::now() + TIMEOUT;
     while cluster.member(0).is_running() {
-        assert!(Instant::now() < deadline, "it goes on");
+        assert!(Instant::now() < deadline, "the member still runs despite the disk error");
         drop(kv.put(put(vec![7; 256 << 10])).await);
     }
     let error = cluster.leader().unwrap_err();
@@ -117,7 +118,7 @@ async fn disk_error_is_returned() {
 }
 
 #[tokio::test]
-async fn invalid_settings_are_returned() {
+async fn invalid_settings_return_an_error() {
     let _alone = ALONE.lock().await;
     assert!(matches!(Cluster::start(0), Err(Error::NoMembers)));
     let error = Cluster::builder(1).env("RAFT_QUOTA_BYTES", "plenty").start().unwrap_err();
@@ -170,7 +171,7 @@ async fn wiped_members_are_rebuilt() {
 }
 
 #[tokio::test]
-async fn wiped_majority_has_no_leader_and_still_ends() {
+async fn wiped_member_without_a_quorum_has_no_leader_and_can_be_stopped() {
     let _alone = ALONE.lock().await;
     let mut cluster = Cluster::start(3).unwrap();
     client(cluster.endpoints().remove(0)).put(put(vec![7])).await.unwrap();
@@ -197,7 +198,7 @@ async fn leadership_moves_to_any_member_that_runs() {
 }
 
 #[tokio::test]
-async fn expired_lease_takes_its_keys() {
+async fn expire_lease_deletes_the_leased_keys() {
     let _alone = ALONE.lock().await;
     let cluster = AsyncCluster::start(1).await.unwrap();
     let endpoint = cluster.endpoints().remove(0);
@@ -212,7 +213,7 @@ async fn expired_lease_takes_its_keys() {
 }
 
 #[tokio::test]
-async fn own_addressing_works_without_isolation() {
+async fn cluster_with_custom_addressing_starts_but_cannot_isolate_members() {
     let _alone = ALONE.lock().await;
     let cluster = Cluster::builder(2).member_env(0, "RAFT_NODE_ID", "1").start().unwrap();
     assert!(matches!(cluster.isolate(0), Err(Error::NotIsolable)));
