@@ -6,7 +6,7 @@ use harness::{Cluster, Options};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver and the earlier release"]
-async fn member_of_the_earlier_release_is_advised() {
+async fn advice_names_the_member_that_runs_the_earlier_release() {
     let browser = Browser::start().await;
     let mut cluster = Cluster::prepare(Options::default()).await;
     cluster.member(3).program = std::env::var_os("EARLIER_NODE").expect("EARLIER_NODE").into();

@@ -1,5 +1,5 @@
 //! Upgrades from the releases before the previous one. `EARLIER_NODE` names the binary of 0.1.0,
-//! `FB6FC0D_NODE` that of a later build with the same number, `SECOND_NODE` that of 0.2.0, and
+//! `FB6FC0D_NODE` a later build that is also numbered 0.1.0, `SECOND_NODE` the binary of 0.2.0, and
 //! `THIRD_NODE` that of 0.3.0.
 
 mod advice;
@@ -41,13 +41,13 @@ async fn rolling_upgrade_from_and_back_to_earlier_release_fb6fc0d() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the build of fb6fc0d"]
-async fn emptied_members_are_rebuilt_from_and_by_earlier_release() {
+async fn emptied_members_are_rebuilt_in_a_cluster_mixed_with_earlier_release() {
     scenarios::emptied_members_are_rebuilt(release("FB6FC0D_NODE")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.1.0"]
-async fn members_join_and_are_joined_by_earlier_release() {
+async fn joins_work_in_both_directions_with_earlier_release() {
     scenarios::members_join_across_releases(release("EARLIER_NODE")).await;
 }
 
@@ -59,13 +59,13 @@ async fn rolling_upgrade_from_and_back_to_second_release() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.2.0"]
-async fn emptied_members_are_rebuilt_from_and_by_second_release() {
+async fn emptied_members_are_rebuilt_in_a_cluster_mixed_with_second_release() {
     scenarios::emptied_members_are_rebuilt(release("SECOND_NODE")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.2.0"]
-async fn members_join_and_are_joined_by_second_release() {
+async fn joins_work_in_both_directions_with_second_release() {
     scenarios::members_join_across_releases(release("SECOND_NODE")).await;
 }
 
@@ -77,17 +77,18 @@ async fn rolling_upgrade_from_and_back_to_third_release() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.3.0"]
-async fn emptied_members_are_rebuilt_from_and_by_third_release() {
+async fn emptied_members_are_rebuilt_in_a_cluster_mixed_with_third_release() {
     scenarios::emptied_members_are_rebuilt(release("THIRD_NODE")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.3.0"]
-async fn members_join_and_are_joined_by_third_release() {
+async fn joins_work_in_both_directions_with_third_release() {
     scenarios::members_join_across_releases(release("THIRD_NODE")).await;
 }
 
-/// Release 0.2.0 cannot accept a replica, but can lead one and keeps its mark.
+/// A replica cannot join through a member of release 0.2.0. But once it has joined, such a member
+/// can be its leader, and the replica keeps its role.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs release 0.2.0"]
 async fn replica_shares_a_cluster_with_second_release() {
@@ -95,7 +96,8 @@ async fn replica_shares_a_cluster_with_second_release() {
     let (mut cluster, current) = of_the_earlier_release(&earlier, Options::default()).await;
     cluster.join(4, &[2, 3], &[("RAFT_ROLE", "replica")]);
     assert_eq!(cluster.member(4).exit(TIMEOUT).await.code(), Some(78));
-    let (log, old) = (cluster.member(4).log(), cluster.member(2).peer_addr.clone());
+    let log = cluster.member(4).log();
+    let old = cluster.member(2).peer_addr.clone();
     assert!(log.contains(&old) && log.contains("knows no replicas"), "{log}");
 
     cluster.stop(1).await;

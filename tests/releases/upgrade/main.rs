@@ -31,18 +31,18 @@ async fn log_segments_are_compatible_with_previous_release() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the previous release"]
-async fn emptied_members_are_rebuilt_from_and_by_previous_release() {
+async fn emptied_members_are_rebuilt_in_a_cluster_mixed_with_previous_release() {
     scenarios::emptied_members_are_rebuilt(release("PREVIOUS_NODE")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the previous release"]
-async fn members_join_and_are_joined_by_previous_release() {
+async fn joins_work_in_both_directions_with_previous_release() {
     scenarios::members_join_across_releases(release("PREVIOUS_NODE")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the previous release"]
-async fn force_of_previous_release_is_known_to_all_upgraded_members() {
+async fn upgraded_member_stops_old_member_after_previous_release_forced_a_cluster() {
     forced::upgraded_member_stops_old_machine(release("PREVIOUS_NODE")).await;
 }

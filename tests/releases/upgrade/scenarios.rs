@@ -9,11 +9,11 @@ use harness::steps::snapshots::{FAR_BEHIND_BYTES, churn, got_a_snapshot};
 use harness::steps::users::{done, login};
 use harness::{Cluster, Load, Options, eventually, free_port, load};
 
-/// Longer than an upgrade of all members takes.
+/// A TTL that outlasts the upgrade of all members.
 const LEASE_TTL_S: i64 = 3600;
 
-/// Calls that write a command of each kind that a client can cause, except compactions and those
-/// that need a user. At the end only `root` is left, and authentication is on.
+/// Calls that together put every kind of client command into the log, except compactions and
+/// commands that need a login. Afterwards `root` is the only user, and authentication is on.
 const COMMANDS: [(&str, &str); 25] = [
     ("kv/put", r#"{"key":"YQ==","value":"YQ==","prev_kv":true}"#),
     (
@@ -84,12 +84,12 @@ pub async fn upgrade_and_downgrade_under_load(earlier: PathBuf) {
             cluster.member(id).program.clone_from(program);
             cluster.restart(id);
             cluster.settled().await;
-            // Each release leads members of the other one.
+            // Make the restarted member lead, so that each release leads members of the other.
             let members = cluster.ids();
             cluster.lead_with(id, &members).await;
             traffic.acknowledged(50).await;
             for client in cluster.clients() {
-                eventually("the leader to be asked about a lease", async || {
+                eventually("a keep-alive to reach the leader", async || {
                     let ttl = keep_alive(client, lease).await;
                     if ttl == Some(LEASE_TTL_S) { Ok(()) } else { Err(format!("{ttl:?}")) }
                 })
@@ -113,7 +113,8 @@ async fn write_every_command(cluster: &mut Cluster, id: u64) {
     done(cluster, id, "kv/compaction", "", &format!(r#"{{"revision":{revision}}}"#)).await;
 }
 
-/// A member that did not understand a command would answer no more reads.
+/// Checks that each release applies the other's commands. A member that could not would stop
+/// answering reads, and `same_data` would fail.
 pub async fn commands_are_compatible(earlier: PathBuf) {
     let options = Options::default().patient();
     let (mut cluster, current) = of_the_earlier_release(&earlier, options).await;
@@ -173,13 +174,15 @@ pub async fn emptied_members_are_rebuilt(earlier: PathBuf) {
     load::same_data(&cluster, &cluster.ids()).await;
 }
 
-/// The earlier release neither names nor compares a token.
+/// Checks that a member of each release can join through a member of the other. The cluster has a
+/// token, which the earlier release neither sends nor compares.
 pub async fn members_join_across_releases(earlier: PathBuf) {
     let options = Options::single().env("RAFT_CLUSTER_TOKEN", "blue");
     let (mut cluster, _) = of_the_earlier_release(&earlier, options).await;
     cluster.join(2, &[1], &[]);
     cluster.voters(&[1, 2], 1).await;
-    // Without a member to ask, it cannot join before it is replaced by the earlier release.
+    // `join` starts the current binary. Give it an unreachable join target, so that member 3 joins
+    // only after its restart with the earlier release.
     cluster.join(3, &[], &[("RAFT_JOIN", &format!("127.0.0.1:{}", free_port()))]);
     cluster.kill(3);
     let current = cluster.member(2).peer_addr.clone();
@@ -196,13 +199,14 @@ pub async fn log_segments_are_compatible(earlier: PathBuf) {
         cluster.member(1).program.clone_from(writer);
         cluster.restart(1);
         cluster.settled().await;
-        // More than the first segment holds, in either release.
+        // Write more than the first segment holds in either release.
         for key in 0..5 {
             cluster.client(1).surely_put(&key.to_string(), vec![key; 1 << 20]).await;
         }
         cluster.kill(1);
         cluster.member(1).program.clone_from(reader);
-        let inspection = cluster.member(1).command().arg("inspect").output().expect("it runs");
+        let inspection =
+            cluster.member(1).command().arg("inspect").output().expect("the command runs");
         assert!(inspection.status.success(), "{inspection:?}");
         cluster.restart(1);
         cluster.settled().await;
