@@ -9,7 +9,7 @@ use harness::{Cluster, Options, despite_stalls};
 /// Maximum delay until the page shows a change.
 const DELAY_MAX_MS: u64 = 1000;
 
-pub async fn leader_death_is_on_the_time_line_within_a_second() {
+pub async fn timeline_shows_a_leader_crash_within_a_second() {
     let browser = Browser::start().await;
     let mut cluster = Cluster::start(Options::default().patient()).await;
     despite_stalls(async || {
@@ -29,7 +29,7 @@ pub async fn leader_death_is_on_the_time_line_within_a_second() {
             first.id, first.term
         );
         browser.run(&note_the_time).await;
-        // The browser uses the same clock.
+        // Use the wall clock, so that this time is comparable with the browser's `Date.now()`.
         let killed_at = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
         cluster.kill(first.id);
         let second = cluster.settled().await;

@@ -15,7 +15,7 @@ async fn status(addr: &str) -> Value {
     serde_json::from_str(&http::get(addr, "/status").await.body).expect("JSON")
 }
 
-/// What the member at `addr` has in its status about `peer`.
+/// The entry for `peer` in the `/status` of the member at `addr`.
 async fn contact(addr: &str, peer: u64) -> Value {
     let mut status = status(addr).await;
     let peers = status["peers"].as_array_mut().expect("a list");
@@ -23,7 +23,8 @@ async fn contact(addr: &str, peer: u64) -> Value {
     peers.swap_remove(found.unwrap_or_else(|| panic!("{peer} is not in {peers:?}")))
 }
 
-/// Whether all members at `addresses` report, everywhere, the reachability of `peer` as `reached`.
+/// Checks that every member at `addresses` reports the reachability of `peer` as `reached`, in both
+/// `/status` and `/metrics`.
 async fn all_show(addresses: &[String], peer: u64, reached: bool) -> Result<(), String> {
     let end = format!("Remote=\"{peer}\"}} {}", u8::from(reached));
     for addr in addresses {
@@ -46,7 +47,7 @@ pub async fn peers_report_frozen_or_dead_member_within_a_second() {
         let others = cluster.others(away).into_iter();
         let others: Vec<String> = others.map(|id| cluster.member(id).client_addr.clone()).collect();
         for dies in [false, true] {
-            eventually("the others to reach it", async || all_show(&others, away, true).await)
+            eventually("the member to be reachable", async || all_show(&others, away, true).await)
                 .await;
             if dies {
                 cluster.kill(away);
@@ -54,7 +55,7 @@ pub async fn peers_report_frozen_or_dead_member_within_a_second() {
                 cluster.member(away).freeze();
             }
             let look = async || all_show(&others, away, false).await;
-            let shown = in_time(DELAY_MAX, "the others not to reach it", look).await;
+            let shown = in_time(DELAY_MAX, "the member to be reported unreachable", look).await;
             if dies {
                 cluster.restart(away);
             } else {
@@ -70,8 +71,8 @@ pub async fn peers_report_frozen_or_dead_member_within_a_second() {
 pub async fn followers_stay_in_contact_while_idle() {
     let mut cluster = Cluster::start(Options::default()).await;
     let lead = cluster.settled().await;
-    let [one, other] = cluster.others(lead.id)[..] else { panic!("three members") };
-    let addr = cluster.member(one).client_addr.clone();
+    let [follower, other] = cluster.others(lead.id)[..] else { panic!("three members") };
+    let addr = cluster.member(follower).client_addr.clone();
     despite_stalls(async || {
         eventually("one follower to reach the other", async || {
             let contact = contact(&addr, other).await;
@@ -84,7 +85,7 @@ pub async fn followers_stay_in_contact_while_idle() {
             if contact["reached"] != true {
                 return Err(format!("not reached after {contacts} contacts: {contact}"));
             }
-            let seconds = contact["last_contact_seconds"].as_f64().expect("it was heard");
+            let seconds = contact["last_contact_seconds"].as_f64().expect("a time of last contact");
             contacts += u32::from(seconds < last_seconds);
             last_seconds = seconds;
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -108,13 +109,17 @@ pub async fn leader_reports_match_index_of_dead_follower() {
     .await;
     cluster.kill(dead);
     cluster.client(lead.id).surely_put("k", "later value").await;
-    eventually("the other follower to be further", async || {
+    eventually("the live follower to be ahead of the dead one", async || {
         let [gone, there] = [contact(&leader, dead).await, contact(&leader, alive).await];
-        let [its_last, later] = [&gone, &there].map(|contact| contact["match_index"].as_u64());
-        assert!(its_last >= matched, "{gone}, and it had {matched:?}");
-        let is_seen = later > its_last && gone["reached"] == false;
+        let [dead_index, later] = [&gone, &there].map(|contact| contact["match_index"].as_u64());
+        assert!(dead_index >= matched, "the match index fell below {matched:?}: {gone}");
+        let is_seen = later > dead_index && gone["reached"] == false;
         if is_seen { Ok(()) } else { Err(format!("{gone} {there}")) }
     })
     .await;
-    assert_eq!(contact(&follower, lead.id).await["match_index"], Value::Null, "it does not lead");
+    assert_eq!(
+        contact(&follower, lead.id).await["match_index"],
+        Value::Null,
+        "only a leader reports match indices"
+    );
 }

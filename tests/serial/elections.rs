@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use harness::{Cluster, Options, despite_stalls};
 
-/// A busy host stops all members for longer than an election timeout, and the followers continue
-/// first. They have missed no heartbeat, because they were not running.
+/// A busy host suspends all members for longer than an election timeout, and the followers resume
+/// first. They must not count the time of their own suspension as missed heartbeats.
 pub async fn a_host_that_stalls_causes_no_election() {
     const STALL: Duration = Duration::from_secs(5);
     let mut cluster = Cluster::start(Options::default().patient()).await;

@@ -4,14 +4,15 @@ use std::time::{Duration, Instant};
 
 use harness::{Cluster, Options, eventually};
 
-/// The messages of three members in a second, replies included. A new periodic message has to fit.
+/// Heartbeat messages per second among three members, replies included.
 const HEARTBEATS: f64 = 80.0;
+/// The budget per second for all other messages. Any new periodic message must fit into it.
 const ALL_OTHERS_MAX: f64 = 30.0;
 
-/// The longest period of any message.
+/// The measuring window. It covers the longest period of any periodic message.
 const WINDOW: Duration = Duration::from_secs(6);
 
-/// A slow machine sends fewer messages, not more, so time does not decide this test.
+/// A slow machine sends fewer messages, not more, so it cannot make this test exceed the budget.
 pub async fn idle_cluster_keeps_its_message_budget() {
     let mut cluster = Cluster::start(Options::default().linked()).await;
     cluster.settled().await;

@@ -15,7 +15,7 @@ async fn prolong(client: &Client, id: i64, ttl_s: u64, last: &mut Instant) -> Re
         Some(0) => {
             let silence = last.elapsed();
             let is_over = silence >= Duration::from_secs(ttl_s);
-            assert!(is_over, "it ended {silence:?} after its last keep-alive");
+            assert!(is_over, "the lease expired only {silence:?} after its last keep-alive");
             Err(format!("no keep-alive was answered for {silence:?}"))
         }
         Some(_) => {
@@ -39,10 +39,10 @@ async fn outlive_the_leader() -> Result<(), String> {
     put_under(&asked_at, "long", long).await;
     put_under(&asked_at, "short", short).await;
     let mut last = Instant::now();
-    assert_eq!(keep_alive(&kept_at, short).await, Some(2), "a follower passes it on");
+    assert_eq!(keep_alive(&kept_at, short).await, Some(2), "a follower forwards keep-alives");
 
     cluster.kill(lead.id);
-    // Far longer than the TTL.
+    // Renew the short lease for three times its TTL.
     let until = Instant::now() + Duration::from_secs(6);
     while Instant::now() < until {
         cluster.with_logs(prolong(&kept_at, short, 2, &mut last).await)?;
@@ -56,7 +56,7 @@ async fn outlive_the_leader() -> Result<(), String> {
     // No more keep-alives from here on.
     let until = Instant::now() + TIMEOUT;
     while asked_at.sure_value("short").await.is_some() {
-        assert!(Instant::now() < until, "a lease that is let go ends");
+        assert!(Instant::now() < until, "the lease did not expire without keep-alives");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert_eq!(time_left(&kept_at, short).await.ttl, -1);
@@ -70,7 +70,8 @@ async fn outlive_the_leader() -> Result<(), String> {
     Ok(())
 }
 
-/// etcd#15247: when a frozen leader resumes, its clock says that all leases have expired.
+/// When a frozen leader resumes, all leases look expired by its clock. It must not revoke them,
+/// which was a bug in etcd (etcd#15247).
 pub async fn thawed_leader_revokes_no_lease_renewed_at_successor() {
     despite_stalls(freeze_the_leader).await;
 }
@@ -88,7 +89,8 @@ async fn freeze_the_leader() -> Result<(), String> {
     while Instant::now() < until || !thawed {
         if Instant::now() >= until {
             cluster.member(lead.id).thaw();
-            (thawed, until) = (true, Instant::now() + Duration::from_secs(2));
+            thawed = true;
+            until = Instant::now() + Duration::from_secs(2);
         }
         cluster.with_logs(prolong(&other, kept, 3, &mut last).await)?;
         tokio::time::sleep(Duration::from_millis(100)).await;

@@ -15,7 +15,8 @@ mod users;
 use harness::trials::{block_on, serial_arguments};
 use libtest_mimic::Trial;
 
-/// A test that needs a tool is ignored, and the output names the tool.
+/// Builds the list of trials. A test marked `needs "tool"` is ignored by default, and the output
+/// names the tool.
 macro_rules! trials {
     ($($module:ident::$test:ident $(needs $tool:literal)?,)*) => {
         vec![$(
@@ -30,7 +31,7 @@ macro_rules! trials {
 
 fn main() {
     let trials = trials![
-        console::leader_death_is_on_the_time_line_within_a_second needs "chromedriver",
+        console::timeline_shows_a_leader_crash_within_a_second needs "chromedriver",
         contacts::peers_report_frozen_or_dead_member_within_a_second,
         contacts::followers_stay_in_contact_while_idle,
         contacts::leader_reports_match_index_of_dead_follower,
@@ -39,13 +40,13 @@ fn main() {
         leases::lease_survives_failover_and_expires_without_keep_alive,
         leases::thawed_leader_revokes_no_lease_renewed_at_successor,
         membership::a_cluster_grows_to_five_and_shrinks_to_three_under_load,
-        membership::removed_leader_hands_over_and_exits,
+        membership::removed_leader_transfers_leadership_and_exits,
         memory::memory_and_gauges_shrink_after_compaction,
-        s3::loss_of_all_disks_costs_at_most_two_intervals needs "weed and curl",
+        s3::loss_of_all_disks_loses_at_most_two_upload_intervals_of_writes needs "weed and curl",
         s3::deleted_prefix_is_found_and_undone_under_load needs "weed and curl",
-        s3::etcd_starts_from_the_second_before_a_deletion needs "weed, curl and etcd",
-        stops::start_and_planned_stop_take_few_lines,
-        stops::stopped_leader_hands_over_without_election_timeout,
+        s3::etcd_starts_from_archived_state_before_a_deletion needs "weed, curl and etcd",
+        stops::start_and_planned_stop_log_few_lines,
+        stops::stopped_leader_transfers_leadership_without_election_timeout,
         stops::member_without_quorum_stops_within_grace_period,
         stops::peers_log_stop_as_info_and_crash_as_warning,
         users::token_in_use_survives_its_ttl_and_a_crash,

@@ -1,13 +1,14 @@
-//! Planned changes of the members, during which no request waits longer than for an election.
+//! Planned membership changes, which must not interrupt writes for longer than an election does.
 
 use std::time::Duration;
 
 use harness::{Cluster, Load, Options, despite_stalls};
 
-/// A planned change costs at most a hand-over, about 50 ms; the rest is margin for a busy machine.
+/// The longest allowed time without a write. A planned change needs at most a leadership transfer
+/// of about 50 ms; the rest is margin for a busy machine.
 const PLANNED_GAP_MAX: Duration = Duration::from_secs(3);
 
-fn planned(gap: Duration) -> Result<(), String> {
+fn check_gap(gap: Duration) -> Result<(), String> {
     if gap < PLANNED_GAP_MAX { Ok(()) } else { Err(format!("no write for {gap:?}")) }
 }
 
@@ -35,10 +36,10 @@ async fn grow_and_shrink() -> Result<(), String> {
     let outcome = traffic.stop().await;
     let gap = outcome.history.longest_gap();
     outcome.judge(&mut cluster).await;
-    cluster.with_logs(planned(gap))
+    cluster.with_logs(check_gap(gap))
 }
 
-pub async fn removed_leader_hands_over_and_exits() {
+pub async fn removed_leader_transfers_leadership_and_exits() {
     despite_stalls(remove_the_leader).await;
 }
 
@@ -58,9 +59,9 @@ async fn remove_the_leader() -> Result<(), String> {
     let outcome = traffic.stop().await;
     let gap = outcome.history.longest_gap();
     outcome.judge(&mut cluster).await;
-    cluster.with_logs(planned(gap))?;
+    cluster.with_logs(check_gap(gap))?;
 
-    // However often it restarts, it exits and disturbs no member.
+    // The removed member exits after every restart, and causes no election.
     for _ in 0..2 {
         cluster.restart(old.id);
         cluster.ended_as_removed(old.id).await;

@@ -1,7 +1,7 @@
 //! Memory use follows the stored data: every member returns freed memory to the operating system,
 //! without further requests.
 
-#![allow(clippy::print_stdout, reason = "how long that took")]
+#![allow(clippy::print_stdout, reason = "the test prints how long the release of memory took")]
 
 use std::time::{Duration, Instant};
 
@@ -29,7 +29,8 @@ async fn overwrite(client: &Client) -> i64 {
     let mut revision = 0;
     for batch in 0..WRITES / OPS_PER_TXN {
         let success = (0..OPS_PER_TXN).map(|at| {
-            // Distinct within a batch: the stride is coprime to the number of keys.
+            // The keys of a batch are distinct, because the stride is coprime to the number of
+            // keys.
             let key = ((batch * OPS_PER_TXN + at) * 4_409 + batch / 3) % KEYS;
             let value = vec![b'v'; VALUE_BYTES + (key % 128) as usize];
             let put = pb::PutRequest {

@@ -1,4 +1,5 @@
-//! The archive in a real S3 server on loopback, with static keys: the `weed` that `WEED` names.
+//! Tests the archive against a real S3 server on loopback, with static credentials. `WEED` holds
+//! the path of the server's binary, `weed`.
 
 use std::fs;
 use std::process::{Child, Command, Stdio};
@@ -42,8 +43,8 @@ impl Server {
         for part in ["master", "volume", "filer", "s3"] {
             weed.arg(format!("-{part}.port.grpc={}", free_port()));
         }
-        let (process, endpoint) =
-            (weed.spawn().expect("it runs"), format!("http://127.0.0.1:{port}"));
+        let process = weed.spawn().expect("the S3 server starts");
+        let endpoint = format!("http://127.0.0.1:{port}");
         let server = Self { process, endpoint, _folder: folder };
         server.put("archive", "").await;
         server.put("archive/unrelated", "the first object allocates the volumes").await;
@@ -90,7 +91,7 @@ fn sha256(text: &str) -> String {
     hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
 }
 
-/// Lets the load go on for two intervals.
+/// Lets the load run for two upload intervals.
 async fn two_intervals(load: &Load) {
     let began = Instant::now();
     while began.elapsed() < 2 * UPLOAD_INTERVAL {
@@ -98,7 +99,7 @@ async fn two_intervals(load: &Load) {
     }
 }
 
-pub async fn loss_of_all_disks_costs_at_most_two_intervals() {
+pub async fn loss_of_all_disks_loses_at_most_two_upload_intervals_of_writes() {
     despite_stalls(async || {
         let server = Server::start().await;
         let mut cluster = Cluster::start(server.options()).await;
@@ -138,7 +139,7 @@ pub async fn loss_of_all_disks_costs_at_most_two_intervals() {
     .await;
 }
 
-/// The story with which `docs/archive.md` begins.
+/// Runs the example at the start of `docs/archive.md`.
 pub async fn deleted_prefix_is_found_and_undone_under_load() {
     let server = Server::start().await;
     let mut cluster = Cluster::start(server.options()).await;
@@ -191,7 +192,7 @@ pub async fn deleted_prefix_is_found_and_undone_under_load() {
     assert_eq!(is_below, [true; 19], "{log}");
 }
 
-pub async fn etcd_starts_from_the_second_before_a_deletion() {
+pub async fn etcd_starts_from_archived_state_before_a_deletion() {
     let server = Server::start().await;
     let mut cluster = Cluster::start(server.options()).await;
     let (before, revision) = delete_a_prefix(&mut cluster).await;

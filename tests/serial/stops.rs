@@ -1,19 +1,19 @@
-//! Planned stops: the hand-over, the grace period, and the lines in the log.
+//! Planned stops: the leadership transfer, the grace period, and the log lines.
 
 use std::time::{Duration, Instant};
 
 use harness::steps::logs::{lines, logged};
 use harness::{Cluster, Load, Options, TIMEOUT, despite_stalls, http, in_time};
 
-/// A hand-over takes milliseconds; without one, an election timeout would pass. The limit has a
-/// margin for busy machines.
+/// The longest allowed time without a write. A leadership transfer takes milliseconds, and the rest
+/// is margin for a busy machine. Without a transfer, a whole election timeout would pass.
 const GAP_MAX: Duration = Duration::from_secs(2);
 
 /// Bounds a stop with a grace period of 1 s. A stop that waited for a pending write would last
 /// until the request timeout of 7 s.
 const SHORT_STOP_MAX: Duration = Duration::from_secs(4);
 
-pub async fn start_and_planned_stop_take_few_lines() {
+pub async fn start_and_planned_stop_log_few_lines() {
     despite_stalls(async || {
         let mut cluster = Cluster::start(Options::default().patient()).await;
         let old = cluster.settled().await.id;
@@ -25,11 +25,11 @@ pub async fn start_and_planned_stop_take_few_lines() {
         let new = cluster.settled().await;
         let line = format!("node{} is the leader (term {})", new.id, new.term);
         for id in cluster.others(old) {
-            let told = logged(&mut cluster, id, &[&line]).await;
+            let leader_line = logged(&mut cluster, id, &[&line]).await;
             let cause = format!(": node{old} handed over; writes resumed after ");
-            // Up to six for the start, and three for the failover.
+            // Allow six INFO lines for the start, and three for the failover.
             if lines(&mut cluster, id, &["INFO"]).len() > 9
-                || told.contains(&cause) != (id == new.id)
+                || leader_line.contains(&cause) != (id == new.id)
             {
                 return Err(cluster.member(id).log());
             }
@@ -39,34 +39,34 @@ pub async fn start_and_planned_stop_take_few_lines() {
     .await;
 }
 
-pub async fn stopped_leader_hands_over_without_election_timeout() {
+pub async fn stopped_leader_transfers_leadership_without_election_timeout() {
     despite_stalls(stop_three_leaders).await;
 }
 
 async fn stop_three_leaders() -> Result<(), String> {
-    // With these long timeouts, only a hand-over can elect a leader in time.
+    // With these long timeouts, only a leadership transfer can elect a leader in time.
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let traffic = Load::start(cluster.clients());
     let mut wrong: Vec<String> = Vec::new();
-    let mut hold = |holds: bool, otherwise: String| wrong.extend((!holds).then_some(otherwise));
+    let mut check = |holds: bool, otherwise: String| wrong.extend((!holds).then_some(otherwise));
     for _ in 0..3 {
         traffic.acknowledged(100).await;
         let old = cluster.settled().await;
         let start = Instant::now();
         cluster.stop(old.id).await;
         let took = start.elapsed();
-        hold(took < Duration::from_secs(5), format!("the stop took {took:?}"));
+        check(took < Duration::from_secs(5), format!("the stop took {took:?}"));
         let new = cluster.settled().await;
-        hold(new.term == old.term + 1, format!("more than one election, {old:?} to {new:?}"));
+        check(new.term == old.term + 1, format!("more than one election, {old:?} to {new:?}"));
         traffic.acknowledged(100).await;
         cluster.restart(old.id);
         let still = cluster.settled().await;
-        hold(still == new, format!("the return caused an election, {new:?} to {still:?}"));
+        check(still == new, format!("the restart caused an election, {new:?} to {still:?}"));
     }
     let outcome = traffic.stop().await;
     let gap = outcome.history.longest_gap();
     outcome.judge(&mut cluster).await;
-    hold(gap < GAP_MAX, format!("no write was acknowledged for {gap:?}"));
+    check(gap < GAP_MAX, format!("no write was acknowledged for {gap:?}"));
     cluster.with_logs(if wrong.is_empty() { Ok(()) } else { Err(wrong.join("; ")) })
 }
 
@@ -90,7 +90,7 @@ pub async fn member_without_quorum_stops_within_grace_period() {
         let start = Instant::now();
         cluster.stop(lead).await;
         let took = start.elapsed();
-        // The code of the error is not the member's: the client derives it from the disconnection.
+        // Do not check the error code: the client library derives it from the broken connection.
         write.await.expect("no panic").expect_err("no quorum could acknowledge the write");
         let is_timely = took < SHORT_STOP_MAX;
         cluster.with_logs(is_timely.then_some(()).ok_or(format!("the stop took {took:?}")))
