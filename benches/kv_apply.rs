@@ -57,14 +57,14 @@ fn bench(random: bool) {
     println!("  {:28} {micros:8} us", "compaction step of 1000");
 }
 
-/// A machine fed with encoded commands, as from the log.
+/// A state machine that is fed encoded commands, as they come from the log.
 struct Log {
     machine: Machine,
     index: u64,
 }
 
 impl Log {
-    /// Applies `count` commands and prints what decoding and applying one takes.
+    /// Applies `count` commands, and prints the mean time to decode and apply one.
     fn run(&mut self, name: &str, count: u64, command: impl Fn(u64) -> Command) {
         let mut taken = Duration::ZERO;
         for chunk in (0..count).step_by(10_000) {
@@ -89,7 +89,7 @@ fn key(n: u64, random: bool) -> Bytes {
     Bytes::from(format!("{n:016x}"))
 }
 
-/// What the process holds in memory, from the kernel; 0 where it does not say.
+/// The resident memory of this process, or 0 if `/proc` is not available.
 fn resident_bytes() -> u64 {
     const PAGE_BYTES: u64 = 4096;
     let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();

@@ -68,7 +68,7 @@ fn reads(store: &Store) {
         let requests: Vec<RangeRequest> = (0..count).map(|n| request(n * 7919 % KEYS)).collect();
         let begin = Instant::now();
         for request in &requests {
-            store.range(request).expect("the revision is there");
+            store.range(request).expect("the revision exists");
         }
         println!("{name:32} {:10.1} us", begin.elapsed().as_secs_f64() * 1e6 / count as f64);
     }
@@ -80,7 +80,7 @@ fn scan(store: &Store) {
         range_end: Bytes::from_static(b"\0"),
         ..RangeRequest::default()
     };
-    let mut scan = RangeScan::new(all, store).expect("now is always there");
+    let mut scan = RangeScan::new(all, store).expect("the current revision exists");
     let mut longest = Duration::ZERO;
     loop {
         let begin = Instant::now();
@@ -95,7 +95,7 @@ fn scan(store: &Store) {
 
 fn snapshot(store: &Store) {
     let begin = Instant::now();
-    store.hash(0).expect("now is always there");
+    store.hash(0).expect("the current revision exists");
     println!("{:32} {:10.1} ms", "hash", begin.elapsed().as_secs_f64() * 1e3);
     let begin = Instant::now();
     let mut cursor = SnapshotCursor::new(store);

@@ -37,7 +37,7 @@ fn main() {
             cluster.nodes[0].propose(proposals.collect());
             cluster.settle();
         }
-        assert!(cluster.applied > sequence * 3, "all applied everything, and a no-op");
+        assert!(cluster.applied > sequence * 3, "all members apply all proposals and a no-op");
         let what = format!("propose to applied, {batch} at a time");
         report(&what, sequence, started, cluster.messages - before);
     }

@@ -33,7 +33,7 @@ fn main() {
             let dir = root.join(format!("{batch}-{round}"));
             let mut log = Ours { wal: open(&dir, &mut |_| {}), last: 0 };
             let mut file = Plain::create(&dir);
-            // One of each in turn: both meet the same neighbours.
+            // Alternate between the two logs, so that other load on the disk affects both equally.
             for _ in 0..syncs {
                 ours.push(log.append(batch));
                 plain.push(file.append(batch));
@@ -67,15 +67,15 @@ impl Ours {
         let entries = entries(self.last, batch);
         self.last += batch as u64;
         let began = Instant::now();
-        self.wal.append(hard_state(self.last), None, &entries).expect("the disk takes it");
-        self.wal.sync().expect("the disk takes it");
+        self.wal.append(hard_state(self.last), None, &entries).expect("the disk write succeeds");
+        self.wal.sync().expect("the disk write succeeds");
         let elapsed = began.elapsed();
         provide_spare(&mut self.wal);
         elapsed
     }
 }
 
-/// No checksum, no frame, no room made ahead: only what a log cannot do without.
+/// The baseline: a minimal log without checksums, framing or preallocation.
 struct Plain {
     file: File,
     end_bytes: u64,
@@ -90,8 +90,8 @@ impl Plain {
     fn append(&mut self, batch: usize) -> Duration {
         let group = vec![0xa5; batch * (ENTRY_BYTES + 38) + 96];
         let began = Instant::now();
-        self.file.write_all_at(&group, self.end_bytes).expect("the disk takes it");
-        self.file.sync_data().expect("the disk takes it");
+        self.file.write_all_at(&group, self.end_bytes).expect("the disk write succeeds");
+        self.file.sync_data().expect("the disk write succeeds");
         self.end_bytes += group.len() as u64;
         began.elapsed()
     }
@@ -105,14 +105,14 @@ fn replay(dir: &Path) {
         let entries = entries(last, 64);
         last += 64;
         let began = Instant::now();
-        wal.append(hard_state(last), None, &entries).expect("the disk takes it");
+        wal.append(hard_state(last), None, &entries).expect("the disk write succeeds");
         slowest_roll = slowest_roll.max(began.elapsed());
         if last % (64 * 64) == 0 {
-            wal.sync().expect("the disk takes it");
+            wal.sync().expect("the disk write succeeds");
             provide_spare(&mut wal);
         }
     }
-    wal.sync().expect("the disk takes it");
+    wal.sync().expect("the disk write succeeds");
     drop(wal);
     let (mut count, mut bytes) = (0_u64, 0);
     let began = Instant::now();
@@ -145,7 +145,7 @@ fn open(dir: &Path, visit: &mut dyn FnMut(Record)) -> Wal<RealDisk> {
     data.expect("the log is whole").wal
 }
 
-/// On this thread, between the measurements: what the node does on another.
+/// Prepares the next segment, outside the measured time. A real node does this on another thread.
 fn provide_spare(wal: &mut Wal<RealDisk>) {
     if let Some(job) = wal.spare_job() {
         wal.add_spare(job.run().expect("the disk has room for a segment"));

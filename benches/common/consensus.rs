@@ -8,7 +8,7 @@ use raft_node::raft::{
 
 /// The members, of which the first leads.
 pub struct Cluster {
-    /// Member 1 is the first.
+    /// The nodes, in the order of their ids.
     pub nodes: Vec<RaftNode>,
     /// Entries applied by all members together.
     pub applied: u64,
@@ -59,11 +59,11 @@ impl Cluster {
         let mut cluster = Self { nodes, applied: 0, reads: 0, messages: 0 };
         cluster.nodes[0].campaign();
         cluster.settle();
-        assert!(cluster.nodes[0].role() == Role::Leader, "nothing stood in its way");
+        assert!(cluster.nodes[0].role() == Role::Leader, "the only candidate must win");
         cluster
     }
 
-    /// Executes what the nodes return until they return nothing.
+    /// Processes the nodes' output until no node has work left.
     pub fn settle(&mut self) {
         let mut quiet = false;
         while !quiet {
