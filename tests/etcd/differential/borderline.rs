@@ -5,8 +5,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::json;
 
-/// Bytes of values: one that just fits into a request, one that does not, and one longer than any
-/// message.
+/// Three value sizes: just within the request limit, just over it, and over the gRPC message limit.
 const VALUE_BYTES: [usize; 3] = [1_572_000, 1_572_864, 2_200_000];
 
 /// As many operations as a transaction may have, and one more.

@@ -9,9 +9,9 @@ use serde_json::Value;
 pub struct Difference {
     /// The part that differs.
     pub what: &'static str,
-    /// etcd's.
+    /// That part in etcd's response.
     pub theirs: String,
-    /// Ours.
+    /// That part in raft-node's response.
     pub ours: String,
 }
 
@@ -47,33 +47,34 @@ pub fn comparable(path: &str, body: &str) -> Vec<Value> {
     let values = serde_json::Deserializer::from_str(body).into_iter::<Value>();
     let values: Result<Vec<Value>, _> = values.collect();
     let Ok(values) = values else { return vec![Value::from(body.trim_end())] };
-    values.into_iter().map(|value| allowed(path, value)).collect()
+    values.into_iter().map(|value| normalise(path, value)).collect()
 }
 
-fn allowed(path: &str, mut value: Value) -> Value {
-    neutral(&mut value);
-    // A stream that fails at once: etcd says so in a line of the stream.
+fn normalise(path: &str, mut value: Value) -> Value {
+    mask_ids(&mut value);
+    // If a stream fails at once, etcd wraps the error in a line of the stream. Unwrap it.
     if value["error"].is_object() {
         value = value["error"].take();
     }
     let Some(object) = value.as_object_mut() else { return value };
     if object.contains_key("code") {
-        // etcd 3.5 has the message in two fields; 3.6, whose format we follow, in one.
+        // Ignore `error`, where etcd 3.5 repeats the message. raft-node omits it, as etcd 3.6 does.
         object.remove("error");
-        // The text of a parser error depends on the parser.
-        if object["code"] == 3 && is_of_parser(&object["message"]) {
+        // Mask the text of a parse error, because the servers use different JSON parsers.
+        if object["code"] == 3 && is_parse_error(&object["message"]) {
             object.insert("message".to_owned(), Value::from("not understood"));
         }
     }
     if path == "lease/timetolive" || path == "kv/lease/timetolive" {
-        // A second may pass between two servers.
+        // Mask the remaining TTL, because a second may pass between the two requests.
         let remaining = object.get("TTL").and_then(Value::as_str).map(str::to_owned);
         if remaining.is_some_and(|ttl| ttl != "-1") {
             object.insert("TTL".to_owned(), Value::from("some"));
         }
     }
     for list in ["leases", "keys", "perm"] {
-        // These lists are in hash map order, and permissions on one key in insertion order.
+        // Sort these lists, because their order depends on a hash map or, for the permissions on
+        // one key, on the order of insertion.
         if let Some(Value::Array(rows)) = object.get_mut(list) {
             rows.sort_by_key(ToString::to_string);
         }
@@ -82,21 +83,21 @@ fn allowed(path: &str, mut value: Value) -> Value {
 }
 
 /// Masks ids and terms, which differ between clusters.
-fn neutral(value: &mut Value) {
+fn mask_ids(value: &mut Value) {
     match value {
         Value::Object(fields) => {
             if let Some(Value::Object(header)) = fields.get_mut("header") {
-                for own in ["cluster_id", "member_id", "raft_term"] {
-                    header.remove(own);
+                for field in ["cluster_id", "member_id", "raft_term"] {
+                    header.remove(field);
                 }
             }
-            fields.values_mut().for_each(neutral);
+            fields.values_mut().for_each(mask_ids);
         }
-        Value::Array(values) => values.iter_mut().for_each(neutral),
+        Value::Array(values) => values.iter_mut().for_each(mask_ids),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
 }
 
-fn is_of_parser(message: &Value) -> bool {
+fn is_parse_error(message: &Value) -> bool {
     message.as_str().is_some_and(|message| !message.starts_with("etcdserver: "))
 }

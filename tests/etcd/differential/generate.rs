@@ -1,4 +1,4 @@
-//! Random requests that have effects on each other.
+//! Random requests. They share a few keys and leases, so that they affect each other.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 const KEYS: [&str; 9] = ["a", "ab", "b", "b/1", "b/2", "c", "d", "\0", "z\u{ff}"];
 const VALUES: [&str; 5] = ["", "v", "w", "10", "9"];
 const LEASES: [i64; 4] = [7, 8, 9, -3];
-/// Long enough that none expires.
+/// The minimum TTL, long enough that no lease expires during a test.
 const TTL_S_MIN: i64 = 10_000;
 
 /// Generates requests from a seed and from earlier responses.
@@ -51,7 +51,7 @@ impl Generator {
         }
     }
 
-    /// A number below `bound`, signed as numbers are on the wire.
+    /// A random `i64` in `0..bound`.
     fn small(&mut self, bound: i64) -> i64 {
         self.rng.random_range(0..bound)
     }
@@ -84,11 +84,11 @@ impl Generator {
 
     fn number(&mut self) -> Value {
         let number = self.small(4);
-        // Both forms are valid.
+        // The gateway accepts an integer as a JSON number or as a string.
         if self.chance(2) { number.into() } else { number.to_string().into() }
     }
 
-    /// Sets `name` in `fields` sometimes.
+    /// Sets `name` in `fields` with a probability of 1/`one_in`.
     fn sometimes(
         &mut self,
         fields: &mut Map<String, Value>,
@@ -154,8 +154,8 @@ impl Generator {
         fields.into()
     }
 
-    /// A deletion with an upper end. etcd overlooks a put within an open-ended one
-    /// (docs/compatibility.md).
+    /// A deletion whose range has an upper bound. In a transaction, etcd does not detect that a put
+    /// overlaps an unbounded deletion (`docs/compatibility.md`).
     fn bounded_delete(&mut self) -> Value {
         loop {
             let delete = self.delete();

@@ -45,21 +45,21 @@ impl Pair {
     /// Sends a request to both. Returns etcd's response, and any difference that is not allowed.
     async fn ask(&mut self, path: &str, body: &str) -> (Answer, Option<Difference>) {
         self.sent.push((path.to_owned(), body.to_owned()));
-        let theirs = self.theirs.post(path, body).await;
+        let etcd_answer = self.theirs.post(path, body).await;
         let ours = self.ours.post(path, body).await;
-        let difference = compare::differ(path, &theirs, &ours);
-        (theirs, difference)
+        let difference = compare::differ(path, &etcd_answer, &ours);
+        (etcd_answer, difference)
     }
 
     /// Like `ask`, but fails the test on a difference.
     async fn send(&mut self, path: &str, body: &str) -> Answer {
-        let (theirs, difference) = self.ask(path, body).await;
+        let (etcd_answer, difference) = self.ask(path, body).await;
         if let Some(difference) = difference {
             let before = self.sent.iter().rev().take(12).rev();
             let before: Vec<_> = before.map(|(path, body)| format!("{path} {body}")).collect();
             panic!("{difference}\nafter:\n{}", before.join("\n"));
         }
-        theirs
+        etcd_answer
     }
 
     async fn revision(&mut self) -> i64 {

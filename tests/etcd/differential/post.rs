@@ -10,7 +10,7 @@ const JSON: &str = "Content-Type: application/json\r\n";
 pub struct Gateway {
     addr: String,
     connection: Connection,
-    /// Sent with each call.
+    /// The auth token to send with each call.
     pub token: Option<String>,
 }
 
@@ -26,7 +26,8 @@ impl Gateway {
             self.connection = Connection::open(&self.addr).await.expect("the server listens");
         }
         let token = self.token.as_ref().map(|token| format!("Authorization: {token}\r\n"));
-        let (path, headers) = (format!("/v3/{path}"), token.unwrap_or_default() + JSON);
+        let path = format!("/v3/{path}");
+        let headers = token.unwrap_or_default() + JSON;
         match timeout(TIMEOUT, self.connection.request("POST", &path, &headers, body)).await {
             Ok(Ok(answer)) => answer,
             failure => panic!("no response to {path} {body}: {failure:?}"),

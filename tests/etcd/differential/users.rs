@@ -1,8 +1,11 @@
-//! Users, roles and permissions that change continuously, and requests of all users in between.
+//! Compares the requests of several users while users, roles and permissions keep changing.
 //!
-//! Not compared: `Maintenance`, whose refusals have other texts in etcd 3.5 than in 3.6;
-//! `AuthStatus`, which only administrators may call in 3.5; the role `root`, which has a permission
-//! since 3.6; watches that lose their permission, which are cancelled here.
+//! These are not compared:
+//!
+//! - `Maintenance`, whose refusals have other texts in etcd 3.5 than in 3.6;
+//! - `AuthStatus`, which only administrators may call in 3.5;
+//! - the role `root`, which has a permission since 3.6;
+//! - watches that lose their permission, which raft-node cancels.
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -88,7 +91,7 @@ impl Users {
         [pair.theirs.token, pair.ours.token] = tokens;
     }
 
-    /// A user, no user, or a client with a bad token.
+    /// Picks a random identity for the next requests: a user, no user, or an invalid token.
     fn become_anybody(&mut self, pair: &mut Pair) {
         match self.below(10) {
             0 => Self::become_user(pair, None),
@@ -140,7 +143,8 @@ impl Users {
             let root = self.logins.iter().find(|login| login.user == "root").cloned();
             Self::become_user(pair, root.as_ref());
         }
-        let (place, role) = (1 + self.below(USERS.len() - 1), self.one_of(&ROLES));
+        let place = 1 + self.below(USERS.len() - 1);
+        let role = self.one_of(&ROLES);
         let user = USERS[place];
         let (path, body) = match self.below(20) {
             0 => ("auth/user/add", json!({"name": user, "password": self.passwords[place]})),

@@ -1,4 +1,4 @@
-//! Watches over the history that both servers have: the same events, in the same order.
+//! Checks that watches on both servers deliver the same events in the same order.
 
 use harness::http::Exchange;
 use serde_json::{Value, json};
@@ -6,11 +6,11 @@ use serde_json::{Value, json};
 use crate::Pair;
 use crate::generate::Generator;
 
-/// Watches that are compared after each history.
+/// The number of watches that are compared after each history.
 const WATCHES: usize = 40;
 
-/// Opens watches with random options on both servers, ends the history with a change that all of
-/// them see, and compares what each is sent up to that.
+/// Opens watches with random options on both servers, writes an end marker, and compares the events
+/// that the watches receive before that marker.
 pub async fn compare_history(pair: &mut Pair, generator: &mut Generator) {
     let mut opened = Vec::new();
     for _ in 0..WATCHES {
@@ -33,7 +33,7 @@ pub async fn compare_history(pair: &mut Pair, generator: &mut Generator) {
         }
         opened.push((request, both));
     }
-    // Each watch sees one of the puts at least, unless it sees nothing.
+    // Write every key as the end marker, so that each watch that matches any key gets an event.
     let revision = pair.revision().await;
     for key in ["a", "ab", "b", "b/1", "b/2", "c", "d", "\0", "z\u{ff}"] {
         let key = base64::Engine::encode(&base64::prelude::BASE64_STANDARD, key);
@@ -42,12 +42,11 @@ pub async fn compare_history(pair: &mut Pair, generator: &mut Generator) {
     for (request, [theirs, ours]) in &mut opened {
         let theirs = seen(theirs, revision).await;
         let ours = seen(ours, revision).await;
-        assert_eq!(theirs, ours, "a watch is sent something else: {request}");
+        assert_eq!(theirs, ours, "the watches got different events: {request}");
     }
 }
 
-/// The first answer, and all events up to the first above `revision`, or up to the end of the
-/// watch.
+/// Returns the watch's `created` response, and its events up to `revision` or its cancellation.
 async fn seen(watch: &mut Exchange, revision: i64) -> (Value, Vec<Value>) {
     let mut first = None;
     let mut events = Vec::new();
