@@ -18,17 +18,18 @@ use crate::{Fallible, ensure, until};
 const SHARED_FLAGS: [&str; 3] =
     ["--heartbeat-interval=50", "--election-timeout=500", "--bcrypt-cost=4"];
 
-/// Members are named by their position in `hosts`, which a removal changes.
+/// The cluster of one history. Methods identify a member by its index in `hosts`, which changes
+/// when an earlier host is removed.
 pub struct Cluster {
     pub hosts: Vec<Host>,
-    /// Whether a start runs the replacement.
+    /// Whether members are started with raft-node instead of etcd.
     pub is_migrated: bool,
     has_wal_dir: bool,
     etcd: PathBuf,
     etcd_flags: [String; 3],
     hosts_made: usize,
     partition: watch::Sender<Option<Isolated>>,
-    /// Last, so that it outlives the processes.
+    /// The directory of all hosts. It is the last field, so that it is dropped after the processes.
     root: TempDir,
 }
 
@@ -42,7 +43,7 @@ impl Cluster {
             etcd_flags: [
                 format!("--snapshot-count={}", plan.snapshot_count),
                 format!("--backend-batch-interval={}", plan.batch_interval),
-                // The check would delay each change of members by five seconds.
+                // etcd's strict check would delay each membership change by five seconds.
                 "--strict-reconfig-check=false".to_owned(),
             ],
             hosts_made: 0,
@@ -55,7 +56,7 @@ impl Cluster {
         cluster.restart(&cluster.voters(), &["--initial-cluster-state=new"]).await?;
         let listed = until("the members", async || cluster.root().await?.members().await).await?;
         for host in &mut cluster.hosts {
-            host.id = listed.iter().find(|one| one.name == host.name).ok_or("not listed")?.id;
+            host.id = listed.iter().find(|member| member.name == host.name).ok_or("not listed")?.id;
         }
         Ok(cluster)
     }
@@ -86,14 +87,14 @@ impl Cluster {
         self.select(|host| host.is_started() && Some(host.id) != isolated)
     }
 
-    /// Cuts off one member, or none.
+    /// Partitions the member `at` from the others. `None` heals the partition.
     pub fn isolate(&self, at: Option<usize>) {
         let isolated =
             |host: &Host| Isolated { id: host.id, listen_addr: host.listen_addr.clone() };
         self.partition.send_replace(at.map(|at| isolated(&self.hosts[at])));
     }
 
-    /// The command line of the member `at`, whose `--initial-cluster` lists the `first` hosts.
+    /// The command line of the member `at`. Its `--initial-cluster` lists `hosts[..first]`.
     fn command(&self, at: usize, is_migrated: bool, first: usize) -> Command {
         let mut command = Command::new(&self.etcd);
         if is_migrated {
@@ -107,13 +108,14 @@ impl Cluster {
         command.args(SHARED_FLAGS).args(["--initial-cluster-state=existing", "--initial-cluster"]);
         command.arg(entries);
         if self.has_wal_dir {
-            // Outside `member`, and part of every copy.
+            // Put the WAL outside `member`, but inside the data directory, so that copies include
+            // it.
             command.arg("--wal-dir").arg(self.hosts[at].data_dir.join("log"));
         }
         command
     }
 
-    /// Starts etcd, or its replacement after the swap. `flags` take precedence over the usual ones.
+    /// Starts etcd, or raft-node after the migration. `flags` override the usual flags.
     pub fn start_member(&mut self, at: usize, flags: &[&str]) {
         let mut command = self.command(at, self.is_migrated, self.hosts.len());
         command.args(flags);
@@ -125,17 +127,18 @@ impl Cluster {
         self.hosts[at].start(command);
     }
 
-    /// As in a cluster that kubeadm has grown, the member's list ends with itself.
+    /// Starts a member whose `--initial-cluster` lists only the earlier members and itself, as in a
+    /// cluster that kubeadm has grown.
     pub fn start_grown(&mut self, at: usize) {
         let command = self.command(at, self.is_migrated, at + 1);
         self.hosts[at].start(command);
     }
 
-    /// Takes the way back with such a list, and returns the report.
+    /// Rolls a member back with `--revert` and the flags of `start_grown`. Returns the report.
     pub fn revert(&self, at: usize, backup: Option<&Path>) -> String {
         let mut command = self.command(at, true, at + 1);
         self.hosts[at].add_flags(&mut command);
-        let output = command.arg("--revert").args(backup).output().expect("it runs");
+        let output = command.arg("--revert").args(backup).output().expect("the command runs");
         let report = String::from_utf8_lossy(&output.stdout).into_owned();
         assert!(output.status.success(), "{}: {report}", self.hosts[at].name);
         report
@@ -149,11 +152,12 @@ impl Cluster {
         }
         until("the members to serve", async || {
             for &at in members {
-                // A new member exits if the one that it asks does not know it yet.
+                // Restart a member that has exited. A new member exits if the peer that it contacts
+                // has not applied its addition yet.
                 if self.hosts[at].exit_status().is_some() {
-                    let last_words = log_tail(&self.hosts[at].log_file, 25);
+                    let tail = log_tail(&self.hosts[at].log_file, 25);
                     self.start_member(at, flags);
-                    return Err(last_words.into());
+                    return Err(tail.into());
                 }
             }
             for at in members {
@@ -179,7 +183,8 @@ impl Cluster {
         self.isolate(None);
     }
 
-    /// Stops the leader last, since it would wait for a successor.
+    /// Stops all members with SIGTERM. The leader is last, since it would otherwise wait for a
+    /// leadership transfer.
     pub async fn stop_all(&mut self) -> Fallible<()> {
         self.settle().await?;
         let leader = self.leader().await?;

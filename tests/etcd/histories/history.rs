@@ -1,4 +1,4 @@
-//! Takes etcd through the steps of a plan. A step fails unless it has seen its effect.
+//! Runs the steps of a plan on a cluster. Each step verifies its own effect.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -84,7 +84,7 @@ impl History {
         self.some_requests().await
     }
 
-    /// Leaves all members down.
+    /// Runs the plan's ending, after which all members are down.
     pub async fn end(&mut self, plan: &Plan) -> Fallible<()> {
         let ending = plan.ending;
         if matches!(ending, Ending::Partitioned | Ending::Lagging) {
@@ -94,7 +94,10 @@ impl History {
         if plan.ends_in_doubt {
             until("a read that fails", async || {
                 let answer = self.cluster.root().await?.send(&write_beside_failing_read()).await;
-                ensure(answer.is_err_and(|why| why.code() == Code::OutOfRange), "it does not")
+                ensure(
+                    answer.is_err_and(|why| why.code() == Code::OutOfRange),
+                    "no OutOfRange error",
+                )
             })
             .await?;
         }
@@ -126,7 +129,8 @@ impl History {
         Ok(())
     }
 
-    /// Ends the history of the replacement. A quorum still runs, and has answered every request.
+    /// Brings the migrated cluster into the state that `rollback` starts from. Afterwards a quorum
+    /// still runs, and has answered every request.
     pub async fn end_migrated(&mut self, rollback: Return) -> Fallible<()> {
         if matches!(rollback, Return::Diverged | Return::Lagging) {
             self.cluster.grow().await?;
@@ -146,7 +150,8 @@ impl History {
             self.cluster.kill(&[at]);
         }
         self.some_requests().await?;
-        // The way back refuses a password at the end of a log.
+        // End with a plain put, because the rollback refuses a log that ends with a password
+        // change.
         self.cluster.surely(plain_put("a/0", 0)).await?;
         self.cluster.settle().await
     }
@@ -174,7 +179,7 @@ impl History {
         self.requests(count, |_| true).await
     }
 
-    /// Makes `count` random requests, and sends those that are wanted.
+    /// Generates `count` random requests, and sends those that `is_wanted` accepts.
     async fn requests(&mut self, count: usize, is_wanted: fn(&Request) -> bool) -> Fallible<()> {
         let (mut root, mut revision) = self.session().await?;
         for _ in 0..count {
@@ -185,8 +190,8 @@ impl History {
                     user = user.or(root.login(name, password).await.ok());
                 }
             }
-            let (is_root, has_doubts) =
-                (user.is_none(), self.has_doubts && !self.cluster.is_migrated);
+            let is_root = user.is_none();
+            let has_doubts = self.has_doubts && !self.cluster.is_migrated;
             let (kind, request) =
                 Generator { rng: &mut self.rng, revision, is_root, has_doubts }.request();
             if !is_wanted(&request) {
@@ -210,7 +215,7 @@ impl History {
         self.cluster.update(at).await
     }
 
-    /// Cuts off a voter, and sends it writes. A leader appends them to its log.
+    /// Partitions a voter, and sends it writes. If it leads, they stay uncommitted in its log.
     async fn isolate(&self, at: usize) -> Fallible<()> {
         let host = &self.cluster.hosts[at];
         self.cluster.settle().await?;
@@ -219,14 +224,20 @@ impl History {
         let writes: Vec<_> = (0..50).map(|number| plain_put("a/0", number)).collect();
         let sent = join_all(writes.iter().map(|write| root.send(write)));
         let answers = tokio::time::timeout(Duration::from_millis(400), sent).await;
-        ensure(!answers.unwrap_or_default().iter().any(Result::is_ok), "the partition leaks")
+        ensure(
+            !answers.unwrap_or_default().iter().any(Result::is_ok),
+            "a write crossed the partition",
+        )
     }
 
     /// Ends the isolation of a member, which must have missed a write.
     async fn heal(&self, at: usize) -> Fallible<()> {
         self.cluster.surely(plain_put("a/0", 100)).await?;
         let (hosts, leader) = (&self.cluster.hosts, self.cluster.leader().await?);
-        ensure(hosts[at].applied().await? < hosts[leader].applied().await?, "the partition leaks")?;
+        ensure(
+            hosts[at].applied().await? < hosts[leader].applied().await?,
+            "a write crossed the partition",
+        )?;
         self.cluster.isolate(None);
         self.cluster.settle().await
     }
@@ -242,19 +253,22 @@ impl History {
 
     async fn snapshot(&mut self) -> Fallible<()> {
         self.cluster.grow().await?;
-        // Of equal logs, that of the lowest id is imported.
+        // Let the lowest id receive the snapshot: if the logs are equal, the import uses that
+        // member.
         let lowest = self.cluster.voters().into_iter().min_by_key(|at| self.cluster.hosts[*at].id);
-        let at = lowest.expect("there are three");
+        let at = lowest.expect("there are three voters");
         let received =
             |cluster: &Cluster| cluster.hosts[at].log().matches("applying snapshot").count();
         self.cluster.lead(at).await?;
         self.isolate(at).await?;
-        let (before, others) = (received(&self.cluster), self.cluster.connected());
+        let before = received(&self.cluster);
+        let others = self.cluster.connected();
         self.cluster.restart(&others, &["--snapshot-count=2"]).await?;
         for number in 0..6 {
             self.cluster.surely(plain_put("b/0", number)).await?;
         }
-        // Only a restart makes etcd 3.4 forget the 5,000 entries before its snapshot.
+        // Restart the others, so that they must send a snapshot. Until a restart, etcd 3.4 keeps
+        // the 5,000 entries before its snapshot.
         self.cluster.settle().await?;
         self.cluster.restart(&others, &[]).await?;
         self.heal(at).await?;
@@ -270,7 +284,7 @@ impl History {
         };
         self.cluster.surely(request).await?;
         self.cluster.settle().await?;
-        ensure(self.session().await?.0.has_token() != was_on, "authentication is as before")
+        ensure(self.session().await?.0.has_token() != was_on, "authentication was not toggled")
     }
 
     async fn alarm(&mut self) -> Fallible<()> {
@@ -312,7 +326,8 @@ impl History {
         for _ in 0..4 {
             sessions.push(self.session().await?.0);
         }
-        let (acknowledged, enough) = (Cell::new(0), self.rng.random_range(10..60));
+        let acknowledged = Cell::new(0);
+        let enough = self.rng.random_range(10..60);
         let write = async |session: &Session| {
             for number in 0.. {
                 session.send(&plain_put("b/3", number)).await?;

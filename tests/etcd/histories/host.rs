@@ -15,7 +15,7 @@ use crate::{Fallible, until};
 pub enum Role {
     Voter,
     Learner,
-    /// A learner after `member update`, which etcd lists as a voter, and gives no vote.
+    /// A learner after `member update`. etcd then lists it as a voter, although it cannot vote.
     Mislisted,
 }
 
@@ -27,7 +27,7 @@ pub struct Host {
     pub data_dir: PathBuf,
     pub client_addr: String,
     pub listen_addr: String,
-    /// One for each peer URL that it has had, since a member that lags knows an earlier one.
+    /// A proxy for each peer URL that the member has had. A lagging peer may still use an old URL.
     proxies: Vec<Proxy>,
     partition: Partition,
     pub log_file: PathBuf,
@@ -61,7 +61,7 @@ impl Host {
     }
 
     pub fn peer_url(&self) -> &str {
-        &self.proxies.last().expect("it begins with one").url
+        &self.proxies.last().expect("a host has at least one proxy").url
     }
 
     pub fn add_flags(&self, command: &mut Command) {
@@ -89,15 +89,15 @@ impl Host {
     }
 
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
-        self.process.as_mut()?.try_wait().expect("it is a child")
+        self.process.as_mut()?.try_wait().expect("the process is our child")
     }
 
     pub fn signal(&mut self, signal: Signal) {
-        // The id of a process that was reaped may be another's by now.
+        // Do not signal a process that has exited: its id may have been reused.
         if self.exit_status().is_none()
             && let Some(process) = &self.process
         {
-            process.signal(signal).expect("it is a child");
+            process.signal(signal).expect("the process is our child");
         }
     }
 
@@ -108,7 +108,10 @@ impl Host {
     pub async fn stop(&mut self) -> Fallible<()> {
         if self.is_started() {
             self.signal(Signal::TERM);
-            until("a member to stop", async || Ok(self.exit_status().ok_or("it runs")?)).await?;
+            until("a member to stop", async || {
+                Ok(self.exit_status().ok_or("it is still running")?)
+            })
+            .await?;
             self.process = None;
         }
         Ok(())
@@ -120,7 +123,8 @@ impl Host {
         String::from_utf8_lossy(&log[self.log_offset..]).into_owned()
     }
 
-    /// Unlike `Status`, metrics need no login, which would add an entry to the log.
+    /// Reads the metric `name`. Unlike the `Status` call, this needs no login, which would add an
+    /// entry to the log.
     pub async fn gauge(&self, name: &str) -> Fallible<u64> {
         let page = http::request(&self.client_addr, "GET", "/metrics").await?.body;
         let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));

@@ -1,9 +1,10 @@
 //! Runs real etcd through random histories, imports its directories, and compares the result with
 //! the same etcd, restarted on a copy.
 //!
-//! A seed determines the `plan` and the `requests` of a `history`, but not their timing. The `migration`
-//! then must give the same `state` as etcd, or be refused for a reason that the plan has provoked.
-//! After more history, the `rollback` must give etcd the state that its replacement had.
+//! A seed determines the `plan` and the `requests` of a `history`, but not their timing. After the
+//! `migration`, raft-node must have the same `state` as etcd, or have refused the import for a
+//! reason that the plan provoked. After more requests, the `rollback` must give etcd the state that
+//! raft-node had.
 //!
 //! `ETCD` names the newest release's binary, and `OLDER_ETCDS` the folder with `etcd-3.4` and
 //! `etcd-3.5.16`, as `.ci/fetch-etcd` fills them. `HISTORY_SEEDS`, such as `0..100`, selects seeds.
@@ -31,10 +32,11 @@ use std::time::{Duration, Instant};
 use history::History;
 use plan::{Plan, STEPS};
 
-/// etcd has bugs of its own, and timeouts. A history that it fails is repeated; a difference never.
+/// The number of attempts for one history. It is retried if etcd itself fails or times out, but
+/// never if the states differ.
 const ATTEMPTS: usize = 3;
 
-/// What a run must have seen, beside every step, if it has a history with all steps.
+/// The events that must occur, in addition to every step, in a run that includes a complete plan.
 const EVENTS: [&str; 8] =
     ["put", "delete", "txn", "compact", "lease", "auth", "rejected", "by a user"];
 
@@ -73,7 +75,7 @@ async fn attempt(etcd: &Path, plan: &Plan) -> Fallible<Tally> {
     }
     Box::pin(history.end(plan)).await.map_err(|why| format!("the ending: {why}"))?;
     Box::pin(migration::compare(&mut history.cluster, plan, &mut history.tally)).await?;
-    Box::pin(rollback::compare(&mut history, plan)).await.expect("the way back");
+    Box::pin(rollback::compare(&mut history, plan)).await.expect("the rollback succeeds");
     Ok(history.tally)
 }
 

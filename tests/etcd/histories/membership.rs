@@ -1,4 +1,4 @@
-//! Changes of members. Each returns once etcd lists its effect.
+//! Membership changes. Each method returns once the member list shows its effect.
 
 use harness::free_port;
 use raft_node::proto::etcdserverpb as pb;
@@ -9,7 +9,7 @@ use crate::requests::{Request, plain_put};
 use crate::{Fallible, ensure, until};
 
 impl Cluster {
-    /// Sends `request` until `effect` finds what it looks for in the list of members.
+    /// Sends `request` until `effect` returns `Some` for the member list.
     async fn change<T>(
         &self,
         request: Request,
@@ -20,7 +20,7 @@ impl Cluster {
             if effect(&root.members().await?).is_none() {
                 root.send(&request).await?;
             }
-            Ok(effect(&root.members().await?).ok_or("it has no effect")?)
+            Ok(effect(&root.members().await?).ok_or("the member list is unchanged")?)
         })
         .await
     }
@@ -31,7 +31,7 @@ impl Cluster {
         let urls = vec![self.hosts[at].peer_url().to_owned()];
         let add =
             pb::MemberAddRequest { peer_ur_ls: urls.clone(), is_learner: role != Role::Voter };
-        let id = |all: &[pb::Member]| Some(all.iter().find(|one| one.peer_ur_ls == urls)?.id);
+        let id = |all: &[pb::Member]| Some(all.iter().find(|member| member.peer_ur_ls == urls)?.id);
         self.hosts[at].id = self.change(Request::MemberAdd(add), id).await?;
         Ok(at)
     }
@@ -53,12 +53,12 @@ impl Cluster {
         }
     }
 
-    /// Leaves a change in the log that etcd has rejected.
+    /// Tries to add a second learner, so that the log holds a membership change that etcd rejected.
     pub async fn add_second_learner(&self) -> Fallible<()> {
         let peer_ur_ls = vec![format!("http://127.0.0.1:{}", free_port())];
         let add = Request::MemberAdd(pb::MemberAddRequest { peer_ur_ls, is_learner: true });
         until("the refusal of a second learner", async || {
-            let status = self.root().await?.send(&add).await.err().ok_or("it is accepted")?;
+            let status = self.root().await?.send(&add).await.err().ok_or("etcd accepted it")?;
             ensure(status.message().contains("too many learner"), status.message())
         })
         .await
@@ -69,14 +69,14 @@ impl Cluster {
         self.join(at).await?;
         let id = self.hosts[at].id;
         let votes = |all: &[pb::Member]| {
-            all.iter().any(|one| one.id == id && !one.is_learner).then_some(())
+            all.iter().any(|member| member.id == id && !member.is_learner).then_some(())
         };
         self.change(Request::MemberPromote(pb::MemberPromoteRequest { id }), votes).await?;
         self.hosts[at].role = Role::Voter;
         self.settle().await
     }
 
-    /// Promotes learners, as kubeadm does, until a voter may fail.
+    /// Adds and promotes learners, as kubeadm does, until there are three voters.
     pub async fn grow(&mut self) -> Fallible<()> {
         while self.voters().len() < 3 {
             self.promote().await?;
@@ -93,22 +93,23 @@ impl Cluster {
         let urls = vec![host.peer_url().to_owned()];
         let update = pb::MemberUpdateRequest { id: host.id, peer_ur_ls: urls.clone() };
         let has_url =
-            |all: &[pb::Member]| all.iter().any(|one| one.peer_ur_ls == urls).then_some(());
+            |all: &[pb::Member]| all.iter().any(|member| member.peer_ur_ls == urls).then_some(());
         self.change(Request::MemberUpdate(update), has_url).await
     }
 
     pub async fn remove(&mut self, at: usize) -> Fallible<()> {
         let voters = self.voters();
         if let Some(&other) = voters.iter().find(|other| **other != at) {
-            // A leader that removes itself may leave the others without the commit index.
+            // Make another voter lead: a leader that removes itself may exit before the others
+            // learn that the removal is committed.
             self.lead(other).await?;
         }
         let id = self.hosts[at].id;
-        let is_gone = |all: &[pb::Member]| all.iter().all(|one| one.id != id).then_some(());
+        let is_gone = |all: &[pb::Member]| all.iter().all(|member| member.id != id).then_some(());
         self.change(Request::MemberRemove(pb::MemberRemoveRequest { id }), is_gone).await?;
         self.hosts.remove(at);
-        // The next entry takes the commit index to disk. Without that index the import waits for
-        // the removed member, as for any voter.
+        // Write one more entry, so that etcd persists the commit index of the removal. Otherwise
+        // the import would count the removed member as a voter, and wait for it.
         self.surely(plain_put("removed", id)).await
     }
 

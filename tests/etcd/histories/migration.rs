@@ -1,6 +1,6 @@
 //! Imports the directories of a cluster that is down, and compares the result with etcd on a copy.
 //!
-//! A fault of the import is a panic. An error means that etcd has failed.
+//! These functions panic if the import is wrong, and return an error if etcd itself has failed.
 
 use std::fs;
 use std::path::PathBuf;
@@ -29,7 +29,7 @@ pub async fn compare(cluster: &mut Cluster, plan: &Plan, tally: &mut Tally) -> F
             check_refusal(cluster, at, plan);
             tally.add("refused at first", 1);
             is_replay_due = false;
-            // The remedy that the refusal names.
+            // Do what the refusal advises: start etcd again, and stop it cleanly.
             cluster.restart(&cluster.with_data(), &[]).await?;
             cluster.stop_all().await?;
             let Verdict::ImportedBy(at) = migrate(cluster).await else { panic!("refused again") };
@@ -37,7 +37,7 @@ pub async fn compare(cluster: &mut Cluster, plan: &Plan, tally: &mut Tally) -> F
         }
     };
     let replayed = replayed_entries(&cluster.hosts[importer].log());
-    ensure(replayed > 0 || !is_replay_due, "the database has all entries")?;
+    ensure(replayed > 0 || !is_replay_due, "etcd left no entries to replay")?;
     tally.add("replayed entries", replayed);
     let ours = Box::pin(imported_state(cluster, importer)).await.expect("the import serves");
     cluster.kill_all();
@@ -51,10 +51,10 @@ pub async fn compare(cluster: &mut Cluster, plan: &Plan, tally: &mut Tally) -> F
     Ok(())
 }
 
-/// Each side is a name and its lines.
+/// Asserts that two states are equal. Each is given as a name and its lines.
 pub fn assert_equal((name, lines): (&str, &[String]), (other, others): (&str, &[String])) {
-    let only_in = |one: &[String], other: &[String]| {
-        one.iter().filter(|line| !other.contains(line)).cloned().collect::<Vec<_>>()
+    let only_in = |side: &[String], other: &[String]| {
+        side.iter().filter(|line| !other.contains(line)).cloned().collect::<Vec<_>>()
     };
     assert!(
         lines == others,
@@ -85,7 +85,7 @@ fn use_directories(cluster: &mut Cluster, directories: Vec<PathBuf>) {
     }
 }
 
-/// Copies the directories, and starts the replacement on the originals.
+/// Copies the directories, and starts raft-node on the originals.
 async fn migrate(cluster: &mut Cluster) -> Verdict {
     let members = cluster.with_data();
     copy_directories(cluster);
@@ -103,17 +103,18 @@ async fn migrate(cluster: &mut Cluster) -> Verdict {
         }
         Err("the members wait".into())
     });
-    verdict.await.expect("all voters are there")
+    verdict.await.expect("the import reaches a verdict")
 }
 
-/// Only a doubtful request is a reason to refuse, so most histories must be imported at once.
+/// Asserts that the plan provoked the refusal, with a request on which etcd's members or releases
+/// differ, and that etcd's files are unchanged.
 fn check_refusal(cluster: &mut Cluster, at: usize, plan: &Plan) {
     let host = &mut cluster.hosts[at];
     assert_eq!(host.exit_status().and_then(|status| status.code()), Some(EXIT_REFUSED));
     let is_in_doubt = plan.has_doubts && host.log().contains("is not in its database yet");
     let is_updated = plan.may_update_a_learner() && host.log().contains("learner that was updated");
     let is_nested = plan.has_alarm() && host.log().contains("nested put");
-    assert!(is_in_doubt || is_updated || is_nested, "no reason");
+    assert!(is_in_doubt || is_updated || is_nested, "the plan does not explain the refusal");
     cluster.kill_all();
     for host in cluster.with_data().into_iter().map(|at| &cluster.hosts[at]) {
         assert!(!host.data_dir.join("raft-node.imported").exists(), "{} has imported", host.name);
@@ -125,7 +126,7 @@ fn check_refusal(cluster: &mut Cluster, at: usize, plan: &Plan) {
 }
 
 fn replayed_entries(log: &str) -> usize {
-    let (_, rest) = log.split_once("unapplied_entries").expect("the import logs them");
+    let (_, rest) = log.split_once("unapplied_entries").expect("the import logs the count");
     let mut numbers = rest.split(|char: char| !char.is_ascii_digit());
     numbers.find_map(|number| number.parse().ok()).expect("a number follows")
 }
@@ -146,15 +147,17 @@ async fn imported_state(cluster: &Cluster, importer: usize) -> Fallible<Vec<Stri
     Ok(lines)
 }
 
-/// The state of etcd on the copies, at the same member: etcd's members can differ.
+/// Starts etcd on the copies, and reads its state. It reads at `importer`, because etcd's members
+/// can differ from each other.
 async fn etcds_state(cluster: &mut Cluster, importer: usize, plan: &Plan) -> Fallible<Vec<String>> {
     let members = cluster.with_data();
     for at in members {
         cluster.hosts[at].data_dir = copy_of(&cluster.hosts[at]);
-        // The next leader decides on unacknowledged writes, so the importer gets a head start. If
-        // its log lacks a committed entry, it gets no majority, and etcd serves that entry.
-        let patient = ["--election-timeout=12000", "--initial-election-tick-advance=false"];
-        let timing = if plan.ending.is_open() && at != importer { &patient[..] } else { &[] };
+        // Give the other members a long election timeout, so that the importer campaigns first: the
+        // next leader's log decides which unacknowledged writes survive. If the importer lacks a
+        // committed entry, it still loses the election, and the comparison fails.
+        let long_timeout = ["--election-timeout=12000", "--initial-election-tick-advance=false"];
+        let timing = if plan.ending.is_open() && at != importer { &long_timeout[..] } else { &[] };
         cluster.start_member(at, &[&["--pre-vote"][..], timing].concat());
     }
     let host = &cluster.hosts[importer];
@@ -169,10 +172,13 @@ async fn etcds_state(cluster: &mut Cluster, importer: usize, plan: &Plan) -> Fal
     Ok(lines)
 }
 
-/// Without the ids, which an import changes.
+/// One line for each member. The ids are omitted, because an import changes them.
 fn describe(members: &[pb::Member]) -> Vec<String> {
-    let line = |one: &pb::Member| {
-        format!("member {:?} at {:?}, learner: {}", one.name, one.peer_ur_ls, one.is_learner)
+    let line = |member: &pb::Member| {
+        format!(
+            "member {:?} at {:?}, learner: {}",
+            member.name, member.peer_ur_ls, member.is_learner
+        )
     };
     let mut lines: Vec<_> = members.iter().map(line).collect();
     lines.sort();

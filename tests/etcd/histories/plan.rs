@@ -1,4 +1,4 @@
-//! What a seed makes etcd go through.
+//! Derives the plan of a history from a seed: etcd's settings, the steps, and the ending.
 
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
@@ -16,14 +16,14 @@ pub enum Step {
     Remove,
     /// A voter is cut off, and gets writes that it cannot commit.
     Partition,
-    /// A leader is cut off, until a snapshot has to replace its log.
+    /// A leader is partitioned until it is so far behind that it needs a snapshot.
     Snapshot,
     /// `kill -9` for one member.
     Crash,
     CrashAll,
     /// Turns authentication on or off.
     Auth,
-    /// The alarm `NOSPACE`, for some requests.
+    /// Raises the `NOSPACE` alarm, sends some requests, and clears the alarm.
     Alarm,
     /// A lease with a key expires.
     Expiry,
@@ -44,7 +44,7 @@ pub const STEPS: [Step; 12] = [
     Step::Expiry,
 ];
 
-/// The moment at which all members end. All but the last are `kill -9`.
+/// The situation in which etcd's members are stopped. All endings except `Sigterm` use `kill -9`.
 #[derive(Clone, Copy, Debug)]
 pub enum Ending {
     UnderLoad,
@@ -68,13 +68,14 @@ const ENDINGS: [Ending; 6] = [
 ];
 
 impl Ending {
-    /// Whether it leaves writes whose fate depends on the next leader.
+    /// Whether this ending leaves unacknowledged writes that the next leader may commit or discard.
     pub fn is_open(self) -> bool {
         matches!(self, Self::UnderLoad | Self::Partitioned)
     }
 }
 
-/// The steps that the replacement takes too. The others need etcd's protocol or its limits.
+/// The steps that can also run after the migration. The other steps depend on etcd's peer protocol
+/// or its limits.
 const LATER_STEPS: [Step; 7] = [
     Step::Promote,
     Step::Update,
@@ -85,14 +86,14 @@ const LATER_STEPS: [Step; 7] = [
     Step::Expiry,
 ];
 
-/// The state from which the members go back to etcd.
+/// The state in which the members are rolled back to etcd.
 #[derive(Clone, Copy, Debug)]
 pub enum Return {
-    /// `kill -9` right after a request, which the members do not know to be committed.
+    /// `kill -9` right after a request, before the members have recorded that it is committed.
     Killed,
-    /// Also, a former leader is down, with writes that it could not commit.
+    /// Like `Killed`, and a former leader is down with writes that it could not commit.
     Diverged,
-    /// Also, a voter is down, and has missed requests.
+    /// Like `Killed`, and a voter is down and has missed requests.
     Lagging,
     Sigterm,
     Backup,
@@ -101,7 +102,7 @@ pub enum Return {
 const RETURNS: [Return; 5] =
     [Return::Diverged, Return::Backup, Return::Killed, Return::Lagging, Return::Sigterm];
 
-/// etcd's default, which no history reaches.
+/// etcd's default `--snapshot-count`. No history is long enough to reach it.
 const NO_SNAPSHOTS: u64 = 100_000;
 
 #[derive(Debug)]
@@ -112,9 +113,10 @@ pub struct Plan {
     pub members: usize,
     /// Whether authentication is on at the start.
     pub has_auth: bool,
-    /// Whether there are requests on whose outcome etcd's members or releases differ.
+    /// Whether the history has doubtful requests: requests whose outcome differs between etcd's
+    /// members or releases.
     pub has_doubts: bool,
-    /// Whether such a request is the last before the ending.
+    /// Whether the last request before the ending has different outcomes at etcd's members.
     pub ends_in_doubt: bool,
     pub snapshot_count: u64,
     /// How long etcd's database may stay behind its log.
@@ -123,13 +125,14 @@ pub struct Plan {
     pub ending: Ending,
     /// Whether the members have `--wal-dir`.
     pub has_wal_dir: bool,
-    /// The steps after the swap.
+    /// The steps after the migration.
     pub later_steps: Vec<Step>,
     pub rollback: Return,
 }
 
 impl Plan {
-    /// Every fifth seed has all steps, and every fourth has doubts. The endings take turns.
+    /// The plan for `seed`. Every fifth seed has all steps, every fourth sets `has_doubts`, and
+    /// consecutive seeds cycle through the endings.
     pub fn of(seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let is_complete = seed.is_multiple_of(5);
@@ -154,12 +157,13 @@ impl Plan {
             later_steps: (0..2)
                 .map(|_| LATER_STEPS[rng.random_range(0..LATER_STEPS.len())])
                 .collect(),
-            // The six seeds of a usual run have each.
+            // With this formula, the six default seeds cover every kind of rollback.
             rollback: RETURNS[(seed + seed / 10) as usize % RETURNS.len()],
         }
     }
 
-    /// Whether the database is certain to lack the end of the log. A snapshot brings it up to date.
+    /// Whether etcd's database certainly lags behind its log at the end. That needs a plan without
+    /// snapshots, because a snapshot brings the database up to date.
     pub fn leaves_entries_to_replay(&self) -> bool {
         matches!(self.ending, Ending::UnderLoad) && self.snapshot_count == NO_SNAPSHOTS
     }
@@ -170,7 +174,8 @@ impl Plan {
         updates || matches!(self.ending, Ending::Lagging)
     }
 
-    /// Whether the log may have a nested put under the alarm, on which etcd's releases differ.
+    /// Whether the plan raises the `NOSPACE` alarm. etcd's releases differ in how they treat a
+    /// nested put during that alarm.
     pub fn has_alarm(&self) -> bool {
         self.steps.iter().any(|step| matches!(step, Step::Alarm))
     }

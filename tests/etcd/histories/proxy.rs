@@ -1,4 +1,4 @@
-//! The address at which the others reach a member, unless one of both is cut off.
+//! A proxy in front of a member's peer port. It drops connections to and from an isolated member.
 //!
 //! All members of etcd dial the same URL, so a link for each pair is not possible. Instead, the
 //! proxy recognises the caller by the header in which etcd names the sender.

@@ -9,7 +9,7 @@ use raft_node::proto::etcdserverpb::request_op::Request as Op;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
-/// Also its password. No random request changes this user.
+/// The administrator's name and password. No random request changes this user.
 pub const ROOT: &str = "root";
 pub const USERS: [&str; 2] = ["ann", "bob"];
 pub const PASSWORDS: [&str; 2] = ["one", "two"];
@@ -17,7 +17,8 @@ const ROLES: [&str; 2] = ["left", "right"];
 
 const KEYS: [&str; 8] = ["a/0", "a/1", "a/2", "a/3", "b/0", "b/1", "b/2", "b/3"];
 const RANGES: [(&str, &str); 4] = [("a/", "a0"), ("b/", "b0"), ("b/1", ""), ("a/2", "b/2")];
-/// One begins like another range, and one is empty.
+/// Permission ranges that only plans with `has_doubts` use. The first has the same start key as a
+/// range in `RANGES`, and the second is empty.
 const DOUBTFUL_RANGES: [(&str, &str); 2] = [("a/", "a/2"), ("b/", "a/")];
 const LEASES: i64 = 3;
 
@@ -49,7 +50,7 @@ pub enum Request {
 }
 
 impl Request {
-    /// Whether etcd 3.5 commits its database after it, so that nothing is left to replay.
+    /// Whether etcd 3.5 commits its database after this request, which leaves no entries to replay.
     pub fn commits_database(&self) -> bool {
         matches!(
             self,
@@ -58,7 +59,8 @@ impl Request {
     }
 }
 
-/// The member at which the client waits rejects this, and the others apply its write.
+/// A transaction with a failing read and a put. The etcd member that serves the client rejects it,
+/// but the other members apply the put.
 pub fn write_beside_failing_read() -> Request {
     let read = pb::RangeRequest { key: "a/1".into(), revision: i64::MAX, ..Default::default() };
     let write = pb::PutRequest { key: "a/1".into(), ..Default::default() };
@@ -117,7 +119,8 @@ impl Generator<'_> {
             38..60 => ("txn", Request::Txn(self.txn(2))),
             60..65 => {
                 let age: i64 = self.rng.random_range(-1..20);
-                let (revision, physical) = ((self.revision - age).max(0), self.rng.random());
+                let revision = (self.revision - age).max(0);
+                let physical = self.rng.random();
                 ("compact", Request::Compact(pb::CompactionRequest { revision, physical }))
             }
             65..73 => {
@@ -146,7 +149,7 @@ impl Generator<'_> {
         (key.into(), end.into())
     }
 
-    /// A lease and the previous value are the `extras`.
+    /// A random put. Only with `extras` may it attach a lease or ask for the previous value.
     fn put(&mut self, extras: bool) -> pb::PutRequest {
         let (ignore_value, ignore_lease) = (self.one_in(10), self.one_in(10));
         let number: u32 = self.rng.random_range(100..1000);
@@ -190,18 +193,19 @@ impl Generator<'_> {
     }
 
     fn op(&mut self, depth: usize) -> pb::RequestOp {
-        // etcd does not always check the permissions for reads, nested transactions and extras.
-        let is_free = self.is_root || self.has_doubts;
+        // Generate reads, nested transactions, leases and `prev_kv` only for root or with
+        // `has_doubts`, because etcd does not always check the permissions for them.
+        let is_unrestricted = self.is_root || self.has_doubts;
         let op = match self.rng.random_range(0..8) {
-            0 if is_free && depth > 1 => Op::RequestTxn(self.txn(depth - 1)),
-            1 if is_free => {
+            0 if is_unrestricted && depth > 1 => Op::RequestTxn(self.txn(depth - 1)),
+            1 if is_unrestricted => {
                 let (key, range_end) = self.key_or_range();
-                // Nor does it always notice that a read fails.
+                // Generate failing reads only with `has_doubts`: etcd does not always detect them.
                 let revision = if self.has_doubts { self.pick(&[0, 1, 1 << 20]) } else { 0 };
                 Op::RequestRange(pb::RangeRequest { key, range_end, revision, ..<_>::default() })
             }
             2 => Op::RequestDeleteRange(self.delete()),
-            _ => Op::RequestPut(self.put(is_free)),
+            _ => Op::RequestPut(self.put(is_unrestricted)),
         };
         pb::RequestOp { request: Some(op) }
     }

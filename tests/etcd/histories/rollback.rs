@@ -1,7 +1,7 @@
-//! Takes the swapped cluster through more history, reverts its directories, and compares etcd on
-//! them with the replacement, restarted on a copy.
+//! Runs more steps on the migrated cluster, and rolls its directories back. Then compares etcd on
+//! those directories with raft-node on a copy from before the rollback.
 //!
-//! A fault of the replacement or of the way back is a panic.
+//! A failure of raft-node or of the rollback fails the test without a retry.
 
 use std::path::PathBuf;
 
@@ -26,7 +26,8 @@ pub async fn compare(history: &mut History, plan: &Plan) -> Fallible<()> {
     history.cluster.surely(Request::LeaseGrant(grant)).await?;
     for step in &plan.later_steps {
         if matches!(step, Step::Update) && history.cluster.voters().len() == 2 {
-            // The replacement changes an address only if the other voters are a quorum.
+            // Add a third voter: raft-node changes an address only if the other voters are a
+            // quorum.
             history.cluster.grow().await?;
         }
         Box::pin(history.take(*step)).await.map_err(|why| format!("{step:?}: {why}"))?;
@@ -59,18 +60,18 @@ pub async fn compare(history: &mut History, plan: &Plan) -> Fallible<()> {
     }
     cluster.is_migrated = true;
     let ours = Box::pin(served(cluster, at)).await?;
-    migration::assert_equal(("the replacement", &ours), ("etcd after the way back", &etcds));
-    tally.add(format!("back: {:?}", plan.rollback), 1);
+    migration::assert_equal(("raft-node", &ours), ("etcd after the rollback", &etcds));
+    tally.add(format!("rollback: {:?}", plan.rollback), 1);
     Ok(())
 }
 
-/// Starts the replacement again, and learns the ids that the import gave the members.
+/// Restarts raft-node, and reads the ids that the import gave the members.
 async fn resume(cluster: &mut Cluster) -> Fallible<()> {
     cluster.is_migrated = true;
     cluster.restart(&cluster.with_data(), &[]).await?;
     let listed = until("the members", async || cluster.root().await?.members().await).await?;
     for host in &mut cluster.hosts {
-        let member = listed.iter().find(|one| one.peer_ur_ls == [host.peer_url()]);
+        let member = listed.iter().find(|member| member.peer_ur_ls == [host.peer_url()]);
         host.id = member.ok_or("a member is not listed")?.id;
         if host.role == Role::Mislisted {
             host.role = Role::Learner;
@@ -91,8 +92,8 @@ async fn save(host: &Host) -> Fallible<PathBuf> {
     Ok(file)
 }
 
-/// Starts all members with the flags of a grown cluster, and returns what the one `at` serves once
-/// all have the same keys.
+/// Starts all members with `start_grown`, waits until they have the same keys, and returns the
+/// state of the member `at`.
 async fn served(cluster: &mut Cluster, at: usize) -> Fallible<Vec<String>> {
     for member in cluster.with_data() {
         cluster.start_grown(member);
@@ -109,14 +110,17 @@ async fn served(cluster: &mut Cluster, at: usize) -> Fallible<Vec<String>> {
     })
     .await?;
     members.sort_by_key(|member| member.id);
-    lines.extend(members.iter().map(|one| {
-        format!("member {:x} {:?} at {:?}: {}", one.id, one.name, one.peer_ur_ls, one.is_learner)
+    lines.extend(members.iter().map(|member| {
+        format!(
+            "member {:x} {:?} at {:?}: {}",
+            member.id, member.name, member.peer_ur_ls, member.is_learner
+        )
     }));
     Ok(lines)
 }
 
 async fn renew_leases(host: &Host) -> Fallible<()> {
-    /// Far more than a slow machine needs between two calls.
+    /// How far the TTL may fall between the renewal and the query, even on a slow machine.
     const SLACK_S: i64 = 120;
     let root = Session::root(host).await?;
     let listed = call!(root, LeaseClient::lease_leases, pb::LeaseLeasesRequest {})?;

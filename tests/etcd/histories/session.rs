@@ -1,4 +1,4 @@
-//! One user's calls to one member, of etcd or of its replacement.
+//! One user's calls to one member, which runs etcd or raft-node.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::Fallible;
 use crate::host::Host;
 use crate::requests::{ROOT, Request};
 
-/// etcd never answers a request that a change of leader has dropped.
+/// The deadline of each call. etcd never answers a request that a change of leader has dropped.
 const DEADLINE: Duration = Duration::from_secs(4);
 
 /// Calls a method of a gRPC client in a session.
@@ -31,7 +31,7 @@ macro_rules! call {
 }
 pub(crate) use call;
 
-/// None while authentication is off.
+/// The auth token to add to each request. `None` while authentication is off.
 #[derive(Clone)]
 pub struct Token(Option<AsciiMetadataValue>);
 
@@ -80,7 +80,7 @@ impl Session {
         InterceptedService::new(self.client.channel(), self.token.clone())
     }
 
-    /// Boxed, because the futures of gRPC calls are large.
+    /// Awaits `call` with the deadline. The future is boxed, because those of gRPC calls are large.
     pub fn timely<'a, T: 'a>(
         &'a self,
         call: impl Future<Output = Result<Response<T>, Status>> + 'a,
@@ -92,7 +92,7 @@ impl Session {
         macro_rules! dispatch {
             ($($variant:ident => $client:ident::$method:ident,)*) => {
                 match request.clone() {
-                    $(Request::$variant(one) => call!(self, $client::$method, one).map(drop),)*
+                    $(Request::$variant(body) => call!(self, $client::$method, body).map(drop),)*
                 }
             };
         }
@@ -123,7 +123,7 @@ impl Session {
         }
     }
 
-    /// Like `send`, for a request that an earlier attempt may have applied.
+    /// Like `send`, but "already exists" counts as success, so that the request can be retried.
     pub async fn surely(&self, request: &Request) -> Fallible<()> {
         match self.send(request).await {
             Err(status) if !status.message().contains("already exists") => Err(status.into()),
@@ -136,7 +136,7 @@ impl Session {
         call!(self, KvClient::range, pb::RangeRequest { revision, ..all_keys() })
     }
 
-    /// All keys that this member has, which may be a learner.
+    /// Reads all keys serializably, which also works at a learner.
     pub async fn local_keys(&self) -> Result<pb::RangeResponse, Status> {
         call!(self, KvClient::range, pb::RangeRequest { serializable: true, ..all_keys() })
     }

@@ -17,7 +17,7 @@ use crate::requests::{PASSWORDS, Request, USERS};
 use crate::session::{Session, call};
 use crate::{Fallible, ensure, until};
 
-/// Reads the state. It turns authentication on, since only a login shows a password.
+/// Reads a member's state. It turns authentication on, because only a login can verify a password.
 pub async fn read(host: &Host) -> Fallible<Vec<String>> {
     read_with(host, true).await
 }
@@ -30,7 +30,7 @@ pub async fn read_present(host: &Host) -> Fallible<Vec<String>> {
 async fn read_with(host: &Host, has_history: bool) -> Fallible<Vec<String>> {
     let had_auth = until("a login", async || {
         Session::root(host).await?.revision().await?;
-        // A member answers a login from its own state, which that read has brought up to date.
+        // Log in again after the linearizable read: the first login may have used stale state.
         Ok(Session::root(host).await?.has_token())
     })
     .await?;
@@ -122,10 +122,12 @@ async fn users(root: &Session) -> Fallible<Vec<String>> {
             call!(root, AuthClient::user_get, pb::AuthUserGetRequest { name: name.clone() })?;
         lines.push(format!("user {name}: {:?}", user.roles));
     }
-    for (name, password) in USERS.into_iter().flat_map(|name| PASSWORDS.map(|one| (name, one))) {
+    for (name, password) in
+        USERS.into_iter().flat_map(|name| PASSWORDS.map(|password| (name, password)))
+    {
         match root.login(name, password).await {
             Ok(_) => lines.push(format!("{name} has the password {password}")),
-            // Both for a wrong password and for a user without one.
+            // This error means a wrong password, or a user without a password.
             Err(status) if status.message().contains("authentication failed") => {}
             Err(status) => return Err(status.into()),
         }
@@ -139,7 +141,7 @@ async fn roles(root: &Session) -> Fallible<Vec<String>> {
     for role in listed.roles {
         let found =
             call!(root, AuthClient::role_get, pb::AuthRoleGetRequest { role: role.clone() })?;
-        // etcd may list a range twice, and then both entries count.
+        // Merge the permissions of a range that etcd lists twice, because both entries apply.
         let mut kinds = BTreeMap::new();
         for permission in &found.perm {
             let range = (&permission.key, &permission.range_end);
