@@ -17,11 +17,11 @@ use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval_at};
 
 const WRITERS: u32 = 10;
-/// Together 500 puts a second.
+/// The interval of each writer. All writers together send 500 puts a second.
 const PUT_INTERVAL: Duration = Duration::from_millis(20);
 const WARM_UP: Duration = Duration::from_secs(1);
 const DURATION: Duration = Duration::from_secs(4);
-/// Each key has 20 watches.
+/// The number of keys. Each has 20 watches.
 const KEYS: usize = 500;
 const STREAMS: usize = 10;
 const WATCHES_PER_STREAM: usize = 1000;
@@ -30,7 +30,7 @@ const DISTANCE: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Case {
     VotersAlone,
-    /// The same again, which shows the noise.
+    /// Repeats `VotersAlone`, to show the measurement noise.
     VotersAgain,
     WatchesAtLeader,
     WatchesAtReplica,
@@ -62,7 +62,7 @@ pub async fn run(rounds: usize, named: &[String]) {
     assert!(cases.len() > named.len(), "name some of {:?}", &CASES[1..]);
     let mut all = vec![Vec::new(); cases.len()];
     for round in 0..rounds {
-        // Each round begins with another case, so that none always follows the same one.
+        // Rotate the order of the cases in each round, to reduce bias from the order.
         for at in (0..cases.len()).map(|at| (at + round) % cases.len()) {
             all[at].push(measure(cases[at]).await);
         }
@@ -72,9 +72,10 @@ pub async fn run(rounds: usize, named: &[String]) {
     println!("case: the leader's CPU time for a put; p99. Medians, and ratios to the first case");
     for (case, measured) in cases.iter().zip(&all) {
         let [cpu, p99] = [0, 1].map(|which| {
-            let ratios = measured.iter().zip(&all[0]).map(|(one, base)| one[which] / base[which]);
-            let ([_, value, _], [least, ratio, most]) =
-                (spread(measured.iter().map(|one| one[which])), spread(ratios));
+            let ratios =
+                measured.iter().zip(&all[0]).map(|(figures, base)| figures[which] / base[which]);
+            let [_, value, _] = spread(measured.iter().map(|figures| figures[which]));
+            let [least, ratio, most] = spread(ratios);
             format!("{value:.0} µs, {ratio:.2} ({least:.2} to {most:.2})")
         });
         println!("{case:?}: {cpu}; {p99}");
@@ -116,7 +117,8 @@ async fn measure(case: Case) -> Figures {
         Case::WatchesAtReplica => watch(&cluster.new_client(4)).await,
         _ => Vec::new(),
     };
-    let (writer, pid) = (cluster.new_client(lead.id), cluster.member(lead.id).pid());
+    let writer = cluster.new_client(lead.id);
+    let pid = cluster.member(lead.id).pid();
     write(&writer, WARM_UP).await;
     if case == Case::FrozenReplica {
         cluster.member(4).freeze();
@@ -131,7 +133,7 @@ async fn measure(case: Case) -> Figures {
     [cpu.as_secs_f64() * 1e6 / latencies.len() as f64, p99.as_secs_f64() * 1e6]
 }
 
-/// The sorted latencies of the puts.
+/// Sends puts for `duration`, and returns their sorted latencies.
 async fn write(client: &Client, duration: Duration) -> Vec<Duration> {
     let began = Instant::now();
     let writers = (0..WRITERS).map(async |writer| {
@@ -174,7 +176,7 @@ async fn watch(client: &Client) -> Vec<JoinHandle<()>> {
     readers
 }
 
-/// Of all threads that the process has now.
+/// The total CPU time of the process's current threads.
 fn cpu_time(pid: u32) -> Duration {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).expect("the process runs").flatten();
     let times = threads.filter_map(|thread| {

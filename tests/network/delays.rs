@@ -14,7 +14,7 @@ const CONTINENT: Duration = Duration::from_millis(40);
 /// The one-way delay across an ocean and beyond.
 const OCEAN: Duration = Duration::from_millis(100);
 
-/// How long the one member is far away.
+/// How long `of_one_member` keeps one member's links slow.
 const FAR_FOR: Duration = Duration::from_secs(3);
 
 /// A round trip of 80 ms: a follower's read takes longer than the shortest election time-out.
@@ -22,7 +22,7 @@ pub async fn of_a_continent() {
     serves_with(CONTINENT).await;
 }
 
-/// A round trip of 200 ms, between the two election time-outs.
+/// A round trip of 200 ms, which is between the minimum and the maximum election timeout.
 pub async fn of_an_ocean() {
     serves_with(OCEAN).await;
 }
@@ -68,13 +68,13 @@ async fn serves_with(delay: Duration) {
     cluster.join(4, &[1, 2, 3], &[]);
     cluster.voters(&[1, 2, 3, 4], lead.id).await;
     println!("{delay:?}: a member that joined votes after {:?}", start.elapsed());
-    tells_how_slow_it_is(&mut cluster, lead.id).await;
+    assert_latency_is_reported(&mut cluster, lead.id).await;
     namespaces.wire.heal();
     cluster.settled().await;
     traffic.stop().await.judge(&mut cluster).await;
 }
 
-/// Every member answers.
+/// Checks that every member serves requests of the kind `asks` without errors.
 async fn answers(cluster: &Cluster, asks: Asks, delay: Duration) -> Result<(), String> {
     let clients = cluster.clients().iter();
     let watched = clients.map(|client| LatencyProbe::watch(client, asks, Duration::from_secs(2)));
@@ -82,7 +82,7 @@ async fn answers(cluster: &Cluster, asks: Asks, delay: Duration) -> Result<(), S
     join_all(watched).await.iter().try_for_each(|seen| seen.served(&trouble))
 }
 
-async fn tells_how_slow_it_is(cluster: &mut Cluster, id: u64) {
+async fn assert_latency_is_reported(cluster: &mut Cluster, id: u64) {
     within(Duration::from_secs(10), "the log to say how slow the links are", async || {
         let log = cluster.member(id).log();
         let says = ["comes near the election time-out", "RAFT_ELECTION_TIMEOUT_MIN_MS"];

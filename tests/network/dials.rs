@@ -1,5 +1,5 @@
-//! A leader that dials all members and that none can dial. Its heartbeats arrive, so requests of
-//! the followers' clients must succeed, and the leases that they keep alive must live on.
+//! The leader can dial its followers, but they cannot dial it. Its heartbeats still arrive, so the
+//! followers must keep serving requests and renewing leases.
 
 use std::time::Duration;
 
@@ -11,11 +11,12 @@ use raft_node::proto::etcdserverpb::lease_client::LeaseClient;
 use crate::namespaces::Namespaces;
 use crate::wire::Cut;
 
-/// Longer than the 3 s after which a silent connection counts as dead, and than the TTL of a lease.
-const HOW_LONG: Duration = Duration::from_secs(5);
+/// The duration of the fault. It exceeds both the lease TTL and the 3 s after which a silent
+/// connection counts as dead.
+const FAULT_DURATION: Duration = Duration::from_secs(5);
 /// The time to live of a lease.
 const TTL_S: i64 = 3;
-/// Clients keep a lease alive three times in that time.
+/// A third of the TTL, the interval at which clients renew a lease.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Connections to the leader are refused.
@@ -40,14 +41,14 @@ async fn followers_serve(name: &str, cut: Cut) -> Result<(), String> {
     let mut leases = Vec::new();
     for client in &followers {
         let lease = grant(client).await;
-        // Ends with the runtime.
+        // This task runs until the test's runtime is dropped.
         tokio::spawn(keep_alive(client.clone(), lease));
         leases.push((client, lease));
     }
     let clients = LatencyProbe::start_all(&followers).await;
     namespaces.wire.change_to(lead.id, |way| way.cut = cut);
-    tokio::time::sleep(HOW_LONG).await;
-    // Before the network heals: a request that waited for that would fail.
+    tokio::time::sleep(FAULT_DURATION).await;
+    // Stop the probes before the network heals, so that a request that the fault blocks fails.
     let mut wrong = Vec::from_iter(latency::all_served(clients, name).await.err());
     namespaces.wire.heal();
     for (client, lease) in leases {
@@ -74,7 +75,7 @@ async fn keep_alive(client: Client, id: i64) {
         let requests = tokio_stream::iter([pb::LeaseKeepAliveRequest { id }]);
         let answer =
             async { leases.lease_keep_alive(requests).await?.into_inner().message().await };
-        // Without an answer, the next one has to do.
+        // Ignore a failure or a timeout: the next keep-alive is the retry.
         let _ = tokio::time::timeout(KEEP_ALIVE_INTERVAL, answer).await;
     }
 }

@@ -14,7 +14,7 @@
 //! With the arguments `replica-costs ROUNDS [CASE…]` it runs the benchmark in [`costs`] instead.
 
 #![allow(dead_code, reason = "the network can do more than each test asks of it")]
-#![allow(clippy::print_stdout, reason = "a test tells what it found")]
+#![allow(clippy::print_stdout, reason = "the tests print their results")]
 
 mod costs;
 mod delays;
@@ -36,27 +36,31 @@ use harness::trials;
 type Test = fn() -> Pin<Box<dyn Future<Output = ()>>>;
 
 const TESTS: [(&str, Test); 13] = [
-    ("injected_delay_and_cut_take_effect", || Box::pin(self_checks::as_told())),
+    ("injected_delay_and_cut_take_effect", || Box::pin(self_checks::delay_and_cut())),
     ("packet_loss_loses_no_write", || Box::pin(self_checks::loss())),
     ("followers_serve_while_the_leader_rejects_connections", || Box::pin(dials::rejected())),
     ("followers_serve_while_dials_to_leader_are_dropped", || Box::pin(dials::silent())),
     ("everything_works_at_a_round_trip_of_80_ms", || Box::pin(delays::of_a_continent())),
     ("everything_works_at_a_round_trip_of_200_ms", || Box::pin(delays::of_an_ocean())),
     ("majority_serves_beside_a_member_on_slow_links", || Box::pin(delays::of_one_member())),
-    ("distant_replica_reads_with_one_round_trip_or_none", || {
+    ("read_at_a_distant_replica_takes_at_most_one_round_trip", || {
         Box::pin(sites::round_trips_of_reads())
     }),
     ("watch_at_a_distant_replica_misses_nothing", || Box::pin(sites::watch_misses_nothing())),
-    ("snapshot_crosses_a_thin_link_to_a_replica", || Box::pin(thin_links::snapshot("replica"))),
-    ("snapshot_crosses_a_thin_link_to_a_voter", || Box::pin(thin_links::snapshot("voter"))),
-    ("log_and_forwarded_write_cross_a_thin_link", || Box::pin(thin_links::log())),
+    ("snapshot_crosses_a_low_bandwidth_link_to_a_replica", || {
+        Box::pin(thin_links::snapshot("replica"))
+    }),
+    ("snapshot_crosses_a_low_bandwidth_link_to_a_voter", || {
+        Box::pin(thin_links::snapshot("voter"))
+    }),
+    ("log_and_forwarded_write_cross_a_low_bandwidth_link", || Box::pin(thin_links::log())),
     ("combined_faults_lose_no_write_and_crash_no_member", || Box::pin(nemesis::everything())),
 ];
 
-/// Set in the process that runs in the namespace.
+/// An environment variable that is set once this program runs in its own namespace.
 const INSIDE: &str = "NETWORK_INSIDE";
 
-/// Moves a process into new namespaces: as root, and as another user where that is permitted.
+/// The `unshare` arguments to try: the first set needs root, the second uses a user namespace.
 const UNSHARE: [&[&str]; 2] = [&["--net", "--"], &["--user", "--map-root-user", "--net", "--"]];
 
 /// A script that fails where a member's networks cannot be created.
@@ -68,16 +72,16 @@ fn main() {
     let mut words = std::env::args().skip(1);
     if words.next().as_deref() == Some("replica-costs") {
         let rounds = words.next().and_then(|rounds| rounds.parse().ok()).filter(|count| *count > 0);
-        let (rounds, named) =
-            (rounds.expect("a positive number of rounds"), words.collect::<Vec<_>>());
+        let rounds = rounds.expect("a positive number of rounds");
+        let named: Vec<_> = words.collect();
         return trials::block_on(costs::run(rounds, &named));
     }
     let arguments = trials::serial_arguments();
     let inside = std::env::var_os(INSIDE).is_some();
     let mut obstacle = None;
     if !inside && !arguments.list {
-        match way_in() {
-            Ok(words) => std::process::exit(again(words)),
+        match unshare_arguments() {
+            Ok(words) => std::process::exit(rerun_in_namespace(words)),
             Err(why) => obstacle = Some(format!("needs network namespaces ({})", why.trim())),
         }
     }
@@ -92,7 +96,7 @@ fn main() {
 }
 
 /// The `unshare` arguments that work here, or its error if none do.
-fn way_in() -> Result<&'static [&'static str], String> {
+fn unshare_arguments() -> Result<&'static [&'static str], String> {
     let mut why = String::new();
     for words in UNSHARE {
         let mut command = Command::new("unshare");
@@ -106,9 +110,9 @@ fn way_in() -> Result<&'static [&'static str], String> {
 }
 
 /// Runs this program again in a new namespace, and returns its exit code.
-fn again(unshare: &[&str]) -> i32 {
-    let own = std::env::current_exe().expect("a program has a path");
+fn rerun_in_namespace(unshare: &[&str]) -> i32 {
+    let program = std::env::current_exe().expect("a program has a path");
     let mut command = Command::new("unshare");
-    command.args(unshare).arg(own).args(std::env::args_os().skip(1)).env(INSIDE, "1");
-    command.status().expect("it just worked").code().unwrap_or(1)
+    command.args(unshare).arg(program).args(std::env::args_os().skip(1)).env(INSIDE, "1");
+    command.status().expect("unshare runs").code().unwrap_or(1)
 }

@@ -41,13 +41,13 @@ impl Namespaces {
         for id in 1..=members {
             let holder = hold();
             let namespace = PathBuf::from(format!("/proc/{}/ns/net", holder.pid()));
-            let own = Addresses { number, id };
-            own.link(&holder, &namespace);
-            own.peers_network(&namespace, wire_port, members);
-            ports.push(Port { id, addr: format!("{}:{wire_port}", own.at("2")) });
+            let addresses = Addresses { number, id };
+            addresses.link(&holder, &namespace);
+            addresses.peers_network(&namespace, wire_port, members);
+            ports.push(Port { id, addr: format!("{}:{wire_port}", addresses.at("2")) });
             sites.push(Site {
                 peer_addr: format!("{}:{PEER_PORT}", peer_ip(id)),
-                client_addr: format!("{}:{CLIENT_PORT}", own.at("2")),
+                client_addr: format!("{}:{CLIENT_PORT}", addresses.at("2")),
                 namespace: Some(namespace),
             });
             holders.push(holder);
@@ -85,12 +85,12 @@ struct Addresses {
 }
 
 impl Addresses {
-    /// One end of the link to this process: `1` is ours, `2` the member's.
+    /// The IP address of one end of the member's link: `1` is this process, `2` is the member.
     fn at(&self, end: &str) -> String {
         format!("10.{}.{}.{end}", 100 + self.number, self.id)
     }
 
-    /// A plain link to the member's namespace.
+    /// Creates a veth link, free of faults, from this process to the member's namespace.
     fn link(&self, holder: &Process, namespace: &PathBuf) {
         let ours = format!("r{}m{}", self.number, self.id);
         let pid = holder.pid().to_string();
@@ -104,12 +104,13 @@ impl Addresses {
         ip(inside, &["link", "set", "dev", "eth0", "up"]);
     }
 
-    /// The network of the peers: each packet is put into a datagram to this process.
+    /// Creates the member's peer interface: a VXLAN tunnel that sends each packet to this process.
     fn peers_network(&self, namespace: &PathBuf, wire_port: u16, members: u8) {
         let inside = Some(namespace);
-        let (ours, own, port) = (self.at("1"), self.at("2"), wire_port.to_string());
+        let (ours, local) = (self.at("1"), self.at("2"));
+        let port = wire_port.to_string();
         let device = ["address", &mac(self.id), "mtu", PEERS_MTU, "gso_max_segs", "1"];
-        let kind = ["type", "vxlan", "id", "1", "remote", &ours, "local", &own, "dstport", &port];
+        let kind = ["type", "vxlan", "id", "1", "remote", &ours, "local", &local, "dstport", &port];
         ip(inside, &[&["link", "add", "peers0"], &device[..], &kind[..]].concat());
         ip(inside, &["link", "set", "dev", "peers0", "arp", "off", "up"]);
         ip(inside, &["addr", "add", &format!("{}/24", peer_ip(self.id)), "dev", "peers0"]);
@@ -134,9 +135,10 @@ fn hold() -> Process {
     command.args(["--net", "sleep", "infinity"]);
     let holder = Process::spawn(&mut command).expect("unshare");
     let of = |pid: &str| std::fs::read_link(format!("/proc/{pid}/ns/net"));
-    let (own, pid) = (of("self").expect("a namespace"), holder.pid().to_string());
+    let original = of("self").expect("a namespace");
+    let pid = holder.pid().to_string();
     let start = Instant::now();
-    while of(&pid).is_ok_and(|namespace| namespace == own) {
+    while of(&pid).is_ok_and(|namespace| namespace == original) {
         assert!(start.elapsed() < Duration::from_secs(10), "unshare makes no namespace");
         std::thread::sleep(Duration::from_millis(1));
     }
@@ -154,6 +156,6 @@ fn ip(namespace: Option<&PathBuf>, words: &[&str]) {
         }
     };
     let output = command.args(words).stdin(Stdio::null()).output().expect("ip");
-    let told = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "ip {}: {told}", words.join(" "));
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "ip {}: {stderr}", words.join(" "));
 }

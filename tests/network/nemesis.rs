@@ -20,18 +20,17 @@ const SECONDS_SHORT: u64 = 20;
 /// In runs at least this long the clients slow down, so that their history can still be checked.
 const SECONDS_LONG: u64 = 60;
 const FIRST_MEMBERS: u64 = 3;
-/// Machines that may join, one after the other: an id is used once.
-const PLACES: u8 = 12;
+/// The number of member ids and namespaces. Each joining member needs a new id.
+const MEMBERS_MAX: u8 = 12;
 const STEP: Duration = Duration::from_millis(100);
-/// The number of the signal.
 const SIGTERM: i32 = 15;
 
-/// The test.
+/// Injects random faults under load, and then checks the clients' history.
 pub async fn everything() {
     let seconds = std::env::var("NETWORK_NEMESIS_SECONDS").ok();
     let seconds = seconds.map_or(SECONDS_SHORT, |seconds| seconds.parse().expect("seconds"));
     let pause = Duration::from_millis(if seconds < SECONDS_LONG { 10 } else { 100 });
-    let namespaces = Namespaces::new(PLACES);
+    let namespaces = Namespaces::new(MEMBERS_MAX);
     let cluster = Cluster::start(namespaces.options(Options::default())).await;
     let traffic = Load::paced(cluster.clients(), pause);
     let mut nemesis = Nemesis {
@@ -49,11 +48,11 @@ pub async fn everything() {
         if rand::random_range(0..5) == 0 {
             nemesis.inject();
         }
-        nemesis.nobody_ended();
+        nemesis.assert_no_exit();
         tokio::time::sleep(STEP).await;
     }
     let faults = nemesis.faults;
-    let (mut cluster, _room) = nemesis.end().await;
+    let (mut cluster, _namespaces) = nemesis.end().await;
     cluster.settled().await;
     println!("{faults} faults in {seconds} s");
     traffic.stop().await.judge(&mut cluster).await;
@@ -74,13 +73,13 @@ enum Heal {
     Network,
     Start(u64),
     Thaw(u64),
-    /// A process that was asked to stop is waited for, and starts again.
+    /// Waits for the exit of a member that got SIGTERM, and restarts it.
     Return(u64),
-    /// Cuts a flapping link again, with the number of remaining cuts.
+    /// Toggles a member's flapping link. The second field is the number of toggles that remain.
     Flap(u64, u32),
 }
 
-/// The machine that comes and goes.
+/// The state of the extra member that joins and is then removed.
 enum Joiner {
     Nobody { last: u64 },
     Joining { id: u64 },
@@ -89,7 +88,7 @@ enum Joiner {
 }
 
 impl Nemesis {
-    fn tell(&self, what: &str) {
+    fn log(&self, what: &str) {
         println!("{:7.3} s  {what}", self.began.elapsed().as_secs_f64());
     }
 
@@ -118,17 +117,17 @@ impl Nemesis {
         self.down = Some(id);
         match rand::random_range(0..3) {
             0 => {
-                self.tell(&format!("kill {id}"));
+                self.log(&format!("kill {id}"));
                 self.cluster.kill(id);
                 self.later(2000, Heal::Start(id));
             }
             1 => {
-                self.tell(&format!("stop {id}"));
+                self.log(&format!("stop {id}"));
                 self.cluster.member(id).terminate();
                 self.later(1000, Heal::Return(id));
             }
             _ => {
-                self.tell(&format!("freeze {id}"));
+                self.log(&format!("freeze {id}"));
                 self.cluster.member(id).freeze();
                 self.later(1500, Heal::Thaw(id));
             }
@@ -145,7 +144,7 @@ impl Nemesis {
             }
             5 => {
                 wire.change_from(id, |way| way.cut = Cut::All);
-                "is not heard"
+                "cannot send packets"
             }
             6 => {
                 let cut = if rand::random() { Cut::Dialled } else { Cut::Rejected };
@@ -166,7 +165,7 @@ impl Nemesis {
                 "flaps"
             }
         };
-        self.tell(&format!("{id} {what}"));
+        self.log(&format!("{id} {what}"));
         self.later(3000, Heal::Network);
     }
 
@@ -193,10 +192,10 @@ impl Nemesis {
                 }
                 Heal::Return(id) => {
                     let status = self.cluster.member(id).exit(Duration::from_secs(20)).await;
-                    // A process that has just begun has no handler for the signal yet.
-                    let unheard = status.signal() == Some(SIGTERM);
-                    let stopped = status.code() == Some(0) || unheard;
-                    assert!(stopped, "member {id} was asked to stop: {status}");
+                    // Accept death by SIGTERM: a process that has just started has no handler yet.
+                    let died_of_signal = status.signal() == Some(SIGTERM);
+                    let stopped = status.code() == Some(0) || died_of_signal;
+                    assert!(stopped, "member {id} did not stop cleanly: {status}");
                     self.cluster.restart(id);
                     self.down = None;
                 }
@@ -209,26 +208,26 @@ impl Nemesis {
         let by = self.cluster.client(Self::any()).clone();
         let nobody = Joiner::Nobody { last: 0 };
         self.joiner = match std::mem::replace(&mut self.joiner, nobody) {
-            Joiner::Nobody { last } if last < u64::from(PLACES) => {
+            Joiner::Nobody { last } if last < u64::from(MEMBERS_MAX) => {
                 let id = last + 1;
-                self.tell(&format!("{id} joins"));
+                self.log(&format!("{id} joins"));
                 self.cluster.join(id, &[1, 2, 3], &[]);
                 Joiner::Joining { id }
             }
             Joiner::Joining { id } if votes(&by, id).await => {
-                self.tell(&format!("{id} votes"));
+                self.log(&format!("{id} votes"));
                 Joiner::Member { id }
             }
             Joiner::Member { id } if rand::random_range(0..20) == 0 => {
-                self.tell(&format!("{id} is to go"));
+                self.log(&format!("{id} is being removed"));
                 Joiner::Leaving {
                     id,
                     asked: tokio::spawn(remove(self.cluster.clients().to_vec(), id)),
                 }
             }
             Joiner::Leaving { id, asked } if asked.is_finished() => {
-                asked.await.expect("the operator does not panic");
-                self.tell(&format!("{id} has gone"));
+                asked.await.expect("the removal task does not panic");
+                self.log(&format!("{id} was removed"));
                 self.cluster.ended_as_removed(id).await;
                 Joiner::Nobody { last: id }
             }
@@ -237,7 +236,7 @@ impl Nemesis {
     }
 
     /// Asserts that no process exited without being stopped.
-    fn nobody_ended(&mut self) {
+    fn assert_no_exit(&mut self) {
         let leaving = match &self.joiner {
             Joiner::Leaving { id, .. } => Some(*id),
             Joiner::Nobody { .. } | Joiner::Joining { .. } | Joiner::Member { .. } => None,
@@ -262,7 +261,7 @@ impl Nemesis {
             self.move_joiner().await;
             tokio::time::sleep(STEP).await;
         }
-        self.nobody_ended();
+        self.assert_no_exit();
         (self.cluster, self.namespaces)
     }
 }
@@ -272,17 +271,18 @@ async fn votes(client: &Client, id: u64) -> bool {
     let client = client.with_deadline(Duration::from_millis(500));
     let request = pb::MemberListRequest { linearizable: true };
     let list = client.timely(client.members().member_list(request)).await;
-    list.is_ok_and(|list| list.members.iter().any(|one| one.id == id && !one.is_learner))
+    list.is_ok_and(|list| list.members.iter().any(|member| member.id == id && !member.is_learner))
 }
 
 /// Asks one member after the other until `id` is no member any more.
 async fn remove(clients: Vec<Client>, id: u64) {
-    let first: Vec<Client> = clients.into_iter().filter(|one| one.id <= FIRST_MEMBERS).collect();
+    let first: Vec<Client> =
+        clients.into_iter().filter(|client| client.id <= FIRST_MEMBERS).collect();
     for client in first.iter().cycle() {
         let client = client.with_deadline(Duration::from_secs(2));
         let request = pb::MemberRemoveRequest { id };
         match client.timely(client.members().member_remove(request)).await {
-            // An earlier attempt may have succeeded.
+            // `NotFound` counts as success, because an earlier attempt may have removed the member.
             Err(status) if status.code() != tonic::Code::NotFound => {
                 tokio::time::sleep(STEP).await;
             }

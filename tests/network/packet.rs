@@ -1,6 +1,6 @@
 //! Parses a packet between members as it comes from the tunnel: VXLAN, Ethernet, IPv4, usually TCP.
 
-/// The tunnel's own header.
+/// The size of the VXLAN header.
 const TUNNEL_BYTES: usize = 8;
 const ETHERNET_BYTES: usize = 14;
 const IP_BYTES: usize = 20;
@@ -16,7 +16,7 @@ const ACK: u8 = 16;
 /// An IPv4 packet with its VXLAN and Ethernet headers.
 pub struct Packet<'a> {
     bytes: &'a mut [u8],
-    /// Where TCP begins, if it is TCP.
+    /// The offset of the TCP header, if this is a TCP packet.
     tcp: Option<usize>,
 }
 
@@ -31,25 +31,25 @@ impl<'a> Packet<'a> {
         Some(Self { bytes, tcp: is_tcp.then_some(tcp) })
     }
 
-    /// The member that sent it: the last byte of its hardware address.
+    /// The id of the sending member: the last byte of the source MAC address.
     pub fn from(&self) -> u8 {
         self.bytes[TUNNEL_BYTES + 11]
     }
 
-    /// The member that it is for.
+    /// The id of the receiving member.
     pub fn to(&self) -> u8 {
         self.bytes[TUNNEL_BYTES + 5]
     }
 
-    /// Whether it is for that TCP port.
+    /// Whether the packet's TCP destination port is `port`.
     pub fn is_to_port(&self, port: u16) -> bool {
         self.tcp.is_some_and(|tcp| self.bytes[tcp + 2..tcp + 4] == port.to_be_bytes())
     }
 
     /// Fills in the TCP checksum, which the sender left to checksum offloading.
-    pub fn sum_up(&mut self) {
+    pub fn fill_checksum(&mut self) {
         if let Some(tcp) = self.tcp {
-            sum_up_tcp(self.bytes, tcp);
+            fill_tcp_checksum(self.bytes, tcp);
         }
     }
 
@@ -90,12 +90,12 @@ impl<'a> Packet<'a> {
             new.extend_from_slice(&[0x50, RST]);
         }
         new.extend_from_slice(&[0; 6]);
-        sum_up_tcp(&mut new, IP + IP_BYTES);
+        fill_tcp_checksum(&mut new, IP + IP_BYTES);
         Some(new)
     }
 }
 
-fn sum_up_tcp(bytes: &mut [u8], tcp: usize) {
+fn fill_tcp_checksum(bytes: &mut [u8], tcp: usize) {
     bytes[tcp + 16..tcp + 18].fill(0);
     let count = (bytes.len() - tcp) as u64;
     let addresses = &bytes[IP + 12..IP + 20];

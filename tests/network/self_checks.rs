@@ -8,8 +8,9 @@ use harness::{Load, eventually};
 use crate::namespaces::Namespaces;
 use crate::wire::{Cut, Way};
 
-/// A write takes a round trip, so at least two delays; and a cut link really blocks.
-pub async fn as_told() {
+/// With a delay, every write must take at least a round trip. When all packets to the leader are
+/// dropped, it must step down.
+pub async fn delay_and_cut() {
     let namespaces = Namespaces::new(3);
     let options = namespaces.options(harness::Options::default().patient());
     let mut cluster = harness::Cluster::start(options).await;
@@ -25,7 +26,7 @@ pub async fn as_told() {
     assert!(slow.failures.is_empty(), "{:?}", slow.failures);
     namespaces.wire.heal();
     namespaces.wire.change_to(lead.id, |way| way.cut = Cut::All);
-    eventually("the leader to notice that it hears nobody", async || {
+    eventually("the partitioned leader to step down", async || {
         let lead_now = cluster.lead_by(lead.id).await;
         if lead_now.is_err() { Ok(()) } else { Err(format!("{lead_now:?}")) }
     })
@@ -34,7 +35,7 @@ pub async fn as_told() {
     cluster.settled().await;
 }
 
-/// Packets that are lost are sent again; nothing that was acknowledged is lost.
+/// With 2 % packet loss, writes still succeed, and no acknowledged write is lost.
 pub async fn loss() {
     let namespaces = Namespaces::new(3);
     let mut cluster = namespaces.cluster().await;

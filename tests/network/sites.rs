@@ -22,7 +22,9 @@ const LAST_KEY: &str = "last";
 
 fn link_sites(namespaces: &Namespaces, cut: Cut) {
     let way = Way { delay: DISTANCE, cut, ..Way::default() };
-    for (voter, replica) in VOTERS.into_iter().flat_map(|one| REPLICAS.map(|other| (one, other))) {
+    for (voter, replica) in
+        VOTERS.into_iter().flat_map(|voter| REPLICAS.map(|replica| (voter, replica)))
+    {
         namespaces.wire.set(voter, replica, way);
         namespaces.wire.set(replica, voter, way);
     }
@@ -55,7 +57,7 @@ pub async fn round_trips_of_reads() {
         let log = cluster.member(id).log();
         assert!(
             !log.contains("comes near the election time-out"),
-            "no election is at stake: {log}"
+            "a distant replica must cause no warning about elections: {log}"
         );
     }
 }
@@ -88,7 +90,8 @@ async fn collect(client: &Client) -> JoinHandle<Vec<KeyValue>> {
     })
 }
 
-/// Each watch is one stream from beginning to end, and gets exactly a voter's history.
+/// A watch at a replica stays open through a failover and a partition, and gets the same events as
+/// a watch at a voter.
 pub async fn watch_misses_nothing() {
     let namespaces = Namespaces::new(5);
     let mut cluster = two_sites(&namespaces).await;

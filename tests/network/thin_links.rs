@@ -60,14 +60,16 @@ pub async fn snapshot(role: &str) {
     writer.abort();
 }
 
-/// Each message with entries takes longer than a ping may, and so does a forwarded write.
+/// A replica catches up from the log and forwards a large write, although each such message takes
+/// longer than the ping timeout.
 pub async fn log() {
     let namespaces = Namespaces::new(4);
     let (mut cluster, writer) = busy_cluster(&namespaces, 5).await;
     cluster.join(NEW, &[1], &[("RAFT_ROLE", "replica")]);
     assert_eq!(arrives(&mut cluster).await, 0);
     writer.abort();
-    // The write is committed, although its way back may outlast the request.
+    // Ignore the result: the request may time out before the committed entry returns to the
+    // replica.
     drop(cluster.client(NEW).put("forwarded", vec![7; 500_000]).await);
     within(TRANSFER_MAX, "the forwarded write", async || {
         let value = cluster.client(1).sure_value("forwarded").await;

@@ -32,13 +32,13 @@ pub struct Way {
 /// Which packets do not pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub enum Cut {
-    /// All pass.
+    /// No packets are blocked.
     #[default]
     Nothing,
     /// All packets are silently dropped.
     All,
-    /// Packets to the receiver's peer port, so of connections that the sender dialled, are silently
-    /// dropped.
+    /// Packets to the receiver's peer port are silently dropped. This blocks only the connections
+    /// that the sender dialled.
     Dialled,
     /// Like `Dialled`, but the sender gets a reset.
     Rejected,
@@ -47,9 +47,9 @@ pub enum Cut {
 /// Where a member's packets come from and go to.
 #[derive(Clone, Debug)]
 pub struct Port {
-    /// The member.
+    /// The member's id.
     pub id: u8,
-    /// Its end of the tunnel.
+    /// The address of the member's end of the tunnel.
     pub addr: String,
 }
 
@@ -71,30 +71,30 @@ struct Shared {
 #[derive(Default)]
 struct State {
     ways: BTreeMap<(u8, u8), Way>,
-    /// When the last packet of a direction is due: none overtakes another.
+    /// For each direction, when its last packet is due. Later packets are not delivered earlier.
     last: BTreeMap<(u8, u8), Instant>,
-    /// When a direction of limited bandwidth has sent its queue.
+    /// For each direction with limited bandwidth, when its queue will be empty.
     idle_at: BTreeMap<(u8, u8), Instant>,
-    under_way: BinaryHeap<InProgress>,
+    in_flight: BinaryHeap<DelayedPacket>,
     count: u64,
 }
 
 /// A delayed packet, ordered so that the earliest is the greatest.
 #[derive(PartialEq, Eq)]
-struct InProgress {
+struct DelayedPacket {
     due: Instant,
     count: u64,
     to: u8,
     datagram: Vec<u8>,
 }
 
-impl Ord for InProgress {
+impl Ord for DelayedPacket {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         (other.due, other.count).cmp(&(self.due, self.count))
     }
 }
 
-impl PartialOrd for InProgress {
+impl PartialOrd for DelayedPacket {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
@@ -102,16 +102,16 @@ impl PartialOrd for InProgress {
 
 /// The socket buffer size; with less, the kernel drops packets in bursts.
 const BUFFER_BYTES: usize = 32 << 20;
-/// A direction of limited bandwidth drops the packets that would wait for longer.
+/// The longest queueing delay with limited bandwidth. Packets that would wait longer are dropped.
 const QUEUE_MAX: Duration = Duration::from_millis(200);
 /// How often the threads check for shutdown.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Wire {
-    /// Begins to carry what comes in at UDP port `port`, without faults.
+    /// Starts forwarding the packets that arrive at UDP port `port`, initially without faults.
     pub fn lay(port: u16, members: &[Port]) -> Self {
         let socket = UdpSocket::bind(("0.0.0.0", port)).expect("the port of the tunnels");
-        socket.set_read_timeout(Some(LOOK_EVERY)).expect("a time-out");
+        socket.set_read_timeout(Some(POLL_INTERVAL)).expect("a time-out");
         // Best effort: only root may exceed the system's limit.
         rustix::net::sockopt::set_socket_recv_buffer_size_force(&socket, BUFFER_BYTES).ok();
         rustix::net::sockopt::set_socket_send_buffer_size_force(&socket, BUFFER_BYTES).ok();
@@ -160,7 +160,7 @@ impl Wire {
         }
     }
 
-    /// Each packet between two members takes this long, each way.
+    /// Delays all packets by `delay` in each direction, and clears all other faults.
     pub fn delay(&self, delay: Duration) {
         self.set_all(Way { delay, ..Way::default() });
     }
@@ -184,7 +184,7 @@ impl Drop for Wire {
         self.shared.over.store(true, Ordering::Relaxed);
         self.shared.more.notify_all();
         for thread in self.threads.drain(..) {
-            // A panic is printed where it happens.
+            // Ignore a thread's panic, which has been printed already.
             thread.join().ok();
         }
     }
@@ -201,7 +201,7 @@ impl Shared {
             match self.socket.recv(&mut buffer) {
                 Ok(count) => self.take(&mut buffer[..count]),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                // A tunnel's other end may be gone: ICMP reports that to the next reader.
+                // Ignore the ICMP error from an earlier send to a tunnel that no longer exists.
                 Err(error) if error.kind() == ErrorKind::ConnectionRefused => {}
                 Err(error) => panic!("the wire: {error}"),
             }
@@ -210,7 +210,7 @@ impl Shared {
 
     fn take(&self, datagram: &mut [u8]) {
         let Some(mut packet) = Packet::parse(datagram) else { return };
-        packet.sum_up();
+        packet.fill_checksum();
         let (from, to, dialled) = (packet.from(), packet.to(), packet.is_to_port(PEER_PORT));
         let mut state = self.state.lock().expect("no thread panics");
         let way = state.ways.get(&(from, to)).copied().unwrap_or_default();
@@ -248,7 +248,7 @@ impl Shared {
         state.last.insert((from, to), due);
         state.count += 1;
         let count = state.count;
-        state.under_way.push(InProgress { due, count, to, datagram: datagram.to_vec() });
+        state.in_flight.push(DelayedPacket { due, count, to, datagram: datagram.to_vec() });
         drop(state);
         self.more.notify_one();
     }
@@ -257,14 +257,14 @@ impl Shared {
         let mut state = self.state.lock().expect("no thread panics");
         while !self.is_over() {
             let now = Instant::now();
-            let wait = match state.under_way.peek() {
+            let wait = match state.in_flight.peek() {
                 Some(next) if next.due <= now => {
-                    let next = state.under_way.pop().expect("just seen");
+                    let next = state.in_flight.pop().expect("just seen");
                     self.send(next.to, &next.datagram);
                     continue;
                 }
                 Some(next) => next.due - now,
-                None => LOOK_EVERY,
+                None => POLL_INTERVAL,
             };
             state = self.more.wait_timeout(state, wait).expect("no thread panics").0;
         }
