@@ -1,6 +1,6 @@
-//! Tests every parser of bytes from outside, with random bytes and with valid input that was
-//! modified (flipped, cut, extended and spliced), which finds most bugs. The seed is fixed, so a
-//! failure is repeatable, and proptest shrinks it. `fuzz/` runs the same functions without an end.
+//! Tests every parser of external input, with random bytes and with mutations of valid input
+//! (flipped, cut, extended and spliced), which find most bugs. The seed is fixed, so a failure is
+//! repeatable, and proptest shrinks it. `fuzz/` runs the same functions in a fuzzer.
 //!
 //! The process may use one gigabyte of address space. So the run fails if a parser allocates memory
 //! for a length that the input does not contain.
@@ -22,7 +22,7 @@ use raft_node::proto::raft as wire;
 use raft_node::raft::types::Entry;
 use rustix::process::{Resource, Rlimit, setrlimit};
 
-/// For each parser, in a whole sweep.
+/// The number of inputs for each parser in a whole sweep.
 const CASES: u64 = 6000;
 const ADDRESSES_BYTES_MAX: u64 = 1 << 30;
 
@@ -52,7 +52,7 @@ enum Change {
         to: usize,
         bytes: usize,
     },
-    /// A number becomes the largest of its width.
+    /// Overwrites bytes with `0xff`, which sets an integer field to its maximum.
     Fill {
         at: usize,
         bytes: usize,
@@ -100,8 +100,8 @@ fn changed(valid: &[u8], changes: &[Change]) -> Vec<u8> {
     bytes
 }
 
-/// Calls `target` with any bytes, and with each of `valid` as it is and changed.
-fn throw(valid: &[Vec<u8>], target: impl Fn(&[u8])) {
+/// Calls `target` with each of the `valid` inputs, with mutations of them, and with random bytes.
+fn fuzz(valid: &[Vec<u8>], target: impl Fn(&[u8])) {
     *LIMITED;
     for bytes in valid {
         target(bytes);
@@ -125,24 +125,24 @@ fn throw(valid: &[Vec<u8>], target: impl Fn(&[u8])) {
 fn assert_prefix(found: Option<Vec<Entry>>) {
     if let Some(found) = found {
         let written = &targets::ENTRIES;
-        assert!(written.starts_with(&found), "{found:?} is not how {written:?} begins");
+        assert!(written.starts_with(&found), "{found:?} is not a prefix of {written:?}");
     }
 }
 
 fn content_of(name: &str) -> Vec<u8> {
-    targets::DIRECTORY.content(name).expect("it is there")
+    targets::DIRECTORY.content(name).expect("the file exists")
 }
 
 #[test]
 fn damaged_segment_is_refused_or_yields_a_prefix() {
     let name = targets::last_segment();
-    throw(&[content_of(&name)], |bytes| assert_prefix(targets::replayed(&name, bytes)));
+    fuzz(&[content_of(&name)], |bytes| assert_prefix(targets::replayed(&name, bytes)));
 }
 
 #[test]
 fn a_damaged_snapshot_file_is_refused() {
     let name = targets::snapshot_name();
-    throw(&[content_of(&name)], |bytes| assert_prefix(targets::replayed(&name, bytes)));
+    fuzz(&[content_of(&name)], |bytes| assert_prefix(targets::replayed(&name, bytes)));
 }
 
 #[test]
@@ -153,25 +153,25 @@ fn arbitrary_directory_files_cause_no_panic() {
         bytes.extend(content_of(name));
         bytes
     });
-    throw(&files.collect::<Vec<_>>(), targets::directory);
+    fuzz(&files.collect::<Vec<_>>(), targets::directory);
 }
 
 #[test]
 fn arbitrary_checksummed_records_cause_no_panic() {
-    // The bodies of the written groups: each runs from its header to the next one.
+    // Use the bodies of the segment's record groups as the valid inputs.
     let content = content_of(&targets::last_segment());
     let starts: Vec<usize> =
         (0..content.len()).step_by(64).filter(|at| content[at + 4..at + 8] == *b"RWAL").collect();
     let bodies = starts.iter().map(|at| {
-        let bytes = u32::from_le_bytes(content[at + 32..at + 36].try_into().expect("four"));
+        let bytes = u32::from_le_bytes(content[at + 32..at + 36].try_into().expect("four bytes"));
         content[at + 64..at + 64 + bytes as usize].to_vec()
     });
-    throw(&bodies.collect::<Vec<_>>(), targets::records);
+    fuzz(&bodies.collect::<Vec<_>>(), targets::records);
 }
 
 #[test]
 fn arbitrary_snapshot_content_causes_no_panic() {
-    throw(&[targets::some_image()], targets::content);
+    fuzz(&[targets::some_image()], targets::content);
 }
 
 fn some_txn() -> TxnRequest {
@@ -198,7 +198,7 @@ fn arbitrary_committed_entry_causes_no_panic() {
     let lookup = Envelope::from(Command::Auth(user("ann")));
     let envelopes: Vec<_> =
         envelopes.chain([lookup]).map(|envelope| envelope.encode().to_vec()).collect();
-    throw(&envelopes, targets::command);
+    fuzz(&envelopes, targets::command);
 }
 
 #[test]
@@ -215,7 +215,7 @@ fn arbitrary_peer_frame_causes_no_panic() {
     let kinds =
         [vote.encode_to_vec(), vec![], vec![], append.encode_to_vec(), reply.encode_to_vec()];
     let frames = kinds.into_iter().zip(0..).map(|(bytes, kind)| [vec![kind], bytes].concat());
-    throw(&frames.collect::<Vec<_>>(), targets::frame);
+    fuzz(&frames.collect::<Vec<_>>(), targets::frame);
 }
 
 #[test]
@@ -251,7 +251,7 @@ fn arbitrary_client_request_causes_no_panic() {
         pb::CompactionRequest { revision: 5, physical: true }.encode_to_vec(),
     ];
     let requests = kinds.into_iter().zip(0..).map(|(bytes, kind)| [vec![kind], bytes].concat());
-    throw(&requests.collect::<Vec<_>>(), targets::request);
+    fuzz(&requests.collect::<Vec<_>>(), targets::request);
 }
 
 #[test]
@@ -261,10 +261,10 @@ fn arbitrary_environment_causes_no_panic() {
     let few = "RAFT_NODE_ID=2\nRAFT_PEERS=1=a:1,2=b:2\nRAFT_QUOTA_BYTES=2GiB\nRAFT_LOG=debug\n";
     let times = "RAFT_ELECTION_TIMEOUT_MIN_MS=150\nRAFT_ELECTION_TIMEOUT_MAX_MS=300\n";
     let environments = [lines.collect::<String>(), few.to_owned(), times.to_owned()];
-    throw(&environments.map(String::into_bytes), targets::environment);
+    fuzz(&environments.map(String::into_bytes), targets::environment);
 }
 
-/// The only file of that kind in a directory of etcd, without the zeros that end a segment.
+/// Reads the only `snap` or `wal` file of an etcd fixture. A WAL's zero padding is cut off.
 fn etcd_file(directory: &str, kind: &str) -> Vec<u8> {
     let testdata = concat!(env!("CARGO_MANIFEST_DIR"), "/src/etcd/data_dir/testdata");
     let entries = std::fs::read_dir(format!("{testdata}/{directory}/member/{kind}"));
@@ -285,8 +285,11 @@ fn arbitrary_etcd_log_is_refused_or_replayed_in_order() {
         targets::etcd_files(applied, &etcd_file(directory, "snap"), &etcd_file(directory, "wal"))
     });
     let valid: Vec<_> = valid.collect();
-    assert!(valid.iter().all(|bytes| targets::etcd_log(bytes) > Some(0)), "each has entries");
-    throw(&valid, |bytes| {
+    assert!(
+        valid.iter().all(|bytes| targets::etcd_log(bytes) > Some(0)),
+        "each fixture must replay entries"
+    );
+    fuzz(&valid, |bytes| {
         targets::etcd_log(bytes);
     });
 }
@@ -296,14 +299,14 @@ fn no_changed_certificate_is_accepted() {
     let elaborate = include_bytes!("../fixtures/pki/files/elaborate.der").to_vec();
     let as_intermediate = [&targets::CHAINS[0][..], &elaborate].concat();
     let others = [elaborate, as_intermediate];
-    throw(&[&targets::CHAINS[..], &others].concat(), targets::certificate);
+    fuzz(&[&targets::CHAINS[..], &others].concat(), targets::certificate);
 }
 
 #[test]
 fn arbitrary_token_causes_no_panic() {
     let claims =
         r#"{"username":"ann","revision":7.0,"exp":9999999999,"nbf":1,"iat":1.5,"aud":["a"]}"#;
-    throw(&[claims.into()], targets::token);
+    fuzz(&[claims.into()], targets::token);
 }
 
 #[test]
@@ -322,7 +325,7 @@ fn arbitrary_tls_files_and_first_record_cause_no_panic() {
         include_bytes!("../fixtures/pki/files/rsa.pub"),
         &hello,
     ];
-    throw(&files.map(<[u8]>::to_vec), targets::tls_input);
+    fuzz(&files.map(<[u8]>::to_vec), targets::tls_input);
 }
 
 #[test]
@@ -333,5 +336,5 @@ fn archive_segment_round_trips_or_is_refused() {
     assert!(targets::archive_segment(&valid));
     assert!(!targets::archive_segment(&valid[..valid.len() - 1]));
     assert!(!targets::archive_segment(&[link, &vec![0; 1 << 24]].concat()), "empty records");
-    throw(&[valid], |bytes| _ = targets::archive_segment(bytes));
+    fuzz(&[valid], |bytes| _ = targets::archive_segment(bytes));
 }

@@ -5,7 +5,7 @@
 //! `cargo test --test parsers` calls these functions with modified valid bytes, and `fuzz/` with
 //! the input of a coverage-guided search. So nothing here may need a test harness.
 
-#![allow(dead_code, reason = "the fuzzers use one each")]
+#![allow(dead_code, reason = "each fuzzer uses only one function")]
 
 use std::sync::LazyLock;
 
@@ -48,9 +48,9 @@ const OPTIONS: Options = Options {
 /// A member's directory, with some history in it.
 pub static DIRECTORY: LazyLock<SimDisk> = LazyLock::new(make_directory);
 
-/// What that directory's log holds.
+/// The entries in the log of [`DIRECTORY`].
 pub static ENTRIES: LazyLock<Vec<Entry>> =
-    LazyLock::new(|| reopen(&DIRECTORY.fork()).expect("it was written so").1);
+    LazyLock::new(|| reopen(&DIRECTORY.fork()).expect("the sample directory is valid").1);
 
 fn node(id: u64) -> NodeId {
     NodeId::new(id).expect("above 0")
@@ -118,7 +118,7 @@ fn reopen(disk: &SimDisk) -> Result<(DataDir<SimDisk>, Vec<Entry>), Error> {
 pub fn replayed(name: &str, content: &[u8]) -> Option<Vec<Entry>> {
     let disk = DIRECTORY.fork();
     if disk.content(name).is_some() {
-        disk.remove(name).expect("it is there");
+        disk.remove(name).expect("the file exists");
     }
     let file = disk.open(name, Access::Create).expect("the name is free");
     file.write_at(content, 0).expect("a healthy disk");
@@ -128,7 +128,7 @@ pub fn replayed(name: &str, content: &[u8]) -> Option<Vec<Entry>> {
     let hard_state = dir.wal.hard_state();
     let index = dir.wal.last().index.next();
     let term = hard_state.term.max(dir.wal.last().term);
-    // An index near the end of its range is accepted, because the log's owner is trusted.
+    // Skip this check for huge indices. The storage trusts its log, so it accepts them.
     if index.0 < u64::MAX / 2 {
         let entry = Entry { id: EntryId { index, term }, payload: Payload::Noop };
         let same_term = term == hard_state.term;
@@ -138,7 +138,7 @@ pub fn replayed(name: &str, content: &[u8]) -> Option<Vec<Entry>> {
         dir.wal.sync().expect("a healthy disk");
         drop(dir);
         disk.kill();
-        let (_, again) = reopen(&disk).expect("what was replayed once is sound");
+        let (_, again) = reopen(&disk).expect("an accepted log opens again");
         assert_eq!(again.split_last(), Some((&entry, entries.as_slice())));
     }
     Some(entries)
@@ -158,13 +158,14 @@ pub fn wal(bytes: &[u8]) {
 /// Appends a group with valid checksums and arbitrary record bytes to the last segment.
 pub fn records(bytes: &[u8]) {
     let name = last_segment();
-    let mut content = DIRECTORY.content(&name).expect("it is there");
+    let mut content = DIRECTORY.content(&name).expect("the file exists");
     let is_group = |at: &usize| &content[at + 4..at + 8] == b"RWAL";
-    let last = (0..content.len()).step_by(64).rfind(is_group).expect("it was begun");
-    let body_bytes = u32::from_le_bytes(content[last + 32..last + 36].try_into().expect("four"));
+    let last = (0..content.len()).step_by(64).rfind(is_group).expect("the segment has a group");
+    let body_bytes =
+        u32::from_le_bytes(content[last + 32..last + 36].try_into().expect("four bytes"));
     let end = last + 64 + (body_bytes as usize).next_multiple_of(64);
     let mut group = content[last..last + 64].to_vec();
-    let link: [u8; 4] = group[..4].try_into().expect("four");
+    let link: [u8; 4] = group[..4].try_into().expect("four bytes");
     let mut body = bytes.to_vec();
     body.resize(body.len().next_multiple_of(64), 0);
     assert!(end + 64 + 1024 <= content.len(), "there is room for a group");
@@ -195,10 +196,10 @@ pub fn directory(bytes: &[u8]) {
     }
 }
 
-/// The name of the snapshot that the log names.
+/// The file name of the current snapshot in [`DIRECTORY`].
 pub fn snapshot_name() -> String {
     let names = DIRECTORY.names().into_iter();
-    names.filter(|name| name.starts_with("snapshot-")).max().expect("there is one")
+    names.filter(|name| name.starts_with("snapshot-")).max().expect("there is a snapshot")
 }
 
 /// Uses arbitrary bytes as the snapshot file.
@@ -220,12 +221,12 @@ fn some_machine() -> Machine {
     machine
 }
 
-/// A place in the log of a leader that never changes.
+/// The log position of `index` in term 1.
 fn at(index: u64) -> LogPosition {
     LogPosition { term: 1, index }
 }
 
-/// The content of a snapshot of some store.
+/// The snapshot content of the sample store.
 pub fn some_image() -> Vec<u8> {
     image_of(some_machine().store())
 }
@@ -253,12 +254,12 @@ pub fn content(bytes: &[u8]) {
         range_end: Bytes::from_static(b"\0"),
         ..RangeRequest::default()
     };
-    let all = store.range(&everything).expect("now can always be read");
+    let all = store.range(&everything).expect("the current revision is readable");
     let written = image_of(store);
     let mut again = snapshot_stream::Loader::default();
-    again.take(&written).expect("what was written is read");
-    let again = again.finish(7).expect("what was written is whole");
-    assert_eq!(again.store().hash(0), store.hash(0), "the same meaning");
+    again.take(&written).expect("a written snapshot loads");
+    let again = again.finish(7).expect("a written snapshot is complete");
+    assert_eq!(again.store().hash(0), store.hash(0), "the round trip changed the data");
     assert_eq!(again.store().range(&everything), Ok(all));
     let _ = SnapshotLoader::new().chunk(&Bytes::copy_from_slice(bytes));
     let _ = apply_to(machine, 8, Command::Compact(CompactionRequest { revision: i64::MAX }));
@@ -268,31 +269,36 @@ pub fn content(bytes: &[u8]) {
 pub fn command(bytes: &[u8]) {
     let bytes = Bytes::copy_from_slice(bytes);
     let Ok(command) = Envelope::decode(&bytes) else { return };
-    assert_eq!(command.encode(), bytes, "a command has one form");
+    assert_eq!(command.encode(), bytes, "a command must have exactly one encoding");
     let _ = command.command.cost_bytes();
-    let (first, second) =
-        (apply_to(some_machine(), 11, command.clone()), apply_to(some_machine(), 11, command));
-    assert_eq!(first, second, "every member comes to the same");
+    let first = apply_to(some_machine(), 11, command.clone());
+    let second = apply_to(some_machine(), 11, command);
+    assert_eq!(first, second, "applying a command must be deterministic");
 }
 
-/// The result of a command, and the store's hash after it, before and after physical compaction.
+/// Applies a command, and returns its result and the store's hash. Asserts that neither a refused
+/// command nor physical compaction changes the hash.
 fn apply_to(
     mut machine: Machine,
     index: u64,
     command: impl Into<Envelope>,
 ) -> (Result<Response, raft_node::kv::Error>, u32) {
-    let before = machine.store().hash(0).expect("all of it");
+    let before = machine.store().hash(0).expect("a hash");
     let answer = machine.apply_and_answer(at(index), command);
     let result = answer.map(|answer| answer.read(machine.store()).expect("the same store"));
-    let after = machine.store().hash(0).expect("all of it");
+    let after = machine.store().hash(0).expect("a hash");
     assert!(result.is_ok() || before == after, "a refusal leaves no effect");
     machine.compact_step(usize::MAX);
-    assert_eq!(machine.store().hash(0).expect("all of it"), after, "memory is nobody's business");
+    assert_eq!(
+        machine.store().hash(0).expect("a hash"),
+        after,
+        "physical compaction changed the hash"
+    );
     (result, after.hash)
 }
 
-/// Uses arbitrary bytes as a peer's frame; the first selects its kind. Its address is corrected,
-/// because a wrong one is refused before anything else is parsed.
+/// Uses arbitrary bytes as a peer's frame; the first byte selects its kind. The frame's route is
+/// replaced by a valid one, because a wrong route is refused before anything else is parsed.
 pub fn frame(bytes: &[u8]) {
     let Some((kind, bytes)) = bytes.split_first() else { return };
     let decoder = Decoder { cluster: CLUSTER, me: node(1), peer: node(2) };
@@ -322,10 +328,14 @@ pub fn frame(bytes: &[u8]) {
         7 => wire::SnapshotHeader::decode(bytes).ok().and_then(|header| {
             let (term, meta) = transport::snapshot(&header).ok()?;
             let again = transport::snapshot_header(term, &meta);
-            assert_eq!(transport::snapshot(&again), Ok((term, meta)), "the same meaning");
+            assert_eq!(
+                transport::snapshot(&again),
+                Ok((term, meta)),
+                "the round trip changed the data"
+            );
             None
         }),
-        // Unchanged, with whatever address it has.
+        // Keep the frame's own route, so that the route check is tested too.
         _ => wire::AppendRequest::decode(bytes)
             .ok()
             .and_then(|frame| decoder.append_request(frame).ok()),
@@ -341,10 +351,10 @@ pub fn frame(bytes: &[u8]) {
         Frame::ForwardReply(frame) => decoder.forward_reply(frame),
         Frame::Snapshot(_) => return,
     };
-    assert_eq!(again, Ok(message), "what was let in is what would be sent");
+    assert_eq!(again, Ok(message), "an accepted message must survive a round trip");
 }
 
-/// Uses arbitrary bytes as a client request; the first selects its kind.
+/// Uses arbitrary bytes as a client request; the first byte selects its kind.
 pub fn request(bytes: &[u8]) {
     let Some((kind, bytes)) = bytes.split_first() else { return };
     let command = match kind % 5 {
@@ -377,7 +387,7 @@ pub fn request(bytes: &[u8]) {
         let _ = some_machine().store().read_txn(txn);
     }
     let decoded = Command::decode(&command.encode());
-    assert_eq!(decoded.as_ref(), Ok(&command), "what a member proposes every member can apply");
+    assert_eq!(decoded.as_ref(), Ok(&command), "an accepted command must survive a round trip");
     let _ = apply_to(some_machine(), 11, command);
 }
 
@@ -415,9 +425,9 @@ pub fn etcd_log(bytes: &[u8]) -> Option<usize> {
     let expected = (applied + 1..).take(replayed.len());
     assert!(expected.eq(replayed.iter().copied()), "each entry after {applied} once: {replayed:?}");
     let mut loader = snapshot_stream::Loader::default();
-    loader.take(&image_of(machine.store())).expect("what was imported is read");
-    let again = loader.finish(1).expect("what was imported is whole");
-    assert_eq!(again.store().hash(0), machine.store().hash(0), "the same meaning");
+    loader.take(&image_of(machine.store())).expect("the imported store's snapshot loads");
+    let again = loader.finish(1).expect("the imported store's snapshot is complete");
+    assert_eq!(again.store().hash(0), machine.store().hash(0), "the round trip changed the data");
     Some(replayed.len())
 }
 
@@ -425,7 +435,8 @@ pub fn etcd_log(bytes: &[u8]) -> Option<usize> {
 const PKI_NOW_S: u64 = 3_000_000_000;
 const CA: &[u8] = include_bytes!("../fixtures/pki/files/ca.pem");
 
-/// Certificates of the CA in DER, of the forms that need a stand-in, and one with its intermediate.
+/// Valid certificate chains in DER, issued by [`CA`]: three certificates of unusual forms that need
+/// special handling, and one with its intermediate.
 pub static CHAINS: LazyLock<[Vec<u8>; 4]> = LazyLock::new(|| {
     [
         include_str!("../fixtures/pki/files/version-1.pem"),
@@ -445,7 +456,8 @@ pub fn certificate(bytes: &[u8]) {
     let is_accepted = tls::accepts(CA, None, bytes, PKI_NOW_S).is_ok();
     assert!(is_accepted || !CHAINS.iter().any(|chain| chain == bytes), "a valid chain is refused");
     let has_signed_part = |chain: &Vec<u8>| {
-        // The signed part follows a header of 4 bytes. ECDSA has two signatures for it.
+        // Compare only the signed part, which follows a 4-byte header. The signature may differ,
+        // because each ECDSA signature has a second valid form.
         let length = match chain[5] {
             0x81 => 3 + usize::from(chain[6]),
             _ => 4 + usize::from(u16::from_be_bytes([chain[6], chain[7]])),
@@ -460,7 +472,8 @@ pub fn tls_input(bytes: &[u8]) {
     let _ = tls::accepts(CA, Some(bytes), &CHAINS[0], PKI_NOW_S);
     let _ = tls::accepts(bytes, None, &CHAINS[0], PKI_NOW_S);
     tls::keys(bytes);
-    // A client that uses the type of the hidden name itself only spoils its own handshake.
+    // Skip input with 0xffd7, the extension type under which the server hides the server name. A
+    // client that sends this type only breaks its own handshake.
     if !bytes.windows(2).any(|window| window == [0xff, 0xd7]) {
         assert!(tls::transcript(bytes).is_none_or(|transcript| transcript == bytes[5..]));
     }
@@ -489,7 +502,7 @@ pub fn token(bytes: &[u8]) {
     TOKENS[0].user_in(&format!("{signed}.{signature}"));
 }
 
-/// The content of a segment of the archive. Returns whether it was accepted.
+/// Uses arbitrary bytes as a segment of the archive. Returns whether they were accepted.
 pub fn archive_segment(bytes: &[u8]) -> bool {
     let Some(segment) = Segment::decode(Bytes::copy_from_slice(bytes)) else { return false };
     let again = Segment::decode(segment.encode().into()).expect("an encoded segment decodes");
