@@ -4,8 +4,8 @@
 //! name this program as built from another commit, with the same compiler. Then a workload fails if
 //! it takes over 5 % more instructions than there.
 //!
-//! Each workload runs twice, with few operations and with many, and the difference counts. So it
-//! does not include what a process does once.
+//! Each workload runs twice, with few operations and with many. The result is computed from the
+//! difference, which excludes one-time costs such as the start of the process.
 
 #![allow(clippy::print_stdout, reason = "the counts are its result")]
 
@@ -24,7 +24,7 @@ const MANY: u64 = 1200;
 const GROWTH_PERCENT_MAX: u64 = 5;
 
 fn main() -> Result<(), String> {
-    // `.ci/run` gives every suite this flag.
+    // Ignore `--include-ignored`, which `.ci/run` passes to every suite.
     let arguments: Vec<String> =
         std::env::args().skip(1).filter(|word| word != "--include-ignored").collect();
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
@@ -39,18 +39,18 @@ fn main() -> Result<(), String> {
     }
 }
 
-/// Of the workloads with `only` in their names.
+/// Prints the counts of the workloads whose names contain `only`. Fails on a regression.
 fn print_counts(only: &str) -> Result<(), String> {
     let all = WORKLOADS.map(|(name, _)| name);
     let selected: Vec<&str> = all.into_iter().filter(|name| name.contains(only)).collect();
     if selected.is_empty() {
         return Err(format!("{only} matches none of {}", all.join(", ")));
     }
-    let own = std::env::current_exe().expect("this program");
+    let current = std::env::current_exe().expect("this program");
     let previous = std::env::var_os("PREVIOUS_INSTRUCTIONS").map(PathBuf::from);
     let mut slower = Vec::new();
     for name in selected {
-        let now = count(&own, name)?;
+        let now = count(&current, name)?;
         let Some(previous) = &previous else {
             println!("{name:20} {now:>8}, not compared: PREVIOUS_INSTRUCTIONS is not set");
             continue;
@@ -77,7 +77,7 @@ fn count(program: &Path, name: &str) -> Result<u64, String> {
     Ok((many - few) / (MANY - FEW))
 }
 
-/// Instructions of a process that makes so many operations.
+/// The total instructions of a process that runs the workload `name` `operations` times.
 fn instructions(program: &Path, name: &str, operations: u64) -> Result<u64, String> {
     let output = Command::new("valgrind")
         .args(["--tool=cachegrind", "--cache-sim=no", "--cachegrind-out-file=/dev/null"])
@@ -85,8 +85,8 @@ fn instructions(program: &Path, name: &str, operations: u64) -> Result<u64, Stri
         .args(["run", name, &operations.to_string()])
         .output()
         .map_err(|error| format!("valgrind: {error}"))?;
-    let told = String::from_utf8_lossy(&output.stderr);
-    let line = told.lines().find_map(|line| line.split_once("refs:"));
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let line = stderr.lines().find_map(|line| line.split_once("refs:"));
     let count = line.and_then(|(_, count)| count.trim().replace(',', "").parse().ok());
-    count.filter(|_| output.status.success()).ok_or_else(|| format!("{name}: {told}"))
+    count.filter(|_| output.status.success()).ok_or_else(|| format!("{name}: {stderr}"))
 }

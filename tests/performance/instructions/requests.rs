@@ -67,10 +67,10 @@ pub fn txn(operations: u64) {
     assert_eq!(revision, 1001 + operations.cast_signed(), "every comparison holds");
 }
 
-/// Returns the revision after the requests.
+/// Sends `operations` requests to `path`, and returns the store's revision afterwards.
 fn make<M: Message>(operations: u64, path: &str, request: impl Fn(u64) -> M) -> i64 {
     let machine = Arc::new(RwLock::new(filled()));
-    // Time stands still: what a timer costs depends on when it is set.
+    // Pause the clock for repeatable counts: the cost of a timer depends on when it is set.
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_time().start_paused(true).build();
     runtime.expect("a runtime").block_on(async {
@@ -86,13 +86,13 @@ fn member(machine: Arc<RwLock<Machine>>) -> ClientService {
     let (handle, ends) = Handle::for_tests(Arc::clone(&machine), Vec::new());
     tokio::spawn(answer(ends.requests, machine, ends.watchdog));
     let metrics = Metrics::of(Constants::default(), api::rpc_names());
-    // Only large responses are work.
+    // No worker reads this queue, because only large responses use it.
     let (work, _) = std::sync::mpsc::sync_channel(1);
     let server = Server::new(handle, ResponseMemory::new(1 << 20, work));
     let schemes = Schemes { peers: Scheme::Http, clients: Scheme::Http };
     let names = api::Names::default();
     let pages = |_| axum::Router::new();
-    // As in the product, so that it counts.
+    // Enable the slow-request log, as production does, so that its cost is counted.
     let slow = Some(api::SlowLog::new(Duration::from_millis(300)));
     let logs = api::CallLogs { slow, ..api::CallLogs::default() };
     api::client_service(server, pages, Arc::clone(&metrics.rpcs), names, schemes, logs)
@@ -130,7 +130,7 @@ async fn call(front: &ClientService, path: &str, message: &impl Message) {
     let message = message.encode_to_vec();
     let mut bytes = BytesMut::with_capacity(message.len() + 5);
     bytes.put_u8(0);
-    bytes.put_u32(u32::try_from(message.len()).expect("short"));
+    bytes.put_u32(u32::try_from(message.len()).expect("the length fits"));
     bytes.put_slice(&message);
     let body = Body::new(axum::body::Body::from(bytes.freeze()));
     let request = http::Request::post(path)
@@ -142,7 +142,7 @@ async fn call(front: &ClientService, path: &str, message: &impl Message) {
     let mut body = response.into_body();
     let mut frames = 0;
     while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
-        frame.expect("the connection stands");
+        frame.expect("a response frame");
         frames += 1;
     }
     assert_eq!(frames, 2, "a message, and a status");

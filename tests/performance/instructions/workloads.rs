@@ -15,10 +15,10 @@ use raft_node::transport::bare::{Decoder, Frame, encode};
 use crate::consensus::{Cluster, id};
 use crate::requests;
 
-/// A name, and what does a thing so many times.
+/// A workload's name, and a function that runs its operation a given number of times.
 pub type Workload = (&'static str, fn(u64));
 
-/// All of them.
+/// All workloads.
 pub const WORKLOADS: [Workload; 11] = [
     ("raft_write", raft_write),
     ("raft_read", raft_read),
@@ -51,7 +51,7 @@ fn entries(after: u64) -> Vec<Entry> {
     (after + 1..=after + BATCH).map(entry).collect()
 }
 
-/// From the proposal at the leader until all three members have applied it.
+/// Measures a write, from its proposal at the leader until all three members have applied it.
 fn raft_write(operations: u64) {
     let mut cluster = Cluster::new();
     for sequence in 0..operations {
@@ -71,7 +71,7 @@ fn raft_read(operations: u64) {
     assert_eq!(cluster.reads, operations);
 }
 
-/// An append of a leader, into bytes and back.
+/// Measures the encoding and decoding of a leader's append message.
 fn transport_append(operations: u64) {
     const CLUSTER: u64 = 1;
     let decoder = Decoder { cluster: CLUSTER, me: id(2), peer: id(1) };
@@ -82,14 +82,16 @@ fn transport_append(operations: u64) {
             commit: Index(number),
         };
         let message = Message { from: id(1), to: id(2), term: Term(1), body };
-        let Frame::Append(frame) = encode(CLUSTER, message) else { panic!("it is an append") };
+        let Frame::Append(frame) = encode(CLUSTER, message) else {
+            panic!("expected an append frame")
+        };
         let bytes = Bytes::from(frame.encode_to_vec());
         let frame = wire::AppendRequest::decode(bytes).expect("just encoded");
         decoder.append_request(frame).expect("just encoded");
     }
 }
 
-/// A batch to the log, and the sync: what of it is this program's, and not the system's.
+/// Measures appending a batch to the log and syncing it. The kernel's instructions are not counted.
 fn wal_append(operations: u64) {
     let folder = tempfile::tempdir().expect("a folder");
     let disk = RealDisk::open(folder.path()).expect("a disk");
@@ -100,8 +102,8 @@ fn wal_append(operations: u64) {
     for number in 0..operations {
         let hard_state =
             HardState { term: Term(1), vote: NodeId::new(1), commit: Index(number * BATCH) };
-        wal.append(hard_state, None, &entries(number * BATCH)).expect("the disk takes it");
-        wal.sync().expect("the disk takes it");
+        wal.append(hard_state, None, &entries(number * BATCH)).expect("the disk write succeeds");
+        wal.sync().expect("the disk write succeeds");
     }
 }
 
@@ -109,7 +111,7 @@ fn key(number: u64) -> Bytes {
     Bytes::from(format!("key-{:08}", number % KEYS))
 }
 
-/// A put, as in the log.
+/// The command that puts the key `number`.
 pub fn put(number: u64) -> Command {
     let value = Bytes::from(vec![7; VALUE_BYTES]);
     Command::Put(PutRequest { key: key(number), value, ..PutRequest::default() })
@@ -125,7 +127,7 @@ pub fn filled() -> Machine {
     machine
 }
 
-/// From the bytes in the log.
+/// Measures encoding, decoding and applying a put.
 fn kv_put(operations: u64) {
     let mut machine = filled();
     for number in 0..operations {
@@ -142,12 +144,12 @@ fn kv_range(operations: u64, keys: usize) {
         let key = if keys > 1 { key(0) } else { key(number) };
         let limit = keys.cast_signed() as i64;
         let request = RangeRequest { key, range_end, limit, ..RangeRequest::default() };
-        let found = machine.store().range(&request).expect("the revision is there");
+        let found = machine.store().range(&request).expect("the revision exists");
         assert_eq!(found.kvs.len(), keys);
     }
 }
 
-/// A page of a list at an old revision. Since then, keys were created all over the range.
+/// Measures reading one page of a list at an old revision, with newer keys all over the range.
 fn kv_page(operations: u64) {
     const LISTED: u64 = 30_000;
     const PAGE: u64 = 20;
@@ -167,7 +169,7 @@ fn kv_page(operations: u64) {
             revision: LISTED.cast_signed() + 1,
             ..RangeRequest::default()
         };
-        let page = machine.store().range(&request).expect("the revision is there");
+        let page = machine.store().range(&request).expect("the revision exists");
         assert_eq!(page.count, (LISTED - first).cast_signed());
     }
 }

@@ -23,7 +23,8 @@ fn pings(_: u32) -> Vec<u8> {
     frame(frames::PING, 0, 0, &[7; 8]).repeat(1000)
 }
 
-/// Each adjusts the window of each stream: h2 ignores one that changes nothing.
+/// `SETTINGS` frames that resize every stream's window. They alternate between two sizes, because
+/// h2 ignores a setting that changes nothing.
 fn settings(_: u32) -> Vec<u8> {
     [frames::window(1000), frames::window(1001)].concat().repeat(500)
 }
@@ -46,11 +47,12 @@ fn headers_without_end() -> Vec<u8> {
 }
 
 fn continuations(_: u32) -> Vec<u8> {
-    // An empty name and value.
+    // The payload is a header field with an empty name and value.
     frame(frames::CONTINUATION, 0, 1, &[0, 0, 0]).repeat(1000)
 }
 
-/// A frame for which the server has to end the connection, so the attacker opens the next one.
+/// An invalid frame (`DATA` on stream 0). The server closes the connection, and the flood
+/// reconnects.
 fn misplaced() -> Vec<u8> {
     frame(frames::DATA, 0, 0, &[])
 }
@@ -77,8 +79,8 @@ fn responses_in_the_socket() -> Vec<u8> {
     [frames::window(1 << 30), widen, large_reads(3)].concat()
 }
 
-/// Each round opens a stream, and nearly fills its window with requests for watches. The server
-/// stops reading them when its responses find no window.
+/// Each round opens a stream, and nearly fills its window with watch requests. The server stops
+/// reading them once flow control blocks its responses.
 fn unread_requests(round: u32) -> Vec<u8> {
     const STREAMS: u32 = 120;
     if round >= STREAMS {
@@ -90,7 +92,8 @@ fn unread_requests(round: u32) -> Vec<u8> {
     [frames::call(stream(round), WATCH), request.repeat(60)].concat()
 }
 
-/// A zero window, and the acknowledgement that makes the server's own windows valid.
+/// Sets the client's window to zero, and acknowledges the server's settings, so that the server's
+/// window sizes take effect.
 fn closed_window() -> Vec<u8> {
     const ACK: u8 = 1;
     [frames::window(0), frame(frames::SETTINGS, ACK, 0, &[])].concat()
@@ -105,7 +108,7 @@ fn large_reads(count: u32) -> Vec<u8> {
     (0..count).flat_map(read).collect()
 }
 
-/// Bytes that begin no TLS record, so that the server closes the connection after its hello.
+/// Bytes that are not a valid TLS record, so that the server closes the connection after its hello.
 fn no_record(_: u32) -> Vec<u8> {
     vec![0; 1 << 14]
 }

@@ -1,5 +1,5 @@
-//! Floods at the leader, each beside ordinary clients, which must see no error. The leader keeps
-//! its leadership, its memory stays bounded, and afterwards it releases memory and descriptors.
+//! Floods the leader while ordinary clients run, which must see no error. The leader must keep its
+//! leadership, bound its memory, and afterwards release memory and descriptors.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,7 +17,7 @@ use crate::attacks::{self, AT_CLIENT_PORT, AT_PEER_PORT, WITH_TLS};
 use crate::frames::Attack;
 use crate::loads::{cluster_that_ships, started_as_it_ships};
 
-/// How long a flood goes on once all of its connections are open, and it has reached its limit.
+/// How long a flood continues after all its connections are open and it has hit the member's limit.
 const ATTACKED_FOR: Duration = Duration::from_secs(2);
 
 /// Maximum memory growth of a member in a flood. The unread responses alone ask for 5 GiB.
@@ -25,13 +25,14 @@ const GROWTH_BYTES_MAX: u64 = 1 << 30;
 
 /// Maximum memory that a member keeps after a flood: buffers, and pages that the allocator holds.
 const MEMORY_LEFT_BYTES: u64 = 64 << 20;
-/// The members may open further connections to each other meanwhile.
+/// How many more descriptors a member may hold after a flood, for new connections to its peers.
 const DESCRIPTORS_LEFT: usize = 8;
 
-/// A member first reads what a flood has left in the sockets, at the rate that it allows.
+/// The timeout for releasing a flood's resources. It is long, because the member first drains its
+/// sockets at a limited rate.
 const RELEASE_TIMEOUT: Duration = Duration::from_mins(2);
 
-/// Whether `FLOOD_ONLY` selects `attack`: `FLOOD_ONLY=pings` those with that word in their names.
+/// Whether the name of `attack` contains the value of `FLOOD_ONLY`. True if that is not set.
 fn is_selected(attack: &Attack) -> bool {
     attack.name.contains(&std::env::var("FLOOD_ONLY").unwrap_or_default())
 }
@@ -49,17 +50,21 @@ pub fn trials() -> [Trial; 3] {
         })
     };
     [
-        trial("client_port_floods_spare_other_clients", &AT_CLIENT_PORT, || {
+        trial("clients_are_served_during_client_port_floods", &AT_CLIENT_PORT, || {
             block_on(at_the_client_port());
         }),
-        trial("peer_port_floods_spare_clients", &AT_PEER_PORT, || block_on(at_the_peer_port())),
-        trial("tls_handshake_floods_spare_other_clients", &WITH_TLS, || block_on(of_handshakes())),
+        trial("clients_are_served_during_peer_port_floods", &AT_PEER_PORT, || {
+            block_on(at_the_peer_port());
+        }),
+        trial("clients_are_served_during_tls_handshake_floods", &WITH_TLS, || {
+            block_on(of_handshakes());
+        }),
     ]
 }
 
 async fn at_the_client_port() {
-    // A member begins only some thousands of streams in a second, so it would take long to reach
-    // the default limit.
+    // Lower the request memory limit. A member opens only a few thousand streams per second, so a
+    // flood would take long to reach the default.
     let options = Options::default().env("RAFT_REQUEST_MEMORY_BYTES", "64MiB");
     flood(&AT_CLIENT_PORT, &mut cluster_that_ships(options).await).await;
 }
@@ -91,7 +96,7 @@ async fn withstands(attack: Attack, cluster: &mut Cluster) -> Result<(), String>
     let newcomer = cluster.new_client(lead.id).with_deadline(TIMEOUT).reconnected();
     let member = cluster.member(lead.id);
     let during = run_attack(attack, &newcomer, member).await?;
-    given_back(name, before, member).await?;
+    resources_released(name, before, member).await?;
     let mut wrong = Vec::from_iter(latency::all_served(clients, name).await.err());
     let more_bytes = during.memory_bytes.saturating_sub(before.memory_bytes);
     println!("memory beside {name}: {} MiB more", more_bytes >> 20);
@@ -119,9 +124,9 @@ async fn run_attack(
     let addr = if attack.at_peer_port { &member.peer_addr } else { &member.client_addr };
     let hostile = attack.flood(addr.clone(), Arc::clone(&begun), ended);
     let meanwhile = async {
-        // Ends the attack when it is dropped.
+        // Dropping this sender at the end of the block stops the flood.
         let _end = end;
-        // What the attack has written may wait in the sockets for seconds.
+        // Wait until the member counts refusals. The flood's data may stay unread for seconds.
         in_time(TIMEOUT, &format!("{} to reach its limit", attack.name), async || {
             let count = limit_count().await;
             if count.is_none() || count > count_before { Ok(()) } else { Err(format!("{count:?}")) }
@@ -145,7 +150,7 @@ async fn is_served(newcomer: &Client, attack: Attack, begun: &AtomicUsize) -> Re
     let refused = |status| format!("a new client beside {name}: {status}");
     newcomer.put("newcomer", name).await.map_err(refused)?;
     let value = newcomer.value("newcomer").await.map_err(refused)?;
-    assert_eq!(value.as_deref(), Some(name.as_bytes()), "it reads what it wrote");
+    assert_eq!(value.as_deref(), Some(name.as_bytes()), "the new client must read its own write");
     Ok(())
 }
 
@@ -162,7 +167,7 @@ impl Resources {
 }
 
 /// Waits until the member has released the resources that the flood took.
-async fn given_back(name: &str, before: Resources, member: &Member) -> Result<(), String> {
+async fn resources_released(name: &str, before: Resources, member: &Member) -> Result<(), String> {
     in_time(RELEASE_TIMEOUT, &format!("the resources of {name} to be released"), async || {
         let now = Resources::of(member);
         let is_back = now.memory_bytes <= before.memory_bytes + MEMORY_LEFT_BYTES

@@ -36,7 +36,7 @@ pub fn preface() -> Vec<u8> {
     [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat()
 }
 
-/// The TLS `ClientHello`. It is built once: an attacker would spend no time on it.
+/// A TLS `ClientHello`. It is built once and reused, so that it costs the flood no CPU time.
 pub fn tls_hello() -> Vec<u8> {
     static HELLO: LazyLock<Vec<u8>> = LazyLock::new(new_tls_hello);
     HELLO.clone()
@@ -53,9 +53,9 @@ fn new_tls_hello() -> Vec<u8> {
     hello
 }
 
-/// A frame.
+/// Encodes an HTTP/2 frame.
 pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(payload.len()).expect("short").to_be_bytes();
+    let length = u32::try_from(payload.len()).expect("the length fits").to_be_bytes();
     let mut frame = vec![length[1], length[2], length[3], kind, flags];
     frame.extend(stream.to_be_bytes());
     frame.extend(payload);
@@ -68,7 +68,7 @@ pub fn window(bytes: u32) -> Vec<u8> {
     frame(SETTINGS, 0, 0, &setting)
 }
 
-/// The headers of a call.
+/// The `HEADERS` frame that starts a gRPC call.
 pub fn call(stream: u32, path: &str) -> Vec<u8> {
     let fields = [
         (":method", "POST"),
@@ -83,17 +83,17 @@ pub fn call(stream: u32, path: &str) -> Vec<u8> {
         // An HPACK literal without indexing.
         block.push(0);
         for text in [name, value] {
-            block.push(u8::try_from(text.len()).expect("short"));
+            block.push(u8::try_from(text.len()).expect("the length fits"));
             block.extend(text.as_bytes());
         }
     }
     frame(HEADERS, END_HEADERS, stream, &block)
 }
 
-/// A message of a call.
+/// A `DATA` frame with one gRPC message.
 pub fn data(stream: u32, flags: u8, message: &impl Message) -> Vec<u8> {
     let message = message.encode_to_vec();
-    let length = u32::try_from(message.len()).expect("short").to_be_bytes();
+    let length = u32::try_from(message.len()).expect("the length fits").to_be_bytes();
     frame(DATA, flags, stream, &[&[0][..], &length, &message].concat())
 }
 
@@ -133,7 +133,7 @@ pub struct Attack {
     pub burst: fn(u32) -> Vec<u8>,
     /// Whether the client reads what the server writes.
     pub reads: bool,
-    /// A counter of refusals that must grow, to show that the flood has reached a memory limit.
+    /// The name of a refusal metric that must grow, to show that the flood has hit a memory limit.
     pub reaches: Option<&'static str>,
 }
 
@@ -153,7 +153,7 @@ impl Attack {
 
     async fn reconnect_forever(self, addr: String, begun: Arc<AtomicUsize>) {
         loop {
-            // However it ends: the server may close it.
+            // Reconnect after any error, because the server may close the connection.
             let _ = self.connect(&addr, &begun).await;
             tokio::time::sleep(Duration::from_millis(1)).await;
         }

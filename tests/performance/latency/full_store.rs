@@ -24,10 +24,10 @@ use crate::loads::use_shipped_binary;
 
 const SHED: &str = "raft_node_client_connections_shed_total";
 
-/// A debug build on a busy machine takes long to load a million keys.
+/// The timeout of each step. A debug build on a busy machine takes long to load a million keys.
 pub const TIMEOUT: Duration = Duration::from_mins(4);
 
-/// The writes in progress when the store becomes full.
+/// The tolerance for the size of a full store. It covers the writes in flight when the store fills.
 const SLACK_BYTES: i64 = 2 << 20;
 
 /// How long the floods go on after they have filled the memory.
@@ -75,7 +75,7 @@ pub async fn stays_within_limit(shape: Shape) {
     assert_eq!(gauge(&addr, SHED).await, 0, "ordinary clients keep their connections");
     let backup = cluster.root().join("backup.db");
     cluster.kill(follower);
-    fs::remove_dir_all(&cluster.member(follower).data_dir).expect("its directory");
+    fs::remove_dir_all(&cluster.member(follower).data_dir).expect("the directory is removed");
     let log = cluster.root().join(format!("node{leader}.log"));
     beside_floods(shape, &addr, &log, async {
         limit.start(cluster.member(follower));
@@ -102,8 +102,8 @@ pub async fn stays_within_limit(shape: Shape) {
     limit.check("a restore", &mut restored);
 }
 
-/// Adds keys in no order, until the store is at `percent` of its quota or refuses them. Returns the
-/// new number of keys.
+/// Adds keys in scattered order, until the store is at `percent` of its quota or refuses them.
+/// Returns the new number of keys.
 async fn fill(client: &Client, shape: Shape, mut written: u32, percent: i64) -> u32 {
     const KEYS_PER_TXN: u32 = 128;
     let put = |number: u32| {
@@ -165,17 +165,17 @@ pub async fn save(client: &Client, path: &Path) {
     }
 }
 
-/// Begins `work` under all floods that take memory. The floods of buffers begin first, because they
-/// need streams, and the other floods use up the budget for streams.
+/// Runs `work` during all floods that consume memory. The `OF_BUFFERS` floods start first, because
+/// they need streams, and the other floods use up the member's budget for streams.
 async fn beside_floods(shape: Shape, addr: &str, log: &Path, work: impl Future<Output = ()>) {
     let of_budgets = AT_CLIENT_PORT.iter().filter(|attack| attack.reaches.is_some());
     let (filled, is_filled) = oneshot::channel();
     let floods = beside(&OF_BUFFERS, addr, async {
         if shape.is_costly {
-            // The shrunken quota may leave more room than the budgets let floods take.
+            // Wait a fixed time. With the reduced quota, the floods may never fill the memory.
             tokio::time::sleep(FLOODED_FOR).await;
         } else {
-            // The log is readable however busy the client port is.
+            // Poll the log file, because the flooded client port may not answer.
             within(TIMEOUT, "the floods to fill the memory", async || {
                 let log = fs::read_to_string(log).map_err(|why| why.to_string())?;
                 log.contains("near its memory limit").then_some(()).ok_or(log)
@@ -246,7 +246,7 @@ impl Limit {
         let group = Path::new(&parent).join(name);
         fs::create_dir(&group).expect("MEMORY_CGROUP is writable");
         self.groups.push(group.clone());
-        // In v1, sockets are counted only if they have a limit of their own.
+        // cgroup v1 counts socket memory only if that has a limit of its own.
         let v1 = ["memory.limit_in_bytes", "memory.kmem.tcp.limit_in_bytes"];
         let files: &[&str] = if group.join("memory.max").exists() { &["memory.max"] } else { &v1 };
         for file in files {
@@ -255,7 +255,7 @@ impl Limit {
         member.start_after(&format!("echo $$ > '{}/cgroup.procs'", group.display()));
     }
 
-    /// Checks the peaks since the last step.
+    /// Asserts that each member's peak memory since the last check is below the limit.
     pub fn check(&self, step: &str, cluster: &mut Cluster) {
         const RESET_PEAK: &str = "5";
         let mut peaks_mib = Vec::new();

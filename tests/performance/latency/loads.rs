@@ -9,7 +9,7 @@ use harness::{Client, Cluster, Member, Options, bulk, despite_stalls, silent};
 use raft_node::proto::etcdserverpb as pb;
 use tokio::task::JoinSet;
 
-/// Enough for 90 MB in flight, more than a leader admits at once.
+/// Enough writers to have 90 MB in flight, which is more than a leader admits at once.
 const WRITERS: usize = 64;
 const VALUE_BYTES: usize = 1_400_000;
 /// How long the writers write.
@@ -21,8 +21,8 @@ const SILENT: usize = 600;
 const SILENT_PEERS: usize = 300;
 const SILENT_FOR: Duration = Duration::from_secs(2);
 
-/// The values go through each member's log, and its heartbeats must still get through. The writers
-/// get backpressure, not refusals, and small requests are still served.
+/// Many clients write large values. Heartbeats must still get through, the writers must get
+/// backpressure instead of errors, and small requests must still be served.
 pub async fn large_values() {
     let mut cluster = cluster_that_ships(Options::default()).await;
     despite_stalls(async || {
@@ -34,7 +34,7 @@ pub async fn large_values() {
         latency::all_served(probes, "large values").await
     })
     .await;
-    // One member has to take all of them, and to forward them.
+    // Repeat the load through a single follower, which must forward all values to the leader.
     despite_stalls(async || {
         let lead = cluster.settled().await;
         let follower = cluster.others(lead.id)[0];
@@ -43,8 +43,8 @@ pub async fn large_values() {
     .await;
 }
 
-/// A cluster of the release binary, if `SHIPPED_NODE` names it: the one under test is built for
-/// assertions, not for speed.
+/// Starts a cluster with the release binary, if `SHIPPED_NODE` names it. The test binary is slower,
+/// because it is built with assertions.
 pub async fn cluster_that_ships(options: Options) -> Cluster {
     started_as_it_ships(Cluster::prepare(options).await).await
 }
@@ -59,7 +59,7 @@ pub async fn started_as_it_ships(mut cluster: Cluster) -> Cluster {
     cluster
 }
 
-/// Has no effect without `SHIPPED_NODE`.
+/// Makes `member` run the release binary, if `SHIPPED_NODE` names it.
 pub fn use_shipped_binary(member: &mut Member) {
     if let Some(shipped) = std::env::var_os("SHIPPED_NODE") {
         member.program = shipped.into();
@@ -136,7 +136,8 @@ pub async fn large_responses() {
     probe.stop().await.served("reads of 100 MB").expect("a small read never fails");
 }
 
-/// More connections than the leader has descriptors, at both of its ports.
+/// Writes must succeed while both of the leader's ports get more idle connections than it has file
+/// descriptors.
 pub async fn silent_connections() {
     let mut cluster = Cluster::prepare(Options::default().patient()).await;
     for id in cluster.ids() {

@@ -1,4 +1,4 @@
-//! Floods and heavy loads beside ordinary clients.
+//! Checks that ordinary clients are served during floods and heavy loads.
 //!
 //! The tests assert that the ordinary clients see no error, that there is no election, and that
 //! memory and descriptors are bounded. They run one at a time, since each takes the whole machine.
@@ -22,11 +22,13 @@ use harness::trials::{block_on, serial_arguments};
 use libtest_mimic::Trial;
 
 const TESTS: [(&str, fn()); 8] = [
-    ("full_store_of_large_values_fits_the_limit", || block_on(stays_within_limit(LARGE_VALUES))),
-    ("full_store_of_tiny_keys_fits_the_limit", || block_on(stays_within_limit(TINY_KEYS))),
-    ("full_store_of_long_keys_fits_the_limit", || block_on(stays_within_limit(LONG_KEYS))),
-    ("full_store_of_leases_fits_the_limit", || block_on(small_requests::leases_only())),
-    ("full_store_of_kept_values_fits_the_limit", || {
+    ("full_store_of_large_values_fits_the_memory_limit", || {
+        block_on(stays_within_limit(LARGE_VALUES));
+    }),
+    ("full_store_of_tiny_keys_fits_the_memory_limit", || block_on(stays_within_limit(TINY_KEYS))),
+    ("full_store_of_long_keys_fits_the_memory_limit", || block_on(stays_within_limit(LONG_KEYS))),
+    ("full_store_of_leases_fits_the_memory_limit", || block_on(small_requests::leases_only())),
+    ("ignore_value_puts_and_tombstones_fit_the_memory_limit", || {
         block_on(small_requests::kept_values_and_tombstones());
     }),
     ("large_values_are_accepted_without_election", || block_on(loads::large_values())),

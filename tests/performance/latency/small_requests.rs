@@ -1,5 +1,5 @@
-//! Requests of a few bytes that take much memory stay within the memory limit, which is set as for
-//! [`full_store`](crate::full_store).
+//! A member stays within its memory limit under requests that are small but consume much memory.
+//! The limit is set as for [`full_store`](crate::full_store).
 
 use std::fs;
 
@@ -28,7 +28,8 @@ async fn until_full(
         let calls =
             (sent..sent + count).map(|number| call(&clients[number % clients.len()], number));
         let refusals: Vec<_> = join_all(calls).await.into_iter().filter_map(Result::err).collect();
-        (sent, succeeded) = (sent + count, succeeded + count - refusals.len());
+        sent += count;
+        succeeded += count - refusals.len();
         if let Some(other) = refusals.iter().find(|why| !why.message().contains("space exceeded")) {
             panic!("a write: {other}");
         }
@@ -59,7 +60,8 @@ pub async fn kept_values_and_tombstones() {
     for prev_kv in [false, true] {
         let clients = clients(&mut cluster);
         clients[0].surely_put("k", "small").await;
-        // The value grows while the puts that keep it are on their way.
+        // The first put makes the value large while the other puts, which keep the current value
+        // (`ignore_value`), are in flight.
         let keep = async |client: &Client, number| {
             let value = vec![7; if number == 0 { 1_000_000 } else { 0 }].into();
             let put = pb::PutRequest {
@@ -74,7 +76,7 @@ pub async fn kept_values_and_tombstones() {
         println!("{} puts keep the value", until_full(&clients, 600, keep).await);
         limit.check("puts with ignore_value", &mut cluster);
         restart_all(&mut limit, &mut cluster).await;
-        limit.check("their replay", &mut cluster);
+        limit.check("the replay of those puts", &mut cluster);
         compact(&cluster.new_client(1).with_deadline(TIMEOUT)).await;
     }
 
@@ -109,8 +111,8 @@ pub async fn leases_only() {
     let mut limit = Limit::from_environment();
     let mut cluster = limit.cluster(Options::default().patient()).await;
     let leader = cluster.settled().await.id;
-    let (follower, client) =
-        (cluster.others(leader)[0], cluster.new_client(leader).with_deadline(TIMEOUT));
+    let follower = cluster.others(leader)[0];
+    let client = cluster.new_client(leader).with_deadline(TIMEOUT);
     let grant = async |client: &Client, _| {
         let request = pb::LeaseGrantRequest { ttl: 3600, id: 0 };
         client.timely(leases(client).lease_grant(request)).await.map(drop)
@@ -119,7 +121,7 @@ pub async fn leases_only() {
     limit.check("granting", &mut cluster);
 
     cluster.kill(follower);
-    fs::remove_dir_all(&cluster.member(follower).data_dir).expect("its directory");
+    fs::remove_dir_all(&cluster.member(follower).data_dir).expect("the directory is removed");
     limit.start(cluster.member(follower));
     let files = [1, 2, 3, 4].map(|number| cluster.root().join(format!("{number}.db")));
     let backups = join_all(files.iter().map(|file| save(&client, file)));

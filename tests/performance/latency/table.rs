@@ -1,5 +1,5 @@
-//! The benchmark: the latency of an ordinary client beside each flood, for this binary, others and
-//! etcd. Each row has a new cluster of three with the server's default settings. The flood and the
+//! Benchmarks an ordinary client's latency during each flood, for any raft-node binaries and for
+//! etcd. Each row uses a new cluster of three with the server's default settings. The flood and the
 //! client both go to its leader.
 
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use crate::attacks::{self, AT_CLIENT_PORT, AT_PEER_PORT};
 use crate::frames::Attack;
 
-/// A flood ends early when the server has grown by this much, so that the host survives it.
+/// A flood ends early if the server's memory grows by this much, to protect the host.
 const GROWTH_BYTES_MAX: u64 = 2 << 30;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
@@ -38,7 +38,7 @@ pub struct Arguments {
     seconds: u64,
 }
 
-/// The leader of a cluster, whichever server it is.
+/// The leader of a raft-node or etcd cluster.
 struct Leader {
     client_addr: String,
     peer_addr: String,
@@ -104,7 +104,7 @@ async fn start_etcd() -> (Vec<Etcd>, Leader) {
     (members, leader)
 }
 
-/// The cells of one row, from the put's latency on.
+/// Runs one flood, and returns the cells of its row that hold measurements.
 async fn measure(leader: &Leader, attack: Attack, duration: Duration) -> String {
     let client = Client::new(0, &leader.client_addr, &leader.peer_addr);
     attacks::prepare(&client).await;
@@ -112,7 +112,8 @@ async fn measure(leader: &Leader, attack: Attack, duration: Duration) -> String 
         let status = async || client.status().await.map_err(|status| status.to_string());
         eventually("the server's status", status).await.raft_term
     };
-    let (term_before, memory_before) = (term().await, usage::memory_bytes(leader.pid));
+    let term_before = term().await;
+    let memory_before = usage::memory_bytes(leader.pid);
     let puts = LatencyProbe::start(&client, Asks::Put).await;
     let gets = LatencyProbe::start(&client, Asks::Get).await;
     let (end, ended) = oneshot::channel();
