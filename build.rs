@@ -18,13 +18,14 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=build.rs");
     println!("cargo:rerun-if-changed={ROOT}");
 
-    // Benchmarks have the feature too, and must not pay for test points.
+    // Enable test points only in debug builds. Benchmarks also have the `sim` feature, and test
+    // points would slow them.
     println!("cargo:rustc-check-cfg=cfg(testpoints)");
     if env::var_os("CARGO_FEATURE_SIM").is_some() && env::var("PROFILE")? == "debug" {
         println!("cargo:rustc-cfg=testpoints");
     }
 
-    // Anything but a hash counts as no commit, such as the Dockerfile's `unknown`.
+    // Ignore a value that is not a hash, such as the Dockerfile's default `unknown`.
     let commit = commit().filter(|hash| hash.bytes().all(|digit| digit.is_ascii_hexdigit()));
     println!("cargo:rustc-env=BUILD_COMMIT={:.12}", commit.unwrap_or_default());
 
@@ -32,7 +33,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let all: Vec<&str> = PEER.iter().chain(CLIENT).chain(COLLECTOR).copied().collect();
     for (files, codec) in [
         (&all[..], "tonic_prost::ProstCodec"),
-        // The code of the members' own protocol takes the place of what was just written for it.
+        // Generate the peer protocol again with the `Checked` codec, overwriting the first output.
         (&[MEMBERS][..], "crate::proto::checked::Checked"),
     ] {
         let mut code = compiler(files)?;
@@ -48,7 +49,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     write_descriptors(CLIENT, &out.join("client_descriptors.bin"))
 }
 
-/// The commit that the builder names, that `cargo package` has noted, or that git has checked out.
+/// The source's commit: from `SOURCE_COMMIT`, else from the file that `cargo package` writes, else
+/// from git.
 fn commit() -> Option<String> {
     println!("cargo:rerun-if-env-changed=SOURCE_COMMIT");
     if let Ok(named) = env::var("SOURCE_COMMIT") {
@@ -57,14 +59,14 @@ fn commit() -> Option<String> {
     if let Ok(noted) = fs::read_to_string(".cargo_vcs_info.json") {
         return noted.split('"').skip_while(|word| *word != "sha1").nth(2).map(str::to_owned);
     }
-    // In a debug build, every commit would recompile the library and the tests. And in an unpacked
-    // archive, git would answer for a repository further up.
+    // Do not ask git in a debug build, where every commit would recompile the library and the
+    // tests. Nor ask it without `.git`: it could find an unrelated repository in a parent folder.
     if env::var("PROFILE").ok()? == "debug" || !Path::new(".git").exists() {
         return None;
     }
     for name in ["HEAD", "logs/HEAD", "refs/heads"] {
         let path = rev_parse(&["--git-path", name])?;
-        // cargo takes a missing file for a changed one.
+        // Watch only files that exist, because cargo treats a missing file as always changed.
         if Path::new(&path).exists() {
             println!("cargo:rerun-if-changed={path}");
         }
