@@ -1,7 +1,7 @@
 //! A client of the crate `etcd-client` against an embedded cluster that loses its leader.
 //!
-//! `etcd-client` needs `protoc` to build, so this is no target of this package. To run it, copy it
-//! into one that depends on `raft-node`, `etcd-client` and `tokio`.
+//! This file is not a cargo target here, because `etcd-client` needs `protoc` to build. To run it,
+//! copy it into a package that depends on `raft-node`, `etcd-client` and `tokio`.
 
 use etcd_client::Client;
 use raft_node::embed::Cluster;
