@@ -1,4 +1,6 @@
-//! Rust's etcd-client, after the crate's examples. Arguments: plain|mended watch|registration|lock.
+//! Typical uses of the crate `etcd-client`, modelled on its examples.
+//!
+//! Arguments: `plain|fixed watch|registration|lock`.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -18,7 +20,7 @@ fn now() -> String {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs_f64().to_string()
 }
 
-/// Adds a line to the account, and holds off the watchdog.
+/// Prints a timestamped line of progress, and resets the watchdog.
 fn note(what: &str) {
     *PROGRESS.lock().unwrap() = Some(Instant::now());
     println!("{} {what}", now());
@@ -30,9 +32,9 @@ async fn watchdog() {
     }
 }
 
-async fn watch(mut client: Client, mended: bool) -> Result<(), Error> {
+async fn watch(mut client: Client, fixed: bool) -> Result<(), Error> {
     let mut options = WatchOptions::new().with_prefix();
-    if mended {
+    if fixed {
         let found = client.get("config-", Some(GetOptions::new().with_prefix())).await?;
         options = options.with_start_revision(found.header().unwrap().revision() + 1);
         for pair in found.kvs() {
@@ -48,13 +50,13 @@ async fn watch(mut client: Client, mended: bool) -> Result<(), Error> {
     Ok(())
 }
 
-async fn registration(mut client: Client, mended: bool) -> Result<(), Error> {
+async fn registration(mut client: Client, fixed: bool) -> Result<(), Error> {
     let lease = client.lease_grant(TTL, None).await?.id();
     client.put("services/web", "up", Some(PutOptions::new().with_lease(lease))).await?;
     let (mut keeper, mut replies) = client.lease_keep_alive(lease).await?;
     loop {
         keeper.keep_alive().await?;
-        if replies.message().await?.is_none_or(|reply| reply.ttl() <= 0) && mended {
+        if replies.message().await?.is_none_or(|reply| reply.ttl() <= 0) && fixed {
             return Ok(());
         }
         note("refreshed");
@@ -74,13 +76,13 @@ async fn lock(mut client: Client) -> Result<(), Error> {
     }
 }
 
-async fn attempt(mended: bool) -> Result<(), Error> {
+async fn attempt(fixed: bool) -> Result<(), Error> {
     let endpoints = std::env::var("ETCD_ENDPOINTS").unwrap();
-    let options = ConnectOptions::new().with_require_leader(mended);
+    let options = ConnectOptions::new().with_require_leader(fixed);
     let client = Client::connect(endpoints.split(',').collect::<Vec<_>>(), Some(options)).await?;
     match std::env::args().nth(2).as_deref() {
-        Some("watch") => watch(client, mended).await,
-        Some("registration") => registration(client, mended).await,
+        Some("watch") => watch(client, fixed).await,
+        Some("registration") => registration(client, fixed).await,
         _ => lock(client).await,
     }
 }
@@ -89,7 +91,7 @@ async fn attempt(mended: bool) -> Result<(), Error> {
 async fn main() -> Result<(), Error> {
     if std::env::args().any(|argument| argument == "plain") {
         attempt(false).await?;
-        // A service outlives a loop that ends without an error.
+        // Keep the process alive, as a real service would if its etcd loop ended without an error.
         return std::future::pending().await;
     }
     loop {

@@ -1,5 +1,5 @@
-//! The crate `etcd-client` for `walk_rotation.py`. It retries nothing, and fails the calls that it
-//! sends to a closed port. So this program drops an endpoint while that member's process is down.
+//! The Rust client of `walk_rotation.py`. The crate `etcd-client` does not retry, so a call to a
+//! closed port fails. This program therefore removes an endpoint while its member is down.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};

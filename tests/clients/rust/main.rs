@@ -1,8 +1,8 @@
-//! The calls of the crate `etcd-client` against a cluster whose leader dies under them.
+//! Tests the crate `etcd-client` against a cluster whose leader is killed during the calls.
 //!
 //!     rust ENDPOINT...
 //!
-//! It prints "kill the leader", and continues once a line comes back.
+//! The program prints "kill the leader", and then waits for a line on its standard input.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -12,10 +12,10 @@ use etcd_client::{
     WatchOptions,
 };
 
-/// What should take a moment takes no longer than that.
+/// A generous timeout for operations that should finish almost at once.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Tries again until it succeeds: while there is no leader, calls fail.
+/// Retries `call` until it succeeds, because calls fail while there is no leader.
 async fn eventually<T>(what: &str, mut call: impl AsyncFnMut() -> Result<T, Error>) -> T {
     let mut last = None;
     let tries = async {
@@ -43,7 +43,7 @@ fn kill_leader() {
     std::io::stdin().read_line(&mut String::new()).expect("an answer");
 }
 
-/// Keys, transactions and pages, as written.
+/// Checks puts, paged reads, transactions and deletions.
 async fn keys(client: &mut Client) -> Result<(), Error> {
     for n in 0..10 {
         client.put(format!("page/{n}"), n.to_string(), None).await?;
@@ -70,7 +70,7 @@ async fn keys(client: &mut Client) -> Result<(), Error> {
     Ok(())
 }
 
-/// A lease lives as long as it is kept alive, and its keys and locks go with it.
+/// Checks that a lock survives a failover, and that revoking a lease removes its keys and locks.
 async fn leases(client: &mut Client) -> Result<(), Error> {
     let lease = client.lease_grant(30, None).await?.id();
     client.put("leased", "", Some(PutOptions::new().with_lease(lease))).await?;
@@ -81,7 +81,7 @@ async fn leases(client: &mut Client) -> Result<(), Error> {
 
     let held = client.lock("lock", Some(LockOptions::new().with_lease(lease))).await?;
     let held = held.key().to_vec();
-    // Under a lease of its own, it finds its place in the queue again.
+    // Give the second client its own lease, so that a retry keeps its place in the lock's queue.
     let next = LockOptions::new().with_lease(client.lease_grant(300, None).await?.id());
     let (mut other, options) = (client.clone(), next.clone());
     let waiting = tokio::spawn(async move { other.lock("lock", Some(options)).await });
@@ -89,21 +89,22 @@ async fn leases(client: &mut Client) -> Result<(), Error> {
     let owned = eventually("the lock's key", async || client.get(held.clone(), None).await).await;
     assert_eq!(owned.count(), 1, "the holder keeps its lock through the leader's death");
     eventually("the end of the lease", async || match client.lease_revoke(lease).await {
-        // An earlier try may have had its effect.
+        // `NotFound` counts as success, because an earlier attempt may have revoked the lease.
         Err(Error::GRpcStatus(status)) if status.code() == tonic::Code::NotFound => Ok(()),
         other => other.map(drop),
     })
     .await;
     let gone = eventually("the leased key", async || client.get("leased", None).await).await;
     assert_eq!(gone.count(), 0);
-    // The leader may have died with the request of the one that waits.
+    // Retry the second client's request if it failed when the leader was killed.
     if soon("the next to hold the lock", waiting).await.expect("no panic").is_err() {
         eventually("the lock", async || client.lock("lock", Some(next.clone())).await).await;
     }
     Ok(())
 }
 
-/// A watcher that goes on where it was sees each change once, whichever member died.
+/// Checks that a watcher that resumes after its last revision sees each change exactly once across
+/// a failover.
 async fn watches(client: &mut Client) {
     const CHANGES: i64 = 60;
     let first = eventually("a write", async || client.put("watched", "0", None).await).await;
@@ -114,7 +115,7 @@ async fn watches(client: &mut Client) {
             if n == CHANGES / 2 {
                 tokio::task::spawn_blocking(kill_leader).await.expect("no panic");
             }
-            // By its version, a write that is tried again happens once.
+            // Compare the key's version, so that a retry of the write is idempotent.
             eventually("a write", async || {
                 let expected = Compare::version("watched", CompareOp::Equal, n);
                 let write = TxnOp::put("watched", n.to_string(), None);
@@ -126,7 +127,7 @@ async fn watches(client: &mut Client) {
     tokio::join!(writing, watching(client, first, CHANGES));
 }
 
-/// Reads the changes from a revision on, up to the last.
+/// Watches from revision `first`, and expects the values `0..=last` in order.
 async fn watching(client: &mut Client, first: i64, last: i64) {
     let (mut next, mut seen) = (first, 0);
     while seen <= last {
@@ -136,8 +137,13 @@ async fn watching(client: &mut Client, first: i64, last: i64) {
             for event in answer.events() {
                 let kv = event.kv().expect("every event has its key");
                 assert_eq!(event.event_type(), EventType::Put);
-                assert_eq!(kv.value(), seen.to_string().as_bytes(), "none missed, none twice");
-                (seen, next) = (seen + 1, kv.mod_revision() + 1);
+                assert_eq!(
+                    kv.value(),
+                    seen.to_string().as_bytes(),
+                    "an event was missed or repeated"
+                );
+                seen += 1;
+                next = kv.mod_revision() + 1;
             }
             if seen > last {
                 break;
@@ -147,7 +153,7 @@ async fn watching(client: &mut Client, first: i64, last: i64) {
 }
 
 /// Elections, members and maintenance.
-async fn the_rest(client: &mut Client, members: usize) -> Result<(), Error> {
+async fn other_services(client: &mut Client, members: usize) -> Result<(), Error> {
     let lease = client.lease_grant(30, None).await?.id();
     let won = client.campaign("office", "one", lease).await?;
     let leader = client.leader("office").await?;
@@ -171,7 +177,7 @@ async fn main() -> Result<(), Error> {
     let endpoints: Vec<String> = std::env::args().skip(1).collect();
     let mut client = Client::connect(&endpoints, None).await?;
     keys(&mut client).await?;
-    the_rest(&mut client, endpoints.len()).await?;
+    other_services(&mut client, endpoints.len()).await?;
     leases(&mut client).await?;
     watches(&mut client).await;
     Ok(())
