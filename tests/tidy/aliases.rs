@@ -1,5 +1,5 @@
-//! The hidden paths of earlier releases are for other programs. The project uses the present ones,
-//! so that each item has one name to search for.
+//! The project must not use the `#[doc(hidden)]` aliases that keep the paths of earlier releases
+//! working for other crates. That way, each item has one name to search for.
 
 use crate::code::{self, Code, Path};
 use crate::tree::{Finding, Tree};
@@ -46,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn present_paths_and_modules_of_tests_pass() {
+    fn current_paths_and_paths_within_test_crates_are_accepted() {
         assert_eq!(count("src/a.rs", "use crate::node::{Error, replay};"), 0);
         assert_eq!(count("tests/a.rs", "use crate::node::recovery;"), 0);
     }

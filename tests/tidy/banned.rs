@@ -9,7 +9,7 @@ use crate::tree::{Finding, Tree};
 
 const PURE: [&str; 2] = ["raft", "kv"];
 
-/// Banned anywhere in a path.
+/// Names that are banned as any segment of a path.
 const WORDS: [&str; 15] = [
     "tokio",
     "tonic",
@@ -28,7 +28,7 @@ const WORDS: [&str; 15] = [
     "make_rng",
 ];
 
-/// Banned as the beginning of a path.
+/// Banned path prefixes.
 const PATHS: [&str; 9] = [
     "std::fs",
     "std::net",
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn tests_may_read_their_scripts() {
+    fn test_modules_may_use_banned_names() {
         assert_eq!(count("src/raft/node.rs", "#[cfg(test)] mod t { use std::fs; }"), 0);
         let declared = [
             ("src/raft/mod.rs", "#[cfg(test)] mod testing;"),

@@ -16,7 +16,7 @@ pub struct Code {
     pub paths: Vec<Path>,
     /// The names of its items that are not private.
     pub exported: Vec<String>,
-    /// The names that it imports with `#[doc(hidden)]`: the paths of an earlier release.
+    /// The names that the file re-exports with `#[doc(hidden)]`, to keep old paths working.
     pub aliases: Vec<String>,
     has_tests: bool,
     /// The modules that it declares as `#[cfg(test)] mod name;`.
@@ -35,7 +35,7 @@ pub struct Path {
     inside: Vec<String>,
 }
 
-/// The files of the library that are no tests, each with its code.
+/// The library's files, except test modules, each with its parsed code.
 pub fn library(tree: &Tree) -> Vec<(&File, Code)> {
     let files = tree.files().filter(|file| file.is_library());
     let mut parsed: Vec<(&File, Code)> = files.map(|file| (file, Code::of(file))).collect();
@@ -53,7 +53,8 @@ pub fn library(tree: &Tree) -> Vec<(&File, Code)> {
 }
 
 impl Code {
-    /// Five rules read the whole library, and parsing is most of their time.
+    /// Parses a file without its tests. The result is cached, because several rules read the whole
+    /// library, and parsing takes most of their time.
     fn of(file: &File) -> Self {
         static BY_TEXT: Mutex<BTreeMap<String, Code>> = Mutex::new(BTreeMap::new());
         let mut by_text = BY_TEXT.lock().unwrap_or_else(PoisonError::into_inner);
@@ -65,8 +66,8 @@ impl Code {
         Self::parse(file, true)
     }
 
-    /// Its paths into the library, from the root, each with its line. `absolute` knows them, or
-    /// they begin with a name that the file imports.
+    /// The library paths that this file uses, as pairs of a line and a path from the crate's root.
+    /// `absolute` resolves each path, or else the import that its first segment names.
     pub fn targets(
         &self,
         absolute: impl Fn(&Path) -> Option<Vec<String>>,
@@ -115,7 +116,8 @@ impl Code {
         self.add(segments, imported_as, last.or(prefix.last().copied()).expect("not `use *`"));
     }
 
-    /// The arguments of a macro have no grammar, so this only joins names around `::`.
+    /// Collects the paths in a macro's arguments. `syn` cannot parse those, so this joins the
+    /// identifiers that `::` separates.
     fn add_tokens(&mut self, tokens: TokenStream) {
         let mut before = String::new();
         for token in tokens {
@@ -205,7 +207,7 @@ impl<'ast> Visit<'ast> for Code {
         self.add_tokens(call.tokens.clone());
     }
 
-    // `pub(in crate::a)` uses nothing of `a`.
+    // Skip visibilities, because `pub(in crate::a)` is not a use of `a`.
     fn visit_visibility(&mut self, _: &'ast Visibility) {}
 }
 
@@ -238,7 +240,7 @@ impl Path {
         Some(absolute)
     }
 
-    /// Whether it is `prefix`, or leads into it.
+    /// Whether this path equals `prefix`, or names something inside it.
     pub fn starts_with(&self, prefix: &str) -> bool {
         format!("{}::", self.text()).starts_with(&format!("{prefix}::"))
     }
@@ -270,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn super_counts_inline_modules() {
+    fn super_is_resolved_relative_to_inline_modules() {
         let source = "use super::x; mod inner { use super::y; use super::super::super::kv::z; }";
         let file = File::new("src/raft/log.rs", source);
         let absolute = |path: &Path| Some(path.absolute(&file)?.join("::"));

@@ -1,7 +1,7 @@
-//! No files import each other in a circle, so each can be read after those that it uses.
+//! Imports between files must have no cycle, so that each file can be read after those it uses.
 //!
-//! A folder's `mod.rs` does not count: it declares its files, and they implement its types. A name
-//! that it only re-exports counts for the file that defines it.
+//! A folder's `mod.rs` is exempt, because it declares the folder's files, and they implement its
+//! types. Using a name that `mod.rs` re-exports counts as using the file that defines the name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,8 @@ type Modules<'a> = BTreeMap<Vec<String>, (&'a File, Code)>;
 /// The files that each file uses.
 type Imports<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
-/// Bounds a chain of re-exports, which may name itself: `pub use inspect::inspect`.
+/// The most re-exports to follow. Without a limit, one such as `pub use inspect::inspect` could
+/// loop.
 const REEXPORTS_MAX: usize = 8;
 
 pub fn check(tree: &Tree) -> Vec<Finding> {
@@ -30,8 +31,9 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (file, used) in &imports {
         for other in used.iter().filter(|other| reaches(other, file, &imports)) {
-            findings
-                .push(File::new(file, "").finding(0, format!("uses {other}, which leads back")));
+            findings.push(
+                File::new(file, "").finding(0, format!("its import of {other} is part of a cycle")),
+            );
         }
     }
     findings
@@ -41,7 +43,7 @@ fn is_root(file: &File) -> bool {
     file.path.ends_with("/mod.rs") || file.path == "src/lib.rs"
 }
 
-/// The file that defines `target`, unless that is the root of a folder.
+/// The file that defines `target`, or `None` if that is a `mod.rs` or `lib.rs`.
 fn definer<'a>(mut target: Vec<String>, modules: &Modules<'a>) -> Option<&'a File> {
     for _ in 0..REEXPORTS_MAX {
         let depth = (0..=target.len()).rfind(|depth| modules.contains_key(&target[..*depth]))?;
@@ -86,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn every_link_of_a_circle_is_found() {
+    fn every_import_in_a_cycle_is_reported() {
         assert_eq!(count("use super::b::B;"), 2);
         for text in ["use super::a::A;", "use super::A;", "fn f() { crate::m::a::g() }"] {
             assert_eq!(count(text), 3, "{text}");
@@ -94,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn chains_roots_and_tests_pass() {
+    fn acyclic_imports_are_accepted() {
         for text in ["", "use super::Root;", "#[cfg(test)] mod tests { use crate::m::a::A; }"] {
             assert_eq!(count(text), 0, "{text}");
         }

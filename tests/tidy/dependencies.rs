@@ -1,16 +1,16 @@
 //! Which module may use which other module. The compiler does not check this within one crate.
 //!
 //! `raft` and `kv` depend on no other module, so the simulation and the model checker can run them
-//! as they are. The other rules keep a change in one module from affecting more than its
-//! neighbours. Tests may use more, to replace a module.
+//! unchanged. The other rules limit how far a change in one module can spread. Test code is exempt,
+//! so that it can substitute a module.
 
 use crate::code::{self, Code};
 use crate::tree::{File, Finding, Tree};
 
-/// These connect the other modules, and may use all of them.
+/// The modules that wire the others together, and so may use all of them.
 const WIRING: [&str; 4] = ["main", "lib", "app", "embed"];
 
-/// Every module may use these: marks and mutants, the locks, and the version.
+/// The paths that every module may use: test points, locks, and the version.
 const COMMON: [&str; 3] = ["testpoints", "os::sync", "version"];
 
 /// Ids, terms and indexes.
@@ -30,7 +30,7 @@ const NODE_HANDLE: &[&str] = &[
     "node::LeaseRequest",
     "node::LeaseTime",
 ];
-/// The translated settings, and what a start would do with them.
+/// What a dry run needs: the translation of etcd's flags, and the start-up logic.
 const DRY_RUN: &[&str] = &["etcd::launcher", "start"];
 /// Metrics and logging, without the exporter of traces.
 const METRICS: &[&str] = &[
@@ -42,9 +42,8 @@ const METRICS: &[&str] = &[
     "telemetry::times",
 ];
 
-/// Each module, and the paths that it may use. The longest name that contains a file counts.
-/// A path includes everything below it, even when
-/// re-exported by a parent module.
+/// Each module, and the paths that it may use. The most specific entry applies to a file. A path
+/// includes everything below it, even when a parent module re-exports it.
 const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
     ("raft", &[]),
     ("kv", &[]),
@@ -107,7 +106,7 @@ const DEPENDENCIES: &[(&str, &[&[&str]])] = &[
             &["storage", "backup", "archive", "api", "net", "config", "output", "os"],
             DRY_RUN,
             &["api::admin::advice", "proto"],
-            // The way back to etcd reads a member's log.
+            // The rollback to etcd needs these to read a member's log.
             &["etcd::data_dir", "kv", "node::replay", "raft"],
         ],
     ),
@@ -149,7 +148,7 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
 fn includes(allowed: &str, target: &[String], library: &[(&File, Code)]) -> bool {
     let allowed: Vec<String> = allowed.split("::").map(str::to_owned).collect();
     let shared = allowed.iter().zip(target).take_while(|(a, b)| a == b).count();
-    // A parent's bare name is harmless: the paths through it are checked themselves.
+    // Also accept a parent of the allowed path: each use through that parent is checked separately.
     if shared == allowed.len() || shared == target.len() {
         return true;
     }
@@ -218,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn inner_module_has_its_own_list() {
+    fn submodule_dependency_list_overrides_that_of_its_parent() {
         assert_eq!(findings("src/app/tasks/a.rs", "use crate::app::run;").len(), 1);
         assert_eq!(findings("src/api/gateway/a.rs", "use crate::kv;").len(), 1);
         assert_eq!(findings("src/api/a.rs", "use crate::kv;"), [""; 0]);

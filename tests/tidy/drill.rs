@@ -1,4 +1,4 @@
-//! `raft-drill` has three parts, none of which uses another, and no files that import each other.
+//! The three parts of `raft-drill` must not use each other, and its imports must have no cycle.
 
 use crate::tree::{Finding, Tree};
 use crate::{code, cycles};
@@ -7,18 +7,18 @@ const ROOT: &str = "src/bin/raft-drill/";
 const PARTS: [&str; 3] = ["benchmarks", "drills", "lab"];
 
 pub fn check(tree: &Tree) -> Vec<Finding> {
-    let own = tree.files().filter_map(|file| Some((file.path.strip_prefix(ROOT)?, &file.text)));
-    let moved: Vec<_> = own.map(|(path, text)| (format!("src/{path}"), text.as_str())).collect();
+    let files = tree.files().filter_map(|file| Some((file.path.strip_prefix(ROOT)?, &file.text)));
+    let moved: Vec<_> = files.map(|(path, text)| (format!("src/{path}"), text.as_str())).collect();
     assert!(!moved.is_empty(), "{ROOT} has no files");
     let moved: Vec<_> = moved.iter().map(|(path, text)| (path.as_str(), *text)).collect();
     let as_library = Tree::of(&moved);
     let mut findings = cycles::check(&as_library);
     for (file, code) in code::library(&as_library) {
-        let own = file.top_module();
+        let module = file.top_module();
         for (line, target) in code.targets(|path| path.absolute(file)) {
             let part = target.first().filter(|name| PARTS.contains(&name.as_str()));
-            if let Some(other) = part.filter(|other| *other != own && own != "main") {
-                findings.push(file.finding(line, format!("`{own}` must not use `{other}`")));
+            if let Some(other) = part.filter(|other| *other != module && module != "main") {
+                findings.push(file.finding(line, format!("`{module}` must not use `{other}`")));
             }
         }
     }
@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_share_only_shared_code_and_have_no_cycle() {
+    fn cycles_and_imports_between_parts_are_reported() {
         for (text, count) in [
             ("use crate::shared::grpc;", 0),
             ("use crate::drills::probe;", 1),

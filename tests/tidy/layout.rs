@@ -10,7 +10,7 @@ const LINES_MAX: usize = 600;
 const FILES_IN_A_FOLDER_MAX: usize = 22;
 
 pub fn columns(file: &File) -> Vec<Finding> {
-    // A table's rows and an address cannot be broken.
+    // Table rows and URLs are exempt, because they cannot be wrapped.
     let is_whole = |line: &str| {
         let comment = line.trim_start().trim_start_matches(['/', '!']);
         comment.starts_with(" |") || line.contains("://")
@@ -28,7 +28,7 @@ pub fn lines(file: &File) -> Vec<Finding> {
     too_many.then(|| file.finding(0, format!("{lines} lines"))).into_iter().collect()
 }
 
-/// A folder has few source files, and its root is its `mod.rs`.
+/// Finds folders with too many source files, and any `name.rs` that should be `name/mod.rs`.
 pub fn folders(tree: &Tree) -> Vec<Finding> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for file in tree.files().filter(|file| file.is_rust()) {
@@ -47,7 +47,8 @@ pub fn folders(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-/// CI runs the ignored tests too, so only a missing tool is a reason to ignore one.
+/// Finds `#[ignore]` attributes whose reason does not begin with `needs`. CI runs ignored tests
+/// too, so a missing tool is the only valid reason.
 pub fn ignored_tests(file: &File) -> Vec<Finding> {
     let lacks_reason =
         |line: &str| line.starts_with("#[ignore") && !line.starts_with("#[ignore = \"needs ");
@@ -55,7 +56,7 @@ pub fn ignored_tests(file: &File) -> Vec<Finding> {
     lines.map(|(at, _)| file.finding(at + 1, "the reason does not begin with `needs`")).collect()
 }
 
-/// Without libtest, the compiler drops a function with the attribute `test`, and says nothing.
+/// Finds `#[test]` functions in suites with `harness = false`, where they silently never run.
 pub fn tests_without_harness(tree: &Tree) -> Vec<Finding> {
     let manifest = tree.get("Cargo.toml").map_or("", |file| &file.text);
     let targets = manifest.split("\n[").filter(|target| target.contains("\nharness = false"));
@@ -65,9 +66,15 @@ pub fn tests_without_harness(tree: &Tree) -> Vec<Finding> {
         .collect();
     let is_test = |line: &str| line == "#[test]" || line.starts_with("#[tokio::test");
     let mut findings = Vec::new();
-    for file in tree.files().filter(|file| folders.iter().any(|one| file.path.starts_with(one))) {
+    for file in
+        tree.files().filter(|file| folders.iter().any(|folder| file.path.starts_with(folder)))
+    {
         let tests = file.text.lines().enumerate().filter(|(_, line)| is_test(line.trim()));
-        findings.extend(tests.map(|(at, _)| file.finding(at + 1, "make it a trial")));
+        findings.extend(
+            tests.map(|(at, _)| {
+                file.finding(at + 1, "this test never runs; register it as a `Trial`")
+            }),
+        );
     }
     findings
 }
@@ -76,11 +83,11 @@ pub fn head(file: &File) -> Vec<Finding> {
     let first = file.text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default();
     let says = first.strip_prefix("//!").is_some_and(|words| !words.trim().is_empty());
     let missing = !says;
-    missing.then(|| file.finding(1, "no `//!` at the head")).into_iter().collect()
+    missing.then(|| file.finding(1, "the file does not begin with `//!`")).into_iter().collect()
 }
 
-/// The image's dependency layer holds the manifest without tests, benches and examples: cargo looks
-/// for their files only where the manifest leaves the path to be guessed.
+/// Finds cargo targets without an explicit `path`. cargo requires the files of such targets to
+/// exist, but the image's dependency layer has no tests, benches or examples.
 pub fn targets(file: &File) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut open: Option<(usize, &str)> = None;
@@ -99,13 +106,17 @@ pub fn targets(file: &File) -> Vec<Finding> {
     findings
 }
 
-/// A program that writes after its reader has exited may be killed by SIGPIPE, and with `pipefail`
-/// the script then fails. `sed -n 1p` reads to the end.
+/// Finds pipes whose reader exits early, such as `| head`. The writer may then die of SIGPIPE,
+/// which fails a script with `pipefail`. Use `sed -n 1p`, which reads to the end.
 pub fn pipes(file: &File) -> Vec<Finding> {
     let leaves_early =
         |line: &str| line.contains("| head") || (line.contains("awk ") && line.contains("exit }"));
     let lines = file.text.lines().enumerate().filter(|(_, line)| leaves_early(line));
-    lines.map(|(at, _)| file.finding(at + 1, "the reader leaves before the writer")).collect()
+    lines
+        .map(|(at, _)| {
+            file.finding(at + 1, "the pipe's reader exits early, which can cause SIGPIPE")
+        })
+        .collect()
 }
 
 #[cfg(test)]
@@ -131,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn crowded_folder_and_misplaced_root_are_findings() {
+    fn too_many_files_and_module_file_beside_its_folder_are_reported() {
         let count = |paths: &[String]| {
             let files: Vec<(&str, &str)> = paths.iter().map(|path| (path.as_str(), "")).collect();
             folders(&Tree::of(&files)).len()
@@ -143,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn ignored_tests_without_a_tool_are_found() {
+    fn ignore_reason_that_names_no_needed_tool_is_reported() {
         assert_eq!(count(ignored_tests, "  #[ignore = \"needs etcd\"]"), 0);
         assert_eq!(count(ignored_tests, "#[ignore]\n  #[ignore = \"slow\"]"), 2);
     }

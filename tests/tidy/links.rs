@@ -37,7 +37,7 @@ fn prose(text: &str) -> Vec<(usize, String)> {
     lines
 }
 
-/// `[words](target)`, `![words](target "title")` and `[name]: target`.
+/// The link targets in a line: `[words](target)`, `![words](target "title")` and `[name]: target`.
 fn targets(line: &str) -> Vec<String> {
     let mut found = Vec::new();
     let mut rest = line;
@@ -74,7 +74,7 @@ fn resolve(tree: &Tree, from: &File, target: &str) -> Result<(), String> {
     }
 }
 
-/// `target` as seen from the folder of `from`.
+/// Resolves `target` relative to the folder of the file `from`.
 fn beside(from: &str, target: &str) -> Result<String, String> {
     let mut parts: Vec<&str> = from.split('/').collect();
     parts.pop();
@@ -88,7 +88,7 @@ fn beside(from: &str, target: &str) -> Result<String, String> {
     Ok(parts.join("/"))
 }
 
-/// The headings as the usual renderers name them.
+/// The anchors of a page. Those of headings are formed as common Markdown renderers form them.
 fn anchors(text: &str) -> Vec<String> {
     let mut seen: BTreeMap<String, usize> = BTreeMap::new();
     let mut found = Vec::new();
@@ -115,7 +115,7 @@ fn anchors(text: &str) -> Vec<String> {
 fn slug(heading: &str) -> String {
     let mut words = String::new();
     let mut rest = heading;
-    // A link in a heading counts by its words.
+    // For a link in a heading, keep its text and drop its target.
     while let Some((before, after)) = rest.split_once("](") {
         words.push_str(before);
         rest = after.split_once(')').map_or("", |(_, after)| after);

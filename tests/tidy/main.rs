@@ -1,9 +1,9 @@
 //! Checks rules that the compiler does not: the dependencies between modules, names that are banned
-//! in pure modules, the sizes of files, module heads, links in the docs, the names of
+//! in pure modules, the sizes of files, module docs, links in the manual, the names of
 //! variables, and the tiers of the tests.
 //!
-//! Each rule is a function from text to findings, with samples that break it, so that a rule that
-//! finds nothing any more fails its own test. The rules read files, and do not use the crate.
+//! Each rule is a function from text to findings. Its own tests give it samples that break the
+//! rule, to prove that it still detects them. The rules read files, and do not use the crate.
 //! They leave out what rustfmt and clippy already check, such as the length of functions.
 
 mod aliases;
@@ -45,17 +45,17 @@ fn modules_have_only_allowed_dependencies() {
 }
 
 #[test]
-fn files_do_not_import_each_other_in_a_circle() {
-    report("circles of imports", &cycles::check(&Tree::read()));
+fn imports_between_files_have_no_cycle() {
+    report("import cycles", &cycles::check(&Tree::read()));
 }
 
 #[test]
-fn drill_keeps_its_parts_apart() {
+fn parts_of_raft_drill_do_not_import_each_other() {
     report("the parts of raft-drill", &drill::check(&Tree::read()));
 }
 
 #[test]
-fn project_uses_no_old_paths() {
+fn project_does_not_use_its_compatibility_aliases() {
     report("paths that are kept for earlier releases", &aliases::check(&Tree::read()));
 }
 
@@ -68,7 +68,7 @@ fn pure_modules_use_no_clock_randomness_or_disk() {
 #[test]
 fn tasks_and_threads_start_in_app() {
     let tree = Tree::read();
-    report("tasks and threads that start outside the wiring", &spawns::check(&tree));
+    report("tasks and threads that are spawned outside the allowed files", &spawns::check(&tree));
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn versions_match_the_manifest() {
 }
 
 #[test]
-fn folders_are_small_and_have_their_root_inside() {
+fn folders_have_few_files_and_use_mod_rs() {
     report("folders", &layout::folders(&Tree::read()));
 }
 

@@ -1,10 +1,11 @@
-//! Tasks and threads start only in the wiring, so that the tables in `app` are complete.
+//! Only a few listed modules may spawn tasks and threads, so that the tables of tasks and threads
+//! in `app` are complete.
 
 use crate::code::{self, Code, Path};
 use crate::tree::{Finding, Tree};
 
-/// The wiring, and the code that starts a task for each connection or batch of reads, or a thread
-/// for the wiring.
+/// The paths that may spawn: the modules that assemble a member, their helper for threads, and the
+/// code that starts a task for each connection or batch of reads.
 const ALLOWED: [&str; 7] = [
     "src/app/",
     "src/embed/",
@@ -34,7 +35,7 @@ fn is_spawn(path: &Path, code: &Code) -> bool {
     let is_imported = |name| code.paths.iter().any(|path| path.imported_as.as_ref() == Some(name));
     match &path.segments[..] {
         _ if path.imported_as.is_some() => false,
-        // A bare name may be an argument by which `app` lets a module start its tasks.
+        // Count a bare `spawn` only if it is imported. Otherwise it may be a callback from `app`.
         [name] => is_start(name) && is_imported(name),
         segments => segments.iter().any(is_start),
     }
@@ -49,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn spawn_outside_wiring_is_found() {
+    fn spawn_outside_the_allowed_files_is_reported() {
         for text in [
             "fn f() { tokio::spawn(g()); }",
             "fn f() { std::thread::Builder::new().name(n).spawn(g) }",

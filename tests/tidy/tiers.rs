@@ -1,4 +1,4 @@
-//! The tiers of tests: each suite has one stage, and the quick tier stays small.
+//! Each test suite must belong to one CI stage, and the quick tier (`cargo test`) must stay small.
 
 use std::collections::BTreeMap;
 
@@ -6,10 +6,10 @@ use crate::tree::{File, Finding, Tree};
 
 const PROCESS_TESTS_MAX: usize = 40;
 
-/// The suites that `cargo test` runs, and so the stage `quick`.
+/// The suites that plain `cargo test` runs. They make up the CI stage `quick`.
 const QUICK: [&str; 5] = ["embed", "parsers", "sim", "smoke", "tidy"];
 
-/// Quick suites of which `cargo test` runs a sample. Their stage runs the whole.
+/// The quick suites of which `cargo test` runs only a sample. Another stage runs them in full.
 const SAMPLED: [&str; 2] = ["parsers", "sim"];
 
 /// The only quick suite that may start processes.
@@ -57,20 +57,22 @@ fn stages(tree: &Tree) -> impl Iterator<Item = (&str, &File)> {
     tree.files().filter_map(|file| Some((file.path.strip_prefix(STAGES)?, file)))
 }
 
-/// The suites that a stage gives to `run_suites`, of `.ci/stage.sh`.
+/// The suites that a stage's script passes to `run_suites` (defined in `.ci/stage.sh`).
 fn suites_of(stage: &File) -> impl Iterator<Item = &str> {
     let calls = stage.text.lines().filter_map(|line| line.trim().strip_prefix("run_suites "));
     let is_suite = |word: &&str| *word != "--" && !word.starts_with('#');
     calls.flat_map(move |words| words.split_whitespace().take_while(is_suite))
 }
 
-/// A suite without a stage never runs, and one that `cargo test` runs by accident slows it down.
+/// Checks that exactly one CI stage runs each suite, and that `cargo test` runs only the `QUICK`
+/// suites, so that it stays fast.
 pub fn suites_have_one_stage(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     let suites = suites(tree);
     for (_, stage) in stages(tree) {
-        let unknown = suites_of(stage).filter(|name| suites.iter().all(|one| one.name != *name));
-        findings.extend(unknown.map(|name| stage.finding(0, format!("{name} is no suite"))));
+        let unknown =
+            suites_of(stage).filter(|name| suites.iter().all(|suite| suite.name != *name));
+        findings.extend(unknown.map(|name| stage.finding(0, format!("unknown suite {name}"))));
     }
     for suite in suites {
         let name = suite.name;
@@ -106,7 +108,7 @@ pub fn quick_tier_is_small(tree: &Tree) -> Vec<Finding> {
         let what = format!("{count} tests, {PROCESS_TESTS_MAX} allowed: move one to tests/cluster");
         findings.push(File::new(SMOKE, "").finding(0, what));
     }
-    // Tidy itself holds these words.
+    // Skip `tests/tidy` too, because its source contains the very words that are searched for.
     let others = suites(tree).into_iter().filter(|suite| suite.runs_by_default);
     for suite in others.filter(|suite| ![SMOKE, "tests/tidy/"].contains(&suite.folder)) {
         let starts = files_of(tree, suite.folder).filter(|file| starts_processes(&file.text));
@@ -115,13 +117,15 @@ pub fn quick_tier_is_small(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-/// Whether a file names a program of the package, or more of the harness than its pure parts.
+/// Whether a file uses one of the package's binaries, or a part of the harness other than
+/// `checkers` and `sweep`.
 fn starts_processes(text: &str) -> bool {
     let is_pure = |rest: &str| rest.starts_with("checkers") || rest.starts_with("sweep");
     text.contains("CARGO_BIN_EXE") || !text.split("harness::").skip(1).all(is_pure)
 }
 
-/// The meter of `despite_stalls` would excuse a failure by the load of the neighbouring tests.
+/// Finds `despite_stalls` in parallel suites. There it would mistake the load of other tests for a
+/// stall of the host, and retry a real failure.
 pub fn timed_tests_are_serial(tree: &Tree) -> Vec<Finding> {
     let is_parallel =
         |suite: &Suite| !suite.has_own_harness && !["tidy", "harness_tests"].contains(&suite.name);

@@ -28,7 +28,7 @@ impl File {
         self.has_extension("md")
     }
 
-    /// Whether its lines are broken by hand at 100 columns. etcd's own files keep etcd's lines.
+    /// Whether the limit of 100 columns applies to this file. Files copied from etcd are exempt.
     pub fn is_wrapped(&self) -> bool {
         let scripts = ["Dockerfile", "justfile"].contains(&self.path.as_str())
             || self.path.starts_with(".ci/");
@@ -37,7 +37,7 @@ impl File {
         (scripts || sources) && !self.path.starts_with("proto/etcd/")
     }
 
-    /// The binaries beside the node are crates of their own.
+    /// Whether this is a source file of the library. The files in `src/bin` are separate crates.
     pub fn is_library(&self) -> bool {
         self.is_rust() && self.path.starts_with("src/") && !self.path.starts_with("src/bin/")
     }
@@ -119,7 +119,7 @@ fn collect(root: &Path, folder: &Path, files: &mut Vec<File>) {
         if path.is_dir() {
             collect(root, &path, files);
         } else {
-            // A picture has no text.
+            // A binary file, such as an image, gets an empty text.
             let text = fs::read_to_string(&path).unwrap_or_default();
             files.push(File { path: name.replace('\\', "/"), text });
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use crate::tree::{File, Finding, Tree};
 
-/// Where the node's own table is.
+/// The source file that defines all variables.
 const TABLE: &str = "src/config/variables.rs";
 
 /// The document that must list every variable.
@@ -16,7 +16,7 @@ const PREFIX: &str = "RAFT_";
 pub fn check(tree: &Tree) -> Vec<Finding> {
     let Some(table) = tree.get(TABLE) else {
         let missing = File::new(TABLE, "");
-        return vec![missing.finding(0, "the table of variables is not there")];
+        return vec![missing.finding(0, "the table of variables is missing")];
     };
     let known: BTreeSet<String> =
         strings(&table.text).into_iter().flat_map(|s| names(&s)).collect();
@@ -30,7 +30,7 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
     let complete = tree.get(COMPLETE).cloned().unwrap_or_else(|| File::new(COMPLETE, ""));
     let named: BTreeSet<String> = names(&complete.text).into_iter().collect();
     let missing = known.difference(&named);
-    findings.extend(missing.map(|name| complete.finding(0, format!("{name} is not named"))));
+    findings.extend(missing.map(|name| complete.finding(0, format!("{name} is not documented"))));
     findings
 }
 
@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn unknown_or_undocumented_variable_is_found() {
         assert_eq!(findings("RAFT_A RAFT_B_MS", "RAFT_B: 1"), ["RAFT_B is not known"]);
-        assert_eq!(findings("RAFT_A", ""), ["RAFT_B_MS is not named"]);
+        assert_eq!(findings("RAFT_A", ""), ["RAFT_B_MS is not documented"]);
         assert_eq!(findings("RAFT_A RAFT_B_MS RAFT_COMMENTED", "").len(), 1);
     }
 

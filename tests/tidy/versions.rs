@@ -2,7 +2,8 @@
 
 use crate::tree::{Finding, Tree};
 
-/// The places that repeat a version of the manifest, and the text that precedes it there.
+/// Each repetition of a version: its key in the manifest, the file that repeats it, and the text
+/// that precedes it there.
 const STATED: [(&str, &str, &str); 3] = [
     ("version", "Dockerfile", "ARG VERSION="),
     ("rust-version", "Dockerfile", "ARG RUST_IMAGE=rust:"),
