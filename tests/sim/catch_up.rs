@@ -258,7 +258,8 @@ impl World {
     fn expect_full_speed(&mut self) -> Result<(), Failed> {
         let written = self.pass(SECOND);
         let is_full = written == [SECOND; 2];
-        is_full.then_some(()).ok_or_else(|| format!("{written:?} writes in a second").into())
+        let failure = || format!("writes are throttled: {written:?} per client in a second").into();
+        is_full.then_some(()).ok_or_else(failure)
     }
 
     fn expect_caught_up(&mut self, snapshots: usize) -> Result<(), Failed> {
@@ -280,7 +281,8 @@ pub fn one_snapshot() -> Result<(), Failed> {
     world.pass_until_sent(1);
     world.expect_caught_up(1)?;
     let is_fair = local >= 25 && local.abs_diff(forwarded) <= 1;
-    is_fair.then_some(()).ok_or_else(|| format!("{local} and {forwarded} paced writes").into())
+    let failure = || format!("too few or unequal writes: {local} local, {forwarded} forwarded");
+    is_fair.then_some(()).ok_or_else(|| failure().into())
 }
 
 fn quick_snapshot() -> Result<(), Failed> {
@@ -352,7 +354,8 @@ fn hopeless_laggard() -> Result<(), Failed> {
     (0..5).try_for_each(|_| world.expect_full_speed())
 }
 
-/// Two replicas get their snapshots in turn. The log cache covers one transfer's duration, not two.
+/// Two replicas get their snapshots one after the other, and each needs only one. The log cache
+/// holds the entries that are written during one transfer, but not during two.
 pub fn replicas_take_turns() -> Result<(), Failed> {
     let mut world = World::with_replicas(SECOND / 10);
     (0..3).try_for_each(|_| world.expect_full_speed())?;
@@ -361,7 +364,7 @@ pub fn replicas_take_turns() -> Result<(), Failed> {
     is_done.then_some(()).ok_or_else(|| format!("{applied:?}, {}", world.snapshots_sent).into())
 }
 
-/// Transfers this slow would throttle the writers for a voter, but must not for replicas. The
+/// Slow snapshot transfers to replicas must not throttle writes, as they would for a voter. The
 /// replicas catch up once the writers pause.
 pub fn hopeless_replicas() -> Result<(), Failed> {
     let mut world = World::with_replicas(2 * SECOND);
@@ -398,5 +401,7 @@ pub fn replica_confirms_no_read() -> Result<(), Failed> {
         world.pass(SECOND / 10);
         world.reads_ready
     });
-    (answered == [1, 0]).then_some(()).ok_or_else(|| format!("{answered:?} reads").into())
+    (answered == [1, 0])
+        .then_some(())
+        .ok_or_else(|| format!("confirmed reads: expected [1, 0], got {answered:?}").into())
 }

@@ -1,5 +1,5 @@
-//! Checks Raft's invariants (`raft::testing`), and those of restarts and of the store, on whole
-//! members after each of their steps (`docs/verification.md`).
+//! Checks invariants after each step of a simulated member: those of Raft (`raft::testing`), of
+//! restarts, and of the store. See `docs/verification.md`.
 //!
 //! For each member, the checker records the writes that it issued, and which of them its disk has
 //! confirmed. After a restart, the member must have all confirmed writes. It may also have any
@@ -26,7 +26,8 @@ use crate::log::Log;
 use crate::simulator::Simulator;
 use crate::versions;
 
-/// A summary of a log: the term of each entry, which identifies the entry, and the configurations.
+/// A summary of a log: its configurations, and the term of each entry. An index and a term identify
+/// an entry.
 #[derive(Clone, Debug, Default)]
 struct LogSummary {
     /// The last entry before the log.
@@ -279,7 +280,8 @@ impl Checker {
             return;
         }
         self.elections += 1;
-        // The election used this configuration: nothing was written since the votes were counted.
+        // The latest configuration in the log is the one that elected the leader, because nothing
+        // was written since the votes were counted.
         let config = Rc::clone(self.records[at].issued.config());
         // A member whose removal is not committed yet may still lead, because it may be needed to
         // commit the removal (thesis §4.2.2).
@@ -380,7 +382,8 @@ impl Checker {
         self.states_compared += 1;
     }
 
-    /// Checks that the state which a message reveals is durable at its sender.
+    /// Checks that a member sends `message` only after the state that the message reveals is
+    /// durable.
     pub fn sends(&self, at: usize, message: &Message) {
         let Disk { hard_state, log } = &self.records[at].durable;
         assert_holds(revealed_is_durable(hard_state, log.last(), message));

@@ -1,5 +1,5 @@
 //! Crash tests of a single log, with a power cut or a kill at every possible moment. A restart must
-//! replay all synced writes in order, and must invent nothing.
+//! replay all synced writes in order, and nothing that was never written.
 
 #![allow(clippy::unwrap_used, reason = "clippy does not recognise these functions as tests")]
 

@@ -28,7 +28,7 @@ impl Decision {
 pub enum Whom {
     /// The member with this index.
     Member(usize),
-    /// The leader at that time, or this member if there is none.
+    /// The leader at the time of the fault. If there is no leader, the member with this index.
     Leader(usize),
 }
 
@@ -100,7 +100,8 @@ pub enum Fault {
     Revive { which: usize },
 }
 
-/// The kind of membership change that an operator requests. The target is chosen at injection.
+/// The kind of membership change that an operator requests. The affected member is chosen when the
+/// request is sent.
 #[derive(Clone, Copy, Debug)]
 pub enum MembershipRequest {
     /// Adds a voter.

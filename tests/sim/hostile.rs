@@ -6,11 +6,13 @@
 //! including messages that no member would send. They must have no effect, even during a failover
 //! or before the members have first connected.
 //!
-//! In further tests the host knows a member's directory id, and impersonates that member. One
-//! forged message may disrupt the cluster only briefly, unless it misreports a log, a disk, a
-//! request or the membership (ADR 11). Forged leadership transfers must have no effect, however
-//! many there are, because only the leader can start a transfer. No snapshot may advance the log so
-//! far that the indexes run out.
+//! In further tests the host knows a member's directory id, and impersonates that member:
+//!
+//! - One forged message may disrupt the cluster only briefly. This guarantee excludes messages that
+//!   misreport a log, a disk, a request or the membership (ADR 11).
+//! - Forged leadership transfers must have no effect, however many there are, because only the
+//!   leader can start a transfer.
+//! - No snapshot may advance the log so far that the indexes run out.
 
 use std::collections::BTreeMap;
 
@@ -69,7 +71,7 @@ fn simulator(seed: u64) -> Simulator {
     simulator
 }
 
-/// The host's messages neither cause an election nor prevent a failover.
+/// A hostile non-member's messages neither cause an election nor prevent a failover.
 pub fn non_member_changes_no_state() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let mut simulator = simulator(seed);
@@ -93,7 +95,7 @@ pub fn non_member_changes_no_state() -> Result<(), Failed> {
     Ok(())
 }
 
-/// The cluster forms even if the host impersonates members before they have first connected.
+/// The cluster forms even if a hostile host impersonates members before they first connect.
 pub fn impostor_cannot_partition_members() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let mut simulator = fresh(seed);
@@ -296,7 +298,7 @@ fn impersonate(simulator: &mut Simulator, at: usize, message: Message) {
     }
 }
 
-/// Forges a message that looks roughly plausible to `at`.
+/// Forges a message to member `at`, with a mix of plausible and extreme terms and indexes.
 fn forge(simulator: &Simulator, rng: &mut Rng, from: NodeId, at: usize) -> Message {
     let process = simulator.members[at].process.as_ref().expect("the member is running");
     let raft = process.engine.raft();

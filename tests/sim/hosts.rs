@@ -17,7 +17,8 @@ use crate::sites::Sites;
 const BEGIN_US: u64 = 5_000_000;
 /// How long the hosts are loaded.
 const LOADED_US: u64 = 300_000_000;
-/// After this time, stretched timeouts are back at their configured values.
+/// The idle time after which election timeouts that grew under load are back at their configured
+/// values.
 const CALM_US: u64 = 120_000_000;
 /// The failover limit: the longest election timeout, plus a split vote and the message delays.
 const FAILOVER_US_MAX: u64 = 700_000;
@@ -59,7 +60,7 @@ pub fn plan(seed: u64) -> Plan {
     }
 }
 
-/// The times and lengths of the pauses. About one in forty is long.
+/// Draws the process pauses that simulate a CPU shortage. About one in forty lasts 100 to 400 ms.
 fn pauses(seed: u64) -> Vec<Decision> {
     let mut rng = Rng::new(seed, 7);
     let mut decisions = Vec::new();
@@ -88,7 +89,7 @@ fn failover_us(simulator: &mut Simulator) -> Result<u64, Failed> {
     while simulator.leader() == Some(old) {
         simulator.run_until(simulator.now_us + 1000);
         if simulator.now_us > from_us + 20_000_000 {
-            return Err("no failover".into());
+            return Err("no other member became leader within 20 s".into());
         }
     }
     let took_us = simulator.now_us - from_us;

@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use harness::checkers::{Accounts, Sender};
 use raft_node::kv::{Command, Envelope, Error, KeySet, LogPosition, Machine};
 
-/// What was committed.
+/// The committed commands, and the state that results from applying them.
 #[derive(Debug, Default)]
 pub struct Log {
     machine: Machine,
     /// Each command with the store's revision after it, except those that were denied permission.
     pub commands: Vec<(i64, Command)>,
-    /// The entry that created each revision.
+    /// For each revision, the index of the log entry that created it.
     revisions: BTreeMap<i64, u64>,
     /// The users and roles after each entry that changed them, by log index. Initially there are
     /// none.
@@ -49,8 +49,8 @@ impl Log {
         last.map(|(_, accounts)| accounts.clone()).unwrap_or_default()
     }
 
-    /// Whether `sender` was allowed to watch `keys` at any time from `revision` on, until the entry
-    /// `upto` was applied.
+    /// Whether `sender` was allowed to watch `keys` at some time between the creation of `revision`
+    /// and the log index `upto`.
     pub fn permits_watch(&self, sender: &Sender, keys: &KeySet, revision: i64, upto: u64) -> bool {
         let from = self.revisions.get(&revision).copied().unwrap_or_default();
         let later = self.accounts.range(from..=from.max(upto)).map(|(_, accounts)| accounts);

@@ -67,7 +67,7 @@ mod workloads;
 #[allow(dead_code, reason = "shared with the suite `verification`")]
 mod components;
 
-/// Uses mimalloc, because a search would spend much of its time in the slower system allocator.
+/// Uses mimalloc, because the model checker would spend much of its time in the system allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

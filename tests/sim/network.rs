@@ -33,7 +33,8 @@ pub struct Link {
 /// The connection that one member dialled to another.
 #[derive(Clone, Debug, Default)]
 pub struct Connection {
-    /// The number of active faults that refuse this connection. It is up only at 0.
+    /// The number of active faults that refuse this connection. The connection is up only if there
+    /// are none.
     refused: u32,
     /// Whether the connection broke without the accepting side noticing yet.
     unnoticed: bool,
@@ -111,7 +112,7 @@ impl Network {
         }
     }
 
-    /// The connection that a message takes, identified by its dialler.
+    /// Chooses the connection for a message, and returns the member that dialled that connection.
     fn dialler(&self, from: usize, to: usize, body: &Body) -> Option<usize> {
         let Some(kind) = Kind::of(body) else { return Some(from) };
         let heard = self.heard[from * self.members + to];
@@ -358,8 +359,9 @@ impl Simulator {
         }
     }
 
-    /// Handles a keepalive timeout: `at` loses `peer`, unless the same process is still up and
-    /// reachable. If the peer has restarted, the connections of its new process stay up.
+    /// Handles a keepalive timeout. Notifies `at` that `peer` is lost, unless the peer's process
+    /// `peer_life` is still running and reachable. If the peer has restarted, the connections of
+    /// its new process stay up.
     pub fn notice_silence(&mut self, at: usize, peer: usize, peer_life: u32) {
         let lives = self.lives(peer, peer_life);
         if lives && self.network.passes(at, peer) && self.network.passes(peer, at) {
@@ -368,7 +370,7 @@ impl Simulator {
         self.notify_loss(at, peer);
         if lives {
             self.network.link(peer, at).epoch += 1;
-            // The peer notices only through its own keepalive.
+            // `peer` notices the break later, when its own keepalive timeout expires.
             let at_us = self.now_us + self.plan.links.keepalive_us + self.rng.below(100_000);
             let lost = SimEvent::Lost { at: peer, life: peer_life, peer: at };
             self.queue.push(at_us, lost);

@@ -16,27 +16,27 @@ use crate::workloads::watches::Watching;
 
 /// The independent random streams of a seed.
 pub mod stream {
-    /// The plan.
+    /// The stream for the parameters of the plan.
     pub const PLAN: u64 = 1;
-    /// The nemesis.
+    /// The stream for the planned faults.
     pub const FAULTS: u64 = 2;
-    /// The network and the timing of everything.
+    /// The stream for the network and for all delays.
     pub const SIMULATOR: u64 = 3;
-    /// The clients.
+    /// The stream for the key-value clients.
     pub const CLIENTS: u64 = 4;
-    /// Membership changes.
+    /// The stream for membership changes.
     pub const MEMBERSHIP: u64 = 5;
-    /// Whether members are far from each other.
+    /// The stream that decides whether the links have a high latency.
     pub const DISTANCE: u64 = 6;
-    /// The lease clients. They use two streams.
+    /// The first of two streams for the lease clients.
     pub const LEASES: u64 = 7;
-    /// The watchers: two streams.
+    /// The first of two streams for the watchers.
     pub const WATCHES: u64 = 9;
-    /// Users and their administrators: three streams.
+    /// The first of three streams for users and their administrators.
     pub const USERS: u64 = 11;
-    /// Replicas and priorities.
+    /// The stream for replicas and leader priorities.
     pub const SITES: u64 = 14;
-    /// The disks: one stream each.
+    /// The stream for the first disk. Each further disk uses the next number.
     pub const DISK: u64 = 100;
 }
 
@@ -67,7 +67,7 @@ pub struct Plan {
     pub election_ticks_max: u32,
     /// The size limits.
     pub sizes: Sizes,
-    /// The links.
+    /// The latency and the error rates of the network.
     pub links: Links,
     /// How fast the members work.
     pub pace: Pace,
@@ -81,7 +81,7 @@ pub struct Plan {
     pub administering: Option<Administering>,
 }
 
-/// Limits that are large in production and small here, so that they are reached.
+/// Size limits. They are often much smaller than in production, so that a run reaches them.
 #[derive(Clone, Copy, Debug)]
 pub struct Sizes {
     /// The settings of the log's segment files.
@@ -174,7 +174,7 @@ pub enum Length {
     Long,
 }
 
-/// The part of a plan that remains during shrinking.
+/// Restrictions that shorten a plan. They are used to shrink a failing run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cut {
     /// The indexes of the planned faults to keep; `None` keeps all.

@@ -80,7 +80,7 @@ impl Run {
             simulator.stats.configurations_joint = simulator.checker.configurations.committed_joint;
             report.stats = simulator.stats.clone();
         }
-        // Even dropping the state of a failed run may panic.
+        // Catch panics here too, because dropping the simulator of a failed run may panic.
         let _ = quietly(AssertUnwindSafe(move || drop(simulator)));
         report
     }
@@ -269,7 +269,8 @@ impl Simulator {
         if let Some(log) = &log {
             self.check_watches(log);
         }
-        // Permissions can be checked only with the log.
+        // In a run with auth, skip this check if the log could not be decoded, because the
+        // permissions are derived from the log.
         if log.is_some() || self.plan.administering.is_none() {
             let commands = log.as_ref().map(|log| &log.commands[..]);
             revisions::check(&self.history, commands).expect_linearizable();

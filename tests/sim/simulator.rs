@@ -115,7 +115,8 @@ pub struct Simulator {
     pub network: Network,
     /// The snapshot transfers in progress, by id.
     pub transfers: BTreeMap<u64, Transfer>,
-    /// The lanes (from, to) that carry a snapshot. The value says whether another one is queued.
+    /// The pairs (sender, receiver) with a snapshot transfer in progress. The value says whether
+    /// another transfer is queued.
     pub lanes: BTreeMap<(usize, usize), bool>,
     /// The number of snapshot transfers so far, which is also the id of the latest.
     pub transfers_begun: u64,
@@ -260,7 +261,7 @@ impl Simulator {
         while self.turn(until_us) {}
     }
 
-    /// A hash of the trace: equal for two runs of one seed only if they were identical.
+    /// A hash of the trace, used to check that two runs of one seed are identical.
     pub fn trace_hash(&self) -> u64 {
         self.trace.finish()
     }
@@ -402,9 +403,9 @@ impl Simulator {
         None
     }
 
-    /// Resumes a paused process. Like the driver, it handles finished work, peer messages, client
-    /// requests and then the missed ticks, before it flushes. Half of the time the ticks come
-    /// first, as if the peers' messages were still in the sockets.
+    /// Resumes a paused process. Like the production driver, the process handles finished work,
+    /// peer messages, client requests and missed ticks in that order, and then flushes. Half of the
+    /// time the ticks come first instead, as if the peers' messages were still in the sockets.
     pub fn resume(&mut self, at: usize) {
         let member = &mut self.members[at];
         member.paused_until_us = None;

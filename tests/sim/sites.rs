@@ -16,7 +16,8 @@ use crate::rng::Rng;
 use crate::simulator::Simulator;
 use crate::workloads::clients::What;
 
-/// The initial backoff of a leader with priority 0 after a failed leadership transfer.
+/// The initial backoff of a leader with priority 0 after a failed leadership transfer. Two election
+/// timeouts are added to it.
 const RETRY_US: u64 = 1_000_000;
 
 /// The replicas and priorities of a run.
@@ -165,9 +166,9 @@ impl Simulator {
         Some(Voter { id: member.id, is_ready, rank })
     }
 
-    /// Checks that, by `deadline_us`, no ready voter outranks the leader, unless that voter is
-    /// backing off or an operator chose the leader. Then disables the priorities, so that the later
-    /// checks see a stable leader.
+    /// Checks that a voter with the highest priority leads by `deadline_us`. Voters that are not
+    /// ready or are backing off do not count, and a leader that an operator chose may stay. Then
+    /// disables the priorities, so that the later checks see a stable leader.
     pub fn priorities_settle(&mut self, deadline_us: u64) {
         while !self.plan.sites.priorities.is_empty() {
             let leader = self.leader().map(|at| (self.plan.sites.priority(at), self.poll(at)));

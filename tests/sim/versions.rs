@@ -24,7 +24,7 @@ const BEGIN_US: u64 = 5_000_000;
 /// Time enough for an election, or for the response to a request.
 const SOON_US: u64 = 10_000_000;
 
-/// Time enough for a small log to grow beyond the part that is retained.
+/// Time enough for a leader with a small log cache to drop the entries that a halted member needs.
 const AWHILE_US: u64 = 200_000_000;
 
 /// The command format version of the later release.

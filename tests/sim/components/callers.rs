@@ -1,9 +1,9 @@
 //! Tests how a member recognises its peers by their directory ids.
 //!
-//! The expected id of a peer is the one in the configuration, or else the first one that the peer
-//! sent, whatever other hosts send. The id of a later directory is accepted too. An unknown id is
-//! accepted only if the caller is authenticated by other means. Only an accepted caller learns the
-//! local directory id.
+//! A member expects the directory id that the configuration lists for a peer, or else the first id
+//! that the peer sent. Other hosts cannot change that expectation. The id of a newer directory of
+//! the peer is accepted too. An unknown id is accepted only if the caller is authenticated by other
+//! means. Only an accepted caller learns the local directory id.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -22,7 +22,7 @@ struct Known {
     named: BTreeMap<NodeId, DirectoryId>,
     /// The first directory that each peer presented.
     met: BTreeMap<NodeId, DirectoryId>,
-    /// Later directories, presented since the last restart.
+    /// The newer directories that peers have presented since this member last restarted.
     later: BTreeMap<NodeId, DirectoryId>,
 }
 

@@ -1,5 +1,5 @@
-//! Tests the log and the snapshots of one member on a faulty disk, through many crashes. Durable
-//! data must be replayed. Data that cannot be distinguished from damage must be refused.
+//! Tests the log and the snapshots of one member on a faulty disk, through many crashes. A restart
+//! must replay all durable data, and must refuse data that may be damaged.
 
 use bytes::Bytes;
 use raft_node::storage::testing::{Fault, Life, command, reopen};
@@ -67,8 +67,10 @@ impl Member {
         let base = self.life.now().base.clone();
         let latest = self.life.dir().snapshots.latest().map(|info| info.meta);
         match latest {
-            Some(latest) if latest != base => Err(format!("{latest:?} is served after {base:?}")),
-            None if base.last.index.0 > 0 => Err(format!("no snapshot is served after {base:?}")),
+            Some(latest) if latest != base => {
+                Err(format!("the latest snapshot {latest:?} is not the log's base {base:?}"))
+            }
+            None if base.last.index.0 > 0 => Err(format!("the base snapshot {base:?} is missing")),
             Some(_) | None => Ok(()),
         }
     }

@@ -32,7 +32,10 @@ pub fn check(seed: u64) -> Result<(), String> {
         let found = machine.store().range(&range).map_err(|why| format!("{why:?}"))?;
         let gone = found.kvs.is_empty();
         if ended != gone || gone != (decided == term) {
-            return Err(format!("an expiry of term {decided} in term {term}: key gone: {gone}"));
+            return Err(format!(
+                "wrong result of an expiry decided in term {decided} and applied in term {term}: \
+                 lease ended: {ended}, key deleted: {gone}"
+            ));
         }
     }
     Ok(())

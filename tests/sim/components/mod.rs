@@ -15,7 +15,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use raft_node::testpoints::{self, Mark, Mutant};
 
-/// How a mutant was killed.
+/// How a test detected ("killed") a mutant.
 #[derive(Clone, Debug)]
 pub struct Kill {
     /// The seed that exposed the mutant.
@@ -76,8 +76,8 @@ pub const CALLERS: &[Mutant] = &[
     Mutant::DirectoryIdRevealed,
 ];
 
-/// Bugs of a member that lost its disk. They need a rebuild from the first log entry, which is rare
-/// in the full simulation.
+/// Bugs of a member that lost its disk. They show only if the member is rebuilt from the first log
+/// entry, which is rare in the full simulation.
 pub const REBUILD: &[Mutant] = &[Mutant::OldRequestsClaimed];
 
 /// Bugs in permission checks.
@@ -112,8 +112,8 @@ pub const MARKS: &[Mark] = &[
     Mark::SnapshotAbandoned,
 ];
 
-/// Runs the mutant's component with up to `seeds` seeds, until one exposes the mutant. `None` if it
-/// survives them all, or belongs to none of these components.
+/// Tests the mutant's component with up to `seeds` seeds, until a seed exposes the mutant. Returns
+/// `None` if no seed does, or if no component test covers the mutant.
 pub fn killed(mutant: Mutant, seeds: u64) -> Option<Kill> {
     let check: fn(u64) -> Result<(), String> = if STORE.contains(&mutant) {
         store::check

@@ -14,7 +14,7 @@ use raft_node::raft::{
 
 use super::Rng;
 
-/// The shortest election time-out.
+/// The shortest election timeout.
 const ELECTION_TICKS: u32 = 10;
 
 /// The live members; messages to the others are lost.
@@ -76,8 +76,8 @@ impl Cluster {
         Self { alive: alive.iter().map(node).collect(), refused: Vec::new() }
     }
 
-    /// Moves voters to addresses at which the leader has not reached them. This must succeed
-    /// exactly if the other live voters form a quorum.
+    /// Requests new addresses for some voters, at which the leader has not reached them. The leader
+    /// must accept if and only if the live voters that keep their address form a quorum.
     fn check_moves(&mut self, leader: NodeId, ids: &[NodeId], rng: &mut Rng) -> Result<(), String> {
         let alive: Vec<NodeId> = self.alive.keys().copied().collect();
         let node = self.alive.get_mut(&leader).expect("the leader is alive");

@@ -174,13 +174,14 @@ impl Pair {
         while self.follower.applied() < upto.min(self.log.len() as u64) {
             let index = self.follower.applied() + 1;
             let (_, command) = self.log[index as usize - 1].clone();
-            // Only the leader's result goes to the client.
+            // Ignore the follower's result, because the client gets the leader's.
             let _ = self.follower.apply(LogPosition { term: 1, index }, command);
         }
     }
 
-    /// Starts or continues a chunked snapshot of the follower, which then restarts from it unless
-    /// it has applied more since. Sometimes the follower installs the leader's snapshot meanwhile.
+    /// Starts or continues a chunked snapshot of the follower. Once the snapshot is complete, the
+    /// follower restarts from it, unless the follower has applied further entries. Sometimes the
+    /// follower installs the leader's snapshot between two chunks.
     fn snapshot(&mut self) -> Result<(), String> {
         let Some((mut cursor, mut loader, applied)) = self.export.take() else {
             let cursor = SnapshotCursor::new(self.follower.store());
@@ -248,7 +249,7 @@ impl Pair {
         if hashes[0] != hashes[1] {
             return Err(format!("the copies differ: {hashes:?}"));
         }
-        // Compare the remaining data at every readable revision.
+        // Read all keys at every revision, so that the checkers also verify the retained history.
         for revision in 0..=self.leader.store().revision() {
             let request = RangeRequest { key: key("a"), range_end: key("z"), ..past(revision) };
             let answer = match self.leader.store().range(&request) {

@@ -21,8 +21,8 @@ use super::Rng;
 const STEPS: usize = 120;
 const USERS: [&str; 5] = ["root", "ann", "bob", "ghost", ""];
 const ROLES: [&str; 3] = ["root", "r", "s"];
-/// The number of keys, which are single letters. The model has one place for each letter, and one
-/// for each gap between letters.
+/// The number of keys, which are single letters. The model represents a key range as a set of
+/// "places": one for each letter, and one for each gap between letters.
 const LETTERS: u8 = 6;
 
 /// Checks random requests against the model, and then a watch that loses its permission.
@@ -74,7 +74,7 @@ impl Range {
     }
 }
 
-/// The permissions that a request needs: places to read, and places to write.
+/// The parts of the key space that a request needs permission to read and to write.
 #[derive(Default)]
 struct Needs {
     reads: Places,

@@ -56,7 +56,7 @@ pub struct Contacts {
 pub struct Process {
     /// The member's peers.
     pub contacts: Contacts,
-    /// The token by which this member proves to the peers that it dials that it owns its address.
+    /// The token that proves that this member owns its address. It is presented to dialled peers.
     pub token: AddressToken,
     /// The known directory ids of this member and its peers.
     pub directories: PeerDirectories<SimDisk>,
@@ -115,8 +115,8 @@ impl Process {
         false
     }
 
-    /// Delivers as many of `ticks` as the engine declared idle, and returns the number left. Call
-    /// this before delivering any other event.
+    /// Delivers up to `ticks` ticks, but only those that the engine has declared to have no effect.
+    /// Returns the number of undelivered ticks. Call this before delivering any other event.
     pub fn sleep_through(&mut self, ticks: u32) -> u32 {
         let slept = ticks.min(std::mem::take(&mut self.idle_ticks));
         (0..slept).for_each(|_| self.engine.handle(Event::Tick));

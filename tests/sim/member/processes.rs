@@ -44,7 +44,7 @@ impl Simulator {
         if member.life != life || member.process.is_some() || member.ruined {
             return;
         }
-        // Release the directory from any previous process.
+        // Release the lock that a previous process may hold on the data directory.
         member.disk.kill();
         let disk = member.disk.for_process();
         match self.replay(at, &disk) {
@@ -102,7 +102,7 @@ impl Simulator {
         let life = member.life;
         let at_us = self.now_us + self.rng.below(self.plan.tick_us) + 1;
         self.queue.push(at_us, SimEvent::Tick { at, life });
-        // The member must know its peers before any message arrives.
+        // Flush at once, so that the member knows its peers before any message arrives.
         self.act(at);
         self.schedule_spare(at);
     }
@@ -133,7 +133,8 @@ impl Simulator {
     fn check_lost_writes(&mut self, at: usize, acknowledged: &str, replayed: &Replayed<SimDisk>) {
         let member = &self.members[at];
         let unnoticeable = member.damage.is_some_and(|damage| {
-            // The fault may have hit after the last counted group, for example during the start.
+            // If the fault hit after the last counted write group (for example during the start),
+            // use the current group count.
             let since =
                 damage.operation.is_some_and(|operation| member.disk.operations() > operation);
             let then = damage.groups_then.or(since.then_some(member.groups));
@@ -404,7 +405,8 @@ impl Simulator {
         true
     }
 
-    /// Delivers the results of a slice. Returns the index at which apply halted, if it did.
+    /// Delivers the results of a slice of applied entries. If the applier halted at an unknown
+    /// command, returns that command's index.
     fn answer_slice(&mut self, at: usize, slice: Slice<CallId>) -> Option<Index> {
         for (call_id, applied) in slice.answers {
             self.answered(at, call_id, applied);

@@ -60,8 +60,8 @@ impl Service {
         Self { server, requests, calls: BTreeMap::new(), relayed: BTreeMap::new() }
     }
 
-    /// Creates a watch in `stream`, or refuses it. The server requests a read index before a
-    /// refusal. This function fails that request, so the client must retry.
+    /// Creates a watch in `stream`, or refuses it. Before a refusal, the server requests a read
+    /// index. This function answers that request with `NoLeader`, so the client must retry.
     pub fn watch(&mut self, caller: &Caller, stream: &mut WatchStream, request: WatchRequest) {
         let mut creation = Box::pin(self.server.create_watch(caller, stream, request));
         if (&mut creation).now_or_never().is_none() {
@@ -104,7 +104,7 @@ fn for_engine(request: Event<ReplyChannels>, call_id: CallId) -> (Event<CallId>,
 
 enum Polled {
     Waits(Event<CallId>),
-    /// The outcome, and the revision of a refusal if known.
+    /// The operation has finished. Holds its result, and the revision to record if it was refused.
     Done(Result<Answer, Error>, Option<i64>),
 }
 

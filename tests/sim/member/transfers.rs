@@ -45,8 +45,8 @@ enum Piece {
 }
 
 impl Simulator {
-    /// Starts sending a snapshot of the leader's applied state. A lane carries one snapshot at a
-    /// time, and queues at most one more.
+    /// Starts sending a snapshot of the leader's applied state. Only one transfer from `from` to
+    /// `to` runs at a time, and at most one more is queued.
     pub fn send_snapshot(&mut self, from: usize, to: usize) {
         if !self.process(from).contacts.table.peers.contains_key(&Self::id(to)) {
             return;
@@ -59,7 +59,8 @@ impl Simulator {
         // already have seen a later term.
         let term = self.members[from].led;
         let (meta, sending) = Sending::begin(&self.process(from).applier.lock());
-        // Fail if the snapshot's term is newer, because the receiver would refuse that header.
+        // Fail if the snapshot's last entry is newer than `term`, because the receiver would refuse
+        // such a snapshot.
         if meta.last.term > term {
             self.notify_sent(from, self.members[from].life, to, meta.last.index, false);
             return;

@@ -16,7 +16,8 @@ use crate::starts;
 use crate::versions;
 use crate::workloads::locks;
 
-/// The seeds of the full sweep: enough to hit every coverage mark, and few enough to run quickly.
+/// The number of seeds in the full sweep: enough to hit every required coverage mark, and few
+/// enough to run quickly.
 const SEEDS: u64 = 300;
 const SAMPLE_SEEDS: u64 = 4;
 
@@ -146,9 +147,9 @@ fn same_seed_gives_same_trace() -> Result<(), Failed> {
     Ok(())
 }
 
-/// With this mutant, a member keeps its old membership after a snapshot, and its requests are
-/// retried for ever. The run must end with a liveness violation, although the retries advance the
-/// log.
+/// A run must end with a liveness violation even if retries keep advancing the log. The mutant used
+/// here makes a member keep its old membership after a snapshot, so that its requests are retried
+/// for ever.
 fn unanswered_request_ends_the_run() -> Result<(), Failed> {
     let mutant = Some(Mutant::SnapshotKeepsMembership);
     let found = (0..100)
@@ -161,7 +162,7 @@ fn shrinks() -> Result<(), Failed> {
     let mutant = Mutant::VoteBlind;
     let run_of = |seed| Run { mutant: Some(mutant), ..Run::of(seed, Length::Short) };
     let found = (0..400).map(run_of).find(|run| run.report().violation.is_some());
-    let run = found.ok_or("the bug was not found")?;
+    let run = found.ok_or("no seed detected the mutant")?;
     let before = crate::plan::Plan::draw(run.seed, run.length, &run.cut).decisions.len();
     let shrunk = shrink::shrink(&run, 120).ok_or("the violation did not reproduce")?;
     let story = shrink::story(&shrunk);

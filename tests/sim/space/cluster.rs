@@ -39,7 +39,8 @@ struct Node {
 #[derive(Default)]
 pub struct Truth {
     machine: Machine,
-    /// The size of each revision's tombstones. The quota never refuses a deletion.
+    /// The size of each revision's tombstones. `peak_bytes` excludes them, because the quota never
+    /// refuses a deletion.
     tombstones: BTreeMap<i64, u64>,
     /// The largest size of the data without tombstones.
     pub peak_bytes: u64,

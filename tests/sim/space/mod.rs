@@ -140,8 +140,8 @@ fn command(kind: Kind, rng: &mut Rng) -> Command {
 /// Sends commands to all members at once. Some callers time out early. Returns true if a command
 /// was refused for lack of space.
 async fn burst(cluster: &Cluster, kind: Kind, rng: &mut Rng) -> bool {
-    // Start with small values, which may grow between the admission of an `ignore_value` put and
-    // its application.
+    // Reset the hot keys to small values. A value can then grow after an `ignore_value` put was
+    // admitted, and before that put is applied.
     for at in 0..3 {
         drop(write(&cluster.servers[0], put(format!("hot/{at}"), 1)).await);
     }
@@ -179,7 +179,8 @@ pub fn bursts_stay_within_the_margin() -> Result<(), Failed> {
 
 fn bursts(seed: u64) -> Result<(), Failed> {
     let (mut rng, members) = (Rng::new(seed, 0), [1, 3][seed as usize % 2]);
-    // Several members may overshoot the quota, because each counts only its own in-flight commands.
+    // A cluster of several members may overshoot the quota, because each member counts only its own
+    // in-flight commands.
     let margin_bytes = if members == 1 { 0 } else { members * QUOTA_BYTES / 16 };
     let checked = block_on(async {
         let cluster = Cluster::new(seed, &vec![QUOTA_BYTES; members as usize], REQUEST_BYTES);
@@ -202,7 +203,9 @@ fn bursts(seed: u64) -> Result<(), Failed> {
                 sleep(Duration::from_millis(rng.pick(&[100, 1500]))).await;
                 let peak_bytes = cluster.truth.borrow().peak_bytes;
                 let expected = QUOTA_BYTES / 3..=QUOTA_BYTES + margin_bytes;
-                ensure(expected.contains(&peak_bytes), || format!("full at {peak_bytes} bytes"))?;
+                ensure(expected.contains(&peak_bytes), || {
+                    format!("the store peaked at {peak_bytes} bytes, outside {expected:?}")
+                })?;
                 // Half of the time, a reader keeps the deleted keys in memory.
                 let readers = cluster.servers.iter().filter(|_| rng.one_in(2));
                 let _readers: Vec<_> =
@@ -237,7 +240,7 @@ pub fn smallest_quota_decides() -> Result<(), Failed> {
             let is_stable =
                 changes == 1 && accepted.is_sorted_by(|previous, next| previous >= next);
             ensure(is_stable && (64..80).contains(&count), || {
-                format!("{count} writes, {changes} alarms")
+                format!("expected one lasting alarm; got {count} writes, {changes} alarm changes")
             })?;
             ensure(large.known_alarms()[0].member == 3, || {
                 "the alarm does not name member 3".to_owned()

@@ -157,8 +157,9 @@ impl Simulator {
         }
     }
 
-    /// Whether `changes` are safe to request. They must not cost the quorum because of disk damage
-    /// that the cluster cannot know about yet.
+    /// Whether `changes` are safe to request. While the cluster may be unaware of a damaged disk, a
+    /// change is safe only if no other is in progress and the new voters have a quorum of intact
+    /// disks.
     fn may_change(&self, changes: &[Change]) -> bool {
         let latent = (0..self.members.len()).any(|at| {
             let member = &self.members[at];
@@ -312,8 +313,8 @@ impl Simulator {
                         && current.removed.contains(id)
                 }
                 Change::Publish { id, .. } => {
-                    // A replica that never published has only the replica marker as attributes, and
-                    // its promotion removes that marker.
+                    // A promoted replica may have no attributes: promotion removes the replica
+                    // marker, which is the only attribute of a replica that never published any.
                     current.attributes.contains_key(id)
                         || current.removed.contains(id)
                         || (changes.len() > 1 && current.is_voter(*id))
@@ -365,7 +366,7 @@ impl Simulator {
                 };
                 if current.voters.contains(id) {
                     let stays = replaces.is_some_and(|replaced| current.is_member(replaced));
-                    assert!(!stays, "{change:?}, but both are members: {current:?}");
+                    assert!(!stays, "the replaced member remains after {change:?}: {current:?}");
                 }
             }
         }
@@ -414,9 +415,9 @@ impl Simulator {
         }
     }
 
-    /// Restarts a member with the current member list, as the manual advises, if the leader has not
-    /// been an accepted sender for it for `OPERATOR_DELAY_US`. This happens when all peers that the
-    /// member knew are gone. `since_us` tracks when each member entered that state.
+    /// Simulates an operator who follows the manual. A member whose known peers are all gone does
+    /// not accept the leader's messages. After `OPERATOR_DELAY_US`, the operator restarts such a
+    /// member with the current member list. `since_us` tracks when each member entered that state.
     pub fn name_members(&mut self, since_us: &mut BTreeMap<usize, u64>) {
         let Some(leader) = self.leader().map(Self::id) else { return };
         for at in self.sound() {

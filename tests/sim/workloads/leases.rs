@@ -232,8 +232,9 @@ impl Simulator {
         self.keepers[request.keeper].waiting = None;
     }
 
-    /// Records that the lease must live for its TTL after `request`. The TTL is measured by the
-    /// run's fastest clock, and reduced by all clock jumps and by two ticks for rounding.
+    /// Records that the lease must live for its TTL after `request` was sent. To allow for clock
+    /// faults, the TTL is scaled to the run's fastest clock, and all clock jumps are subtracted.
+    /// Two more ticks are subtracted for rounding.
     fn promised(&mut self, request: LeaseRequest) {
         let lives_us = request.ttl_s * 1_000_000 * 100 / fastest_percent(&self.plan);
         let short_us = (2 + ticks_jumped(&self.plan)) * self.plan.tick_us;

@@ -39,7 +39,7 @@ const WATCHES: usize = 2;
 pub struct Watching {
     /// The number of watchers.
     pub watchers: usize,
-    /// The pause between two polls of a watcher's stream.
+    /// The mean pause between two polls of a watcher's stream.
     pub pause_us: u64,
     /// The mean delay until the hub is notified of new changes.
     pub notice_us: u64,
@@ -125,7 +125,7 @@ impl Watch {
         self.compacted.is_some() || self.denied
     }
 
-    /// The revision at which a successor watch resumes.
+    /// The start revision for a new watch that continues this one.
     fn next(&self) -> i64 {
         match self.first {
             None => self.start,
@@ -354,7 +354,8 @@ impl Simulator {
             }
             assert!(self.now_us < deadline_us, "liveness: a watch did not reach revision {upto}");
             self.run_until(self.now_us + 100_000);
-            // Reopen at `upto` any session that has again drawn a future start revision.
+            // A reopened watch may randomly get a future start revision. Reopen its session at
+            // `upto`.
             let later =
                 |session: &Session| session.watches.values().any(|watch| watch.start > upto + 1);
             for watcher in 0..self.watchers.len() {
@@ -449,8 +450,8 @@ impl Session {
             }
             WatchResponse::Progress { id, revision } => {
                 assert_eq!(id, NO_WATCH, "progress was requested only for the whole stream");
-                // Skip denied and unconfirmed watches: the notification may predate the watch that
-                // replaces a denied one.
+                // Skip denied watches, and watches whose creation is unconfirmed. The notification
+                // may have been sent before such a watch was requested.
                 let made = |watch: &&mut Watch| watch.first.is_some() && !watch.denied;
                 for watch in self.watches.values_mut().filter(made) {
                     assert!(watch.first.is_some_and(|first| first <= revision + 1), "{watch:?}");
