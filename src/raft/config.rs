@@ -33,19 +33,19 @@ pub struct Config {
     pub inflight_messages_max: usize,
     /// No more entries are sent to a follower while this many bytes of them are in flight.
     pub inflight_bytes_max: usize,
-    /// Maximum bytes of entries that a leader accepts and has not applied. When there are none, any
-    /// proposal is accepted. Counting until apply, not only until commit, also gives clients
-    /// backpressure when this member's disk or state machine is the bottleneck.
+    /// Maximum bytes of unapplied entries on a leader; beyond it, proposals are refused. If all
+    /// entries are applied, a proposal of any size is accepted. Entries count until they are
+    /// applied, so a slow disk or state machine also gives clients backpressure.
     pub uncommitted_bytes_max: usize,
     /// Maximum number of reads waiting for their index, here and on behalf of followers.
     pub reads_pending_max: usize,
-    /// The state machine is given no more entries while it has this many bytes of them to apply. It
-    /// also limits one `Ready`, unless a single entry is larger.
+    /// Maximum bytes of committed entries in one `Ready`, unless a single entry is larger. The
+    /// state machine gets no more entries while it still has this many bytes to apply.
     pub ready_bytes_max: usize,
     /// The configured addresses of the initial members. A membership change adds them to the log.
     pub addresses: BTreeMap<NodeId, String>,
-    /// Addresses of members that replace those in the log. Messages of members named here or in
-    /// `addresses` are accepted, whether they are in the log or not (see `standing`).
+    /// Addresses that replace those in the log. A member listed here or in `addresses` is an
+    /// accepted sender, even if the log does not list it (see `standing`).
     pub address_overrides: BTreeMap<NodeId, String>,
     /// The seed of this node's random numbers.
     pub seed: u64,

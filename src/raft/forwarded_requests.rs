@@ -50,7 +50,7 @@ impl ForwardedRequests {
         self.changes.remove(&origin);
     }
 
-    /// Records a membership change request, and returns true if it is certainly no duplicate.
+    /// Records a membership change request. Returns true only if it cannot be a duplicate.
     pub fn is_fresh_change(&mut self, id: RequestId) -> bool {
         let highest = self.changes.entry(id.origin).or_insert(0);
         let fresh = self.complete && id.sequence > *highest;

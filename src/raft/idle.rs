@@ -35,8 +35,8 @@ impl RaftNode {
             && !config.is_joint()
             && config.is_member(self.config.id)
             && leader.peers.iter().all(is_peer_idle);
-        // Wake in time for CheckQuorum. Use the configured timeout, because a stretched timeout may
-        // decay to that value during the sleep.
+        // Wake in time for CheckQuorum. Use the configured timeout: the failure detector may have
+        // lengthened it, but that extension can decay during the sleep.
         let silence = self.quorum_contact_ticks().unwrap_or(u32::MAX);
         let to_silence = self.config.election_ticks_max.saturating_sub(silence);
         let to_heartbeat =
@@ -44,7 +44,8 @@ impl RaftNode {
         if is_idle { to_heartbeat.min(to_silence).saturating_sub(1) } else { 0 }
     }
 
-    /// Whether a follower is up to date, or unreachable.
+    /// Whether there is nothing to send to a follower: it was sent all entries and the commit
+    /// index, or it has not answered the last probe.
     fn is_peer_idle(&self, progress: &Progress) -> bool {
         match progress.state() {
             ProgressState::Replicate(_) => {

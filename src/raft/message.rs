@@ -14,8 +14,8 @@ pub struct Message {
     pub from: NodeId,
     /// The receiver.
     pub to: NodeId,
-    /// The sender's term; in a pre-vote request and in the grant of one, the term that the
-    /// candidate would campaign in.
+    /// The sender's term. A pre-vote request and a granted pre-vote instead carry the term in which
+    /// the candidate would campaign.
     pub term: Term,
     /// The content.
     pub body: Body,
@@ -30,8 +30,8 @@ pub enum Body {
         last: EntryId,
         /// A pre-vote, which changes no state.
         pre_vote: bool,
-        /// The leader ordered this campaign (thesis §3.10): members consider it although the leader
-        /// is alive, if a heartbeat named the candidate.
+        /// Whether the leader ordered this campaign (thesis §3.10). Members then consider the
+        /// request despite a live leader, provided that a heartbeat named the candidate.
         transfer: bool,
     },
     /// Replies to `RequestVote`.
@@ -68,7 +68,7 @@ pub enum Body {
     Heartbeat {
         /// The leader's commit index, at most what the receiver is known to hold.
         commit: Index,
-        /// The leader's read round: never reused in its term.
+        /// The number of the leader's latest read round. It only increases within a term.
         round: u64,
         /// The target of the leader's transfer: it may campaign although the leader is alive.
         successor: Option<NodeId>,
@@ -87,7 +87,7 @@ pub enum Body {
     TimeoutNow,
     /// A follower forwards proposals to the leader of `term`.
     Propose {
-        /// In order of arrival. Sequences strictly increase.
+        /// The proposals in order of arrival, with strictly increasing sequence numbers.
         proposals: Vec<Proposal>,
     },
     /// A follower forwards changes of the membership to the leader of `term`.
@@ -118,7 +118,7 @@ pub enum Body {
     AskMembers,
     /// Replies to `AskMembers`.
     Members {
-        /// All members by the sender's configuration.
+        /// All members in the sender's configuration.
         ids: Vec<NodeId>,
     },
     /// These requests were refused: they will never take effect.
@@ -133,11 +133,11 @@ pub enum Body {
 /// Why a request was refused. It has had, and will have, no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Refusal {
-    /// This member does not lead, and knows no leader to forward it to.
+    /// This member does not lead, and knows no leader to forward the request to.
     NotLeader,
     /// A leadership transfer is in progress. The next leader may accept the request.
     Transferring,
-    /// Too many entries are uncommitted, or too many requests wait.
+    /// Too many bytes of entries are unapplied, or too many reads are pending.
     Busy,
     /// The membership change is not possible, or not now.
     Change(ChangeError),

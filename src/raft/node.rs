@@ -59,17 +59,16 @@ pub struct RaftNode {
     pub(super) log: Log,
     pub(super) membership: Membership,
     pub(super) standing: Standing,
-    /// This member lost an earlier data directory (see `rejoin`).
+    /// Whether this member has lost an earlier data directory (see `rejoin`).
     pub(super) rejoined: bool,
     /// Whether a peer has answered this member's campaign with `Removed`.
     pub(super) removal_notified: bool,
-    /// The address at which each peer was last reached by a connection of this member, or `None` if
-    /// it has not been reached yet. A peer has no entry if the caller does not report its
-    /// connections.
+    /// The address at which this member last connected to each peer, or `None` if it has not
+    /// connected yet. A peer has no entry until the caller reports it with `peer_reached`.
     pub(super) reached: BTreeMap<NodeId, Option<String>>,
     /// Consecutive pre-votes that a quorum refused, capped where the backoff stops growing.
     pub(super) pre_votes_refused: u32,
-    /// Consecutive elections that timed out before a quorum replied, capped where the backoff stops
+    /// Consecutive elections that timed out without any refusal, capped where the backoff stops
     /// growing.
     pub(super) elections_unanswered: u32,
     pub(super) forwards: ForwardedRequests,
@@ -103,11 +102,11 @@ pub struct Halt {
 /// Tracks the batches sent to the disk, to tell whether the present term and vote are durable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct DiskCursor {
-    /// The latest batch handed out.
+    /// The latest batch that was given to the caller to write.
     pub(super) issued: PersistSeq,
     /// The latest batch that is durable.
     pub(super) done: PersistSeq,
-    /// Term or vote changed after the latest batch.
+    /// Whether the term or the vote has changed since the latest batch was issued.
     pub(super) dirty: bool,
     /// The batch with the present term and vote, unless `dirty`.
     pub(super) hard_state_in: PersistSeq,
@@ -125,7 +124,7 @@ impl DiskCursor {
     }
 }
 
-/// Output that was not taken yet.
+/// Output that waits for the next `Ready`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Outbox {
     pub(super) messages: Vec<Message>,
@@ -332,7 +331,7 @@ impl RaftNode {
         config.voters.iter().chain(outgoing).copied().filter(|voter| *voter != self.config.id)
     }
 
-    /// Changes the role. Reads that wait in the old one are refused.
+    /// Changes the role, and refuses the reads that were pending in the old role.
     pub(super) fn enter(&mut self, role: RoleState) {
         match std::mem::replace(&mut self.role, role) {
             RoleState::Follower(follower) => {

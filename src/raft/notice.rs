@@ -69,7 +69,7 @@ pub enum Notice {
     HigherTerm {
         /// The sender.
         from: NodeId,
-        /// Its term.
+        /// The term that this member adopted.
         term: Term,
     },
     /// This leader has not heard from a quorum for an election timeout, and steps down
@@ -85,7 +85,7 @@ pub enum Notice {
     Contradicted {
         /// The leader.
         leader: NodeId,
-        /// An entry of its log.
+        /// The conflicting entry in the leader's log.
         entry: EntryId,
         /// The last entry that is committed here.
         committed: EntryId,
@@ -107,13 +107,13 @@ pub enum Notice {
 /// Why a member requests pre-votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Cause {
-    /// No message of a leader for an election timeout.
+    /// No message from a leader arrived within an election timeout.
     ElectionTimeout,
     /// The connection to the leader broke.
     ConnectionLost,
     /// An earlier pre-vote or campaign was not won.
     NotElected,
-    /// The caller requested it.
+    /// The caller requested a campaign.
     Requested,
 }
 
@@ -123,7 +123,7 @@ impl Cause {
         match self {
             Self::ElectionTimeout => "election timeout",
             Self::ConnectionLost => "connection to the leader lost",
-            Self::NotElected => "earlier attempt not won",
+            Self::NotElected => "previous campaign failed",
             Self::Requested => "requested",
         }
     }

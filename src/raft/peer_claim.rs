@@ -53,11 +53,11 @@ impl ClaimCheck {
 pub enum PeerRejection {
     /// The member was removed from the cluster.
     Removed,
-    /// Its cluster had lost the majority, and continues as a new cluster without this member.
+    /// The cluster lost its majority, and continues as a new cluster without this member.
     ClusterLeft,
-    /// Its id belongs to another data directory.
+    /// The member's id belongs to another data directory.
     OtherDirectory,
-    /// The cluster began with data, or continues with its data under a new cluster id. So a member
-    /// with an empty directory has lost its data.
+    /// The member's directory is empty, but the cluster has held data since it got its current
+    /// cluster id. So the member has lost its data.
     ClusterHasData,
 }

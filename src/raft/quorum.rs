@@ -14,8 +14,8 @@ pub const fn majority(voters_count: usize) -> usize {
     voters_count / 2 + 1
 }
 
-/// The highest value that a quorum has reached; in a joint configuration, a quorum of each half.
-/// `None` without voters.
+/// The highest value that a majority of the voters has reached. A joint configuration needs a
+/// majority of each half. Returns `None` if there are no voters.
 pub fn reached<T: Ord + Copy>(config: &Configuration, value: impl Fn(NodeId) -> T) -> Option<T> {
     // Only voters count. Example: if leader 1 could commit an entry with learners 4 and 5, voters 2
     // and 3 could still elect a leader that lacks it.
@@ -48,7 +48,7 @@ pub fn is_quorum(config: &Configuration, agrees: impl Fn(NodeId) -> bool) -> boo
 pub enum Tally {
     /// A quorum granted its votes.
     Won,
-    /// No quorum can do so any more.
+    /// So many voters refused that no quorum is possible.
     Lost,
     /// The outcome depends on votes that have not arrived yet.
     Open,
@@ -119,7 +119,7 @@ mod tests {
             (&[1, 2, 3], &[], [9, 0, 0, 0, 0, 0], Some(0)),
             (&[1, 2, 3, 4], &[], [9, 8, 7, 6, 0, 0], Some(7)),
             (&[1, 2, 3, 4, 5], &[], [5, 4, 3, 2, 1, 0], Some(3)),
-            // Member 6, a learner or not in the configuration, does not count, however far it is.
+            // Member 6 is not a voter, so its high match index does not count.
             (&[1, 2, 3], &[], [1, 2, 3, 0, 0, 99], Some(2)),
             // A joint configuration needs both halves, so the slower half decides.
             (&[1, 2, 3], &[1, 2, 3], [7, 3, 5, 0, 0, 0], Some(5)),

@@ -28,7 +28,7 @@ pub struct Ready {
     pub committed: Vec<Entry>,
     /// Reads of this member that may be served once `index` is applied.
     pub reads: Vec<ReadState>,
-    /// Proposals and reads of this member that will have no effect.
+    /// This member's refused proposals, reads and membership changes. They will have no effect.
     pub refused: Vec<(RequestId, Refusal)>,
     /// Followers that need a snapshot, because the entries that they lack were compacted.
     pub snapshots_wanted: Vec<NodeId>,
@@ -36,7 +36,7 @@ pub struct Ready {
     pub soft_state: Option<SoftState>,
     /// The configuration in force, if it changed.
     pub configuration: Option<Configuration>,
-    /// What happened in elections, for logs, in order.
+    /// Events for the caller to log, in order.
     pub notices: Vec<Notice>,
 }
 
@@ -65,8 +65,8 @@ pub struct Persist {
     pub hard_state: HardState,
     /// A snapshot that replaces all earlier entries. Comes before `entries`.
     pub snapshot: Option<SnapshotMeta>,
-    /// Consecutive entries. Their first index may be at or below the last one written: then the
-    /// tail from there on is replaced (§5.3).
+    /// Consecutive entries. If the disk already holds the first index, they replace its log from
+    /// that index on (§5.3).
     pub entries: Vec<Entry>,
     /// Messages to send once this batch is durable.
     pub messages_after: Vec<Message>,

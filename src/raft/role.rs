@@ -86,7 +86,7 @@ pub struct Follower {
     pub(super) leader: Option<NodeId>,
     /// Ticks since a message of the leader, or since a vote was granted.
     pub(super) elapsed_ticks: u32,
-    /// The randomized election timeout, before the failure detector stretches it.
+    /// The randomised election timeout, before the failure detector stretches it.
     pub(super) timeout_ticks: u32,
     /// Ticks until an early pre-vote, if one is scheduled ahead of the election timeout.
     pub(super) campaign_in_ticks: Option<u32>,
@@ -151,15 +151,15 @@ pub struct Candidacy {
     /// Ticks since the vote requests were sent.
     pub(super) elapsed_ticks: u32,
     pub(super) timeout_ticks: u32,
-    /// Ticks that the requests waited for this member's disk.
+    /// Ticks that the vote requests waited for this member's term and vote to become durable.
     pub(super) sync_ticks: u32,
 }
 
 /// The state of a leader.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Leader {
-    /// Every other member, learners included; and removed ones until they have the entry that
-    /// removed them.
+    /// The progress of every other member, learners included. A removed member stays until it knows
+    /// of its removal, stops replying or needs a snapshot.
     pub(super) peers: BTreeMap<NodeId, Progress>,
     pub(super) heartbeat_elapsed_ticks: u32,
     pub(super) reads: ReadRounds,
@@ -221,6 +221,6 @@ impl Leader {
 pub struct Transfer {
     pub(super) target: NodeId,
     pub(super) elapsed_ticks: u32,
-    /// The target was ordered to campaign.
+    /// Whether `TimeoutNow` was sent to the target.
     pub(super) ordered: bool,
 }

@@ -41,7 +41,7 @@ pub(super) const TERM_STEP_MAX: u64 = 1 << 36;
 /// entries per second.
 const INDEX_STEP_MAX: u64 = 1 << 48;
 
-/// Maximum number of confirmed ids.
+/// Maximum number of senders that are accepted only because another member listed them.
 const CONFIRMED_MAX: usize = 256;
 
 impl RaftNode {
@@ -57,7 +57,7 @@ impl RaftNode {
             || (self.is_blank() && self.configured().next().is_none())
     }
 
-    /// The other members that the operator configured, or that the joined cluster named.
+    /// The other members that the operator's settings or the join response list.
     fn configured(&self) -> impl Iterator<Item = NodeId> {
         let Config { id, addresses, address_overrides, .. } = &self.config;
         let named = addresses.keys().chain(address_overrides.keys());
@@ -69,8 +69,8 @@ impl RaftNode {
         self.membership.current().voters.is_empty()
     }
 
-    /// Whether a message of `from` as a leader is accepted. If `from` is unknown, the list of
-    /// members is requested.
+    /// Whether this member accepts `from` as a leader. If `from` is unknown, this member asks its
+    /// peers for their member lists.
     pub(super) fn may_claim_to_lead(&mut self, from: NodeId) -> bool {
         let accepted = self.has_standing(from);
         if !accepted {
@@ -192,7 +192,7 @@ mod tests {
         assert_eq!(asked(&mut node), [id(1), id(2)]);
         receive(&mut node, 9, 5, Body::Members { ids: vec![id(9)] });
         receive(&mut node, 9, 5, heartbeat());
-        assert_eq!(node.leader(), None, "no host confirms itself");
+        assert_eq!(node.leader(), None, "an unknown host cannot confirm its own membership");
         receive(&mut node, 1, 5, Body::Members { ids: vec![id(1), id(9)] });
         receive(&mut node, 9, 5, heartbeat());
         assert_eq!((node.term(), node.leader()), (Term(5), Some(id(9))));

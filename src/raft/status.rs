@@ -171,8 +171,8 @@ impl RaftNode {
         self.log.term_at(index)
     }
 
-    /// On a leader: each other member, with the index up to which its log is known to match. That
-    /// is zero until a member confirms it on the connection in use.
+    /// On a leader, returns the match index of each other member. The index is zero until that
+    /// member acknowledges entries on its current connection.
     pub fn match_indexes(&self) -> impl Iterator<Item = (NodeId, Index)> {
         let peers = self.role.leader().into_iter().flat_map(|leader| &leader.peers);
         peers.map(|(id, progress)| (*id, progress.matched()))

@@ -117,9 +117,9 @@ impl RaftNode {
                     pre_vote: *pre_vote,
                     transfer: *transfer,
                 };
-                // A pre-vote never raises the term. Example: member 3 cannot win, but requests a
-                // pre-vote from member 2. If 2 adopted the term, its next reply would depose leader
-                // 1.
+                // A pre-vote never raises the term. Example: member 2 has missed a few heartbeats
+                // when member 3, which cannot win, requests a pre-vote. If 2 adopted the term, its
+                // next reply would depose leader 1.
                 let raises_term = !pre_vote;
                 mutate!(PreVoteRaisesTerm => let raises_term = true);
                 raises_term && self.should_consider(request)
@@ -259,7 +259,7 @@ fn is_valid(own_id: NodeId, message: &Message) -> bool {
         }
 }
 
-/// Whether only a leader sends this.
+/// Whether `body` is an append, a heartbeat or a snapshot, by which its sender claims to lead.
 fn claims_to_lead(body: &Body) -> bool {
     matches!(body, Body::Append { .. } | Body::Heartbeat { .. } | Body::InstallSnapshot { .. })
 }

@@ -80,8 +80,8 @@ impl DirectoryId {
         Self((self.lost() as u64) << Self::RANDOM_BITS | (self.0 & MASK))
     }
 
-    /// Like [`fingerprint`](Self::fingerprint), with 16 random bits, for decisions that must be
-    /// right more often. The 32 bits that it hides are still too many to guess over a network.
+    /// Like [`fingerprint`](Self::fingerprint), but keeps 16 random bits, so collisions are rarer.
+    /// The 32 hidden bits are still too many to guess over a network.
     #[must_use]
     pub const fn digest(self) -> Self {
         Self((self.lost() as u64) << Self::RANDOM_BITS | (self.0 & 0xffff))
@@ -107,8 +107,9 @@ pub fn is_current(
     directory: Option<DirectoryId>,
 ) -> bool {
     let Some(known) = named.get(&id).copied().or(first) else { return true };
-    // Accept a newer directory. Example: member 3 rejoins with a new disk and becomes leader while
-    // member 5 is down. Member 5 can learn of the new disk only from member 3's appends.
+    // Accept a newer directory. Example with five voters: member 3 rejoins with a new disk and
+    // becomes leader while member 5 is down. Member 5 can learn of the new disk only from member
+    // 3's appends.
     let is_later = directory.is_some_and(|directory| directory.lost() > known.lost());
     mutate!(LaterDirectoryRefused => let is_later = false);
     // Refuse a replaced directory. Example: if member 3's old disk came back to life, the old and
@@ -205,7 +206,7 @@ pub struct Proposal {
 /// What an entry carries.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Payload {
-    /// Empty: a new leader commits the entries of earlier terms with it (§5.4.2, §8).
+    /// An empty entry, which a new leader appends to commit those of earlier terms (§5.4.2, §8).
     Noop,
     /// A command for the state machine.
     Command(Proposal),
@@ -270,14 +271,14 @@ pub struct Configuration {
     /// The learners that become voters automatically once they have caught up, and the member that
     /// each of them replaces.
     pub promoting: BTreeMap<NodeId, Option<NodeId>>,
-    /// Removed members. Their ids are never used again, since delayed messages of theirs may
-    /// arrive. At most [`REMOVED_MAX`](super::membership::change::REMOVED_MAX) of them, the
-    /// highest.
+    /// The ids of removed members. They are never reused, since delayed messages may still carry
+    /// them. Only the highest [`REMOVED_MAX`](super::membership::change::REMOVED_MAX) are listed.
     pub removed: BTreeSet<NodeId>,
-    /// Every id up to this one that is not a member's counts as removed. It bounds `removed`.
+    /// Every id up to this value counts as removed, unless a member has it. This covers the ids
+    /// that no longer fit into `removed`.
     pub removed_upto: u64,
-    /// The address of each member, the outgoing half included. Without an entry, the configured one
-    /// applies.
+    /// The peer address of each member, outgoing voters included. A member that is not listed is
+    /// reached at the address in the local settings.
     pub addresses: BTreeMap<NodeId, String>,
     /// The published attributes of each member.
     pub attributes: BTreeMap<NodeId, Attributes>,

@@ -31,8 +31,8 @@ use crate::raft::types::NodeId;
 /// The maximum stretch of the timeouts, in percent of the configured ones.
 pub const STRETCH_PERCENT_MAX: u32 = 800;
 
-/// The longest silence after which a suspect still counts as alive, in multiples of the longest
-/// configured election timeout. A longer silence is an outage, which needs an election.
+/// The longest silence of a suspected leader that still counts as a delay rather than an outage, in
+/// multiples of the longest configured election timeout.
 const SUSPECT_TIMEOUTS: u32 = 4;
 
 /// Delays are kept in fractions of a tick, so that they decay slowly.
@@ -49,7 +49,7 @@ pub struct Detector {
     suspect: Option<Suspect>,
 }
 
-/// A former leader that was replaced only because it was silent.
+/// A leader whose silence caused an election, although it was still connected.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Suspect {
     leader: NodeId,

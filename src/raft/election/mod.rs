@@ -10,8 +10,8 @@
 //! small random delay instead of the whole election timeout. A false alarm is harmless, since the
 //! others still hear the leader and refuse.
 //!
-//! A member whose requests reach the others, while the leader's messages do not reach it, is
-//! refused for as long as that lasts. After some refusals in a row its pre-votes back off.
+//! A member that can reach the others but receives nothing from the leader keeps requesting
+//! pre-votes, and keeps being refused. After several refusals in a row, it backs off.
 //!
 //! A vote takes a sync at the candidate and then one at the voter, which on a slow disk is far
 //! longer than an election timeout. So no timer runs while term and vote are written, a candidate
@@ -38,8 +38,8 @@ use super::types::{EntryId, NodeId, Term};
 /// ordinary election takes far fewer.
 const PRE_VOTES_BEFORE_BACKOFF: u32 = 8;
 
-/// Maximum number of doublings of the pre-vote backoff. It is low because the other members may
-/// lose their leader too, and must not wait long for this member then.
+/// Maximum number of doublings of the pre-vote backoff. It is low, so that this member still
+/// campaigns soon if the leader really fails.
 const PRE_VOTE_DOUBLINGS_MAX: u32 = 4;
 
 /// Maximum number of doublings of a candidate's timeout, while elections get no reply.
@@ -48,8 +48,8 @@ const ELECTION_DOUBLINGS_MAX: u32 = 4;
 /// How many disk syncs a candidate allows a voter: one for the term and one for the vote.
 const VOTER_SYNCS: u32 = 2;
 
-/// The cap on the measured sync time, in multiples of the longest election timeout. A hung local
-/// disk is no estimate for the other members' disks.
+/// The cap on a candidate's own sync time, from which it estimates the voters' sync time. The unit
+/// is the longest election timeout. The cap keeps a hung disk from inflating the estimate.
 const SYNC_TIMEOUTS_MAX: u32 = 10;
 
 /// The kinds of campaign (etcd's `CampaignType`).
@@ -74,7 +74,7 @@ pub(super) struct VoteRequest {
 }
 
 impl RaftNode {
-    /// Starts an election now.
+    /// Starts a pre-vote now, as if the election timeout had expired.
     pub fn campaign(&mut self) {
         self.election_timeout(Cause::Requested);
         self.assert_invariants();
@@ -234,7 +234,7 @@ impl RaftNode {
         ticks.saturating_mul(1 << doublings.min(PRE_VOTE_DOUBLINGS_MAX))
     }
 
-    /// Whether a request for a vote is considered at all. If not, its term is ignored too.
+    /// Whether this member considers a vote request. If not, it also ignores the request's term.
     ///
     /// While a leader is alive, all candidates are refused (thesis §4.2.3, §6.2), except the target
     /// of a leadership transfer.
@@ -316,8 +316,9 @@ impl RaftNode {
     /// new leader would overwrite that entry.
     fn is_up_to_date(&self, request: VoteRequest) -> bool {
         mutate!(VoteBlind => return true);
-        // The check applies to a leadership transfer too. Example: `TimeoutNow` reaches member 3
-        // late, after leader 1 has aborted the transfer and committed more entries with member 2.
+        // The check applies to a leadership transfer too. Example: leader 1 aborts a transfer to
+        // member 3, commits more entries with member 2, and crashes. If the delayed `TimeoutNow`
+        // got member 3 elected, those entries would be lost.
         mutate!(TransferVoteBlind if request.transfer => return true);
         let up_to_date = request.last >= self.log.last();
         if !up_to_date {
@@ -358,8 +359,9 @@ impl RaftNode {
         self.reset_election_timer();
     }
 
-    /// Whether this member has requested pre-votes for the same term and has priority: with equal
-    /// logs the lower id wins. Otherwise both could win their pre-votes, and then split the vote.
+    /// Whether this member is requesting pre-votes for the same term as `rival`, and outranks it.
+    /// The newer log wins, and then the lower id. Without this rule, both could win their pre-votes
+    /// and then split the vote.
     fn has_priority_over(&self, rival: VoteRequest) -> bool {
         let rank = |last: EntryId, id: NodeId| (last, Reverse(id));
         let has_priority_over = matches!(self.role, RoleState::PreCandidate(_))
@@ -497,8 +499,7 @@ impl RaftNode {
         if let Some(follower) = self.role.follower_mut()
             && !pre_vote
         {
-            // The vote was split. Retry quickly: a quorum has just granted pre-votes, so it is
-            // reachable.
+            // The vote was split. Retry quickly: the refusals show that other voters are reachable.
             mark(Mark::VoteSplit);
             let delay_ticks = self.rng.between(1, self.config.leader_lost_delay_ticks_max);
             follower.campaign_in_ticks = Some(delay_ticks);

@@ -35,7 +35,7 @@ pub struct Log {
     entries: VecDeque<Entry>,
     /// The total size of the entries.
     bytes: usize,
-    /// The disk holds this log up to here.
+    /// The last index up to which the disk matches the log in memory.
     persisted: Index,
     /// The last index that was handed to the disk in a batch.
     issued: Index,
@@ -43,7 +43,7 @@ pub struct Log {
     snapshot_unissued: bool,
     batches: VecDeque<Batch>,
     committed: Index,
-    /// The state machine has been given the entries up to here.
+    /// The last index that was given to the state machine.
     applying: Index,
     applied: Index,
     /// The total size of the entries beyond `applied`.
@@ -148,8 +148,8 @@ impl Log {
         EntryId { term, index }
     }
 
-    /// How many of these consecutive entries the log holds. The next one conflicts with the log, or
-    /// follows its last entry.
+    /// Counts the leading `entries` that the log already holds. The first entry after them either
+    /// conflicts with the log or extends it.
     pub fn count_held(&self, entries: &[Entry]) -> usize {
         entries.iter().take_while(|entry| self.holds(entry.id)).count()
     }
@@ -167,7 +167,8 @@ impl Log {
         }
     }
 
-    /// Entries from `from` on, at most `bytes_max` bytes, but at least one if there is any.
+    /// Returns the entries from `from` to `upto` that fit into `bytes_max`. The first entry is
+    /// returned even if it is larger.
     pub fn slice(&self, from: Index, upto: Index, bytes_max: usize) -> Vec<Entry> {
         let Some(start) = self.position(from) else {
             return Vec::new();
@@ -218,7 +219,7 @@ impl Log {
         }
     }
 
-    /// A snapshot that ends with `last` replaces the whole log (§7).
+    /// Replaces the whole log with a snapshot that ends at `last` (§7).
     pub fn restore(&mut self, last: EntryId) {
         assert!(last.index > self.committed, "a snapshot is newer than the commit index");
         // Until the snapshot is on disk, only the entries committed earlier count as durable.

@@ -20,9 +20,8 @@ pub const REPLICAS_MAX: usize = 16;
 /// Maximum number of changes in one request.
 pub const CHANGES_MAX: usize = 16;
 
-/// Maximum number of removed ids that a configuration lists, since the list is copied with every
-/// change. Beyond that the lowest are dropped, and every id up to them that is not a member's
-/// counts as removed.
+/// Maximum number of removed ids that a configuration lists, since every change copies the list.
+/// Beyond the limit, the lowest ids are dropped, and `removed_upto` covers them.
 pub const REMOVED_MAX: usize = 256;
 
 /// Longest address in bytes: a DNS name, a colon and a port.
@@ -72,7 +71,7 @@ pub enum Change {
 }
 
 impl Change {
-    /// Whether it changes neither the members nor their addresses.
+    /// Whether this change only publishes a member's attributes.
     pub(super) fn only_publishes(&self) -> bool {
         match self {
             Self::Publish { .. } => true,
@@ -101,10 +100,10 @@ pub enum TargetRole {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Error)]
 pub enum ChangeError {
     /// An earlier change is not complete yet. Only one may be in progress at a time.
-    #[error("another change is under way")]
+    #[error("another change is under way: retry when that membership change is complete")]
     InProgress,
-    /// The leader is new, and does not know the commit index of its predecessors yet.
-    #[error("the leader has not committed anything in its term")]
+    /// The leader is new, and has not committed an entry of its own term yet.
+    #[error("the leader has not committed anything in its term yet: retry shortly")]
     LeaderNotReady,
     /// The id, or the address, belongs to a member.
     #[error("a member has this id or address: choose another, or remove that member first")]
@@ -125,9 +124,9 @@ pub enum ChangeError {
     #[error("the reachable voters would not form a quorum")]
     NoQuorum,
     /// The data directory that was reported lost is still in use.
-    #[error("the member is in touch: its data directory is not lost")]
+    #[error("the member is in touch with the leader, so its data directory cannot count as lost")]
     InTouch,
-    /// There are [`MEMBERS_MAX`] members already, or as many replicas as a cluster may have.
+    /// The cluster already has [`MEMBERS_MAX`] members, or [`REPLICAS_MAX`] replicas.
     #[error("a cluster has at most {MEMBERS_MAX} members")]
     TooMany,
     /// The change would have no effect.

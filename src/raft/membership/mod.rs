@@ -16,13 +16,13 @@ use std::collections::VecDeque;
 use super::testing::state_encoding::StateEncoder;
 use super::types::{Configuration, Entry, Index, NodeId, Payload};
 
-/// The configurations that the log in memory holds, and the one it starts under.
+/// The configuration at the start of the in-memory log, and each later configuration in that log.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Membership {
     base: Configuration,
     /// The configuration entries in the log, in ascending order of index.
     changes: VecDeque<(Index, Configuration)>,
-    /// The configuration in force has changed since the last [`take_changed`](Self::take_changed).
+    /// Whether the configuration has changed since the last [`take_changed`](Self::take_changed).
     unreported: bool,
 }
 

@@ -1,10 +1,9 @@
 //! Membership changes on a running cluster (§6, thesis §4.2, §4.3).
 //!
-//! The leader appends the new configuration; if its voters differ from the present ones, by way of
-//! a joint one (`joint_consensus`). A configuration is in force from its append, so no member
-//! campaigns or commits by an older one than its log holds. No change begins before the
-//! configuration in force is committed and not joint, and the leader has committed an entry of its
-//! own term.
+//! The leader appends the new configuration. If the voters change, it appends a joint configuration
+//! first (`joint_consensus`). A configuration is in force as soon as it is appended, so every
+//! member counts quorums by the latest one in its log. A change may begin only if the current
+//! configuration is committed and not joint, and the leader has committed an entry of its own term.
 //!
 //! Learners that are to vote are promoted as soon as they lag by less than an election timeout. A
 //! leader that is removed continues, without counting itself, until the change is committed (thesis
@@ -129,9 +128,8 @@ impl RaftNode {
         Ok(())
     }
 
-    /// Whether `voter` was last reached at its address in `config`, or at the one that this
-    /// member's operator configured instead. If this change `moves` it, it must have been reached
-    /// at the new address already.
+    /// Whether this member last connected to `voter` at its address in `config`, or at a local
+    /// override. If the change gives the voter a new address (`moves`), only that address counts.
     ///
     /// Example: member 3 was given a wrong address, but its replies still arrive. If it counted as
     /// reachable, member 2 could be removed, leaving leader 1 with no voter that it can dial.
@@ -150,8 +148,8 @@ impl RaftNode {
         logged.is_none_or(|logged| logged == reached) || overridden && !moves
     }
 
-    /// Whether a voter was heard from lately. A voter that has not replied to this leader yet does
-    /// not count, although a new leader does not treat it as silent at first.
+    /// Whether `voter` replied within an election timeout. A voter that is being probed does not
+    /// count, because a new leader starts its contact timer at zero without any reply.
     fn in_touch(&self, voter: NodeId) -> bool {
         let silent_max = self.config.election_ticks_max;
         voter == self.config.id
@@ -195,7 +193,7 @@ impl RaftNode {
         if transfer_ends {
             leader.transfer = None;
         }
-        // The new configuration may need fewer replies for the round in progress.
+        // Check the pending reads again, since the new configuration may have a smaller quorum.
         self.release_reads();
     }
 
@@ -241,8 +239,8 @@ impl RaftNode {
         }
     }
 
-    /// Stops replicating to removed members that have the entry which removed them, or do not
-    /// answer.
+    /// Stops replicating to removed members that know of their removal, do not reply, or would need
+    /// a snapshot.
     pub(crate) fn drop_removed_peers(&mut self) {
         let silent_max = self.config.election_ticks_max;
         let (config, since) = (self.membership.current(), self.membership.since());
@@ -270,8 +268,8 @@ impl RaftNode {
         }
     }
 
-    /// Whether this member was removed from the cluster, by its own log or by the reply of a
-    /// member.
+    /// Whether this member was removed from the cluster, according to its own log or a peer's
+    /// reply.
     pub fn is_removed(&self) -> bool {
         self.removal_notified || self.has_removed(self.config.id)
     }

@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn sixteen_replicas_fit_beside_other_learners() {
+    fn replica_limit_is_sixteen_and_does_not_count_other_learners() {
         assert_eq!(with_replicas(17), Err(ChangeError::TooMany));
         let learner = Change::Add { id: id(99), address: "a:1".into(), role: TargetRole::Learner };
         let publish = |raw| Change::Publish { id: id(raw), attributes: named() };

@@ -81,8 +81,8 @@ impl RaftNode {
     fn is_confirmed_by(&self, follower: NodeId) -> bool {
         let serves = self.role.leader().is_some_and(|leader| leader.transfer.is_none());
         let agrees = |voter| voter == self.config.id || voter == follower;
-        // Example: of five voters, leader 1 and follower 2 are no quorum. Members 3, 4 and 5 may
-        // have elected another leader and committed newer writes.
+        // Leader and follower must form a quorum. Example: of five voters, leader 1 and follower 2
+        // do not. Members 3, 4 and 5 may have elected another leader and committed newer writes.
         let is_quorum = quorum::is_quorum(self.membership.current(), agrees);
         mutate!(ReadConfirmedByMinority => let is_quorum = true);
         // A replica has no vote, so its request confirms nothing. Example: replica 4 may still
@@ -113,7 +113,8 @@ impl RaftNode {
         }
     }
 
-    /// Starts a round for the reads that wait, once the commit index is known.
+    /// Starts a heartbeat round for the queued reads, or extends a slow round to all voters. Does
+    /// nothing until the leader has committed an entry of its own term.
     pub(super) fn start_read_round(&mut self) {
         let committed = self.log.committed();
         let own_commit = self.has_own_commit();

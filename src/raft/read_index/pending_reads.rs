@@ -75,7 +75,7 @@ impl ReadRounds {
         self.fastest.is_empty() || self.fastest.contains(&voter)
     }
 
-    /// Whether a round is in progress that has left out some voters.
+    /// Whether a read round is in progress that was sent only to the fastest voters.
     pub(crate) fn is_narrow(&self) -> bool {
         !self.fastest.is_empty() && !self.current.is_empty()
     }
@@ -148,7 +148,7 @@ impl ReadRounds {
     }
 }
 
-/// On a follower: its reads that were forwarded to the leader, and for how many ticks they wait.
+/// The reads that a follower has forwarded to the leader, each with its age in ticks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ForwardedReads {
     waiting_ticks: BTreeMap<RequestId, u32>,

@@ -81,16 +81,16 @@ impl RaftNode {
     }
 
     /// Whether an empty append after `prev` only raises the commit index, and so needs no reply. If
-    /// the leader meant it as a probe, it sends it again after a heartbeat. That copy raises
-    /// nothing, and gets a reply.
+    /// the append was really a probe, the leader resends it after a heartbeat. It gets a reply once
+    /// it no longer raises the commit index.
     fn is_commit_notice(&self, prev: Index, commit: Index) -> bool {
         let is_acknowledged =
             self.role.follower().is_some_and(|follower| follower.confirmed >= prev);
         is_acknowledged && commit.min(prev) > self.log.committed()
     }
 
-    /// Whether any of `ids`, which are in the log of the leader `from`, contradicts what is
-    /// committed here. Raft rules that out (§5.4), unless a disk has lost what it had confirmed.
+    /// Whether any of the leader's entries `ids` contradicts an entry that is committed here. Raft
+    /// rules that out (§5.4), unless a disk has lost synced data.
     pub(crate) fn is_contradicted_by(
         &mut self,
         from: NodeId,
@@ -107,8 +107,8 @@ impl RaftNode {
         true
     }
 
-    /// Removes from an append the entries that are committed here, which the leader of this term
-    /// has as well (§5.4).
+    /// Strips from an append the entries that are already committed here. They need no comparison,
+    /// since the leader holds every committed entry (§5.4).
     fn skip_committed(&self, prev: EntryId, mut entries: Vec<Entry>) -> (EntryId, Vec<Entry>) {
         let committed = self.log.committed();
         let Some(excess) = committed.0.checked_sub(prev.index.0).filter(|excess| *excess > 0)
@@ -194,8 +194,8 @@ impl RaftNode {
         if let Some(follower) = self.role.follower_mut() {
             follower.successor = successor;
         }
-        // Ignore a commit index beyond the log. It is stale, since the leader caps the index at
-        // what this member has acknowledged.
+        // Ignore a commit index beyond the log. A correct leader sends at most the index that this
+        // member acknowledged, so this happens only if entries were lost or the leader is faulty.
         if commit <= self.log.last().index {
             self.log.commit_to(commit);
         }

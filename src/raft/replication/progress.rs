@@ -36,7 +36,7 @@ pub struct Progress {
     pub(crate) round_confirmed: u64,
     /// The commit index that was last sent to the follower.
     pub(crate) commit_sent: Index,
-    /// Whether a learner keeps up.
+    /// Measures whether a learner keeps up with the log.
     pub(crate) catch_up: CatchUpRound,
     /// Whether the leader has already checked for lost appends in this heartbeat interval.
     pub(super) loss_checked: bool,
@@ -46,14 +46,14 @@ pub struct Progress {
     pub(super) snapshot_rest_ticks: u32,
 }
 
-/// A learner's round of replication (thesis §4.2.1): it ends when the learner holds what the log
-/// held when the round began. A learner that needs less than an election timeout for a round keeps
-/// up, whatever the latency of the network. Only counted for learners.
+/// Measures whether a learner keeps up (thesis §4.2.1). A round ends when the learner holds all
+/// entries that the leader had at its start. The learner keeps up if a round takes less than an
+/// election timeout.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct CatchUpRound {
     goal: Index,
     ticks: u32,
-    /// The previous round ended in time.
+    /// Whether the previous round ended within an election timeout.
     kept_up: bool,
 }
 
@@ -84,14 +84,14 @@ const SNAPSHOT_BACKOFF_DOUBLINGS_MAX: u32 = 6;
 /// The replication state of a follower.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ProgressState {
-    /// The match point is unknown: one message at a time.
+    /// The last matching entry is unknown, so the leader sends one append at a time.
     Probe {
         /// The last entry that was sent. Nothing more is sent until there is a reply.
         unanswered: Option<Index>,
     },
-    /// The log matches up to the last sent entry: appends are streamed.
+    /// A matching entry was found, so the leader streams appends without waiting for each reply.
     Replicate(Inflights),
-    /// It waits for a snapshot.
+    /// The follower waits for a snapshot.
     Snapshot {
         /// Ticks since the snapshot was asked for.
         waited_ticks: u32,
@@ -118,7 +118,7 @@ impl Inflights {
         self.messages.push_back((last, bytes));
     }
 
-    /// Frees the window of the appends that are acknowledged up to `index`.
+    /// Removes the appends up to `index` from the window, once they are acknowledged.
     pub fn free_to(&mut self, index: Index) {
         while self.messages.front().is_some_and(|(last, _)| *last <= index) {
             let (_, bytes) = self.messages.pop_front().expect("the queue is not empty");
@@ -390,7 +390,7 @@ mod tests {
         assert_eq!(progress, before);
 
         assert!(progress.reject(Index(9), Index(0)));
-        assert_eq!(progress.next(), Index(6), "falls back to what matches, never below");
+        assert_eq!(progress.next(), Index(6), "probing restarts right after the match index");
         let before = progress.clone();
         for prev in [0, 4, 5, 6, 9, u64::MAX - 1] {
             assert!(!progress.reject(Index(prev), Index(0)), "not the probe's prev: {prev}");

@@ -32,8 +32,8 @@ impl RaftNode {
         self.assert_invariants();
     }
 
-    /// Appends commands that the leader decides on itself, if this member leads. Refused ones come
-    /// back in `Ready.refused`.
+    /// Appends commands that originate in the leader, such as lease expiries. They are never
+    /// forwarded. Refused commands come back in `Ready.refused`.
     pub fn propose_as_leader(&mut self, proposals: Vec<Proposal>) {
         let bytes_max = self.config.uncommitted_bytes_max;
         let with_reserve = bytes_max.saturating_add(bytes_max / RESERVED_PART);
@@ -100,7 +100,7 @@ impl RaftNode {
             let waiting = self.log.unapplied_bytes();
             let total = waiting.saturating_add(entry.size_bytes());
             if waiting > 0 && total > bytes_max {
-                // Smaller proposals after it are refused too, to keep the order per origin.
+                // Refuse all later proposals too, even small ones, to keep each origin's order.
                 let ids =
                     std::iter::once(id).chain(proposals.map(|proposal| proposal.id)).collect();
                 return Some((ids, Refusal::Busy));

@@ -14,7 +14,7 @@ use crate::testpoints::{Mark, mark, mutate};
 
 use super::progress::{Progress, ProgressState};
 
-/// After this many election timeouts without a report, a snapshot is requested again.
+/// A snapshot is requested again if its outcome is not reported within this many election timeouts.
 const SNAPSHOT_RETRY_TIMEOUTS: u32 = 32;
 
 /// How much memory applied entries may take.
@@ -78,8 +78,8 @@ impl RaftNode {
         }
     }
 
-    /// Handles a completely received snapshot. It replaces the log only if the log does not cover
-    /// it.
+    /// Handles a completely received snapshot. The snapshot replaces the log, unless its last entry
+    /// is already committed here or in the log.
     pub(crate) fn handle_install_snapshot(&mut self, meta: SnapshotMeta) {
         let last = meta.last;
         let stale = last.index <= self.log.committed();
@@ -141,8 +141,8 @@ impl RaftNode {
         self.compact(upto);
     }
 
-    /// Whether this member leads, and a follower is unreachable. It will need entries when it
-    /// returns.
+    /// Whether this member leads, and a follower other than a replica is unreachable. That follower
+    /// will need entries when it returns.
     pub fn has_absent_follower(&self) -> bool {
         let silent_max = self.config.election_ticks_max;
         self.awaited_followers().any(|(_, progress)| progress.ticks_since_contact >= silent_max)

@@ -185,9 +185,9 @@ impl Committed {
         )
     }
 
-    /// Leader Completeness (§5.4.3): the log of `leader`, elected in `term`, contains all that is
-    /// committed. By Log Matching it is enough that it contains the last entry. A candidate whose
-    /// votes arrive late may lack what a leader of a later term has committed meanwhile.
+    /// Checks Leader Completeness (§5.4.3): `leader`, elected in `term`, holds all committed
+    /// entries. By Log Matching, checking the last one is enough. The check is skipped if that
+    /// entry is of a later term, which happens when a candidate's votes arrive late.
     pub fn in_log_of(
         &self,
         leader: NodeId,
@@ -274,7 +274,7 @@ pub fn logs_match(left: &[Entry], right: &[Entry]) -> Checked {
 pub struct Requests {
     /// Proposals that were refused.
     pub refused: BTreeSet<RequestId>,
-    /// Reads without a reply, and what was committed when each was requested.
+    /// The unanswered reads, each with the commit index at the time of its request.
     pub reads: BTreeMap<RequestId, Index>,
 }
 

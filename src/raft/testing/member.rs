@@ -18,13 +18,13 @@ pub struct Member {
     /// The running node, or `None` while the member is down.
     pub node: Option<RaftNode>,
     pub durable: Durable,
-    /// The term in which it rejoined, if it lost a disk.
+    /// The term in which the member rejoined, if it lost a disk.
     pub rejoined_in: Option<Term>,
     /// Batches in flight to the disk.
     pub writes: VecDeque<Persist>,
     /// Entries on their way into the state machine.
     pub applying: VecDeque<Entry>,
-    /// The state machine is about to be replaced by the snapshot up to here.
+    /// The last index of a snapshot that is about to replace the state machine.
     pub restoring: Option<Index>,
 }
 

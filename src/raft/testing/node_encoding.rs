@@ -1,10 +1,10 @@
 //! A node's state as a list of numbers: the input of the model checker's fingerprints. For tests
 //! only.
 //!
-//! Two nodes with equal configurations and equal lists behave alike from there on, up to the
-//! numbering of the members. What has no influence on that is left out:
+//! Two nodes with equal settings and equal encodings behave alike, apart from the numbering of the
+//! members. State that cannot affect behaviour is left out:
 //!
-//! - the settings, which never change but for the id of the data directory, and addresses;
+//! - addresses, and the settings other than the data directory's id, since they never change;
 //! - future random numbers: they choose timeouts, and a model checker tries every timeout;
 //! - the last reported `SoftState`, which only prevents a second report;
 //! - ticks, if the caller lets no timeout expire (see [`Ticks`](super::state_encoding::Ticks));

@@ -18,14 +18,14 @@ use crate::raft::types::{
 /// A renumbering of members 1 to n.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Permutation {
-    /// The new number of member k + 1.
+    /// Element k is the new number of member k + 1.
     new: Vec<u64>,
-    /// The member whose new number is k + 1.
+    /// Element k is the member whose new number is k + 1.
     old: Vec<NodeId>,
 }
 
 impl Permutation {
-    /// Member k + 1 becomes `new[k]`: the numbers from 1 to n, in any order.
+    /// Renumbers member k + 1 to `new[k]`. `new` must hold each number from 1 to n once.
     pub fn new(new: Vec<u64>) -> Self {
         let mut old = vec![NodeId::new(1).expect("positive"); new.len()];
         for (at, number) in new.iter().enumerate() {
