@@ -13,7 +13,8 @@ use super::command::Command;
 use super::error::Error;
 use super::types::{Alarm, AlarmAction, AlarmKind, AlarmRequest};
 
-/// The maximum number of active alarms. Clients can raise alarms for members that do not exist.
+/// The maximum number of active alarms. A limit is needed because clients can raise alarms for any
+/// member id, even one that does not exist.
 pub const ALARMS_MAX: usize = 1024;
 
 /// The active alarms.

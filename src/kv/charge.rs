@@ -1,5 +1,5 @@
-//! Estimates how many bytes a command will store and return. Both can far exceed the size of the
-//! command itself.
+//! Estimates how many bytes a command will add to the store, and how many its response will hold.
+//! Both can far exceed the size of the command itself.
 //!
 //! | command | stores | returns |
 //! |---|---|---|
@@ -115,8 +115,8 @@ impl Store {
         }
     }
 
-    /// The memory of the single keys that `plan` returns. `written` sums the bytes that earlier
-    /// puts of the transaction write, because a later read may return them.
+    /// Estimates the memory that the single-key results of `plan` occupy. `written` sums the bytes
+    /// of the transaction's earlier puts, because a later read may return them.
     fn shown_by(&self, plan: &Plan<'_>, written: &mut u64) -> u64 {
         let of_step = |step: &Step<'_>| match step {
             Step::Inner(inner) => self.shown_by(inner, written),

@@ -47,14 +47,16 @@ impl Store {
         self.pins.lowest().filter(is_reached).map(|pin| self.pins.revoke_upto(pin)).is_some()
     }
 
-    /// The next compacted change whose effect on the [sizes](Self::sizes) is not counted yet.
+    /// The next compacted change whose discarded bytes are not yet subtracted from the
+    /// [sizes](Self::sizes).
     pub(super) fn next_uncounted(&self) -> Option<(Revision, Change)> {
         let at = self.discarded.next.unwrap_or(Revision { main: self.changes.first(), sub: 0 });
         self.changes.get(at).filter(|_| at.main <= self.compacted).map(|change| (at, change))
     }
 
-    /// Counts the bytes that up to `budget` compacted changes discard. Returns true when all are
-    /// counted. Given the same budget, the count stays ahead of `sweep_step`.
+    /// Adds up the bytes that the compaction discards, examining up to `budget` changes. Returns
+    /// true when all are counted. With equal budgets, bytes are counted before `sweep_step` frees
+    /// them.
     fn count_step(&mut self, budget: usize) -> bool {
         for _ in 0..budget {
             let Some((at, change)) = self.next_uncounted() else { return true };
@@ -116,7 +118,7 @@ impl Store {
         false
     }
 
-    /// The next change of revision `main` to be examined.
+    /// The next change of revision `main` that physical compaction examines.
     fn next_at(&self, main: i64) -> Revision {
         Revision { main, sub: if self.swept.main == main { self.swept.sub } else { 0 } }
     }

@@ -17,7 +17,7 @@ use super::types::{Alarm, AlarmKind, HashCheckRequest, HashReportRequest};
 /// The maximum number of members in one check.
 pub(super) const CHECKED_MEMBERS_MAX: usize = 128;
 
-/// A check in progress, and its reports.
+/// A hash check in progress, and the hashes reported so far.
 #[derive(Debug)]
 pub(super) struct HashCheck {
     /// The log index of the command that started the check.

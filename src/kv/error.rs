@@ -85,7 +85,7 @@ pub enum Error {
     /// The user does not have the permission for this request.
     #[error("permission denied")]
     PermissionDenied,
-    /// Users, roles or permissions have changed since the request was authorized.
+    /// Users, roles or permissions have changed since the request was authorised.
     #[error("revision of auth store is old")]
     OldAuthRevision,
     /// The revision is compacted.

@@ -153,8 +153,8 @@ impl Store {
         self.leases.above(after)
     }
 
-    /// The position of lease `id` in the order of grants. It differs between members, because
-    /// leases loaded from a snapshot are numbered in the order of their ids.
+    /// The position of lease `id` in the order of grants. The position may differ between members,
+    /// because leases loaded from a snapshot are numbered in the order of their ids.
     pub(crate) fn lease_ordinal(&self, id: LeaseId) -> Option<u64> {
         self.leases.ordinal(id)
     }

@@ -67,8 +67,8 @@ impl Machine {
         Self { store, applied, auth, figures, hash_check: Mutex::new(None) }
     }
 
-    /// Replaces the state of this machine by `other`, and returns the old state. Each
-    /// [`AuthSwitch`] and the [`StoreFigures`] of this machine stay valid.
+    /// Replaces this machine's state with `other`, and returns the old state. Existing
+    /// [`AuthSwitch`] and [`StoreFigures`] handles then show the new state.
     #[must_use = "freeing a large store is slow: drop it outside the lock"]
     pub fn replace(&mut self, other: Self) -> Self {
         let replaced = std::mem::replace(self, other);
@@ -97,9 +97,9 @@ impl Machine {
         self.figures.clone()
     }
 
-    /// Applies the command at log position `at` without building a response, for when no client of
-    /// this member waits for one. Returns the store's revision afterwards. An error is the same on
-    /// every member and leaves the store unchanged.
+    /// Applies the command at log position `at` without building a response. Use it if no client of
+    /// this member is waiting. Returns the store's new revision. An error is the same on every
+    /// member and leaves the store unchanged.
     ///
     /// Panics if `at` is not above the last applied index, since a command is applied once.
     pub fn apply(&mut self, at: LogPosition, command: impl Into<Envelope>) -> Result<i64, Error> {
@@ -193,9 +193,9 @@ impl Machine {
         }
     }
 
-    /// Frees the memory of compacted history, examining up to `budget` changes. Each of them takes
-    /// less than a microsecond, or a little more if it frees memory. True if nothing is left to do
-    /// now. Affects nothing but the use of memory.
+    /// Frees the memory of compacted history, examining up to `budget` changes at roughly a
+    /// microsecond each. Returns true if nothing is left to do for now. Only memory use is
+    /// affected.
     pub fn compact_step(&mut self, budget: usize) -> bool {
         let is_done = self.store.compact_step(budget);
         self.figures.follow(&self.store, self.applied);

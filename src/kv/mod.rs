@@ -29,10 +29,10 @@
 //!
 //! # Memory
 //!
-//! One million keys of 16 bytes with values of 256 take about 1.6 times that size. Each key has an
-//! entry in a tree of short keys and a record of one cache line. Each version has one allocation of
-//! exact size, which holds key and value (see `key_index`). Answers share that allocation. Nothing
-//! refers to the buffers in which commands arrived.
+//! One million keys of 16 bytes with values of 256 bytes take about 1.6 times their raw size. Each
+//! key has an entry in a tree and a record of one cache line (see `key_index`). A version's key and
+//! value share one allocation, unless separate ones are smaller (see `blob`). Responses share that
+//! memory. The store keeps no reference to the buffers in which commands arrived.
 //!
 //! After a compaction, the remaining versions are spread over many pages, and an allocator returns
 //! only whole pages to the operating system. So after a compaction that freed much memory, the

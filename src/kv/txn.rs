@@ -80,7 +80,7 @@ pub(super) fn plan<'a>(store: &Store, request: &'a TxnRequest) -> Result<Plan<'a
     checked.map(|()| plan)
 }
 
-/// Evaluates the comparisons.
+/// Evaluates the comparisons, and returns the operations of the branches that they select.
 pub(super) fn choose<'a>(store: &Store, request: &'a TxnRequest) -> Plan<'a> {
     let succeeded = request.compare.iter().all(|compare| holds(store, compare));
     let ops = if succeeded { &request.success } else { &request.failure };

@@ -148,13 +148,13 @@ pub struct DeleteRangeResponse<L = Vec<KeyValue>> {
 /// The required result of a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum CompareResult {
-    /// The key's value is equal to the given one.
+    /// The compared field equals the given value.
     Equal,
-    /// The key's value is greater.
+    /// The compared field is greater than the given value.
     Greater,
-    /// The key's value is less.
+    /// The compared field is less than the given value.
     Less,
-    /// The key's value is not equal.
+    /// The compared field differs from the given value.
     NotEqual,
 }
 
@@ -246,7 +246,8 @@ pub struct TxnResponse<L = Vec<KeyValue>> {
     pub responses: Vec<ResponseOp<L>>,
 }
 
-/// Discards history. The caller decides whether to wait until its memory is free (`physical`).
+/// Discards the history before a revision. etcd's `physical` option, which waits until the memory
+/// is freed, is left to the caller.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct CompactionRequest {
     /// The oldest revision that stays readable.
@@ -386,7 +387,7 @@ pub struct AlarmRequest {
 pub struct AlarmResponse {
     /// The revision of the store, which an alarm does not change.
     pub revision: i64,
-    /// The affected alarm. Empty if the alarm to clear was not active.
+    /// The alarm that was raised or cleared. Empty if a request to clear it had no effect.
     pub alarms: Vec<Alarm>,
 }
 
@@ -465,7 +466,8 @@ pub struct Event {
     pub kind: EventKind,
     /// The new state of the key. For a deletion, only `key` and `mod_revision` are set.
     pub kv: KeyValue,
-    /// The previous state of the key. None if the key did not exist or the state is compacted.
+    /// The previous state of the key. `None` if it was not requested, is compacted, or the key is
+    /// new.
     pub prev_kv: Option<KeyValue>,
 }
 

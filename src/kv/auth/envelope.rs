@@ -84,7 +84,8 @@ impl Envelope {
     ///
     /// # Errors
     ///
-    /// [`DecodeError`]. A member must not apply any further entries then.
+    /// [`DecodeError`] if the bytes are not a known command. The member must then stop applying
+    /// entries.
     pub fn decode(bytes: &Bytes) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         let principal = match reader.u8("command")? {

@@ -229,7 +229,7 @@ pub struct AuthSwitch(Arc<AtomicU64>);
 impl AuthSwitch {
     /// The auth revision while authentication is on, and none while it is off.
     pub fn revision(&self) -> Option<u64> {
-        // `follow` stores the new value before the response to an auth change is sent.
+        // A client sees its own auth change here: `follow` runs before the response is sent.
         let revision = self.0.load(Ordering::Acquire);
         (revision > 0).then_some(revision)
     }

@@ -79,8 +79,8 @@ impl Store {
     /// Raises the client's auth revision to the current one if `command` needs no key permissions.
     /// As in etcd, such a command is accepted with a token from before the last auth change.
     ///
-    /// The proposing member calls this. Apply cannot skip its revision check instead, because
-    /// members of earlier releases make that check.
+    /// The proposing member calls this. Relaxing the check at apply time instead would make members
+    /// diverge, because earlier releases still reject the old revision.
     pub fn renew_identity(&self, principal: &mut Principal, command: &Command) {
         let Principal::Client(identity) = principal else { return };
         let needs_no_keys = match command {
@@ -140,7 +140,7 @@ impl Store {
     }
 
     /// Checks the permissions for all comparisons and operations, in both branches and at every
-    /// depth. The response reveals information about the compared keys, and which branch ran.
+    /// depth. Comparisons need read permission, because the response reveals their result.
     fn permits_txn(&self, identity: &Identity, request: &TxnRequest) -> Result<(), Error> {
         let compares = request.compare.as_slice();
         mutate!(CompareUnguarded => let compares = &[]);

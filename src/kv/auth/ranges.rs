@@ -82,7 +82,8 @@ impl<'a, I: Iterator<Item = &'a Ranges> + Clone> Union<I> {
             [] => self.around(key).is_some(),
             [0] => self.reaches(key, |_| false),
             end if end > key => self.reaches(key, |reached| end <= reached),
-            // The range is empty. As in etcd, both ends must be in one range of the union.
+            // The range is empty or inverted. As in etcd, it is permitted if one contiguous range
+            // of the union contains both of its ends.
             end => self.reaches(end, |reached| key < reached),
         }
     }

@@ -19,7 +19,7 @@ pub enum DecodeError {
         kind: u8,
     },
     /// The bytes end too soon.
-    #[error("truncated in {0}")]
+    #[error("the data is truncated in the field \"{0}\"")]
     Truncated(&'static str),
     /// Bytes follow after the end.
     #[error("{0} trailing bytes")]
@@ -28,7 +28,7 @@ pub enum DecodeError {
     #[error("malformed {0}")]
     Malformed(&'static str),
     /// Transactions are nested beyond the limit.
-    #[error("nested too deeply")]
+    #[error("transactions are nested too deeply")]
     TooDeep,
 }
 

@@ -180,12 +180,12 @@ impl Command {
             | Self::HashReport(_) => true,
             Self::DeleteRange(request) => request.range_end.is_empty(),
             Self::Txn(request) => txn_names_its_keys(request),
-            // Auth requests are unbounded too: they may update or list any number of users.
+            // An auth request may update or list any number of users, however small it is.
             Self::Compact(_) | Self::LeaseRevoke(_) | Self::Auth(_) => false,
         }
     }
 
-    /// A capacity that is large enough for most encoded commands.
+    /// Estimates the encoded size of the command, to preallocate the buffer.
     pub(super) fn size_hint(&self) -> usize {
         match self {
             Self::Put(request) => 32 + request.key.len() + request.value.len(),
@@ -555,7 +555,7 @@ fn read_op(reader: &mut Reader<'_>, depth_max: usize) -> Result<RequestOp, Decod
     }
 }
 
-/// Reads a list. Allocates only as items are decoded, since the length may be wrong.
+/// Reads a list. The encoded length may be corrupt, so it is not used to preallocate memory.
 fn read_list<T>(
     reader: &mut Reader<'_>,
     mut item: impl FnMut(&mut Reader<'_>) -> Result<T, DecodeError>,

@@ -10,8 +10,8 @@ use std::ops::Bound;
 use crate::kv::error::Error;
 use crate::kv::types::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 
-/// The maximum number of comparisons in a transaction, and of operations in each branch. A nested
-/// transaction may use only the part of the limit that its enclosing transactions leave.
+/// The default limit on the comparisons of a transaction, and on the operations in each branch. A
+/// nested transaction shares the limit with the transactions that enclose it.
 pub const TXN_OPS_MAX: usize = 128;
 
 /// The highest limit that an operator may set instead of [`TXN_OPS_MAX`]. Apply enforces only this
@@ -108,9 +108,11 @@ struct Writes<'a> {
     deletes: Deletes<'a>,
 }
 
-/// Rejects operations that might put a key twice, or put a key and delete it, at one revision.
-/// These are allowed: deleting a key twice, putting a key in both branches, and deleting in a
-/// nested transaction what an earlier one has put.
+/// Rejects operations that might put a key twice, or both put and delete it. These are allowed:
+///
+/// - deleting a key twice;
+/// - putting the same key in both branches of a nested transaction;
+/// - deleting, in a nested transaction, a key that an earlier nested transaction has put.
 fn check_keys(ops: &[RequestOp]) -> Result<Writes<'_>, Error> {
     let mut writes = Writes::default();
     for op in ops {

@@ -55,8 +55,8 @@ impl Answer {
     }
 }
 
-/// The command was applied, but a snapshot has replaced the store before its answer was read. The
-/// keys of the answer are lost.
+/// The command was applied, but the keys of its response can no longer be read: a snapshot has
+/// replaced the store, or the pin on their history was revoked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the response was lost when a snapshot replaced the store")]
 pub struct AnswerLost;
@@ -206,7 +206,7 @@ fn note_deletion(request: &DeleteRangeRequest, store: &Store, notes: &mut Notes)
     }
 }
 
-/// Ranges that are read one after the other, with one pin.
+/// Range scans that run one after the other, and share one pin on the history that they read.
 #[derive(Debug)]
 pub(crate) struct Ranges {
     pin: Option<Pin>,

@@ -23,7 +23,7 @@ pub(super) struct Count {
 }
 
 impl Count {
-    /// Starts a count that adds the keys in `rest` to the `found` keys.
+    /// Starts counting the keys in `rest`, on top of the number already `found`.
     pub(super) fn sum(found: i64, rest: Bounds<'_>) -> Self {
         Self { total: found, sign: 1, begin: rest.0.map(Key::new), end: rest.1.map(Key::new) }
     }

@@ -20,7 +20,7 @@ pub struct Found {
 }
 
 impl Found {
-    /// A list of `pieces`, each at most as long as one step of a scan.
+    /// Builds the list from `pieces`, and drops the empty ones.
     pub(crate) fn new(pieces: Vec<Vec<Version>>, held_bytes: u64) -> Self {
         let pieces = pieces.into_iter().filter(|piece| !piece.is_empty()).map(Piece).collect();
         Self { pieces, held_bytes }

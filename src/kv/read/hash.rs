@@ -99,8 +99,8 @@ impl HashScan {
         Ok(Self { requested_revision: revision, result, pin, next: None, hasher, done: false })
     }
 
-    /// Whether the scan's pin is still valid in `store`. It is not if a snapshot has replaced the
-    /// store.
+    /// Whether the scan can continue in `store`. False if a snapshot has replaced the store, or the
+    /// scan's pin was revoked.
     pub fn is_of(&self, store: &Store) -> bool {
         self.pin.is_of(&store.pins)
     }

@@ -20,15 +20,14 @@ use crate::kv::store::pins::Pin;
 use crate::kv::store::revision::Revision;
 use crate::kv::types::KeyValue;
 
-/// The minimum capacity of a pass, in changes. Each collected change takes 24 bytes.
+/// A pass over the index can collect at least this many changes. Each takes 24 bytes.
 const GATHERED_MIN: usize = 1 << 20;
 
 /// The maximum number of passes over the index. A larger store collects more changes per pass, so
 /// that the time stays linear in the number of keys.
 const PASSES_MAX: usize = 8;
 
-/// A step ends after this many bytes, regardless of the number of keys, since the caller copies
-/// them.
+/// The byte limit of one step, whatever the number of keys. It bounds how much the caller copies.
 pub(crate) const STEP_BYTES: usize = 1 << 20;
 
 /// Reads the existing keys of one revision in steps, ordered by their last change.

@@ -127,8 +127,8 @@ impl RangeScan {
         Ok(self.step_within(store, &mut keys_max.max(1)))
     }
 
-    /// Reads up to `left` more keys of the same store, and subtracts them from `left`. True if none
-    /// are left.
+    /// Reads up to `left` more keys, and reduces `left` accordingly. Returns true when the scan is
+    /// complete. The store must not have been replaced since the scan began.
     pub(super) fn step_within(&mut self, store: &Store, left: &mut usize) -> bool {
         let fetch_max = fetch_max(&self.request);
         if !self.done && self.kept.len < fetch_max {
@@ -214,7 +214,8 @@ impl RangeScan {
         fetch_max: usize,
         left: &mut usize,
     ) -> Option<Key> {
-        // At the current revision, the tree shows deleted keys without a look at their records.
+        // A read of the current revision skips deleted keys by their flag in the tree, without
+        // loading their records.
         let is_current = self.as_of == Revision::end_of(store.revision);
         for (key, slot) in entries {
             if *left == 0 || self.kept.len >= fetch_max {
@@ -265,14 +266,14 @@ impl RangeScan {
 #[derive(Debug, Default)]
 struct Kept {
     found: Vec<Version>,
-    /// The full pieces from earlier steps. They stay separate, so that no step has to move all
-    /// keys.
+    /// The keys found in earlier steps, in separate lists, so that no step has to reallocate one
+    /// huge list.
     earlier: Vec<Vec<Version>>,
     /// The number of keys.
     len: usize,
     /// The size of the keys in memory.
     bytes: u64,
-    /// Only `len` and `bytes` are counted, and no keys are kept.
+    /// Whether the scan only counts `len` and `bytes`, and keeps no keys.
     measured_only: bool,
 }
 
@@ -371,9 +372,8 @@ fn fetch_max(request: &RangeRequest) -> usize {
     }
 }
 
-/// The number of found keys at which a sorted read with a limit prunes the keys that cannot be in
-/// its result. `None` if the read needs no pruning, or if its limit is so large that each sort
-/// would be slow.
+/// For a sorted read with a limit: how many keys may accumulate before those beyond the limit are
+/// dropped. `None` for other reads, and for limits so large that repeated sorting would be slow.
 fn prune_threshold(request: &RangeRequest) -> Option<usize> {
     let all = fetch_max(request) == usize::MAX;
     limit(request).filter(|limit| all && *limit <= 1024).map(|limit| 2 * limit + 1024)
@@ -390,9 +390,8 @@ fn passes_filters(request: &RangeRequest, version: &Version) -> bool {
         && within(version.create, request.min_create_revision, request.max_create_revision)
 }
 
-/// Drops all but the first `limit + 1` sorted keys (one more shows that there are more). The
-/// dropped keys cannot be in the result: equal elements are ordered by key, and keys are found in
-/// that order.
+/// Sorts `found` and keeps the first `limit + 1` keys; the extra key sets `more`. Keys found later
+/// can only push a dropped key further back, so it cannot be in the result.
 fn prune(request: &RangeRequest, found: &mut Vec<Version>) {
     sort(request, found);
     if let Some(limit) = limit(request) {

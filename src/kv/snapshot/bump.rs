@@ -11,12 +11,14 @@ use super::foreign::{ForeignVersions, Placeholder};
 use super::live::LiveSnapshot;
 use super::sections;
 
-/// A raised revision is this factor times the milliseconds since [`EPOCH`]. The factor exceeds the
-/// average write rate of any cluster, and is ten times the factor that release 0.4.0 added with
-/// each forced restart. Until 2057 the result stays below 10^14, so Lua prints it exactly.
+/// A restored or forced cluster starts at this many revisions per millisecond since [`EPOCH`].
+///
+/// The rate exceeds any cluster's average write rate, and is ten times the rate that release 0.4.0
+/// used for each forced restart. Until 2057, revisions stay below 10^14, so Lua prints them
+/// exactly.
 const REVISIONS_PER_MS: i64 = 100;
-/// Added to a revision that already exceeds the clock-based value. It covers 1000 writes per second
-/// for 11 days.
+/// The minimum bump for a revision that has already reached the clock-based value. It covers 1000
+/// writes per second for 11 days.
 const FALLBACK_BUMP: i64 = 1_000_000_000;
 /// The start of 2026.
 const EPOCH: Duration = Duration::from_hours(490_896);

@@ -9,13 +9,16 @@ pub enum SnapshotError {
     #[error("the store was replaced while its snapshot was made")]
     Replaced,
     /// A chunk cannot be decoded.
-    #[error("snapshot chunk: {0}")]
+    #[error("cannot decode a snapshot chunk: {0}")]
     Decode(#[from] DecodeError),
     /// The chunks do not form a valid store.
     #[error("snapshot: {0}")]
     Invalid(&'static str),
     /// The content does not match the count and hash in the final chunk: data was lost or changed.
-    #[error("snapshot has {versions} versions with hash {hash:#010x}, which differs from its tail")]
+    #[error(
+        "the snapshot is damaged: its content ({versions} versions, hash {hash:#010x}) does not \
+         match the count and hash in its final chunk"
+    )]
     Mismatch {
         /// The number of versions.
         versions: u64,
@@ -24,8 +27,8 @@ pub enum SnapshotError {
     },
     /// The member ran short of memory and freed the compacted history that this export had pinned.
     #[error(
-        "the snapshot kept more compacted versions than this member has memory for: try again with \
-         a faster reader, or when fewer keys are overwritten"
+        "the snapshot was aborted to free the memory of the compacted history that it needed: \
+         try again with a faster reader, or when fewer keys are overwritten"
     )]
     HistoryFreed,
 }

@@ -319,7 +319,7 @@ impl SnapshotLoader {
         let number = self.builder.push(key, value, &fields);
         let number = number.ok_or(SnapshotError::Invalid("versions out of order"))?;
         let record = self.builder.last().expect("a version was just added");
-        // At the compacted revision and before, a key has at most one version.
+        // A key may have at most one version at or before the compacted revision.
         if record.retained(compacted, compacted).count() != record.upto(compacted) {
             return Err(SnapshotError::Invalid("contains versions that should be compacted"));
         }

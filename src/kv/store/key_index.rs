@@ -164,9 +164,8 @@ impl KeyVersions {
         Trimmed { cost, empty }
     }
 
-    /// Copies the versions from `place` on to new allocations, and stops when it has copied
-    /// `bytes_max`. Returns how many bytes were copied, and where to continue, if versions are
-    /// left.
+    /// Copies the versions from index `place` on to new allocations, stopping after `bytes_max`.
+    /// Returns the bytes copied and, if versions are left, the index at which to continue.
     fn relocate(&mut self, mut place: usize, bytes_max: usize) -> (usize, Option<usize>) {
         let mut copied = 0;
         if let Some(older) = &mut self.older {
@@ -177,7 +176,8 @@ impl KeyVersions {
                 copied += version.relocate() + size_of::<Version>();
                 place += 1;
             }
-            // Reallocate only a short list. A long list has its own pages under any allocator.
+            // Reallocate the list only if it is short. A long list has its own pages, so it causes
+            // no fragmentation.
             if older.0.len() * size_of::<Version>() <= SHARED_BYTES_MAX {
                 let mut versions = VecDeque::with_capacity(older.0.len());
                 versions.append(&mut older.0);

@@ -1,5 +1,5 @@
-//! All leases, and an index from each lease to its keys. Each key contains the id of its lease, so
-//! this could be computed from the keys. An attached key always exists, and so does its lease.
+//! All leases, and an index from each lease to its keys. The index can be rebuilt from the keys,
+//! which store their lease ids. It never refers to a deleted key or a revoked lease.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;

@@ -167,8 +167,7 @@ impl Store {
     }
 
     /// The events of revision `main`, in order. There are none if the revision does not exist or is
-    /// compacted. At exactly the compacted revision, changes that later operations of the same
-    /// transaction overwrote are missing.
+    /// compacted. At exactly the compacted revision, only the last event of each key is returned.
     pub fn events(&self, main: i64) -> impl Iterator<Item = Event> + '_ {
         self.events_above(self.compacted, main, true, |_| true)
     }

@@ -35,7 +35,8 @@ impl Pins {
     }
 }
 
-/// Keeps history for a reader. Belongs to one store: a store that replaces it has its own pins.
+/// Protects a reader's history from physical compaction. A pin is valid only in the store that
+/// issued it, not in a store that a snapshot installs later.
 #[derive(Debug)]
 pub(crate) struct Pin {
     pins: Pins,

@@ -26,7 +26,7 @@ impl Revision {
     /// The revision of an empty store.
     pub const EMPTY_MAIN: i64 = 1;
 
-    /// The value of `compacted` before the first compaction. It is below all revisions in requests,
-    /// so compacting an empty store at revision 0 still counts as the first compaction.
+    /// The value of `compacted` before the first compaction. It is negative, so that a first
+    /// compaction at revision 0 succeeds.
     pub const NEVER_COMPACTED: i64 = -1;
 }

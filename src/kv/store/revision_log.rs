@@ -94,7 +94,8 @@ impl RevisionLog {
         upto: i64,
         changes: impl Iterator<Item = (Revision, u32)>,
     ) -> Option<Self> {
-        /// Limits a gap in revision `first`. No command overwrites this many of its own changes.
+        /// The most consecutive changes that revision `first` may lack. A larger gap means
+        /// corruption, since no command overwrites so many of its own changes.
         const GAP_MAX: u32 = 1 << 24;
         let mut restored = Self::new(first);
         for (at, record) in changes {

@@ -41,7 +41,8 @@ impl Discarded {
         }
     }
 
-    /// Resets the tombstone cost at a new compaction, which can free the previous one's tombstones.
+    /// Resets the cost of retained tombstones. A new compaction calls this, because it frees the
+    /// tombstones that the previous compaction had to keep.
     pub(in crate::kv) fn release_tombstones(&mut self) {
         self.tombstones = Cost::default();
     }

@@ -64,9 +64,9 @@ impl Version {
         if self.is_tombstone() { &[] } else { self.blob.key_and_value(self.key_bytes()).1 }
     }
 
-    /// Makes a tombstone share the blob of the previous version `before`, unless that would keep
-    /// alive a value longer than the key. Without sharing, deleting long keys would increase their
-    /// memory by half.
+    /// Lets a tombstone share the allocation of the previous version, `before`, instead of copying
+    /// the key. A copy would increase a long key's memory by half. Nothing is shared if the old
+    /// value is longer than the key, because sharing keeps that value in memory.
     pub(super) fn share_key_with(&mut self, before: &Self) {
         if self.is_tombstone() && before.value().len() <= before.key_bytes() {
             self.blob = before.blob.clone();

@@ -6,7 +6,7 @@
 //! the existing leases are arguments of each execution.
 //!
 //! Deliberately absent: permissions, which only the history checkers need, and the state of leases
-//! and alarms, which only the store's randomized tests need.
+//! and alarms, which only the store's randomised tests need.
 
 use std::collections::BTreeMap;
 

@@ -88,7 +88,7 @@ fn pending_answer_ignores_later_writes_and_compactions() {
 }
 
 #[test]
-fn delete_returns_the_previous_pairs() {
+fn pending_delete_answer_returns_the_deleted_values() {
     let mut node = thirty_keys();
     let scan = pending(&mut node, &Command::DeleteRange(delete_listed("k", "l")));
     node.put("k03", "new");

@@ -65,7 +65,7 @@ fn unrelated_hash_reports_are_ignored() {
 }
 
 #[test]
-fn check_hash_ignores_later_writes() {
+fn hash_check_ignores_later_writes() {
     let mut node = Node::with(&["a", "b"]);
     let expected = node.machine.store().hash(0).unwrap().hash;
     begin(&mut node, &[1]);
@@ -80,7 +80,7 @@ fn check_hash_ignores_later_writes() {
 }
 
 #[test]
-fn check_survives_a_snapshot_but_the_restored_member_does_not_report() {
+fn hash_check_survives_a_snapshot_but_the_restored_member_does_not_report() {
     let mut node = Node::with(&["k"]);
     let check = begin(&mut node, &[1, 2, 3]);
     report(&mut node, check, 1, 7);

@@ -45,7 +45,7 @@ fn the_header_has_the_current_revision_also_for_an_old_read() {
 }
 
 #[test]
-fn zero_and_negative_revisions_mean_now() {
+fn range_at_a_zero_or_negative_revision_reads_the_current_state() {
     for revision in [0, -1, i64::MIN] {
         let request = RangeRequest { revision, ..get("a") };
         assert_eq!(&node().range(&request).unwrap().kvs[0].value[..], b"z");
@@ -81,7 +81,7 @@ fn the_count_ignores_limit_and_filters() {
 }
 
 #[test]
-fn more_is_set_when_the_limit_truncates() {
+fn range_sets_the_more_flag_when_the_limit_truncates_it() {
     for (limit, more) in [(4, true), (5, false), (6, false), (0, false), (-1, false)] {
         let request = RangeRequest { limit, ..everything() };
         assert_eq!(node().range(&request).unwrap().more, more, "limit {limit}");
@@ -190,7 +190,7 @@ fn large_sorted_range_keeps_the_top_keys() {
 }
 
 #[test]
-fn sorted_range_sets_more_after_early_truncation() {
+fn sorted_range_sets_the_more_flag_after_pruning_surplus_keys() {
     // Sizes around the threshold at which a sorted, limited read drops surplus keys.
     for count in 1024..1040_u32 {
         let mut node = Node::new();
@@ -209,7 +209,7 @@ fn sorted_range_sets_more_after_early_truncation() {
 }
 
 #[test]
-fn a_large_limit_holds_across_steps() {
+fn range_limit_is_enforced_across_scan_steps() {
     let mut node = Node::new();
     for number in 0..10_000 {
         node.put(&format!("{number:05}"), "");

@@ -270,7 +270,7 @@ fn txn_over_the_default_limit_is_applied_and_encoded_with_its_own_kind_byte() {
 }
 
 #[test]
-fn nesting_is_bounded() {
+fn txn_nested_beyond_the_depth_limit_is_rejected() {
     let nested = |depth: usize| {
         let mut request = TxnRequest::default();
         for _ in 1..depth {
@@ -326,7 +326,7 @@ fn one_key_may_not_be_put_twice_or_put_and_deleted() {
 }
 
 #[test]
-fn non_overlapping_writes_are_allowed() {
+fn txn_with_non_conflicting_writes_is_accepted() {
     for ops in [
         vec![op_delete("a", "c"), op_delete("b", "")],
         vec![op_delete("a", "c"), op_put("c", "")],
@@ -361,7 +361,7 @@ fn an_inner_deletion_may_follow_an_earlier_inner_put() {
 
 #[test]
 fn huge_txn_is_validated_quickly() {
-    // 41 * 42 * 43 operations of three bytes each: as many as fit into one request.
+    // Nest 41 * 42 * 43 operations. The three levels add up to 126, just within the limit of 128.
     let mut request = txn(Vec::new());
     for outer in 0..41_u32 {
         let mut middle = Vec::new();
@@ -432,7 +432,7 @@ fn stepwise_read_only_txn_reads_one_revision() {
 
 #[test]
 #[should_panic(expected = "goes through the log")]
-fn writing_txn_is_not_served_as_a_read() {
+fn read_txn_panics_on_a_transaction_that_writes() {
     let _ = Node::new().machine.store().read_txn(&txn(vec![op_put("a", "")]));
 }
 

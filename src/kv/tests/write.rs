@@ -83,7 +83,7 @@ fn an_empty_key_is_refused() {
 }
 
 #[test]
-fn empty_delete_keeps_the_revision() {
+fn delete_that_matches_no_key_keeps_the_revision() {
     let mut node = Node::with(&["b"]);
     assert_eq!(node.delete("a", ""), (0, 2));
     assert_eq!(node.delete("c", "z"), (0, 2));

@@ -117,8 +117,8 @@ pub(crate) struct KeyChange {
 }
 
 impl Store {
-    /// The last `limit` uncompacted changes of `key`, newest first. The list continues past
-    /// deletions, which stepping back with reads at earlier revisions cannot do.
+    /// The last `limit` uncompacted changes of `key`, newest first. The list includes changes from
+    /// before a deletion, which a client cannot find by following `mod_revision` backwards.
     pub(crate) fn changes_of(&self, key: &[u8], limit: usize) -> Vec<KeyChange> {
         let Some(record) = self.index.get(key) else { return Vec::new() };
         let skipped = record.upto(self.revision).saturating_sub(limit);

@@ -11,7 +11,8 @@ const DEPTH_MAX: usize = 3;
 const PREFIX_BYTES_MAX: usize = 128;
 const FOLDERS_PER_LEVEL_MAX: usize = 16 << 10;
 
-/// A folder is reported as its subfolders if at most this many of them hold over half its bytes.
+/// A folder is split into its subfolders in the report only if this many of them, or fewer, hold
+/// over half of its bytes.
 const DOMINANT_MAX: usize = 3;
 
 /// The bytes in each folder.
@@ -53,8 +54,8 @@ impl Prefixes {
                 let inner = self.below(prefix, depth);
                 let dominant: u64 = inner.iter().take(DOMINANT_MAX).map(|(_, bytes)| bytes).sum();
                 let direct = bytes - inner.iter().map(|(_, bytes)| bytes).sum::<u64>();
-                // Split a folder only if its direct keys are a small share, because no subfolder
-                // would account for them.
+                // Split a folder only if the keys outside its subfolders hold at most a tenth of
+                // its bytes, because the split drops those keys from the report.
                 if dominant > bytes / 2 && direct <= bytes / 10 {
                     folders.extend(inner);
                 } else {

@@ -232,8 +232,8 @@ fn merge<T>(left: Tree<T>, right: Tree<T>) -> Tree<T> {
     }
 }
 
-/// Hashes consecutive numbers into priorities. Clients cannot influence the priorities, so the tree
-/// stays balanced whatever the intervals are.
+/// Hashes the insertion count into a treap priority. Priorities are pseudo-random and do not depend
+/// on the keys, which keeps the tree balanced on average.
 fn scrambled(number: u64) -> u64 {
     let mut mixed = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -66,7 +66,7 @@ impl KeySet {
         }
     }
 
-    /// The length of the keys that define the set.
+    /// The bytes of the single key, or of the two ends of the range.
     pub fn size_bytes(&self) -> usize {
         match self {
             Self::One(key) => key.len(),
@@ -242,8 +242,8 @@ impl ChangeReader {
         keys
     }
 
-    /// Reads the next revision, if there is one. Returns it with the events of the `wanted` keys,
-    /// which contain the previous state of the key if `prev_kv`.
+    /// Reads the next revision, if there is one. Returns its number and the events of the `wanted`
+    /// keys. With `prev_kv`, each event includes the key's previous state.
     ///
     /// # Errors
     ///
@@ -372,8 +372,8 @@ impl Store {
     }
 }
 
-/// Reads the events of one revision in steps. A compaction between steps never changes the events:
-/// if it would, the next step fails instead.
+/// Reads the events of one revision in steps. If a compaction between steps removes history that
+/// the reader needs, the next step fails instead of returning incomplete events.
 #[derive(Clone, Debug)]
 pub struct RevisionReader {
     keys: KeySet,
@@ -429,7 +429,8 @@ impl RevisionReader {
     ///
     /// # Errors
     ///
-    /// The revision was compacted after the history was released or the store was replaced.
+    /// The needed history is compacted. This can happen only if the pin was released or revoked, or
+    /// the store was replaced.
     pub fn step(
         &mut self,
         store: &Store,
