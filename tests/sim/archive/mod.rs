@@ -36,23 +36,23 @@ pub fn trials() -> Vec<Trial> {
         rolled_back_cluster_begins_another_history,
         emptied_cluster_begins_another_history,
         cluster_begins_a_new_history_when_its_copy_continues_the_old_one,
-        verification_replaces_a_damaged_chain,
+        verification_replaces_a_damaged_base_snapshot,
         replay_that_differs_from_the_leaders_store_is_reported,
         retention_keeps_its_period_and_the_newest_chain,
         idle_cluster_uploads_only_heartbeats,
         latest_state_needs_only_the_new_key_after_a_rotation,
-        log_lists_each_revision_of_its_window_once,
+        archive_log_lists_each_revision_in_the_requested_window_once,
         trust::new_history_without_the_key_uploads_nothing,
         trust::followers_report_a_key_that_they_lack,
         trust::restore_must_name_a_history_when_two_clusters_share_a_url,
         trust::restore_selects_the_successor_of_a_stopped_cluster_by_default,
         trust::restore_by_time_is_correct_or_refused_after_a_clock_error,
-        trust::clock_far_ahead_expires_nothing,
+        trust::leader_with_a_clock_far_ahead_expires_no_objects,
         storage::full_bucket_expires_its_old_objects,
         storage::idle_cluster_stays_restorable_under_a_bucket_lifecycle_rule,
         storage::slow_upload_pins_compacted_revisions_only_without_spool_space,
         storage::spooled_upload_is_aborted_and_retried_when_disk_space_is_low,
-        storage::listings_are_fewer_than_uploads_at_any_retention,
+        storage::list_requests_are_fewer_than_uploads_however_large_the_archive,
     ]
 }
 
@@ -255,7 +255,7 @@ fn cluster_begins_a_new_history_when_its_copy_continues_the_old_one() -> Outcome
     })
 }
 
-fn verification_replaces_a_damaged_chain() -> Outcome {
+fn verification_replaces_a_damaged_base_snapshot() -> Outcome {
     simulate(1, async |mut world| {
         for replay_bytes in [u64::MAX, 0] {
             world.settings.replay_bytes = replay_bytes;
@@ -348,7 +348,7 @@ fn latest_state_needs_only_the_new_key_after_a_rotation() -> Outcome {
     })
 }
 
-fn log_lists_each_revision_of_its_window_once() -> Outcome {
+fn archive_log_lists_each_revision_in_the_requested_window_once() -> Outcome {
     simulate(3, async |mut world| {
         world.feed_bytes = 4000;
         world.server.forbids_deletion.set(true);

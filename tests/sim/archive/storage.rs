@@ -1,4 +1,5 @@
-//! Buckets that are full, slow, have a lifecycle rule or bill their requests.
+//! Tests the archive with buckets that are full, are slow, have a lifecycle rule, or charge per
+//! request.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -12,8 +13,8 @@ use super::{Outcome, simulate};
 
 pub fn full_bucket_expires_its_old_objects() -> Outcome {
     simulate(3, async |mut world| {
-        // The smaller feed overflows while the bucket is full. That leaves a gap, after which the
-        // archive needs a new base snapshot.
+        // With the smaller size, the buffer of entries awaiting upload overflows while the bucket
+        // is full. That leaves a gap, after which the archive needs a new base snapshot.
         world.feed_bytes = world.rng.pick(&[2000, 1 << 20]);
         world.settings.retention = Duration::from_secs(40);
         world.server.forbids_deletion.set(true);
@@ -140,7 +141,7 @@ async fn requests(world: &mut World, earlier: u64, is_idle: bool) -> (u64, u64) 
     (world.server.puts.get(), world.server.listings.get())
 }
 
-pub fn listings_are_fewer_than_uploads_at_any_retention() -> Outcome {
+pub fn list_requests_are_fewer_than_uploads_however_large_the_archive() -> Outcome {
     let counts = RefCell::new(Vec::new());
     for (earlier, is_idle) in [(0, false), (1500, false), (0, true)] {
         simulate(1, async |mut world| {

@@ -130,9 +130,9 @@ pub fn restore_selects_the_successor_of_a_stopped_cluster_by_default() -> Outcom
     })
 }
 
-/// The clock error lasts for less time than its size (a 12 s error lasts under 12 s). With a longer
-/// error, timestamps would increase normally around some target times, so no restore could detect
-/// it.
+/// The leader's clock is wrong for a short time: a 12 s offset lasts less than 12 s. A
+/// longer-lasting offset is not tested, because a restore could not detect it: timestamps would
+/// increase normally around some target times.
 pub fn restore_by_time_is_correct_or_refused_after_a_clock_error() -> Outcome {
     simulate(24, async |mut world| {
         world.settings.interval = Duration::from_millis(world.rng.pick(&[300, 1000, 5000]));
@@ -183,7 +183,7 @@ pub fn restore_by_time_is_correct_or_refused_after_a_clock_error() -> Outcome {
     })
 }
 
-pub fn clock_far_ahead_expires_nothing() -> Outcome {
+pub fn leader_with_a_clock_far_ahead_expires_no_objects() -> Outcome {
     simulate(1, async |mut world| {
         world.settings.retention = Duration::from_secs(100);
         world.start_at(0).await;

@@ -39,7 +39,7 @@ fn plans() -> impl Strategy<Value = Vec<Plan>> {
     })
 }
 
-/// The ledger's record of a request in flight.
+/// The probe's record of a request in flight.
 enum Pending {
     Write(Begun),
     Read(Expected),
@@ -128,15 +128,15 @@ fn from_proto(kv: mvccpb::KeyValue) -> kv::KeyValue {
     }
 }
 
-fn ledger_finds_a_violation_exactly_where_the_checkers_do() {
+fn drill_probe_finds_the_same_violations_as_the_checkers() {
     const CASES: u32 = 2000;
     let config = ProptestConfig { cases: CASES, failure_persistence: None, ..Default::default() };
     let [sound, broken] = [Cell::new(0), Cell::new(0)];
     let outcome = TestRunner::new(config).run(&plans(), |plans| {
         let (stale, by_revisions, by_values) = verdicts(&plans);
         prop_assert_eq!(stale == 0, by_revisions == Verdict::Linearizable, "{:?}", by_revisions);
-        // The register checker detects fewer violations, so check only that the ledger finds those
-        // too.
+        // Check only one direction here, because the register checker misses some violations: the
+        // probe's ledger must find every violation that this checker finds.
         let is_violation = matches!(by_values, Verdict::Violation(_));
         prop_assert!(!is_violation || stale > 0, "{:?}", by_values);
         let count = if stale == 0 { &sound } else { &broken };
@@ -151,4 +151,4 @@ fn ledger_finds_a_violation_exactly_where_the_checkers_do() {
     );
 }
 
-trials![ledger_finds_a_violation_exactly_where_the_checkers_do,];
+trials![drill_probe_finds_the_same_violations_as_the_checkers,];

@@ -9,7 +9,7 @@ use crate::components::{self, store};
 
 const SEEDS: u64 = 120;
 
-fn store_histories_are_accepted_with_and_without_log() {
+fn store_histories_are_accepted_by_both_checkers() {
     for seed in sweep::seeds(SEEDS) {
         store::check(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
     }
@@ -31,7 +31,7 @@ fn unanswered_writes_are_inferred_from_effects_without_log() {
     assert!(decided >= seeds * 9 / 10, "only {decided} of {seeds} were decided");
 }
 
-fn one_altered_response_is_rejected() {
+fn history_with_one_altered_response_is_rejected() {
     let mut registers = 0;
     for seed in sweep::seeds(SEEDS) {
         let mut told = store::tell(seed).expect("the copies agree");
@@ -95,7 +95,7 @@ fn users_have_exactly_the_permissions_of_their_roles() {
     }
 }
 
-fn every_disk_space_mutant_is_killed() {
+fn every_log_and_snapshot_mutant_is_killed() {
     for mutant in components::DISK {
         assert!(components::killed(*mutant, 3000).is_some(), "{mutant:?} survived");
     }
@@ -115,15 +115,15 @@ fn components_reach_their_coverage_marks() {
 }
 
 trials![
-    store_histories_are_accepted_with_and_without_log,
+    store_histories_are_accepted_by_both_checkers,
     unanswered_writes_are_inferred_from_effects_without_log,
-    one_altered_response_is_rejected,
+    history_with_one_altered_response_is_rejected,
     every_store_mutant_is_killed => sweep::of_mutants,
     only_changes_that_lose_quorum_are_refused,
     undecodable_data_is_neither_proposed_nor_adopted,
     peer_is_identified_by_its_first_directory_id,
     rebuilt_member_does_not_confuse_old_proposals_with_new,
     users_have_exactly_the_permissions_of_their_roles,
-    every_disk_space_mutant_is_killed => sweep::of_mutants,
+    every_log_and_snapshot_mutant_is_killed => sweep::of_mutants,
     components_reach_their_coverage_marks => sweep::whole_only,
 ];

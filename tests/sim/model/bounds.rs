@@ -123,7 +123,8 @@ pub enum SetupStep {
 pub struct Rules {
     pub members: u64,
     pub initial: Configuration,
-    /// If set, the search starts after this member led term 1. Only its disk holds these entries.
+    /// An optional former leader and its log. If set, the search starts after that member led term
+    /// 1, and only that member's disk holds the entries.
     pub logs: Option<(NodeId, Vec<Entry>)>,
     pub disk: DiskPace,
     pub ticks: Ticks,

@@ -1,8 +1,8 @@
 //! A 128-bit hash of a list of numbers.
 //!
-//! It has two lanes of 64 bits, each a chain of multiplications and shifts with its own constants,
-//! so that a weakness of one does not affect the other. Among 10^8 states, the chance that any two
-//! have the same hash is about 10^-23.
+//! The hash has two independent 64-bit halves. Each is a chain of multiplications and shifts with
+//! its own constants, so a weakness of one half does not affect the other. Among 10^8 states, the
+//! chance that any two have the same hash is about 10^-23.
 
 use std::hash::{BuildHasherDefault, Hasher};
 

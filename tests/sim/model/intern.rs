@@ -1,8 +1,9 @@
 //! Interns server states and messages, and caches each server's reactions to inputs.
 //!
-//! Millions of states consist of a few thousand different servers and messages. So a state contains
-//! references, fingerprints are computed once for each permutation of the members, and the reaction
-//! of a server to an input is computed once, since it depends on nothing else.
+//! Millions of system states are made of only a few thousand different server states and messages,
+//! so a system state holds references to them. Their fingerprints are computed once for each
+//! permutation of the members. A reaction depends only on the server state and the input, so it too
+//! is computed once.
 
 use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind};

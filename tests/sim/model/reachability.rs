@@ -11,7 +11,7 @@ use crate::model::system_state::{Events, SystemState};
 /// A situation that at least one explored path must reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Goal {
-    /// A member leads term 2.
+    /// A member leads term 2 or a later term.
     LeaderInTerm2,
     /// Two members are leaders at the same time, in different terms.
     TwoLeaders,

@@ -1,7 +1,7 @@
 //! Breadth-first search over every order of events, which visits each state once.
 //!
-//! Only the fingerprints of visited states are stored, and for the states of the current level also
-//! the path to them. So the first violation that is found has a shortest path.
+//! The search stores only the fingerprints of visited states, and the paths to the states of the
+//! current level. Because it is breadth-first, the first violation found has a shortest path.
 
 #![expect(clippy::print_stderr, reason = "long searches report their progress")]
 

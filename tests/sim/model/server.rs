@@ -394,7 +394,7 @@ impl Server {
         true
     }
 
-    /// A message that carries the newest snapshot and its content.
+    /// An `InstallSnapshot` message for the newest snapshot; `None` if there is no snapshot.
     fn snapshot_for(&self, to: NodeId) -> Option<Message> {
         let meta = self.durable.base.clone();
         let body = Body::InstallSnapshot { meta: Box::new(meta) };

@@ -1,8 +1,8 @@
 //! The state of a whole cluster, and the events that can happen next.
 //!
-//! There is no clock: a timer may fire at any time, a message may take any time, and one that never
-//! arrives is lost. A crash includes the restart, since a member that is down does nothing. The
-//! number of faults and of messages in flight is bounded.
+//! The model has no clock: a timer may fire at any time, and a message may be delayed for ever,
+//! which models its loss. A crash includes the restart, since a member that is down does nothing.
+//! The number of faults and of messages in flight is bounded.
 
 use std::sync::Arc;
 

@@ -34,8 +34,8 @@ impl Set {
     fn with_declaration(seed: u64, replicas: usize) -> Result<Self, Failed> {
         let mut set = Self::install(seed, 1, replicas)?;
         set.declaration = Some(Declaration { sizes: vec![(0, replicas)], ..<_>::default() });
-        // Write rarely to keep the test fast: it waits long, and rechecks all writes in every
-        // round.
+        // Write rarely to keep the test fast. The test simulates long periods, and rechecks all
+        // writes in every round.
         set.world.write_odds = 50;
         Ok(set)
     }

@@ -108,7 +108,8 @@ impl World {
     }
 
     /// If host `at` can lead its etcd cluster, returns the member hosts that it reaches, including
-    /// itself. It can lead if they include a majority of the voters, and its log is the newest.
+    /// itself. The host can lead if it reaches a majority of the voters, and has the newest log
+    /// among them.
     pub(super) fn etcd_quorum(&self, at: usize) -> Option<Vec<usize>> {
         let local = self.running_etcd(at)?;
         let peer = |to: usize| {

@@ -10,7 +10,8 @@
 //!
 //! [`splits`](super::splits) has the invariants 5 to 7.
 //!
-//! A *lineage* is the set of histories that begin with the same write. That write identifies it.
+//! A *lineage* is the set of histories that begin with the same write. That first write identifies
+//! the lineage.
 
 use std::collections::BTreeMap;
 
@@ -21,8 +22,8 @@ use super::machine::process::{Reporter, TICK_MS};
 use super::store::{self, Write, Writes};
 use super::world::World;
 
-/// The grace period of invariant 2. A write that is in flight when a member learns of existing data
-/// may still be acknowledged.
+/// How long a cluster that formed empty may still acknowledge writes after a member has seen
+/// existing data (invariant 2). This allows for writes in flight.
 const GRACE_TICKS: u64 = 100 / TICK_MS;
 
 #[derive(Default)]
@@ -107,7 +108,7 @@ impl World {
         host.process.as_ref().map_or_else(of_etcd, |process| process.commands.first().copied())
     }
 
-    /// Records that host `at` has seen the lineage of the data on host `other`.
+    /// Records that host `at` has seen the data on host `other`, identified by its first write.
     pub(super) fn hear(&mut self, at: usize, other: usize) {
         if let Some(lineage) =
             self.lineage(other).filter(|_| self.hosts[at].color == self.hosts[other].color)
@@ -155,7 +156,7 @@ impl World {
         }
     }
 
-    /// Checks invariant 1 when the survey fences the running host `at`.
+    /// Checks that the survey had a valid reason to fence the running host `at` (invariant 1).
     pub(super) fn check_stop(&mut self, at: usize, reason: FenceReason) {
         let process = self.process(at);
         let Some(Reporter { host: reporter, stops_serving_voter: true }) =
@@ -193,8 +194,8 @@ impl World {
         }
     }
 
-    /// Checks invariant 3 for the first `acknowledged` writes at the end of a run. Host `at` is a
-    /// member of the final cluster.
+    /// Checks at the end of a run that the first `acknowledged` writes have survived (invariant 3).
+    /// Host `at` is a member of the final cluster.
     pub(super) fn check_end(&mut self, at: usize, acknowledged: usize) {
         let mut missing: Writes = self.writes(at)[..acknowledged].iter().copied().collect();
         missing = &(&missing - &self.process(at).commands) - &self.ledger.lost;

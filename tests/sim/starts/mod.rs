@@ -92,11 +92,11 @@ pub fn trials() -> impl Iterator<Item = Trial> {
         declared_size::stale_size_removes_no_new_member,
         declared_size::failed_scale_down_removes_no_running_member,
         declared_size::removed_pod_rejoins_when_the_scale_down_is_rolled_back,
-        random::a_minority_of_bad_directories_loses_nothing,
+        random::damage_to_a_minority_of_data_directories_loses_no_write,
         random::diverged_histories_never_both_serve_after_contact,
         operator::simulated_procedures_have_as_many_steps_as_the_manual,
         operator::start_survives_a_power_cut_at_every_operation,
-        operator::obeying_the_remedies_ends_with_one_cluster,
+        operator::following_the_advice_in_error_messages_recovers_one_cluster,
     ];
     let long = trials![
         two_clusters::clusters_that_share_an_address_pool_neither_diverge_nor_stop,

@@ -174,9 +174,9 @@ impl World {
         report: &Report,
     ) -> Report {
         let now = self.now;
-        // For invariant 2, ignore data of another cluster family, which looks like an unrelated
-        // cluster. The exception is a restored cluster that responds at an address that this member
-        // calls.
+        // Record that `at` has seen existing data (invariant 2), unless the sender is of another
+        // cluster family and so looks unrelated. A restored cluster counts nevertheless if it
+        // responds at an address that `at` has called.
         let is_restored = report.family != Some(report.cluster_id);
         let families = report.family.zip(self.process(at).settings.lineage.family);
         let is_unrelated = (from == ReportSource::Called || !is_restored)
@@ -185,8 +185,8 @@ impl World {
             self.hear(at, sender);
         }
         let process = self.process_mut(at);
-        // Invariant 1 does not apply to a superseded sender, which only relays another member's
-        // report.
+        // Do not blame a superseded sender for fencing a serving voter (invariant 1). Such a sender
+        // only relays another member's report.
         let stops_serving_voter = process.is_ready() && report.superseded_by.is_none();
         let local = process.local(report.probe.map_or(LATEST, |probe| probe.id.index), now);
         let finding = process.survey.on_report(&local, from, report);

@@ -273,7 +273,10 @@ pub fn cluster_forced_from_a_cloned_volume_fences_itself() -> Result<(), Failed>
             world.start(0);
         }
         assert_recovers(&mut world, &BLUE)?;
-        ensure(world.stops == [(copy, FenceReason::Cloned)], &format!("{:?}", world.stops))
+        ensure(
+            world.stops == [(copy, FenceReason::Cloned)],
+            &format!("expected only the clone to be fenced: {:?}", world.stops),
+        )
     })
 }
 
@@ -288,7 +291,10 @@ pub fn cluster_forced_from_a_clone_of_a_removed_member_fences_itself() -> Result
         world.start(copy);
         world.run_ms(7000);
         assert_recovers(&mut world, &members)?;
-        ensure(world.stops == [(copy, FenceReason::Cloned)], &format!("{:?}", world.stops))
+        ensure(
+            world.stops == [(copy, FenceReason::Cloned)],
+            &format!("expected only the clone to be fenced: {:?}", world.stops),
+        )
     })
 }
 
@@ -306,7 +312,7 @@ pub fn forced_cluster_fences_the_other_members_of_the_old_cluster() -> Result<()
         world.start(2);
         world.run_ms(7000);
         assert_fenced(&world, &[1, 2], FenceReason::ClusterLeft)?;
-        ensure(world.ready() == [forced], "the forced cluster does not go on alone")
+        ensure(world.ready() == [forced], "expected only the forced member to be ready")
     })
 }
 
@@ -355,7 +361,7 @@ pub fn rolled_back_member_rejects_candidates_that_lack_its_lost_entries() -> Res
         world.kill(leader);
         world.start(absent);
         world.run_ms(6000);
-        ensure(world.ready().is_empty(), "a leader without acknowledged writes was elected")?;
+        ensure(world.ready().is_empty(), "a member that lacks acknowledged writes was elected")?;
         ensure(reports_loss(&world), "the member does not report its lost entries")?;
         world.start(leader);
         assert_recovers(&mut world, &BLUE)

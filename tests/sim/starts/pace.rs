@@ -32,7 +32,8 @@ impl World {
         surveys.insert(address, Surveyed { tick, count, occupant, stale_since: None });
     }
 
-    /// Checks invariants 8 and 9, after host `at` has run the surveys that were due.
+    /// Checks that host `at` has promptly surveyed each address whose process or report has changed
+    /// (invariants 8 and 9). Call this after the host has run the surveys that were due.
     pub(super) fn check_pace(&mut self, at: usize, log: &LogView) {
         let now = self.now;
         for address in self.process(at).survey.addresses(log) {

@@ -179,7 +179,10 @@ impl Set {
 
     fn assert_only_emptied_members_stopped(&self) -> Result<(), Failed> {
         let stops = &self.world.stops;
-        ensure(stops.iter().all(|(_, why)| *why == FenceReason::Emptied), &format!("{stops:?}"))
+        ensure(
+            stops.iter().all(|(_, why)| *why == FenceReason::Emptied),
+            &format!("expected only emptied members to be fenced: {stops:?}"),
+        )
     }
 }
 
@@ -213,8 +216,8 @@ pub fn stateful_set_that_lost_all_volumes_forms_a_new_cluster() -> Result<(), Fa
     })
 }
 
-/// Pod 1 loses its volume and restarts with settings that list no other pod. So it begins a second
-/// history, in which pods 2 and 3 are not members.
+/// The first pod loses its volume and restarts with settings that list no other pod. So it begins a
+/// second history, in which the other two pods are not members.
 pub fn pod_keeps_its_data_when_a_new_empty_cluster_does_not_list_it() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut set = grown(seed)?;
@@ -277,7 +280,7 @@ pub fn empty_volumes_never_outvote_data() -> Result<(), Failed> {
         let lost = set.world.rng.between(3, 4) as usize;
         set.outage(lost)?;
         set.run_ms(10_000)?;
-        ensure(set.world.ready().is_empty(), "a minority of the volumes serves")?;
+        ensure(set.world.ready().is_empty(), "the cluster serves although most volumes are lost")?;
         set.assert_only_emptied_members_stopped()
     })
 }

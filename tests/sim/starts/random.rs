@@ -95,7 +95,7 @@ pub(super) fn assert_recovers(world: &mut World, members: &[usize]) -> Result<()
 
 /// The cluster recovers by itself as long as the members with intact disks form a connected
 /// majority.
-pub fn a_minority_of_bad_directories_loses_nothing() -> Result<(), Failed> {
+pub fn damage_to_a_minority_of_data_directories_loses_no_write() -> Result<(), Failed> {
     with_seeds(seeds(), |seed| {
         let (mut world, members) = shaped(seed)?;
         for _ in 0..2 {
@@ -119,9 +119,9 @@ pub fn a_minority_of_bad_directories_loses_nothing() -> Result<(), Failed> {
     })
 }
 
-/// Random directories are damaged while members are down or cut off. Writes may then be lost, but
-/// when all members meet again, at most one history continues: the old one, if directories were
-/// only emptied.
+/// Random directories are damaged while members are down or partitioned, so writes may be lost.
+/// When all members meet again, at most one history may continue. If directories were only emptied,
+/// it must be the original history.
 pub fn diverged_histories_never_both_serve_after_contact() -> Result<(), Failed> {
     with_seeds(2 * seeds(), |seed| {
         let (mut world, members) = shaped(seed)?;

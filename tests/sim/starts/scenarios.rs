@@ -19,7 +19,10 @@ pub(super) fn assert_fenced(
     reason: FenceReason,
 ) -> Result<(), Failed> {
     let found: Vec<_> = hosts.iter().map(|at| world.fence(*at)).collect();
-    ensure(found.iter().all(|found| *found == Some(reason)), &format!("not {reason:?}: {found:?}"))
+    ensure(
+        found.iter().all(|found| *found == Some(reason)),
+        &format!("expected hosts {hosts:?} to be fenced as {reason:?}: {found:?}"),
+    )
 }
 
 /// A cluster of one that has grown to three.
@@ -107,10 +110,16 @@ pub fn bootstrap_policy_decides_when_a_cluster_forms() -> Result<(), Failed> {
             world.formation = formation;
             world.kill(2);
             world.run_ms(4000);
-            ensure(world.ready().len() == of_two, &format!("{formation:?} with two"))?;
+            ensure(
+                world.ready().len() == of_two,
+                &format!("{formation:?}: expected {of_two} of two running members to be ready"),
+            )?;
             world.start(2);
             world.run_ms(4000);
-            ensure(world.ready().len() == of_three, &format!("{formation:?} with three"))?;
+            ensure(
+                world.ready().len() == of_three,
+                &format!("{formation:?}: expected {of_three} of three running members to be ready"),
+            )?;
         }
         Ok(())
     })
@@ -140,7 +149,8 @@ pub fn emptied_majority_stays_fenced_after_meeting_the_member_with_data() -> Res
     })
 }
 
-/// The conflict is mutual: each side has recorded directory ids that the other side does not have.
+/// The emptied members and the returning member each remember directory ids that the other side
+/// does not have. Only the emptied members may be fenced.
 pub fn emptied_cluster_is_fenced_when_an_old_volume_returns() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let mut world = World::formed(seed, 3)?;
@@ -154,8 +164,8 @@ pub fn emptied_cluster_is_fenced_when_an_old_volume_returns() -> Result<(), Fail
     })
 }
 
-/// The members that joined have a quorum without the emptied initial member, and know no address of
-/// the older history.
+/// An emptied initial member begins a second history, and two new members join it. All three must
+/// be fenced, although the new members form a quorum and know no address of the older history.
 pub fn members_that_joined_the_newer_history_are_fenced_too() -> Result<(), Failed> {
     with_seeds(SEEDS, |seed| {
         let (mut world, _) = grown(seed)?;

@@ -1,9 +1,9 @@
 //! Invariants which ensure that a force, restore or replacement takes effect only once. They are
 //! numbered after those of the [`ledger`](super::ledger).
 //!
-//! 5. If two clusters with a common past reach each other, at most one keeps serving. Both may
-//!    serve and report the conflict if a restore split them, or if a clone was forced whose
-//!    original is in the old cluster.
+//! 5. If two clusters with a common past reach each other, at most one keeps serving. In two cases
+//!    both may serve, provided that they report the conflict: a restore split them, or one was
+//!    forced from a clone of a member of the other.
 //! 6. A confirmation code forces at most one cluster. No member is forced while it can reach a
 //!    forced successor of its cluster. No responsive member is replaced.
 //! 7. No member with `RAFT_RESTORE` opens a cluster that has formed empty.
@@ -21,7 +21,7 @@ use super::store::SOUND;
 use super::world::World;
 
 /// How long two diverged clusters in contact may both serve. This exceeds the time that members
-/// wait for the original of a forced clone.
+/// wait to find out whether a forced member is only a clone.
 const MEETING_TICKS: u64 = 8000 / TICK_MS;
 /// Two hosts have lost contact after this long without a survey. This exceeds the interval between
 /// two surveys of a voter.
@@ -108,7 +108,8 @@ impl World {
         running.filter(|(_, process)| process.began + ASKING_TICKS < self.now)
     }
 
-    /// Checks invariants 4, 6 and 7 after host `at` has opened its data directory.
+    /// Checks the rules for forced and restored clusters (invariants 4, 6 and 7), after host `at`
+    /// has opened its data directory.
     pub(super) fn check_opening(&mut self, at: usize) {
         if !self.ledger.is_enabled {
             return;
@@ -178,8 +179,8 @@ impl World {
         }
     }
 
-    /// Checks invariant 5 after host `at` has surveyed host `to`. `is_listed` is whether `at` lists
-    /// that address for one of its members.
+    /// Checks that diverged hosts do not both keep serving (invariant 5), after host `at` has
+    /// surveyed host `to`. `is_listed` is whether `at` lists the address of `to` for a member.
     pub(super) fn check_meeting(&mut self, at: usize, to: usize, is_listed: bool) {
         let (caller, target, now) = (self.process(at), self.process(to), self.now);
         let have_common_past = caller.commands.first() == target.commands.first();
@@ -222,8 +223,9 @@ impl World {
         {
             return do_both_report && caller.settings.cluster_id == target.settings.cluster_id;
         }
-        // It is enough to log the contact if a restored cluster has other initial members and an
-        // unlisted address. It then looks unrelated, because a backup does not name its cluster.
+        // If the clusters look unrelated, both need only log the contact. A restored cluster looks
+        // unrelated if it has other initial members and an unlisted address, because a backup does
+        // not name its cluster.
         let look_unrelated =
             !is_listed && caller.settings.lineage.family != target.settings.lineage.family;
         do_both_report

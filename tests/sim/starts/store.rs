@@ -16,7 +16,7 @@ use raft_node::storage::{self, Options};
 
 pub const SOUND: &str = "the simulated disk has no fault";
 
-/// Identifies a write, which puts this number as a key. Later writes have higher numbers.
+/// The number of a write, which is also the key that it puts. Later writes have higher numbers.
 pub type Write = u64;
 pub type Writes = BTreeSet<Write>;
 
@@ -51,7 +51,7 @@ fn chunks(machine: &Machine) -> Vec<Bytes> {
     .collect()
 }
 
-/// Serializes `machine` as a snapshot.
+/// Serialises `machine` as a snapshot.
 pub fn save(machine: &Machine) -> Bytes {
     frame(chunks(machine))
 }

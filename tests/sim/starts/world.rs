@@ -58,7 +58,8 @@ pub struct Host {
     /// Whether the host runs on a copy of another host's volume, for a drill or by mistake.
     pub is_copy: bool,
     pub sync_ticks: u64,
-    /// The tick at which the host first saw data of each lineage, by the lineage's first write.
+    /// The tick at which the host first saw each history. A history is identified by its first
+    /// write.
     pub(super) heard: BTreeMap<Write, u64>,
     pub(super) next_start: u64,
 }
@@ -78,8 +79,8 @@ pub struct World {
     pub is_traced: bool,
     pub ledger: Ledger,
     pub splits: Splits,
-    /// The number of startup file operations, on any host, until a power cut. The host that
-    /// performs the next operation loses power.
+    /// The number of startup file operations, on any host, that succeed before a power cut. The
+    /// host that attempts the following operation loses power.
     pub power_cut_in: Option<u64>,
     /// The content of backups, by number.
     pub backups: BTreeMap<u64, Bytes>,
@@ -204,8 +205,8 @@ impl World {
         &self.acknowledged[self.hosts[at].color as usize]
     }
 
-    /// Records that the operator accepts data loss: from now on, the cluster of host `at` needs
-    /// only the `kept` ones of its past writes.
+    /// Records that the operator accepts data loss. Of its past writes, the cluster of host `at`
+    /// must retain only those in `kept`.
     pub fn keep_writes(&mut self, at: usize, kept: &Writes) {
         self.acknowledged[self.hosts[at].color as usize].retain(|write| kept.contains(write));
     }

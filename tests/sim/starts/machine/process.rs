@@ -162,7 +162,8 @@ impl Process {
         self.commands.contains(&write)
     }
 
-    /// Passes the survey's current decision on participation in Raft to the engine.
+    /// Asks the survey to what extent this member may take part in Raft, and passes that decision
+    /// to the engine.
     pub fn follow(&mut self, now: u64) {
         let local = self.local(LATEST, now);
         self.survey.check(&local);

@@ -32,8 +32,8 @@ enum Deed {
     ReturnMachines,
     /// A second operator forces a new cluster on a machine at the lost site.
     ForceElsewhere,
-    /// The oldest machine, which is often the forced one, loses its disk. The operator repairs the
-    /// cluster at once.
+    /// The oldest machine loses its disk, and the operator repairs the cluster at once. This is
+    /// often the machine on which a new cluster was forced.
     RebuildOldest,
     Replace,
     SaveBackup,
@@ -198,8 +198,8 @@ impl Operator {
         self.world.start(at);
     }
 
-    /// Corrupts the host's identity file or its log, and restarts it. Startup detects the former at
-    /// once, and the latter only during replay.
+    /// Corrupts the host's identity file or its log, and restarts the host. Startup detects a
+    /// corrupt identity file at once, but a corrupt log only during replay.
     pub(super) fn damage(&mut self, at: usize) {
         self.restart(at);
         self.world.forget_data(at);
@@ -369,7 +369,8 @@ impl Operator {
         }
     }
 
-    /// The claims of a stopped release are copied, and both releases are started.
+    /// Copies the volume claims of a stopped Helm release to another namespace, and starts both
+    /// releases.
     fn copy_claims(&mut self) -> Result<(), Failed> {
         let hosts = self.hosts();
         if !self.is_healthy() || hosts.len() < 2 || self.world.ready() != hosts {

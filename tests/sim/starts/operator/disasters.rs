@@ -109,8 +109,8 @@ impl Operator {
         })
     }
 
-    /// Rolls the host back to its volume snapshot. The cluster is allowed to lose the writes that
-    /// this discards, because they may no longer be on a quorum.
+    /// Rolls the host back to its volume snapshot. The cluster may lose the writes that the
+    /// rollback discards, because they may no longer be on a quorum.
     pub(super) fn roll_back(&mut self, at: usize) {
         let Some(volume) = self.snapshots.get(&at) else { return };
         let (world, before) = (&mut self.world, volume.fork());

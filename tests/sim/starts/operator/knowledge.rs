@@ -59,7 +59,8 @@ impl Operator {
                 world.leader().is_some() || is_odd || hosts.iter().any(is_older)
             }
             When::IsNewestSurvivor if self.outvoted == Some(at) => true,
-            // Members that refuse a mistake are not lost.
+            // Do not consider the majority lost while a configuration mistake is pending. The
+            // members may only be refusing the wrong settings.
             When::MajorityIsLost | When::IsNewestSurvivor => {
                 self.before_mistake.is_empty() && self.is_majority_lost()
             }

@@ -1,5 +1,5 @@
-//! The procedures of the manual, as lists of their numbered steps. The operator does what a step
-//! says and no more, so every setting that no step unsets stays set.
+//! The procedures of the manual, as lists of their numbered steps. The operator does exactly what
+//! each step says, so a setting stays in place unless a step removes it.
 
 use libtest_mimic::Failed;
 use raft_node::node::survey::Formation;
@@ -25,7 +25,8 @@ pub(super) struct Procedure {
 pub(super) struct Notes {
     /// The hosts that the procedure is about.
     pub hosts: Vec<usize>,
-    /// The hosts on which the current step is performed. A careless operator misses some.
+    /// The hosts on which the current step is performed. With `Slip::Stagger`, this is a subset of
+    /// `hosts`.
     pub reached: Vec<usize>,
     pub chosen: Option<usize>,
     pub code: Option<String>,

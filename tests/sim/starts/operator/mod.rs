@@ -88,7 +88,7 @@ fn failure(seed: u64, is_traced: bool) -> Option<String> {
     outcome.err().map(|why| format!("seed {seed}: {}", why.message().unwrap_or_default()))
 }
 
-pub fn obeying_the_remedies_ends_with_one_cluster() -> Result<(), Failed> {
+pub fn following_the_advice_in_error_messages_recovers_one_cluster() -> Result<(), Failed> {
     let is_traced = seeds().count() == 1;
     let failures: Vec<_> = seeds().filter_map(|seed| failure(seed, is_traced)).collect();
     if failures.is_empty() { Ok(()) } else { Err(failures.join("\n").into()) }
@@ -256,7 +256,8 @@ impl Operator {
         }
     }
 
-    /// Whether all hosts in service serve under the same leader, and no copy is stuck in startup.
+    /// Whether all hosts in service serve under the same leader, and no host with a copied volume
+    /// is stuck in startup.
     fn is_whole(&self) -> bool {
         let (world, hosts) = (&self.world, self.hosts());
         let has_copies =
@@ -284,8 +285,8 @@ impl Operator {
                 idle_rounds = 0;
             } else {
                 idle_rounds += 1;
-                // Start the stopped hosts unprompted. No message asks for a host that the serving
-                // cluster does not list.
+                // Start the stopped hosts without waiting for a remedy. No error message would
+                // mention a host that the serving cluster does not list.
                 if self.world.leader().is_some() {
                     self.act(0, &Action::StartOthers)?;
                 }

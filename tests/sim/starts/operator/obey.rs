@@ -271,9 +271,9 @@ impl Operator {
         self.world.kill(at);
     }
 
-    /// Retires the machines that run outside the main cluster and never contact it as members. No
-    /// error message reports them (see "What cannot be detected" in docs/recovery.md). Returns
-    /// whether there were any.
+    /// Retires the machines outside the main cluster that either serve on their own or have no
+    /// contact with that cluster. No error message reports them (see "What cannot be detected" in
+    /// docs/recovery.md). Returns whether there were any.
     pub(super) fn retire_machines_outside_the_cluster(&mut self) -> bool {
         let (main, world) = (self.main_cluster(), &self.world);
         let is_outside = |at: &usize| {
