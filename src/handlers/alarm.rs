@@ -66,7 +66,7 @@ impl Server {
             has_refused |= timeout_at(next_multiple(pause), refusal).await.is_ok();
             handle.space().sweep();
             if handle.store_gate().when_open(|| handle.free_held_history(false)).await {
-                warn!("aborted a backup or long read that has kept too many compacted versions");
+                warn!("aborted a backup or long read because it pinned too much compacted history");
             }
             if self.alarm_due(has_refused).is_none() {
                 has_refused = false;
@@ -93,9 +93,9 @@ impl Server {
             member = alarm.member,
             quota_bytes = level.limit.bytes,
             largest_prefixes,
-            "alarm NOSPACE: the data has reached the smallest quota. Writes are refused \
-             until keys are deleted and history is compacted, or that member gets a larger quota \
-             or more memory"
+            "alarm NOSPACE: the data has reached the smallest quota of any member, so writes are \
+             refused. Delete keys and compact the history, or give the named member a larger \
+             quota or more memory"
         );
         Ok(())
     }

@@ -160,7 +160,8 @@ impl Server {
     }
 
     /// Rejects a request if this member knows no leader. During startup and shutdown the error is
-    /// `NotReady`: the cluster may well have a leader, and `no leader` would end a client's watch.
+    /// `NotReady` instead of `NoLeader`, which would make a client give up its watch although the
+    /// cluster may have a leader.
     pub fn require_leader(&self) -> Result<(), Error> {
         let status = self.handle.status();
         match status.leader {

@@ -215,7 +215,8 @@ impl Server {
         if let Err(error) = self.write(&Caller::member(), claim.withdrawal()).await {
             debug!(
                 ?error,
-                "the key of an abandoned lock or election call stays until its lease expires"
+                "could not delete the key of a cancelled lock or election call; it stays until \
+                 its lease expires"
             );
         }
     }
@@ -304,7 +305,8 @@ impl Server {
     }
 
     /// Whether `place` is known to have been first in the queue since its creation. No cancelled
-    /// call deletes such a key, so a retry need not rewrite it, and revisions match etcd's.
+    /// call deletes such a key, so a retry need not rewrite it. Skipping that write keeps the
+    /// store's revision the same as etcd's would be.
     async fn never_waited(&self, caller: &Caller, place: &Place) -> bool {
         let at_creation = RangeRequest { revision: place.created, ..first_created(&place.prefix) };
         let first = self.read_key(caller, at_creation).await;

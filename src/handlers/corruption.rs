@@ -43,7 +43,7 @@ impl Server {
                 began = Instant::now();
                 let request = HashCheckRequest { members: self.compared_members(committed) };
                 if let Err(error) = self.write(&Caller::member(), request).await {
-                    warn!(?error, "cannot start the hash check");
+                    warn!(?error, "could not start the periodic corruption check");
                 }
             }
         }
@@ -66,16 +66,16 @@ impl Server {
         let hash = match self.hash(scan).await {
             Ok(hash) => hash?,
             Err(error) => {
-                warn!(check, ?error, "cannot compute the hash for the hash check");
+                warn!(check, ?error, "could not hash the store for the corruption check");
                 return None;
             }
         };
         let member = self.handle().status().node_id.get();
         let request = HashReportRequest { check, member, hash };
         match self.write(&Caller::member(), request).await {
-            Ok(_) => debug!(check, hash, "hash reported for the hash check"),
+            Ok(_) => debug!(check, hash, "reported the store's hash for the corruption check"),
             Err(_) if self.differs() => {}
-            Err(error) => warn!(check, ?error, "cannot report the hash for the hash check"),
+            Err(error) => warn!(check, ?error, "could not report the corruption check's hash"),
         }
         Some(request)
     }
@@ -102,7 +102,8 @@ impl Server {
         }
     }
 
-    /// Rejects requests once a corruption alarm names this member, which then exits.
+    /// Rejects requests once the corruption check has found that this member's data differs from
+    /// the majority's. An alarm that a client raises does not have this effect.
     pub(super) fn refuse_when_corrupt(&self) -> Result<(), Error> {
         if self.differs() { Err(RequestError::Stopped.into()) } else { Ok(()) }
     }

@@ -105,7 +105,7 @@ impl Server {
     ///
     /// # Errors
     ///
-    /// [`Error`]; [`Error::NoneElected`].
+    /// [`Error::NoneElected`] if the election has no leader, or any [`Error`] of the read.
     pub async fn leader_of(
         &self,
         caller: &Caller,
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn cancelled_call_leaves_the_key_to_its_retry() {
+    async fn cancelled_campaign_does_not_delete_the_key_that_its_retry_uses() {
         assert!(key_survives(&[0], false).await, "the second call waits");
         assert!(key_survives(&[0], true).await, "the second call has won");
         assert!(key_survives(&[1], true).await, "the calls arrived in the other order");

@@ -43,7 +43,7 @@ pub enum Error {
     NotReady,
     /// The data do not fit the quota of the learner that is to be promoted.
     QuotaTooSmall,
-    /// The data of this replica may be older than its operator allows.
+    /// This replica may lag behind the cluster by more than `RAFT_REPLICA_MAX_LAG`.
     ReplicaStale,
     /// Authentication is off, so there are no logins.
     AuthDisabled,

@@ -15,8 +15,8 @@ use crate::node::Applied;
 use super::read::Reader;
 use super::{Caller, Consistency, Error, Outcome, Server};
 
-/// The interval and the number of polls while a physical compaction waits for the memory to be
-/// freed.
+/// How often, and how many times at most, a physical compaction checks whether the compacted
+/// history has been freed.
 const SWEEP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const SWEEP_POLLS_MAX: usize = 1000;
 

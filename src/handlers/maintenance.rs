@@ -28,7 +28,7 @@ pub struct MemberStatus {
     pub revision: i64,
     /// The size of its store in memory, in bytes.
     pub size_bytes: u64,
-    /// The size that a compaction would leave, in bytes.
+    /// The size that counts towards the quota, in bytes. It includes history that is not compacted.
     pub size_in_use_bytes: u64,
     /// The quota, in bytes.
     pub quota_bytes: u64,

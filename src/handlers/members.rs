@@ -373,9 +373,9 @@ fn too_few_started(
     voters.iter().filter(is_there).count() < voters.len() / 2 + 1
 }
 
-/// The members of `config` that have lost their data unnoticed: their data directory differs from
-/// the one in `met`, although they never rejoined. A rejoin would have raised the count of lost
-/// directories in the directory id.
+/// The members of `config` that have lost their data without the cluster noticing. Such a member
+/// has a different data directory than `met` records, but has never rejoined. A directory id shows
+/// this, because it contains a counter that each rejoin raises.
 fn emptied_since(
     met: &BTreeMap<NodeId, DirectoryId>,
     config: &Configuration,
@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn only_unnoticed_data_loss_counts_as_emptied() {
+    fn emptied_since_lists_only_members_that_lost_data_without_rejoining() {
         let id = |raw| NodeId::new(raw).expect("positive");
         let removed = [id(5)].into();
         let config = Configuration { removed, ..Configuration::of_voters([1, 2, 3, 4].map(id)) };

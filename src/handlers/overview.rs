@@ -483,7 +483,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_member_that_does_not_answer_delays_no_other() {
+    async fn unresponsive_member_does_not_delay_the_reports_of_others() {
         let local = handle();
         let others = Others { local: local.clone(), second_lives: Arc::default() };
         let overview = Overview::new(local, Arc::new(others));
@@ -536,7 +536,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn events_and_outage_survive_a_restart() {
+    async fn overview_keeps_the_events_and_the_outage_of_a_restarted_peer() {
         let report = |times: &[u64]| {
             let event = |&at_ms| TimelineEvent { at_ms, term: Term(1), text: String::new() };
             MemberReport { events: times.iter().map(event).collect(), ..handle().report() }
@@ -572,7 +572,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn dead_member_is_shown_as_silent_within_a_second() {
-        /// Two timers that expire together fire in random order, so the test is repeated.
+        /// The number of repetitions, needed because simultaneous timers fire in random order.
         const DEATHS: usize = 16;
         let (local, second_lives) = (handle(), Arc::new(AtomicBool::new(true)));
         let others = Others { local: local.clone(), second_lives: Arc::clone(&second_lives) };

@@ -46,9 +46,9 @@ const RESERVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// shorter than [`RESERVE_TIMEOUT`], so the memory is freed before waiting responses time out.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long a response may keep its memory and history without progress while its connection is
-/// still delivering other bytes. Those bytes may be buffered parts of the same response, or the
-/// client may have abandoned this call and be reading others.
+/// How long a stalled response may keep its memory and pin history if its connection is still
+/// delivering bytes. The limit is long, because those bytes may be buffered parts of this response.
+/// It is finite, because the client may be reading only other calls.
 pub(crate) const STALL_MAX: Duration = Duration::from_mins(10);
 
 /// The interval between checks for stalled responses.
@@ -197,8 +197,8 @@ impl ResponseMemory {
         let take = |budget: &Budget| budget.of(size).acquire_many_owned(permits(bytes));
         let (of_connection, of_total) = (take(&connection), take(&self.shared.total));
         let both = async {
-            // Acquire the connection's budget first, so that a response holds none of the total
-            // budget while it waits behind its own connection.
+            // Acquire the connection's budget first. A response that waits for earlier responses on
+            // its connection then holds none of the total budget.
             let of_connection = of_connection.await;
             (of_connection, of_total.await)
         };

@@ -14,11 +14,12 @@ use super::{Caller, passwords};
 /// turned on.
 const SECRET_BYTES: usize = 32;
 
-/// Maximum number of login attempts while the user keeps changing concurrently.
+/// Maximum number of attempts of one login. A login starts over if the password or the token secret
+/// changes while the password is being verified.
 const LOGIN_TRIES: usize = 8;
 
-/// A login for an unknown user with a longer name fails at once instead of being queued. Thousands
-/// of logins may be queued, and each keeps its name in memory.
+/// The longest name of an unknown user whose login is queued. With a longer name the login fails at
+/// once, because thousands of logins may be queued, and each keeps its name in memory.
 const WAITING_NAME_BYTES_MAX: usize = 1024;
 
 /// A password as the client sent it.

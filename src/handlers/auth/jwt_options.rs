@@ -22,10 +22,10 @@ pub struct JwtOptions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JwtError {
     /// The algorithm is unknown.
-    #[error("sign-method is neither EdDSA nor one of RS, PS, ES, HS with 256, 384, 512")]
+    #[error("unknown sign-method; use EdDSA, or RS, PS, ES or HS followed by 256, 384 or 512")]
     Method,
     /// A key is missing.
-    #[error("a key is missing or empty: priv-key for HS, else pub-key, priv-key or both")]
+    #[error("a key is missing or empty: HS methods need priv-key; others need pub-key or priv-key")]
     NoKey,
     /// A key does not fit the algorithm.
     #[error("{0} has the wrong key type or curve for this sign-method")]

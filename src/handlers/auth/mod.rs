@@ -93,7 +93,7 @@ impl Caller {
 
 /// The auth revision at which a read was authorized.
 #[derive(Clone, Copy, Debug)]
-#[must_use = "permissions may change while something is read"]
+#[must_use = "call `ensure_still_permitted` after the read: permissions may change during it"]
 pub struct ReadPermit {
     /// None if authentication was off.
     revision: Option<u64>,
@@ -168,8 +168,8 @@ impl Server {
         };
         let before = self.handle.auth().revision();
         let revision = match self.principal(caller, check).await? {
-            // Take the later revision: some kinds of access accept an identity from an older auth
-            // revision.
+            // Use the store's auth revision if it is newer than the identity's. Some kinds of
+            // access accept an older identity, whose permit would otherwise be stale at once.
             Principal::Client(identity) if identity.revision > 0 => {
                 Some(identity.revision).max(before)
             }
@@ -260,7 +260,7 @@ impl Server {
         if let Ok(principal) = identify().await {
             return Ok(principal);
         }
-        // This member may lag and not know the permission yet.
+        // Catch up before rejecting: this member may lag and not know the permission yet.
         self.handle.read_index().await?;
         identify().await
     }

@@ -86,7 +86,7 @@ impl Passwords {
             }
         });
         self.queue(client, work);
-        // This fails if the job was evicted from the queue.
+        // Receiving fails if the job was evicted from the full queue.
         result.await.map_err(|_| Error::TooManyPasswords)
     }
 

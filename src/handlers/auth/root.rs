@@ -33,7 +33,7 @@ impl Server {
         while self.handle.read_store(is_new).await {
             match self.enable_with_root(&password).await {
                 Ok(()) => break,
-                Err(error) => debug!(?error, "authentication is not on yet"),
+                Err(error) => debug!(?error, "could not turn authentication on yet; retrying"),
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
@@ -82,7 +82,8 @@ impl Server {
     }
 }
 
-/// Whether the store contains only the setup steps for authentication.
+/// Whether the cluster is unused: it has no key history and no leases, authentication is off, and
+/// at most the root user and role have been set up.
 fn is_new(store: &Store) -> bool {
     let auth = store.auth();
     let is_empty = store.revision() == 1 && store.lease_count() == 0;

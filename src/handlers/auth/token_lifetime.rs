@@ -24,8 +24,9 @@ pub(super) struct Renewals {
 }
 
 impl Renewals {
-    /// Extends a token's life to at least `ttl_ms` from now. `until_ms` is the expiry time that it
-    /// was issued with. Returns false if the token has already expired.
+    /// Extends a token's life to at least `ttl_ms` from now, unless the table has no room for the
+    /// token. `until_ms` is the expiry time that it was issued with. Returns false if the token has
+    /// already expired.
     pub(super) fn renew(
         &mut self,
         token: Signature,
@@ -38,7 +39,7 @@ impl Renewals {
         if now_ms >= known_ms.unwrap_or(0).max(until_ms) {
             return false;
         }
-        // A renewal never ends before the token's original expiry, which applies after an eviction.
+        // Never set the expiry earlier than the one that the token was issued with.
         let renewed_ms = now_ms.saturating_add(ttl_ms).max(until_ms);
         if known_ms == Some(renewed_ms) {
             // The expiry is unchanged. This is common: a busy client uses its token many times per

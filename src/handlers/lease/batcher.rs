@@ -220,8 +220,8 @@ async fn call_leader(shared: &Shared, requests: Vec<LeaseRequest>) -> Times {
     }
     let calls = shared.calls.as_ref().ok_or(RequestError::NotLeader)?;
     let mut statuses = handle.watch_status();
-    // Confirm the term only if this member is ready. Otherwise it may have lost its disk, and
-    // forgotten a later term.
+    // Confirm the leader's term only if this member is ready. A member that is not ready may have
+    // lost its disk, and forgotten a later term.
     let call = if status.ready {
         calls.lease_times_in(status.term, leader, requests)
     } else {

@@ -28,7 +28,8 @@ const ID_TRIES: usize = 8;
 /// The response memory reserved for each lease in a lease list, including its encoded form.
 const LISTED_LEASE_BYTES: u64 = 64;
 
-/// A step stops reading a lease's keys after this many bytes: a key may be as long as a request.
+/// The number of key bytes after which one step of reading a lease's keys ends. Limiting the number
+/// of keys is not enough, because a single key may be as long as a request.
 const STEP_BYTES: usize = 64 << 10;
 
 /// The minimum TTL of a lease in seconds. It equals etcd's minimum at the default election timeout.

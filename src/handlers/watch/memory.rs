@@ -16,7 +16,8 @@ use crate::handlers::per_connection::PerConnection;
 use crate::kv::KeySet;
 use crate::net::budget::{self, FairBudget};
 
-/// The cap on the part of the queued-events budget that is open to all connections.
+/// The most memory for queued events that connections may use first come, first served. Beyond
+/// that, each connection is limited to its share of a reserve.
 const WAITING_COMMON_BYTES: usize = 128 << 20;
 
 /// The memory of a watch without its keys. Half is for the watch and its entries in the maps of its

@@ -132,8 +132,8 @@ impl Kinds {
 }
 
 impl Server {
-    /// Creates a watch in `stream`, if `caller` may read its keys. The outcome is the next response
-    /// of `stream`.
+    /// Creates a watch in `stream`, if `caller` may read its keys. The outcome is queued as a
+    /// response of `stream`.
     pub async fn create_watch(
         &self,
         caller: &Caller,
@@ -165,7 +165,7 @@ pub enum WatchResponse {
         /// to this revision.
         revision: i64,
     },
-    /// A request to create a watch was invalid.
+    /// A watch was not created, because the request was invalid or watch memory is exhausted.
     Rejected {
         /// The revision just before the requested start, capped at the store's revision.
         revision: i64,

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn catch_up_step_reads_twice_the_writes_up_to_a_full_step() {
+    fn catch_up_step_reads_at_least_twice_as_many_revisions_as_are_written() {
         const FULL: usize = 1024;
         for written in 1..=512 {
             let (mut pace, mut revision) = (Pace::default(), 1_000_000);

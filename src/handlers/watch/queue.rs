@@ -20,7 +20,7 @@ const RESERVED_STEP_BYTES: usize = 64 << 10;
 /// The size of a response without events.
 const RESPONSE_BYTES: usize = 64;
 
-/// Consecutive responses of a watch are merged until they reach this size, that of an HTTP/2 frame.
+/// Consecutive responses of a watch are merged until they reach this size.
 const JOINED_BYTES: usize = 32 << 10;
 
 /// An empty queue keeps the capacity for this many items, which is about [`SMALL_BYTES`].
@@ -92,9 +92,9 @@ impl Queue {
         }
     }
 
-    /// Queues the events of one revision. The queue counts as full only for new events: a response
-    /// that shares the events of the preceding response may exceed its capacity. If the stream is
-    /// waiting, returns its waker, which the caller must wake.
+    /// Queues the events of one revision. A full queue still accepts a response that shares its
+    /// events with the last queued response. If the stream is waiting, returns its waker, which the
+    /// caller must wake.
     pub(super) fn push_events(
         &self,
         response: WatchResponse,
@@ -164,7 +164,7 @@ impl Queue {
         }
         let before = state.waker.replace(cx.waker().clone());
         drop(state);
-        // Drop the old waker outside the lock: it may be the last reference to a task, and free it.
+        // Drop the old waker outside the lock, because dropping it may free a whole task.
         drop(before);
         Poll::Pending
     }
@@ -278,8 +278,8 @@ fn shares_events(response: &WatchResponse, adjacent: Option<&Item>) -> bool {
     Arc::ptr_eq(events, others)
 }
 
-/// The size that a response adds to the queue next to `adjacent`, and frees when it is removed.
-/// Shared events count once.
+/// The number of events and bytes that `response` adds to the queue. Its events are not counted if
+/// it shares them with the `adjacent` item.
 fn size_beside(response: &WatchResponse, adjacent: Option<&Item>) -> (usize, usize) {
     if shares_events(response, adjacent) { (0, RESPONSE_BYTES) } else { size(response) }
 }

@@ -3,12 +3,12 @@
 
 use crate::kv::{KeySet, SparseChanges, Store};
 
-/// The budget of an index search: this many index entries for each change that a scan step may
-/// read.
+/// Limits the cost of an index search: it may visit this many times more index entries than one
+/// scan step reads changes.
 const VISITS_PER_CHANGE: usize = 16;
 
-/// After a failed index search, this many steps scan before the next attempt. This amortises the
-/// cost of failed searches.
+/// The number of steps for which a watch scans all changes after a failed index search, before it
+/// tries the index again. This amortises the cost of failed searches.
 const SCANS_AFTER_FAILURE: u8 = 128;
 
 /// One watch's backoff after failed index searches.

@@ -231,7 +231,8 @@ impl Synced {
         let (index, events_max) = (&self.index, source.limits.queue_events);
         let prev_kv = self.prev_kv > 0;
         let (mut read, mut events, mut matches) = (Vec::new(), 0, 0);
-        // Pins the events that are read here until they are delivered.
+        // Keep a copy of the reader, which pins the events against compaction until they are
+        // delivered.
         let begin = changes.clone();
         let outcome = source.handle.with_store(|store| {
             while read.len() < STEP_REVISIONS && events < STEP_EVENTS && matches < STEP_MATCHES {

@@ -541,7 +541,7 @@ async fn streams_end_when_apply_halts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn random_watches_miss_and_repeat_no_event() {
+async fn watches_started_during_writes_get_each_event_exactly_once() {
     const WRITES: i64 = 3000;
     let member = Arc::new(member());
     let writer = {
