@@ -10,7 +10,8 @@ use super::log;
 pub const CLEAN: u8 = 0;
 /// The result of `raft-node health` for a node that is not healthy.
 pub const UNHEALTHY: u8 = 1;
-/// `raft-node etcd --check` found that a real start would lose something or would have to wait.
+/// A command found something that needs the operator's attention. For example, `raft-node etcd
+/// --check` has concerns about a start, or an undo could not write some keys.
 pub(crate) const NEEDS_ATTENTION: u8 = 1;
 /// A port is in use, or its address is not on this machine yet. A later start may succeed, for
 /// example once the previous process has exited.

@@ -114,7 +114,7 @@ pub fn flush() {
     }
 }
 
-/// A function that takes whole lines.
+/// A log destination: a function that is called with one whole line at a time.
 pub(crate) type Sink = Box<dyn Fn(&[u8]) + Send + Sync>;
 
 /// Starts the thread `name`, which writes the audit log to `out`. Returns a non-blocking sink that
@@ -202,7 +202,7 @@ impl Buffer {
             LOG_LINES_LOST.inc_by(rest.split_inclusive(|byte| *byte == b'\n').count() as u64);
             let lost = LOG_LINES_LOST.get();
             if rest.is_empty() && lost > reported {
-                warn!(lines = lost - reported, "log lines were lost: they could not be written");
+                warn!(lines = lost - reported, "log lines were lost: an output was slow or failed");
                 reported = lost;
             }
         }
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn full_output_takes_a_partial_write() {
+    fn write_to_a_full_output_returns_the_number_of_bytes_that_fit() {
         let mut out = LimitedWriter { room: 7, taken: Vec::new() };
         assert_eq!(write_until_error(&mut out, b"one\ntwo\n"), 7);
         assert_eq!(write_until_error(&mut out, b"three\n"), 0);
