@@ -29,8 +29,8 @@ pub enum Stage {
 
 const COUNT: usize = Stage::Other as usize + 1;
 
-/// Maximum number of spans in a path, since some requests retry repeatedly. The last span lasts
-/// until the request ends.
+/// The maximum number of spans in a [`Path`], which bounds a request that keeps retrying. Once the
+/// limit is reached, the last span lasts until the request ends.
 const SPANS_MAX: usize = 64;
 
 tokio::task_local! {
@@ -182,7 +182,7 @@ pub fn received(bytes: usize) {
 }
 
 fn change(by: impl FnOnce(Stages) -> Stages) {
-    // An error means that this task has no request.
+    // Ignore the error, which means that this task is not serving a request.
     let _ = CURRENT.try_with(|current| current.set(by(current.get())));
 }
 
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn earlier_timestamp_adds_no_time() {
+    fn stage_change_with_an_earlier_timestamp_adds_no_time() {
         let start = Instant::now();
         let stages = Stages::begin(start + 5 * MS).entering(Stage::Apply, start);
         let ended = stages.entering(Stage::Other, start + 6 * MS);

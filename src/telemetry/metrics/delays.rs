@@ -5,8 +5,8 @@ use std::time::Duration;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 
-/// A read index that takes longer counts as slow. etcd uses the same threshold, at which it
-/// retries.
+/// The time above which a read index counts as slow. etcd retries a read index after this time, and
+/// counts it as slow too.
 const SLOW_READ_INDEX: Duration = Duration::from_millis(500);
 
 /// Counts slow or failed read indexes and late heartbeats. Clones share the counts.

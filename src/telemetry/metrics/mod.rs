@@ -53,7 +53,7 @@ pub use watches::WatchMetrics;
 /// lost before a node exists.
 pub static LOG_LINES_LOST: LazyLock<Counter> = LazyLock::new(Counter::default);
 
-/// A batch that takes longer to apply is a slow one, as in etcd.
+/// The time above which applying a batch counts as slow, as in etcd.
 const SLOW_APPLY: Duration = Duration::from_millis(100);
 
 /// The labels that are constant for the process.
@@ -107,7 +107,7 @@ impl Collector for Untyped {
     }
 }
 
-/// Sets a counter whose count is kept elsewhere.
+/// Sets `counter` to a `count` that another component maintains.
 pub fn mirror(counter: &Counter, count: u64) {
     counter.inner().store(count, Ordering::Relaxed);
 }
@@ -141,7 +141,7 @@ pub struct PortMetrics {
     pub refused: Counter,
     /// Connections refused by the limit per address.
     pub refused_per_address: Counter,
-    /// Connections closed because their client timed out.
+    /// Connections closed because their client exceeded a time limit.
     pub timed_out: Counter,
     /// Connections closed for abusive headers.
     pub headers_refused: Counter,
@@ -197,7 +197,7 @@ pub struct Metrics {
     pub(crate) delays: DelayMetrics,
     /// The traffic with each peer, as of the scrape.
     pub peer_traffic: Arc<Peers>,
-    /// Watches; as of the scrape.
+    /// The watch metrics, updated at each scrape.
     pub watches: WatchMetrics,
     /// The store's operation counts, as of the scrape.
     pub store: StoreMetrics,
@@ -209,7 +209,7 @@ pub struct Metrics {
     pub archive: ArchiveMetrics,
     /// Traces of requests.
     pub traces: TraceMetrics,
-    /// Alarms and certificates; as of the scrape.
+    /// The metrics of alarms, certificates and replica lag, updated at each scrape.
     pub conditions: ConditionMetrics,
     /// 1 while a leader is known.
     pub has_leader: Gauge,

@@ -203,7 +203,8 @@ impl RpcCall {
         self.began
     }
 
-    /// Ends the call with this status code, and returns its duration. Only the first end counts.
+    /// Ends the call with this status code, and returns its duration. Ending a call again does not
+    /// change the metrics.
     pub fn end(&mut self, code: usize) -> Duration {
         let took = self.began.elapsed();
         if std::mem::replace(&mut self.ended, true) {

@@ -17,7 +17,7 @@ pub struct WatchMetrics {
     pub behind: Gauge,
     /// Events handed to watches.
     pub events: Counter,
-    /// Watches that were refused, since all watches take too much memory.
+    /// Watches that were refused because watch memory was exhausted.
     pub refused: Counter,
 }
 

@@ -16,7 +16,8 @@ use crate::telemetry::metrics::TraceMetrics;
 use super::spans::{self, MemberTimes, Reporter};
 use super::{Job, Traced, Tracer};
 
-/// The batching delay. It also lets the other members apply the entries.
+/// How long traces are collected for one batch. The delay also gives the other members time to
+/// apply the traced entries.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum number of calls per batch: well below a collector's message limit of 4 MiB.
