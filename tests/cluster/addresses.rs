@@ -107,8 +107,8 @@ async fn an_operator_overrides_addresses_from_the_environment() {
     cluster.caught_up(moved, lead.id).await;
 }
 
-/// Neither a machine with an empty directory nor a caller of `NodeRegistration` replaces a healthy
-/// member.
+/// The id of a healthy member is claimed twice: by a machine with an empty directory, and through
+/// `NodeRegistration`. Neither claim may replace that member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn join_with_used_id_is_refused_and_changes_no_address() {
     let mut cluster = Cluster::start(Options::default().patient()).await;
@@ -117,7 +117,7 @@ async fn join_with_used_id_is_refused_and_changes_no_address() {
     let client = cluster.client(lead.id).clone();
     let before = peer_urls(&client, taken).await;
 
-    // A separate machine, configured with a used id by mistake.
+    // Start a separate machine that is configured with a used id by mistake.
     cluster.join(9, &[lead.id], &[("RAFT_NODE_ID", &taken.to_string())]);
     let status = cluster.member(9).exit(Duration::from_secs(20)).await;
     let log = cluster.member(9).log();

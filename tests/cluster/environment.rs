@@ -215,7 +215,7 @@ fn local_cluster_prints_help_and_refuses_unknown_flags() {
 
 #[test]
 fn local_cluster_reports_port_in_use_in_one_line() {
-    // Occupy the port. If the bind fails, another process occupies it, which serves as well.
+    // Occupy the port. Ignore a failed bind, which means that the port is occupied already.
     let _taken = TcpListener::bind("127.0.0.1:5001");
     let output = Command::new(env!("CARGO_BIN_EXE_local_cluster"))
         .env_clear()

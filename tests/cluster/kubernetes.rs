@@ -130,8 +130,8 @@ impl ApiServer {
         self.member.timely(self.member.kv().txn(request)).await
     }
 
-    /// Applies `change` if the object was last modified at `previous` (0: it does not exist).
-    /// Otherwise reads the object, except for a creation.
+    /// Applies `change` if the object was last modified at revision `previous`, where 0 means that
+    /// it must not exist. On a conflict, the transaction reads the object, unless `previous` is 0.
     async fn change(&self, key: &str, previous: i64, change: Op) -> Result<(), Status> {
         let failure = if previous == 0 { vec![] } else { vec![op(Op::RequestRange(get(key)))] };
         let unchanged = equal(key, CompareTarget::Mod, TargetUnion::ModRevision(previous));
@@ -328,7 +328,7 @@ impl ApiServer {
                 let Ok(Some(response)) = response else { break };
                 if !response.events.is_empty() {
                     let progress = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
-                    // One pending progress request is enough.
+                    // Ignore a full channel: one pending progress request is enough.
                     _ = requests.try_send(pb::WatchRequest { request_union: Some(progress) });
                 }
                 if !cache.take(response) {

@@ -13,7 +13,8 @@ use tokio::time::timeout;
 
 const KEY: &str = r#"{"key":"YQ=="}"#;
 const LONG: &str = "--duration-ms=600000";
-/// Tolerates the findings that a busy host can cause with a recovery timeout of one second.
+/// A lab flag that tolerates the findings which a busy host can cause, given these tests' short
+/// recovery timeout of one second.
 pub const LENIENT: &str = "--tolerate=stalled,work-stopped,never-recovered";
 
 async fn post(endpoint: &str, path: &str, body: &str) -> Result<String, String> {
@@ -64,7 +65,7 @@ async fn leader_faults_cause_an_election_and_lose_no_data() {
 }
 
 #[tokio::test]
-async fn lose_reply_compact_and_withhold_keep_alives_take_effect() {
+async fn lab_faults_can_lose_replies_compact_history_and_withhold_keep_alives() {
     let lab = Lab::start(&[]).await;
     let endpoint = &lab.endpoints[0];
     lab.order(&format!("fault lose-reply {LONG}")).expect("a fault");
@@ -261,7 +262,7 @@ fn faults_start_only_after_the_ready_probe_passes() {
 }
 
 #[test]
-fn application_that_stays_unready_fails_and_is_reduced_to_one_fault() {
+fn unready_application_fails_and_its_scenario_is_reduced_to_one_fault() {
     // The probe passes only once after each start of the application.
     let ready = "--ready=test -e started && rm started";
     let options = [LENIENT, ready, "--reduce", "--scenario=reset,reset"];

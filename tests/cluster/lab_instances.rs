@@ -28,7 +28,8 @@ fn kill_instance_also_kills_its_daemon_and_restarts_the_instance() {
     let script = format!(
         "echo $LAB_INSTANCE >> starts; (setsid sleep 600 & echo $! >> daemons$LAB_INSTANCE); {WORK}"
     );
-    // `runs` checks the command line, which is empty for a zombie, so a zombie counts as dead.
+    // The shell function `runs` checks a process's command line. That is empty for a zombie, which
+    // therefore counts as dead.
     let verify = "--verify=runs() { grep -q sleep /proc/$(head -n 1 $1)/cmdline; }; \
                   test $(sort starts | tr -d '\\n') = 1222 && runs daemons1 && ! runs daemons2";
     let scenario = "--scenario=kill-instance:2:1s,cold-start:2:2s";
@@ -66,14 +67,14 @@ async fn probe_reaches_the_cluster_despite_the_faults_of_clients() {
 }
 
 #[test]
-fn faults_of_instances_need_instances_that_exist() {
+fn lab_refuses_faults_of_missing_instances_and_names_a_failed_instance() {
     judged(&["--scenario=cut-off"], "put", 75, "need --instances");
     judged(&["--instances=2", "--scenario=cut-off:3"], "put", 75, "and no instance 3");
     judged(&["--instances=2"], "put; test $LAB_INSTANCE = 1", 1, "instance 2 ended with exit");
 }
 
 #[test]
-fn leads_url_must_differ_between_instances() {
+fn lab_refuses_a_leader_probe_url_that_is_the_same_for_all_instances() {
     let dir = TempDir::new().expect("a temporary directory");
     let words = ["run", "--instances=2", "--leads=http://127.0.0.1:1/", "--", "true"];
     let output = lab::command(dir.path()).args(words).output().expect("raft-drill is built");

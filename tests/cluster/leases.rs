@@ -6,7 +6,7 @@ use raft_node::proto::v3lockpb::LockRequest;
 use raft_node::proto::v3lockpb::lock_client::LockClient;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lock_of_expired_holder_skips_expired_waiter() {
+async fn lock_passes_to_a_live_waiter_after_the_holder_and_another_waiter_expire() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.settled().await;
     let [holds, waits, dies] = [1, 2, 3].map(|id| cluster.client(id).clone());

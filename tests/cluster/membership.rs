@@ -56,8 +56,8 @@ pub async fn two_replaced() -> Cluster {
     cluster
 }
 
-/// The removed members are a majority of `RAFT_PEERS`, and only member 1 in that list knows of
-/// their removal.
+/// The removed members 2 and 3 are a majority of their `RAFT_PEERS`, so they could form a cluster.
+/// Member 1, the only other entry in that list, must notify them of their removal first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removed_members_with_empty_directories_form_no_cluster_of_their_own() {
     let mut cluster = two_replaced().await;
@@ -82,7 +82,8 @@ async fn removed_members_with_empty_directories_form_no_cluster_of_their_own() {
     }
 }
 
-/// A learner requests no votes, so it cannot learn of its removal from a vote response.
+/// The learner is removed while it is down. It must still find out after its restart, although it
+/// requests no votes and so gets no vote response that reports the removal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn learner_is_not_promoted_and_exits_when_removed() {
     let mut cluster = Cluster::start(Options::default()).await;

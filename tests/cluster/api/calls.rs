@@ -32,8 +32,8 @@ impl Connection {
     pub async fn open(addr: &str) -> Self {
         let stream = TcpStream::connect(addr).await.expect("connect");
         stream.set_nodelay(true).expect("a socket");
-        // By default h2 closes a connection after a thousand responses to cancelled calls. Here
-        // only the member may close it.
+        // Lift the h2 client's limits, so that only the member can close the connection. By
+        // default, h2 closes it after a thousand responses to cancelled calls.
         let mut builder = h2::client::Builder::new();
         builder.initial_connection_window_size(1 << 30);
         builder.data_frame_budget(usize::MAX >> 1).max_local_error_reset_streams(None);
@@ -66,7 +66,7 @@ impl Connection {
     async fn call(&self, head: Request<()>, message: Bytes) -> Result<HeaderMap, h2::Error> {
         let mut requests = self.0.clone().ready().await?;
         let (answer, mut body) = requests.send_request(head, false)?;
-        // Fails if the member has already responded, which is a valid outcome.
+        // Ignore a send error, which occurs if the member has already responded.
         let _ = body.send_data(message, true);
         let answer = answer.await?;
         let head = answer.headers().clone();
@@ -229,8 +229,8 @@ async fn answered(connection: &mut TcpStream, stream: u32) -> Vec<u8> {
     }
 }
 
-/// Go clients up to 3.5.0 send an invalid `:authority`. So does gRPC's C core if it is given a list
-/// of addresses.
+/// An invalid `:authority` header must be accepted, because real clients send one: Go clients up to
+/// 3.5.0, and gRPC's C core if it is given a list of addresses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_authority_is_served_on_both_ports() {
     const HEADERS: u8 = 1;
@@ -254,7 +254,8 @@ async fn any_authority_is_served_on_both_ports() {
             for (block, stream) in [fields.concat(), again].into_iter().zip(&mut streams) {
                 let frames = [
                     frame(HEADERS, 4, stream, &block),
-                    // By default, h2 would close the connection at the 101st empty DATA frame.
+                    // Send empty DATA frames too. The member must tolerate more than h2's default
+                    // limit of 100 per connection.
                     frame(DATA, 0, stream, &[]).repeat(20),
                     frame(DATA, 1, stream, &framed(&())),
                 ];

@@ -16,7 +16,7 @@ async fn time_until_closed(addr: &str, opening: &[u8]) -> Duration {
     let mut stream = TcpStream::connect(addr).await.expect("connect");
     stream.write_all(opening).await.expect("send");
     let mut rest = Vec::new();
-    // An error also counts as a close.
+    // Ignore a read error, which also means that the connection was closed.
     let ended = tokio::time::timeout(Duration::from_mins(2), stream.read_to_end(&mut rest));
     drop(ended.await.expect("closed in time"));
     start.elapsed()
@@ -39,7 +39,7 @@ async fn without_body(addr: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stalled_request_times_out_but_idle_stream_stays() {
+async fn stalled_request_times_out_but_idle_connection_stays_open() {
     let mut cluster = Cluster::start(Options::single()).await;
     let clients = cluster.member(1).client_addr.clone();
     let peers = cluster.member(1).peer_addr.clone();

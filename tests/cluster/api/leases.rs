@@ -34,7 +34,7 @@ async fn leases_are_listed_by_expiry() {
     }
 }
 
-/// Go's client sends all keep-alives that are due at once, each in a frame of its own.
+/// Imitates etcd's Go client, which sends all due keep-alives at once, each in its own frame.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fifty_thousand_leases_of_one_client_survive_a_failover() {
     const TTL_S: i64 = 600;

@@ -228,7 +228,8 @@ async fn node_registration_refuses_votes_while_there_is_a_leader() {
     let lead = cluster.settled().await;
     for id in cluster.ids() {
         let client = cluster.client(id).clone();
-        // A live leader, a non-empty log, a stale term, a non-member: each alone causes a refusal.
+        // Every vote must be refused. Each of these reasons suffices: the leader is alive, the
+        // voter's log is not empty, the term is stale, or the candidate is not a member.
         for (candidate, term) in [("2", i32::MAX), ("2", 0), ("9", i32::MAX), ("me", 1)] {
             let args = RequestVoteArgs { candidate_id: candidate.to_owned(), candidate_term: term };
             let reply = client.timely(client.registration().request_vote(args)).await;

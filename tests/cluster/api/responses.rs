@@ -37,7 +37,7 @@ async fn large_txn_response_uses_no_memory_on_other_members() {
     drop(answer);
     for (id, before) in ids.iter().zip(&before).skip(1) {
         cluster.caught_up(*id, 1).await;
-        // The kernel counts pages in per-thread batches, so a peak may read lower than before.
+        // Saturate, because the reported peak may fall: the kernel counts pages in batches.
         let grown = cluster.member(*id).memory_peak_bytes().saturating_sub(*before);
         assert!(grown < 64 * MIB, "member {id} grew by {grown} bytes for member 1's response");
     }

@@ -24,7 +24,7 @@ async fn idle_connections_neither_block_clients_nor_crash_member() {
     let newcomer = Client::new(lead.id, &addr, &peer_addr);
     newcomer.put("k", "v").await.expect("a new client is served");
     assert_eq!(get(&addr, "/livez").await.status, 200);
-    // Write more than the first log segment holds (4 MiB), so that the member must open a new file.
+    // Write more than the first log segment holds, so that the member must open a new file.
     for _ in 0..10 {
         newcomer.put("large", vec![b'x'; 1 << 20]).await.expect("a large write");
     }
@@ -45,7 +45,8 @@ async fn idle_connections_neither_block_clients_nor_crash_member() {
     }
 }
 
-/// Shells and service managers set a low soft limit, for programs that cannot handle more.
+/// A member must raise its soft limit of file descriptors, which shells and service managers set
+/// low by default.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_raises_descriptor_limit_to_hard_limit() {
     const SOFT_LIMIT: u64 = 64;

@@ -86,8 +86,8 @@ async fn writes_are_refused_before_memory_runs_out() {
     assert_within_limit(&mut cluster);
 }
 
-/// A backup at a follower keeps compacted versions in memory. The leader frees them, so its quota
-/// does not protect the follower.
+/// A slow backup pins compacted versions in a follower's memory. The follower must limit them
+/// itself: the leader has freed these versions, so the quota does not stop further writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_backup_is_aborted_only_when_its_old_versions_fill_the_memory() {
     let options = Options::default().patient().env("RAFT_MEMORY_LIMIT_BYTES", "128Mi");
@@ -138,7 +138,8 @@ async fn data_beyond_a_lowered_limit_are_reported_with_their_sizes() {
     cluster.member(1).logged("alarm NOSPACE").await;
 }
 
-/// A copy of the permissions for each user would take 48 MB.
+/// Memory must grow by less than 16 MiB. Copying the role's permissions for each user would take 48
+/// MB.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_of_one_role_share_its_permissions() {
     let (mut cluster, _) = with_users(Options::single()).await;

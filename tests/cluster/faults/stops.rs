@@ -25,7 +25,8 @@ async fn all_members_stop_together_and_come_back() {
     traffic.stop().await.judge(&mut cluster).await;
 }
 
-/// A lookup at an unresponsive name server blocks a thread that cannot be interrupted.
+/// A member must exit even while a DNS lookup hangs, although the lookup's thread cannot be
+/// interrupted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stop_does_not_wait_for_dns_lookups() {
     let root = tempfile::tempdir().expect("a directory");

@@ -309,8 +309,8 @@ async fn interrupted_import_is_repeated_but_finished_import_is_not() {
     host.client().surely_put("key", "of etcd").await;
     host.stop(Signal::TERM).await;
 
-    // Simulate an interruption: make the import's last step fail, then delete all its files but the
-    // first.
+    // Simulate an interruption: make the import's last step fail, then delete all its files except
+    // `imported`, which it writes first.
     let obstacle = host.data_dir.join("raft-node.imported.tmp");
     fs::create_dir(&obstacle).expect("create");
     host.start_migrated();

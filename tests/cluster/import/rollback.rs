@@ -276,8 +276,8 @@ async fn assert_is_root(host: &Host, name: &str) {
     user.client.kv().range(user.request(all)).await.expect("the user may read every key");
 }
 
-/// The commit index reaches the disk only with the next entry. So the rollback must pass the last
-/// change to etcd as a log entry.
+/// A rollback must keep the last change, although no member has recorded it as committed: the
+/// commit index reaches the disk only with the next entry. etcd gets that change as a log entry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
 async fn last_change_of_users_or_members_reaches_etcd() {
@@ -296,7 +296,7 @@ async fn last_change_of_users_or_members_reaches_etcd() {
         pb::AuthUserAddRequest { name: "new".into(), password: "new".into(), ..<_>::default() };
     let mut auth = AuthClient::new(root.client.channel());
     auth.user_add(root.request(add)).await.expect("add a user");
-    // This second entry makes every member persist that the new user and password are committed.
+    // Write a second entry, so that every member persists a commit index that covers the new user.
     let grant = pb::AuthUserGrantRoleRequest { user: "new".into(), role: "root".into() };
     auth.user_grant_role(root.request(grant)).await.expect("grant a role");
     for host in &deployment.hosts {

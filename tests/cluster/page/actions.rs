@@ -10,7 +10,7 @@ use super::{call, enable_users};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn default_cluster_offers_every_action() {
+async fn console_offers_every_action_without_authentication() {
     let browser = Browser::start().await;
     let mut cluster = Cluster::start(Options::default().patient()).await;
     let first = cluster.settled().await;

@@ -52,7 +52,7 @@ async fn full_store_is_traced_to_its_prefix_and_alarms_are_cleared() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn diverged_member_is_named() {
+async fn advice_names_a_member_whose_data_has_diverged() {
     let (browser, mut cluster) = tokio::join!(Browser::start(), diverged());
     restart_with_hash_checks(&mut cluster);
     cluster.member(2).logged("differs from the majority").await;
@@ -61,7 +61,7 @@ async fn diverged_member_is_named() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn fenced_member_is_named_until_it_is_rebuilt() {
+async fn advice_names_a_fenced_member_until_it_is_rebuilt() {
     let (browser, mut cluster, _) = start(Options::default()).await;
     cluster.client(3).surely_put("key", "value").await;
     let file = backup(&cluster).await;
@@ -138,7 +138,7 @@ async fn advice_covers_certificate_backups_and_slow_disk_of_another_member() {
 /// The small disk keeps member 3 from catching up, so the test has time to observe each state.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver, and root to mount a tmpfs"]
-async fn small_disk_fills_and_its_member_lags_and_is_rebuilt() {
+async fn advice_reports_a_filling_disk_then_the_members_lag_and_rebuild() {
     let browser = Browser::start().await;
     let mut cluster = Cluster::prepare(Options::default()).await;
     let mount = Mount::tmpfs(cluster.root().join("disk"), "24m");

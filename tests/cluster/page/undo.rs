@@ -141,7 +141,7 @@ async fn undo_uses_the_edited_revision_and_does_not_restore_a_released_lock() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn held_lock_is_deleted_only_on_request() {
+async fn undo_deletes_a_held_lock_only_if_leased_keys_are_included() {
     let (browser, cluster, addr) = single().await;
     let client = cluster.client(1);
     for value in ["good", "bad"] {

@@ -136,7 +136,7 @@ async fn an_emptied_majority_stops_until_the_operator_chooses() {
     }
     let inspected = cluster.member(1).command().arg("inspect").output().expect("run inspect");
     assert!(String::from_utf8_lossy(&inspected.stdout).contains("fenced         superseded"));
-    // Choose the newer history by deleting its fences, as the logged message advises.
+    // Keep the history of members 1 and 2 by deleting their fence files, as their logs advise.
     for id in [1, 2] {
         fs::remove_file(cluster.member(id).data_dir.join("fence")).expect("remove the fence");
         cluster.restart(id);
@@ -148,7 +148,8 @@ async fn an_emptied_majority_stops_until_the_operator_chooses() {
     assert_eq!(cluster.client(3).sure_value("new").await, Some(b"data".to_vec()));
 }
 
-/// This order of starts occurs in Kubernetes if DNS resolves the pod with the data last.
+/// Two emptied members form a cluster before the member with the data starts. In Kubernetes, this
+/// happens if DNS resolves the pod with the data last.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unused_cluster_waits_for_the_member_with_the_data_even_after_restarts() {
     let mut cluster = emptied_without_the_third(Options::default()).await;
@@ -170,7 +171,7 @@ async fn an_unused_cluster_waits_for_the_member_with_the_data_even_after_restart
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cluster_restored_again_by_a_leftover_setting_is_fenced_by_later_data() {
+async fn accidental_second_restore_is_fenced_when_a_member_with_newer_data_returns() {
     let source = Cluster::start(Options::single()).await;
     source.client(1).surely_put("base", "v").await;
     let options = Options::default().env("RAFT_RESTORE", backup(&source).await);
@@ -296,7 +297,7 @@ async fn member_whose_committed_entries_conflict_is_fenced_and_keeps_its_data() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clone_is_refused_and_both_sides_log_it() {
+async fn clone_of_a_running_member_is_fenced_and_both_processes_log_it() {
     let mut cluster = Cluster::start(Options::default()).await;
     let volume = snapshot(&mut cluster, 2);
     let root = tempfile::tempdir().expect("a directory");

@@ -21,8 +21,8 @@ async fn cluster_with_token(token: &str) -> Cluster {
 async fn cluster_with_another_token_gets_no_join_request() {
     let (mut blue, mut green) =
         tokio::join!(cluster_with_token("blue"), cluster_with_token("green"));
-    // A member with the default token may join green. Its own settings then do not show green's
-    // token, yet a blue member must not join through it.
+    // Add a member with the default token to the green cluster, which is allowed. A blue member
+    // must not join through it, although its settings do not contain green's token.
     green.join(2, &[1], &[("RAFT_CLUSTER_TOKEN", "raft")]);
     green.voters(&[1, 2], 1).await;
     let mistyped = green.member(2).peer_addr.clone();

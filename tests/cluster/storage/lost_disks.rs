@@ -17,8 +17,8 @@ use tokio::net::TcpStream;
 
 use crate::membership::two_replaced;
 
-/// The emptied member starts while its peers are down, so it already has client connections when
-/// they refuse it and it must restart.
+/// The emptied member starts while its peers are down, and accepts a client connection. When the
+/// peers return and refuse the member, it must restart without waiting for that connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn emptied_member_restarts_without_waiting_for_open_connections() {
     let mut cluster = Cluster::start(Options::default()).await;
@@ -43,12 +43,13 @@ async fn emptied_member_restarts_without_waiting_for_open_connections() {
     }
     is_voter_again(&mut cluster, id).await;
     let mut answer = Vec::new();
-    // An error also counts as a close.
+    // A read error also means that the connection was closed.
     let read = tokio::time::timeout(TIMEOUT, request.read_to_end(&mut answer)).await;
     assert!(read.is_ok() && answer.is_empty(), "not closed at once: {}", answer.escape_ascii());
 }
 
-/// A member that joined knows the member list only from its log, which is empty after a disk loss.
+/// A member that joined later must rejoin without a member list. It had that list only in its log,
+/// which was lost with its disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn joined_member_rejoins_despite_restart_during_rejoin() {
     // Long timeouts leave time for the restart: the peers refuse the emptied member for some
@@ -134,8 +135,8 @@ async fn a_directory_damaged_at_any_byte_is_rebuilt() {
     let mut cluster = Cluster::start(Options::default()).await;
     let traffic = Load::start(cluster.clients());
     let mut rebuilt = 0;
-    // Run extra rounds until there were four rebuilds: damage to a file that is only a hint causes
-    // none, and the number of files varies.
+    // Run at least 12 rounds, and continue until four rebuilds have happened. Some rounds cause no
+    // rebuild, because they damage a file that the member can do without.
     for round in 0..36 {
         if round >= 12 && rebuilt >= 4 {
             break;

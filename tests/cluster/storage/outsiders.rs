@@ -149,8 +149,8 @@ async fn two_rolled_back_followers_are_rebuilt() {
     }
 }
 
-/// The newest data must win although their member, which starts first, has the longest election
-/// timeout.
+/// Member 3 has the newest volume snapshot and starts first. Its data must survive, although its
+/// long election timeout lets the other members campaign earlier.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn volume_snapshots_of_all_members_keep_the_newest_data() {
     let mut cluster = Cluster::start(Options::default()).await;
@@ -244,8 +244,8 @@ async fn volume_snapshot_of_a_learner_keeps_its_data() {
     assert!(cluster.client(4).status().await.expect("the status").is_learner);
 }
 
-/// Both clusters have the same token and ids, so blue takes green's new member for a blue member
-/// that has lost its disk.
+/// A member of the new cluster, green, dials the existing cluster, blue, by mistake. Both have the
+/// same token and ids, so blue treats the caller as one of its own members with a lost disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_cluster_forms_after_a_mistyped_address_is_corrected() {
     let mut blue = Cluster::start(Options::default()).await;
@@ -271,7 +271,7 @@ async fn new_cluster_forms_after_a_mistyped_address_is_corrected() {
 
 /// The initial member's `RAFT_PEERS` lists no other member, so it needs `RAFT_JOIN`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn emptied_initial_member_finds_a_forced_member_that_joined_later() {
+async fn emptied_initial_member_rejoins_a_cluster_forced_by_a_later_member() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.join(2, &[1], &[]);
     cluster.voters(&[1, 2], 1).await;

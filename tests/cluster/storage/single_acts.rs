@@ -96,7 +96,7 @@ async fn auto_bump_exceeds_the_revisions_of_a_forced_cluster_and_an_earlier_rest
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_sides_report_the_restore_of_one_member() {
+async fn doctor_reports_a_second_cluster_after_only_one_member_is_restored() {
     let mut cluster = Cluster::start(Options::default()).await;
     write(&cluster, 1, "before").await;
     let file = backup(&cluster).await;

@@ -40,7 +40,7 @@ async fn a_member_far_behind_gets_a_snapshot() {
     harness::load::same_data(&cluster, &cluster.ids()).await;
 }
 
-/// The old data and the snapshot together exceed the quota.
+/// The member must discard its old data to load the snapshot: together they exceed its quota.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_without_room_for_two_states_loads_the_snapshot_in_place() {
     let options = Options::default().patient().env("RAFT_QUOTA_BYTES", "16777216");

@@ -95,7 +95,7 @@ impl Directory {
             let Payload::Command(proposal) = payload else { continue };
             let at = LogPosition { term: id.term.0, index: id.index.0 };
             let proposed = Envelope::decode(&proposal.data).expect("it is understood");
-            // A command that the state machine rejects still counts as applied.
+            // Ignore a rejection: a rejected command still counts as applied.
             let _ = machine.apply(at, proposed);
         }
     }

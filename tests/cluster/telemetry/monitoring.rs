@@ -59,7 +59,7 @@ async fn promtool_accepts_the_metrics() {
     let mut cluster = cluster().await;
     let lead = cluster.settled().await;
     cluster.client(lead.id).surely_put("k", "v").await;
-    // Some series exist only once a peer is lost.
+    // Kill a follower, because some series exist only once a peer is lost.
     cluster.kill(cluster.others(lead.id)[0]);
     cluster.client(lead.id).surely_put("k", "v").await;
     let path = cluster.root().join("metrics.txt");

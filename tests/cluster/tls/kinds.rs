@@ -186,7 +186,7 @@ async fn both_ports_and_dialler_verify_certificates_alike() {
                 }
                 Err(fault) => Err(fault.replace("certificate expired", "has expired")),
             };
-            // X.509 version 1 has no field for a host name.
+            // Version 1 certificates are refused as server certificates: they cannot name a host.
             let has_no_host = ["version-1", "pinned-v1"].contains(name);
             let verdict = if has_no_host { Refused("not valid for 127.0.0.1") } else { *verdict };
             verdict.assert(&format!("the server {name}, {list:?}"), dialled);

@@ -225,7 +225,7 @@ async fn stalled_tls_handshake_times_out() {
     // Send only a TLS record header and the first byte of the handshake message.
     stream.write_all(&[22, 3, 1, 1, 0, 1]).await.expect("send");
     let mut rest = Vec::new();
-    // An error also counts as a close.
+    // Ignore a read error, which also means that the connection was closed.
     let ended = tokio::time::timeout(Duration::from_secs(20), stream.read_to_end(&mut rest));
     drop(ended.await.expect("closed in time"));
 }

@@ -95,8 +95,8 @@ async fn undo_asks_first_and_skips_locks_and_keys_that_changed_meanwhile() {
     assert_has(&run(&mut cluster, &undo, 1), &[tally, "Nothing was written"]);
     let skipped = ["/a/leased: its lease has ended", "/a/lock: it belongs to a live lease"];
     assert_has(&run(&mut cluster, &format!("{undo} --dry-run"), 0), &skipped);
-    // A command fails if it cannot print. The undo then writes nothing, so the tally stays the
-    // same.
+    // A command must fail if it cannot print. The failed undo must write no key, so that the next
+    // undo shows the same plan.
     for line in [&format!("{undo} --yes")[..], "list"] {
         let full = std::fs::File::options().write(true).open("/dev/full").expect("a device");
         let mut blind = cluster.member(1).command();
