@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 const TXN_OPS_MAX: u64 = 128;
 /// Maximum size of a transaction: well below etcd's request limit of 1.5 MiB.
 const TXN_BYTES_MAX: u64 = 1 << 20;
-/// Deadline of one write. Long, because a full disk queue is not a failure.
+/// The deadline of one write. It is long, so that a saturated disk does not fail the run.
 const WRITE_DEADLINE: Duration = Duration::from_secs(30);
 /// Time allowed for a member to apply the revision that is compared.
 const CATCH_UP_DEADLINE: Duration = Duration::from_mins(1);
@@ -225,7 +225,7 @@ async fn compare(links: &[Arc<Link>], revision: i64) -> Result<&'static str, Str
         return Err("the members DISAGREE".to_owned());
     }
     Ok(match answers.len() {
-        1 => "only this member was asked: --endpoints names the others",
+        1 => "only this member was asked: list the others in --endpoints",
         _ => "all members agree",
     })
 }

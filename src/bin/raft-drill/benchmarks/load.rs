@@ -32,10 +32,10 @@ const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
 /// The longest latency that the histogram can hold.
 const LATENCY_NS_MAX: u64 = 60_000_000_000;
 
-/// The name of the figure for this tool's own CPU time. `summary` leaves it out.
+/// The label of the measurement of this tool's own CPU time. `summary` omits this measurement.
 pub const GENERATOR_CPU: &str = "µs of the generator's processor per operation";
-/// The name of the figure for this tool's worst scheduling lag. `summary` leaves it out. A lag far
-/// above the latencies means that the machine stalled, and the run is invalid.
+/// The label of the measurement of this tool's worst scheduling lag, which `summary` omits. A lag
+/// far above the latencies means that the machine stalled, and the run is invalid.
 pub const GENERATOR_LATE: &str = "ms by which the generator was late at the worst";
 
 /// The members to connect to.
@@ -361,7 +361,7 @@ impl Requests {
             get.count_only = args.kind == Kind::Count;
             get.limit = if get.count_only { 0 } else { args.page_keys.cast_signed() };
         }
-        // A page must fit before the last key, and a count covers all keys.
+        // Start a page early enough to return `page_keys` keys. Start a count at the first key.
         let first_keys = match args.kind {
             Kind::Page => args.keys.saturating_sub(args.page_keys) + 1,
             Kind::Count => 1,

@@ -1,5 +1,5 @@
-//! The figures of one run, as a line that `summary` reads, with the CPU time and memory of the
-//! servers.
+//! Measures the servers' CPU time, memory and disk writes, and prints a benchmark's results as text
+//! or as a JSON line for `summary`.
 
 use crate::shared::output;
 use clap::Args;
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn missing_measurement_yields_no_figure() {
+    fn cpu_and_memory_are_nan_without_process_ids() {
         let of =
             |pids| Measuring { pids, disk: None, note: None, json: false, label: String::new() };
         assert!(of(Vec::new()).cpu_s().is_nan() && of(Vec::new()).memory_bytes().is_nan());

@@ -191,7 +191,7 @@ async fn until(shared: &Shared, reached: impl Fn(&Received) -> bool) -> Result<(
         let late = tokio::time::timeout_at(deadline.into(), notified).await;
         late.map_err(|_| {
             let received = shared.0.borrow();
-            format!("only {} watches and {} events arrived", received.created, received.events)
+            format!("timed out after {} watches and {} events", received.created, received.events)
         })?;
     }
 }

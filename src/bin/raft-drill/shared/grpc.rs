@@ -1,4 +1,4 @@
-//! A minimal client for unary gRPC calls over HTTP/2.
+//! A minimal client for unary and streaming gRPC calls over HTTP/2.
 //!
 //! The load generator shares the machine with the servers, so its own cost per request limits what
 //! it can measure. Compared with tonic's client, this one saves a queue, a task switch and a header
@@ -130,7 +130,7 @@ impl Link {
         Self::open_with(endpoint, TLS.get().cloned())
     }
 
-    /// As [`Link::open`], with TLS settings of its own.
+    /// Like [`Link::open`], but uses `tls` instead of the global TLS settings.
     pub fn open_with(endpoint: Endpoint, tls: Option<Dialling>) -> Self {
         let current = Arc::new(watch::Sender::new(None));
         let redial = Arc::new(Notify::new());
@@ -297,7 +297,8 @@ pub fn secure(tls: Dialling) {
     assert!(TLS.set(tls).is_ok(), "TLS is configured only once");
 }
 
-/// Why the first TLS handshake failed. Calls see only that there is no connection.
+/// The error of the first failed TLS handshake. It is saved because calls only report "not
+/// connected".
 static HANDSHAKE_ERROR: OnceLock<String> = OnceLock::new();
 
 /// Returns advice on the TLS flags if TLS may have caused `failure`. A member closes the connection
@@ -423,7 +424,7 @@ fn status(headers: &http::HeaderMap) -> Result<(), CallError> {
     let code = code.to_str().ok().and_then(|text| text.parse().ok());
     let message = headers.get("grpc-message").map_or(&[][..], http::HeaderValue::as_bytes);
     Err(CallError::Status {
-        code: code.ok_or(CallError::Malformed("grpc-status is no number"))?,
+        code: code.ok_or(CallError::Malformed("grpc-status is not a number"))?,
         message: percent_encoding::percent_decode(message).decode_utf8_lossy().into_owned(),
     })
 }
@@ -445,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_are_read_from_trailers() {
+    fn grpc_status_and_message_are_parsed_from_trailers() {
         let mut headers = http::HeaderMap::new();
         assert!(matches!(status(&headers), Err(CallError::Malformed(_))));
         headers.insert("grpc-status", http::HeaderValue::from_static("0"));

@@ -52,7 +52,7 @@ impl Docker {
         })
     }
 
-    /// A copy with one more container.
+    /// Returns a copy of this cluster with `container` added as a member.
     pub fn and(&self, container: &str, endpoint: Endpoint) -> Self {
         let mut more = self.clone();
         more.containers.push(container.to_owned());

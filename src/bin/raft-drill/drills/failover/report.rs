@@ -20,7 +20,7 @@ pub struct Round {
     pub gap_ms: f64,
     /// Like `gap_ms`, from the end of the fault to the end of the round.
     pub return_gap_ms: f64,
-    /// Longest time without an acknowledged write at one of the other members, over the round.
+    /// The longest gap between acknowledged writes at any single non-faulty member in the round.
     pub survivors_gap_ms: f64,
     /// The probe's worst scheduling lag, which limits the accuracy of the gaps.
     pub own_lag_ms: f64,
@@ -30,9 +30,10 @@ pub struct Round {
     pub back_ms: f64,
     /// The increase of the term caused by the fault.
     pub terms: u64,
-    /// Leader or term changed again during the fault.
+    /// Whether the leader or term changed again after the failover, while the fault lasted.
     pub election_while_held: bool,
-    /// Leader or term changed on the member's return, except by transfer to a preferred leader.
+    /// Whether the member's return changed the leader or term. A leadership transfer to a preferred
+    /// leader does not count.
     pub election_on_return: bool,
     /// The member is a preferred leader, and got leadership back after its return.
     pub handed_back: bool,
@@ -239,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn each_gap_has_its_own_limit() {
+    fn write_gaps_during_and_after_the_fault_have_separate_limits() {
         let limits = |fault_ms, return_ms| GapLimits { fault_ms, return_ms };
         assert_eq!(report().verdict(limits(Some(40), Some(8))), Ok(()));
         assert!(

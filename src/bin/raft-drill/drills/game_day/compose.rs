@@ -165,13 +165,13 @@ fn size_in(volumes: &str, wanted: &str) -> Result<Option<String>, String> {
         name: String,
         size: String,
     }
-    let volumes: Vec<Volume> =
-        serde_json::from_str(volumes).map_err(|error| format!("docker's volumes: {error}"))?;
+    let volumes: Vec<Volume> = serde_json::from_str(volumes)
+        .map_err(|error| format!("cannot parse docker's volume list: {error}"))?;
     let found = volumes.into_iter().find(|volume| volume.name == wanted);
     Ok(found.map(|volume| volume.size).filter(|size| size != "0B"))
 }
 
-/// Where this host reaches the client port of a container.
+/// The address on this host at which docker publishes the container's client port.
 fn client_endpoint(container: &str) -> Result<Endpoint, String> {
     let published = docker(&["port", container, CLIENT_PORT])?;
     reachable(published.lines().next().unwrap_or_default()).parse()

@@ -115,10 +115,10 @@ async fn run_all(
         Some(Ok(message) | Err(message)) => output::progress(&message),
     }
     output::progress("reading everything back from every member");
-    // Read back even if the cluster did not recover from a step: the report matters most then.
+    // Read the writes back even if the cluster did not recover, since a report is most needed then.
     let read_back = interruptible(runner.probe.read_all_back()).await;
     if let Err(why) = runner.probe.clean_up().await {
-        output::progress(&format!("the drill's keys are still there: {why}"));
+        output::progress(&format!("could not delete the drill's keys: {why}"));
     }
     let end = Instant::now();
     let acks = runner.probe.acks(&(began..end));

@@ -52,7 +52,7 @@ impl From<RunError> for Outcome {
 pub struct StepReport {
     /// The step that is reported.
     pub step: Step,
-    /// How it ended.
+    /// How the step ended.
     #[serde(flatten)]
     pub outcome: Outcome,
     /// The measurements, if the step ran to its end.
@@ -153,8 +153,8 @@ pub fn judge(step: Step, done: &Done, began: Instant, max_gap_ms: Option<u64>) -
     let outcome = if !impact.read_back.clean() || impact.stale > 0 {
         Outcome::Failed("the cluster violated consistency".to_owned())
     } else if let Err(why) = &done.health {
-        // The health stayed wrong for the whole timeout. Only a long lag of this host can explain
-        // that, because an election caused by a short lag ends sooner.
+        // A member reported the wrong health for the whole timeout. Blame this host only if its lag
+        // was long, because an election caused by a short lag would have ended in time.
         let lag_ms = figures.own_lag_ms;
         if impact.own_lag < HEALTH_TIMEOUT / 2 {
             Outcome::Failed(why.clone())

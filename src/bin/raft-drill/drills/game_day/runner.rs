@@ -50,7 +50,7 @@ pub struct Runner {
 struct Joined {
     spare: Spare,
     id: u64,
-    /// Its member index, once it has started.
+    /// The machine's member index, once it has started.
     member: Option<usize>,
 }
 
@@ -386,7 +386,10 @@ impl Runner {
         let begun = Instant::now();
         while !self.members().await.is_ok_and(|members| condition(&members)) {
             if begun.elapsed() > RETURN_TIMEOUT {
-                return Err(format!("waited {} s for {what}", RETURN_TIMEOUT.as_secs()));
+                return Err(format!(
+                    "timed out after {} s waiting for {what}",
+                    RETURN_TIMEOUT.as_secs()
+                ));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -426,7 +429,8 @@ impl Runner {
     /// Saves the next free ids for machines that are added later. Returns a message with the path.
     pub fn remember_ids(&self) -> Option<Result<String, String>> {
         let next = self.last_id? + 1;
-        let said = |path: std::path::PathBuf| format!("the next ids are in {}", path.display());
+        let said =
+            |path: std::path::PathBuf| format!("saved the next member ids in {}", path.display());
         Some(self.compose.remember_ids(next).map(said))
     }
 }

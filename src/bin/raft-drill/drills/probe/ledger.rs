@@ -116,11 +116,11 @@ pub struct Gap {
 pub struct Findings {
     /// Acknowledged writes that were looked for.
     pub checked: u64,
-    /// Acknowledged, but absent or with another value.
+    /// Acknowledged writes whose key is missing, and keys with a wrong value.
     pub lost: Violations,
-    /// Present, but written twice or at another revision than acknowledged.
+    /// Keys that were written twice, or at a different revision than was acknowledged.
     pub duplicated: Violations,
-    /// Present, but never sent.
+    /// Keys that exist although the probe never wrote them.
     pub phantom: Violations,
 }
 
@@ -174,7 +174,7 @@ impl Ledger {
         &self.prefix
     }
 
-    /// A new write to `member`.
+    /// Records the start of a write to `member`, and assigns its id.
     pub fn begin_write(&mut self, member: usize, at: Instant) -> Begun {
         let number = self.writes[member].sent;
         self.writes[member].sent += 1;
@@ -460,7 +460,7 @@ mod tests {
         let (mut ledger, start, found) = three_acks();
         let expected = ledger.begin_read(1).unwrap();
         assert_eq!(expected.newest.revision, 4);
-        // Acknowledged while the read is in flight, so the read need not see it.
+        // This write is acknowledged while the read is in flight, so the read need not see it.
         let write = ledger.begin_write(1, start);
         ledger.acknowledged(write, 5, start + Duration::from_secs(1));
         ledger.read_answered(1, expected, Some(&found[2]), 4);

@@ -198,7 +198,7 @@ impl Probe {
         (0..self.traffic.len()).filter(|member| !self.traffic[*member].retired).collect()
     }
 
-    /// Waits until every one of `members` has acknowledged a write begun after this call.
+    /// Waits until each of `members` has acknowledged a write since this call began.
     pub async fn all_writing(&self, members: &[usize], within: Duration) -> Result<(), String> {
         let begun = Instant::now();
         loop {
@@ -229,7 +229,8 @@ impl Probe {
         self.shared.ledger().acks(window).to_vec()
     }
 
-    /// The longest time without an acknowledged write, of all members or of one.
+    /// The longest time in `window` without an acknowledged write: at `member` if given, else at
+    /// any member.
     pub fn longest_gap(&self, window: &Range<Instant>, member: Option<usize>) -> Gap {
         self.shared.ledger().longest_gap(window, member)
     }

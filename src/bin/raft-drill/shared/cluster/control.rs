@@ -47,7 +47,7 @@ pub trait Cluster: Send + Sync {
     fn inject(&self, member: usize, fault: Fault) -> Result<(), String>;
     /// Heals the fault.
     fn heal(&self, member: usize, fault: Fault) -> Result<(), String>;
-    /// Whether docker reports the member as healthy; true without docker.
+    /// Whether docker reports the member as healthy or, without docker, whether its process runs.
     fn is_healthy(&self, member: usize) -> Result<bool, String>;
     /// The end of the member's log, to diagnose a failed drill.
     fn log_tail(&self, member: usize) -> String;

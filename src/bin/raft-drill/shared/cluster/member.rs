@@ -108,7 +108,7 @@ impl Member {
 
     fn command(&self) -> Result<Command, String> {
         let Self { binary, data_dir, client_port, peer_ports, index, .. } = self;
-        let peer_port = peer_ports.get(*index).ok_or("--index names none of the --peer-ports")?;
+        let peer_port = peer_ports.get(*index).ok_or("--index is out of range for --peer-ports")?;
         let peer_port = self.peer_listen_port.unwrap_or(*peer_port);
         let voters = &peer_ports[..peer_ports.len().saturating_sub(self.replicas)];
         if voters.is_empty() || self.replicas > 0 && self.system == System::Etcd {

@@ -64,14 +64,17 @@ pub async fn until_steady(
             return Ok(steady);
         }
         if begun.elapsed() > within {
-            return Err(format!("no leader that all agree on within {} s", within.as_secs()));
+            return Err(format!(
+                "the members did not agree on a leader within {} s",
+                within.as_secs()
+            ));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Waits until `member` passes every health check, follows `leader`, and has applied what the
-/// leader had at the first query.
+/// Waits until `member` passes every health check, knows a leader, and has applied the log up to
+/// the index that `leader` reported at the first query.
 pub async fn until_back(
     cluster: &Arc<dyn Cluster>,
     links: &[Arc<Link>],
@@ -149,7 +152,10 @@ pub async fn await_preference(link: &Link, within: Duration) -> Result<bool, Str
             Ok(true) => return Ok(true),
             Err(CallError::Status { code: NOT_FOUND, .. }) => return Ok(false),
             Ok(false) | Err(_) if begun.elapsed() > within => {
-                return Err(format!("a member is not settled after {} s", within.as_secs()));
+                return Err(format!(
+                    "a member failed its preferred-leader check for {} s",
+                    within.as_secs()
+                ));
             }
             Ok(false) | Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
         }
@@ -161,7 +167,7 @@ pub async fn is_serving(link: &Link, service: &str) -> Result<bool, CallError> {
     is_serving_within(link, service, REQUEST_DEADLINE).await
 }
 
-/// As [`is_serving`], with another deadline.
+/// Like [`is_serving`], but times out after `deadline`.
 pub async fn is_serving_within(
     link: &Link,
     service: &str,
