@@ -79,7 +79,7 @@ impl Report {
         self.refusals.extend(why.to_string().lines().map(str::to_owned));
     }
 
-    /// Runs the checks for a pod of the Helm chart that replaces an etcd pod.
+    /// Runs the checks for a Helm chart pod that is to replace an etcd pod.
     fn pod(
         &mut self,
         config: &NodeConfig,
@@ -138,7 +138,7 @@ impl Report {
             )),
             Ok(Preview::Lost) => self.concerns.push(format!(
                 "{shown} was imported, and the result is gone. The member would wait for another \
-                 one to send the data"
+                 member to send the data"
             )),
             Ok(Preview::Imported) => {
                 self.section("Data", &[format!("{shown} is imported already")]);
@@ -208,8 +208,9 @@ impl Report {
         match &content.history {
             Ok(History::Kept) => lines.push("old versions are imported".to_owned()),
             Ok(History::Compacted) => self.concerns.push(
-                "old versions would leave too little room, and count as compacted: watches cannot \
-                 resume. Compact in etcd first, or raise the quota and the memory limit"
+                "old versions would leave too little room, so they would count as compacted: \
+                 watches cannot resume. Compact in etcd first, or raise the quota and the memory \
+                 limit"
                     .to_owned(),
             ),
             Err(error) => self.refuse(error),

@@ -95,7 +95,7 @@ fn ask_local(config: &NodeConfig) -> Result<Diagnosis, String> {
     let asked = asked.unwrap_or_else(|cause| {
         Err(format!(
             "{address} does not answer: {cause}. If a member should be there, the end of its log \
-             says why it is not.\n{ADDRESS_HINT}"
+             says why it is not running.\n{ADDRESS_HINT}"
         ))
     });
     asked.map_err(|why| explain_fence(config).unwrap_or_else(|| with_refusal(config, &why)))

@@ -26,11 +26,11 @@ type Variables = Vec<(OsString, OsString)>;
 /// The settings that a command needs.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Uses {
-    /// The addresses for clients with their TLS, and the data directory.
+    /// The client listen addresses, their TLS settings, and the data directory.
     ClientPort,
     /// The data directory.
     DataDirectory,
-    /// The archive, the memory for its replay, and the addresses for clients.
+    /// The archive settings, the memory limit for a replay, and the client listen addresses.
     Archive,
 }
 
@@ -86,7 +86,7 @@ pub(super) fn stop() -> ExitCode {
     stopped.map_or_else(|why| complain(exit::UNHEALTHY, &why), |()| ExitCode::from(exit::CLEAN))
 }
 
-/// Dials the client port of the member with these settings, from its own machine.
+/// Returns a dialer for the local member's client port, with TLS if `config` enables it.
 pub(super) fn own_dialer(config: &NodeConfig) -> Dialer {
     config.client_tls.as_ref().map(Dialling::itself).map_or_else(Dialer::plain, Dialer::secured)
 }

@@ -31,7 +31,7 @@ pub(super) fn faults(config: &NodeConfig, pod: &Pod, content: &Content) -> Vec<S
     faults.extend(scheme_fault(&content.members, config.peer_tls.is_some()));
     let volume = pod.volume.display();
     if !may_write(&pod.volume) {
-        faults.push(format!("this user cannot write to {volume}: give the volume to etcd's user"));
+        faults.push(format!("this user cannot write to {volume}: make etcd's user its owner"));
     }
     let size = match content.history {
         Ok(History::Kept) => content.footprint.history,
@@ -93,7 +93,8 @@ fn scheme_fault(members: &[Member], has_peer_tls: bool) -> Option<String> {
     )
 }
 
-/// Reports data that do not fit into the memory limit, which an explicit quota can allow.
+/// Reports an error if the data exceed the memory limit. An explicitly set quota may be too high to
+/// catch that.
 fn memory_fault(live: Size, limit_bytes: Option<u64>) -> Option<String> {
     let (needed, limit) = (ByteSize(planned_bytes(live)), ByteSize(limit_bytes?));
     (needed > limit).then(|| {
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn voters_and_pods_must_match() {
+    fn voter_without_a_pod_and_pod_without_a_member_are_reported() {
         let pod_address = PodAddress::parse("kv-0.all.apps.svc.cluster.local:2380").unwrap();
         let voter = |ordinal| member(ordinal, false);
         let at = |address| Member::new(0xb, "", address, false);
@@ -175,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn data_must_fit_the_memory_and_the_disk() {
+    fn takeover_is_refused_if_the_data_exceed_memory_or_disk() {
         let size = Size { versions: 200, bytes: 200 * MIB, key_bytes: 0 };
         for (limit_mib, fits) in [(Some(384), false), (Some(430), true), (None, true)] {
             assert_eq!(memory_fault(size, limit_mib.map(|mib| mib * MIB)).is_none(), fits);
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_must_trust_their_own_certificate() {
+    fn takeover_is_refused_if_the_peer_ca_did_not_sign_the_peer_certificate() {
         let (folder, signer) = (tempfile::tempdir().unwrap(), Authority::new("signer"));
         let (cert, key) = signer.issue("kv", &["kv-0.all"]).write(folder.path(), "kv");
         for (trusted, is_refused) in [(&signer, false), (&Authority::new("other"), true)] {

@@ -57,7 +57,7 @@ impl Filter {
         if heads.is_empty() { vec![Vec::new()] } else { heads }
     }
 
-    /// The length of the prefix that all admitted keys share.
+    /// The length of the prefix if [`Self::cover`] returns exactly one, and otherwise 0.
     pub(super) fn shared_bytes(&self) -> usize {
         if let [only] = &self.cover()[..] { only.len() } else { 0 }
     }

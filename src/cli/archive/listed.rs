@@ -25,7 +25,8 @@ pub(super) struct Listed<'a> {
 impl<'a> Listed<'a> {
     pub(super) async fn open(config: &'a NodeConfig) -> Result<Self, Refusal> {
         let unset = "RAFT_ARCHIVE_URL is unset: set the variables that the members have. If \
-                     several members run here, you can instead change to one's working directory";
+                     several members run here, you can instead change to one member's working \
+                     directory";
         let url = &config.archiving.as_ref().ok_or_else(|| Refusal::wrong(unset))?.url;
         let archive = Archive::open(url, &config.archive_access, Usage::Restore);
         let archive = archive.map_err(Refusal::wrong)?;

@@ -114,7 +114,7 @@ struct Summary {
 }
 
 impl Summary {
-    /// Summarizes the keys of one change. All keys must share their first `shared` bytes.
+    /// Summarises the keys of one change. All keys must share their first `shared` bytes.
     fn of(changed: &[KeyChange], shared: usize) -> Self {
         let mut place = changed.first().map(|first| first.key.to_vec()).unwrap_or_default();
         for KeyChange { key, .. } in changed {
@@ -156,8 +156,8 @@ fn lease_name(id: i64) -> String {
     if id < 0 { format!("-{:015x}", id.unsigned_abs()) } else { format!("{id:016x}") }
 }
 
-/// Describes a change for the list of largest changes. The format differs from the main list, so
-/// that a grep for that list's lines finds each change only once.
+/// Describes a change for the list of largest changes. The format differs from the main listing, so
+/// that grepping the output does not match a change twice.
 fn describe(change: &Change<'_>, summary: &Summary) -> String {
     let by = change.user.as_ref().map(|user| format!(" by {}", word(user.as_bytes())));
     let what = summary.text();

@@ -106,7 +106,7 @@ pub(super) fn setting(flag: Option<&String>, name: &str) -> Option<String> {
     flag.cloned().or_else(|| variable(name)).filter(|value| !value.is_empty())
 }
 
-/// Like [`setting`], for true or false.
+/// Like [`setting`], but parses the value as a boolean.
 pub(super) fn boolean_setting(flag: Option<bool>, name: &str) -> Result<Option<bool>, String> {
     let parse = |raw: String| boolean(&raw).map_err(|why| format!("ETCDCTL_{name}={raw:?}: {why}"));
     if flag.is_some() { Ok(flag) } else { variable(name).map(parse).transpose() }
@@ -241,7 +241,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn flags_decide_on_tls_as_in_etcdctl() {
+    fn tls_is_enabled_by_the_same_flags_as_in_etcdctl() {
         for (line, expected) in [
             ("", false),
             ("--insecure-transport", false),

@@ -59,7 +59,7 @@ fn directory(out: &mut String, view: &DirectoryView) -> Written {
     writeln!(out, "\nsegments of the log")?;
     view.segments.iter().try_for_each(|view| segment(out, view))?;
     let (files, spare_mib) = (view.spare_files, view.spare_bytes >> 20);
-    writeln!(out, "  {files} blank files of {spare_mib} MiB are kept for it")?;
+    writeln!(out, "  {files} blank files of {spare_mib} MiB are kept for the log")?;
     if !view.snapshots.is_empty() {
         writeln!(out, "\nsnapshots")?;
     }

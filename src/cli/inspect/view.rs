@@ -176,7 +176,7 @@ impl SnapshotView {
 pub(super) struct DirectoryView {
     pub(super) path: String,
     pub(super) node_id: Option<u64>,
-    /// The present cluster of the member.
+    /// The id of the cluster to which the member currently belongs.
     pub(super) cluster_id: Option<String>,
     /// The clusters that the member has left, keeping its data (`RAFT_FORCE_NEW_CLUSTER`).
     pub(super) left_clusters: Vec<String>,
@@ -187,7 +187,8 @@ pub(super) struct DirectoryView {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) fence: Option<&'static str>,
     pub(super) starts: u64,
-    /// The id of the directory, which the other members know. Scripts read it as `instance`.
+    /// The id by which the other members recognise this data directory. Its JSON key stays
+    /// `instance`, because scripts rely on it.
     #[serde(rename = "instance")]
     pub(super) directory_id: Option<String>,
     /// The term in which the member rejoined, if it has lost an earlier data directory.

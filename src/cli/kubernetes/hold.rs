@@ -79,8 +79,8 @@ enum Size {
 struct HookFacts {
     /// Whether this member is a voter, and ready.
     is_ready: bool,
-    /// Whether DNS works. If not, a Service without addresses does not mean that all pods are
-    /// deleted.
+    /// Whether DNS works. Only then does an empty lookup of the Service mean that all pods are
+    /// being deleted.
     has_dns: bool,
     size: Size,
     others: Vec<Voter>,
@@ -107,7 +107,8 @@ fn decide(HookFacts { is_ready, has_dns, size, others }: &HookFacts) -> Decision
     match (size, voters) {
         // Stay during a scale-down, because removing members needs a quorum.
         (Size::Shrinks, _) => Decision::AwaitRemoval,
-        // The higher of two voters waits briefly, in case a scale-down becomes visible.
+        // With two voters, the pod with the higher ordinal waits briefly, in case a scale-down
+        // becomes visible.
         (Size::MayShrink, 2) => Decision::Linger,
         // An overdue removal still needs both voters.
         (Size::ShrinksLate, 2) if *is_ready => Decision::Stay(remain),
@@ -160,8 +161,8 @@ struct Member {
 
 impl Hook<'_> {
     async fn run(&self) {
-        // Linger for at least the settling time, because DNS may cache for that long that no pod is
-        // ready.
+        // Linger for at least the settling time, because DNS may cache an empty list of ready pods
+        // for that long.
         let linger_timeout = self.settling.max(TIMEOUT_MIN);
         if let Some(Err(error)) = self.config.pod.as_ref().map(mark_deleted) {
             self.log(&format!("a scale-down cannot remove this member while it runs: {error}"));
@@ -177,8 +178,7 @@ impl Hook<'_> {
                     if logged.replace((remain, voters)) != Some((remain, voters)) {
                         self.log(&format!(
                             "this pod stays for the quorum: {remain} of {voters} voters would \
-                             remain, ready and older than {} s. `raft-node stop` stops it all the \
-                             same",
+                             remain, ready and older than {} s. `raft-node stop` stops it anyway",
                             self.settling.as_secs()
                         ));
                     }
@@ -263,7 +263,7 @@ impl Hook<'_> {
         Some(SystemTime::UNIX_EPOCH.elapsed().ok()?.saturating_sub(started) >= self.settling)
     }
 
-    /// The body of the response, if its status is 200.
+    /// Requests `path` from the probe port at `ip`. Returns the body if the status is 2xx.
     async fn get(&self, ip: IpAddr, path: &str) -> Option<String> {
         let address = reachable(SocketAddr::new(ip, self.probes.port()));
         // Use a short connect timeout: a deleted pod's address drops packets, which would delay the
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn pod_stays_for_a_scale_down() {
+    fn pod_keeps_running_while_a_scale_down_needs_its_vote() {
         for (size, others, expected) in [
             (Size::Shrinks, &[Stays, Stays][..], AwaitRemoval),
             (Size::ShrinksLate, &[Stays, Stays], Stop),

@@ -110,7 +110,7 @@ async fn step(
     Ok(true)
 }
 
-/// The ordinal and the id of the member with the highest pod after `last`.
+/// The pod ordinal and member id of the member with the highest ordinal, if that is above `last`.
 fn surplus(members: &[Member], last: &PodAddress) -> Option<(u64, u64)> {
     let pod = |member: &Member| {
         let (_, address) = member.peer_ur_ls.first()?.split_once("://")?;

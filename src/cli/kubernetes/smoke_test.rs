@@ -38,8 +38,8 @@ async fn use_a_key(remote: &Remote, access: &Access) -> Result<(), StepFailure> 
     let mut client = access.connect().await?;
     if let Some(file) = remote.password_file.as_ref().filter(|_| !client.is_logged_in()) {
         return Err(StepFailure::lasting(if file.exists() {
-            "there is a root password, but authentication is off: the password counts only in a \
-             new cluster. See \"Root's password\" in deploy/helm/README.md"
+            "there is a root password, but authentication is off: the password takes effect only \
+             in a new cluster. See \"Root's password\" in deploy/helm/README.md"
                 .to_owned()
         } else {
             format!("{} does not exist", file.display())

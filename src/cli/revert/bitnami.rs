@@ -18,8 +18,8 @@ const REMOVAL_LOG: &str = "member_removal.log";
 /// Makes the files describe the reverted member. Does nothing in the directory of a plain etcd.
 pub(super) fn update_files(directory: &Path, member_id: u64) -> io::Result<()> {
     let (id_file, volume) = (directory.join(MEMBER_ID), directory.join(".."));
-    // Also recognise a Bitnami volume by its record file. A volume that raft-node's chart
-    // initialized has no id file, but older images need one.
+    // Also recognise a Bitnami volume by its record file. A volume initialised by raft-node's chart
+    // has no id file, but older Bitnami images need that file.
     if !id_file.exists() && !volume.join(BITNAMI_RECORD).exists() {
         return Ok(());
     }

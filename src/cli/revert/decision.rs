@@ -60,7 +60,8 @@ impl Refusal {
                  working directory. A member that was added after the rollback needs no revert: \
                  take this command out of its init container. If only this member has lost its \
                  data, start etcd on the others, and replace it with `etcdctl member remove` and \
-                 `member add`. If all have, use --revert=BACKUP on all members"
+                 `member add`. If all members have lost their data, use --revert=BACKUP on all \
+                 members"
             }
         };
         Error::refused(format!("{}: {why}", directory.display()))
@@ -70,7 +71,7 @@ impl Refusal {
 /// Whether the import can be discarded without losing a write: the member has applied nothing
 /// since, and its log holds only no-op entries.
 pub fn is_import_unused(import: &Outcome, applied: Index, entries: &[Entry]) -> bool {
-    // Require a checksum, because the releases that record none leave stale etcd files in place.
+    // Require a checksum: older releases record none, and they leave stale etcd files in place.
     import.store_checksum.is_some()
         && applied <= snapshot_index(import)
         && entries.iter().all(|entry| matches!(entry.payload, Payload::Noop))
@@ -106,7 +107,7 @@ mod tests {
     use crate::start::import::Position;
 
     #[test]
-    fn only_data_that_etcd_lacks_are_reverted() {
+    fn rollback_runs_only_if_etcds_files_are_stale_or_missing() {
         let empty = RollbackFacts {
             is_etcd_running: false,
             import: Import::Skip,

@@ -213,7 +213,11 @@ fn stage(
     let footprint = paths.footprint(Capacity::of(config).keys_max()).map_err(unreadable)?;
     let is_whole = (footprint.revision, footprint.keys) == source.expected
         && (read.committed(), read.unapplied()) == (new.committed, new.tail.len());
-    if is_whole { Ok(footprint) } else { Err(io::Error::other("they differ when read back")) }
+    if is_whole {
+        Ok(footprint)
+    } else {
+        Err(io::Error::other("the written files differ when read back"))
+    }
 }
 
 fn place(directory: &Path, staging: &Path, staged_log: &Path, wal_dir: &Path) -> io::Result<()> {

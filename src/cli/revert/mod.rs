@@ -229,8 +229,8 @@ fn write(
     match new.cluster.learners()[..] {
         [] => {}
         [only] => notes.push(format!(
-            "the learner {only:x} keeps etcd from adding another: start it, or remove it with \
-             `etcdctl member remove`"
+            "the learner {only:x} keeps etcd from adding another learner: start it, or remove it \
+             with `etcdctl member remove`"
         )),
         ref all => notes.push(format!("etcd 3.6 and later need --max-learners={}", all.len())),
     }

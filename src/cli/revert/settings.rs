@@ -12,8 +12,8 @@ use crate::start::json_file;
 
 use super::Error;
 
-/// The file, in raft-node's kept directory, that records the settings with which a rollback wrote
-/// etcd's files.
+/// The name of the file that records the settings used by a rollback. It is stored in the raft-node
+/// directory that the rollback moved aside.
 pub(super) const OF_REVERT: &str = "reverted";
 
 /// Recorded settings, and the path of their file.
@@ -90,9 +90,11 @@ impl Recorded {
     }
 }
 
-/// Whether the peers can be assumed to use no TLS if neither a flag nor a record gives the scheme.
-/// That holds for a single member at etcd's default address, and for loopback members whose ids
-/// were set by variables. Neither case has etcd peer flags that the operator could forget.
+/// Whether plain HTTP can be assumed for peers if neither flags nor recorded settings give a
+/// scheme. That holds in two cases, in which the operator has no etcd peer flags to forget:
+///
+/// - The only member is at etcd's default address.
+/// - All members are on loopback, and their ids were set by variables.
 pub(super) fn is_plain_by_default(peers: &[Peer]) -> bool {
     let is_local = |peer: &Peer| {
         let is_loopback = peer.address.parse::<SocketAddr>().is_ok_and(|at| at.ip().is_loopback());

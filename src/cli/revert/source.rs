@@ -1,4 +1,4 @@
-//! Reads what etcd's directory will hold, from the member's own directory or from a backup.
+//! Reads the data for a rollback to etcd, from the member's data directory or from a backup.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -80,7 +80,8 @@ pub(super) fn other_directories(config: &NodeConfig, flags: &RevertFlags) -> Vec
     all.filter(|path| *path != config.data_dir && is_of_member(path)).collect()
 }
 
-/// [`decision::is_import_unused`] for the member's `own` directory at `path`. False if unknown.
+/// Whether the import in the member's directory at `path` was never used (see
+/// [`decision::is_import_unused`]). Returns false if that cannot be determined.
 pub(super) fn is_import_unused(path: &Path, own: &Directory, files: &ImportFiles) -> bool {
     let Some(record) = files.record.as_ref().filter(|_| path.is_dir() && own.damage.is_none())
     else {
@@ -124,8 +125,8 @@ fn of_member(config: &NodeConfig, is_https: bool) -> Result<SourceDirectory, Err
 
     let first = restored.entries.partition_point(|entry| entry.id.index <= applied.index);
     let mut entries = restored.entries[first..].iter().peekable();
-    // Apply further entries while this member is the only voter, because its own write commits
-    // them.
+    // Apply further entries while this member is the only voter. A sole voter's entries are
+    // committed as soon as they are on its disk.
     while let Some(entry) = entries.next_if(|entry| {
         let after = if let Payload::Config(after) = &entry.payload { after } else { &members };
         [&members, after]
@@ -143,8 +144,8 @@ fn of_member(config: &NodeConfig, is_https: bool) -> Result<SourceDirectory, Err
     }
     if members.is_replica(own_id) {
         return Err(Error::refused(
-            "this member is a replica, and etcd has none. Leave it stopped: the other members \
-             leave it out of etcd's cluster",
+            "this member is a replica, and etcd has no replicas. Leave it stopped: the other \
+             members leave it out of etcd's cluster",
         ));
     }
     if machine.store().is_corrupt(own_id.get()) {
@@ -180,8 +181,9 @@ fn of_member(config: &NodeConfig, is_https: bool) -> Result<SourceDirectory, Err
             unfit(&format!("entry {} is not known to be committed, and {why}", at.index))
         })?;
     }
-    let left_out =
-        |id: NodeId| format!("the replica {:x} is left out, because etcd has none", id.get());
+    let left_out = |id: NodeId| {
+        format!("the replica {:x} is left out, because etcd has no replicas", id.get())
+    };
     let notes = restored.membership().replicas().map(left_out).collect();
     Ok(SourceDirectory { directory, expected, machine, notes, _lock: lock })
 }
@@ -210,7 +212,7 @@ fn of_backup(
         ));
     };
     if cluster.peers.iter().any(|peer| peer.address.is_empty()) {
-        return Err(unusable(&"it lacks the peer URL of a member. Save one at another member"));
+        return Err(unusable(&"it lacks the peer URL of a member. Back up another member"));
     }
     let cluster = Cluster { is_https, ..cluster };
     let store = backup.into_store().map_err(|why| unusable(&why))?;
@@ -221,7 +223,7 @@ fn of_backup(
     ];
     for (place, end) in ends {
         let (is_own, shown) = (*place == config.data_dir, place.display());
-        let to_lose = format!("To lose that data, move the contents of {shown} away");
+        let to_lose = format!("To discard that data, move the contents of {shown} away");
         if end.cluster_id != cluster.id && is_own {
             return Err(unusable(&format!("this member has data of another cluster. {to_lose}")));
         } else if end.cluster_id != cluster.id {
@@ -249,7 +251,7 @@ fn of_backup(
     let Some(member_id) = member_id else {
         let members = cluster.peers.iter().map(|peer| format!("{}={}", peer.name, peer.address));
         return Err(unusable(&format!(
-            "none of its members has this name or peer URL. They are {}",
+            "none of its members has this name or peer URL. Its members are {}",
             members.collect::<Vec<_>>().join(",")
         )));
     };
@@ -344,9 +346,9 @@ fn position(id: EntryId) -> Position {
     Position { term: id.term.0, index: id.index.0 }
 }
 
-/// Converts the membership for etcd. Of a joint configuration, only the new voters count: once it
-/// is committed, Raft lets them decide alone. Replicas are left out: each would become a learner
-/// that never runs, and keep etcd from adding another.
+/// Converts the membership to etcd's form. For a joint configuration, only the new voters are used,
+/// because Raft lets them decide alone once it is committed. Replicas are left out: each would
+/// become a learner that never runs, and keep etcd from adding another learner.
 fn cluster(config: &NodeConfig, id: u64, members: &Configuration) -> Result<Cluster, Error> {
     // Collect addresses from all sources, because the log lacks those of the initial members until
     // the membership changes.

@@ -31,7 +31,7 @@ const BATCH_BYTES_MAX: usize = 512 << 10;
 /// catching up.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A range of keys, as a request names them.
+/// A key range in the form of etcd's requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Span {
     pub(super) key: Bytes,
@@ -83,7 +83,7 @@ pub(super) async fn header(
     Ok(range(client, span.clone(), 1).await?.header.unwrap_or_default())
 }
 
-/// The cluster's id and revision, by a call that every user may make.
+/// Returns a header with the cluster's id and revision, using a call that needs no permission.
 pub(super) async fn any_header(client: &mut Client<'_>) -> Result<pb::ResponseHeader, Status> {
     Ok(lease(client, 0).await?.header.unwrap_or_default())
 }
@@ -166,9 +166,9 @@ pub(super) async fn skip_ended_leases(
     Ok(())
 }
 
-/// Skips each key to be recreated that was written after the revision `read_at`. This needs a
-/// watch, because a transaction's comparison cannot detect a key that was created and deleted
-/// again.
+/// Marks a key that the undo would recreate as skipped if it was written after revision `read_at`.
+/// This needs a watch, because a transaction's comparison cannot detect a key that was created and
+/// deleted again.
 pub(super) async fn skip_rewritten(
     client: &mut Client<'_>,
     spans: &[Span],
@@ -286,7 +286,8 @@ pub(super) async fn write(
     Ok(())
 }
 
-/// Whether a transaction had no effect, because of one of its keys or because of its size.
+/// Whether the member rejected the transaction because of its size or one of its keys. Nothing was
+/// written in that case.
 fn is_refusal(status: &Status) -> bool {
     match status.code() {
         Code::NotFound | Code::PermissionDenied | Code::InvalidArgument => true,

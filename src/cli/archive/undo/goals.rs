@@ -17,7 +17,7 @@ use super::cluster::Span;
 use super::plan::{Goal, Left};
 
 pub(super) const OTHER_HISTORIES: &str = "`raft-node archive list` shows the histories of other \
-    cluster ids, as from before a restore. To use one, name it with --history";
+    cluster ids, such as those from before a restore. To use one, name it with --history";
 
 pub(super) struct Goals<'a> {
     pub(super) by_key: BTreeMap<Bytes, Goal>,
@@ -46,7 +46,7 @@ impl Goals<'_> {
         Moment { revision: self.state.end.revision, time_ms: self.state.time_ms }
     }
 
-    /// The archived state of `key`, as a client gets it.
+    /// The archived state of `key`, converted to the API's `KeyValue`.
     pub(super) fn archived(&self, key: &Bytes) -> Option<KeyValue> {
         self.state.keys(key.clone(), Bytes::new()).pop().map(for_client)
     }

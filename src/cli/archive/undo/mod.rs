@@ -142,8 +142,8 @@ async fn identify(access: &Access, options: &UndoOptions<'_>) -> Result<Response
     Ok(client.check("read the keys", header).await?)
 }
 
-/// Waits until the archive has the changes that the cluster has made within `window`. Otherwise the
-/// undo would omit the last seconds of a mistake.
+/// Waits until all of the cluster's changes within `window` are archived. Otherwise the undo would
+/// miss the changes of the last few seconds.
 async fn await_upload(
     listed: &mut Listed<'_>,
     header: &ResponseHeader,
@@ -193,7 +193,7 @@ async fn plan(
     // Look for evidence of a different cluster. Equal ids prove nothing, because many clusters
     // share an id.
     let evidence = match foreign.or(sample.iter().find(is_foreign).map(|kv| word(&kv.key))) {
-        Some(key) => Some(format!("its key {key} differs, although it is older")),
+        Some(key) => Some(format!("its key {key} differs, although it is older than that state")),
         None => (read_at < known.revision).then(|| format!("it is only at revision {read_at}")),
     };
     let address = client.address;

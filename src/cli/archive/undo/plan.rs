@@ -113,7 +113,7 @@ impl Change {
 pub(super) struct Plan {
     /// The changes, sorted by key.
     pub(super) changes: Vec<Change>,
-    /// Whether any key exists, now or in its goal.
+    /// Whether any selected key exists, either now or in the state to restore.
     pub(super) has_keys: bool,
     /// Whether some key has already been restored to its goal, for example by an earlier run.
     pub(super) has_returned: bool,
