@@ -13,7 +13,8 @@ use super::schema;
 pub struct Content {
     /// The last revision.
     pub revision: i64,
-    /// The number of key versions. A backup written by raft-node has one version per existing key.
+    /// The number of key versions, not counting deletions. A backup written by raft-node has one
+    /// version per existing key.
     pub changes: u64,
     /// The number of leases.
     pub leases: u64,
@@ -24,7 +25,7 @@ pub struct Content {
 }
 
 impl Content {
-    /// Checks the hash if there is one, every page and every entry.
+    /// Checks every page and every entry of the file, and its hash if it has one.
     ///
     /// # Errors
     ///
@@ -104,7 +105,7 @@ pub(crate) fn meta<S: Source + ?Sized>(
     }
     let mut meta = Meta::default();
     if let Some(index) = applied {
-        let index = index.first_chunk().ok_or(Error::Content("its index is malformed"))?;
+        let index = index.first_chunk().ok_or(Error::Content("its applied index is malformed"))?;
         meta.applied = u64::from_be_bytes(*index);
     }
     for compaction in compactions {

@@ -15,7 +15,7 @@ const ENTRY: &str = "raftNodeCluster1";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Cluster {
     pub(crate) id: u64,
-    /// Ordered by id.
+    /// The members, ordered by id.
     pub(crate) peers: Vec<Peer>,
     /// The ids of former members.
     #[serde(skip)]
@@ -28,9 +28,9 @@ pub(crate) struct Cluster {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Peer {
     pub(crate) id: u64,
-    /// Empty if the member has never run.
+    /// The member's name. Empty if the member has never run.
     pub(crate) name: String,
-    /// `host:port`.
+    /// The peer address, as `host:port`.
     pub(crate) address: String,
     pub(crate) is_learner: bool,
 }
@@ -87,7 +87,7 @@ impl Cluster {
     }
 
     pub(super) fn entry_of_backup(&self) -> (&'static str, Vec<u8>) {
-        (ENTRY, serde_json::to_vec(self).expect("it has only text and numbers"))
+        (ENTRY, serde_json::to_vec(self).expect("a cluster can always be encoded as JSON"))
     }
 
     pub(super) fn entry_of_roles(&self) -> (&'static str, Vec<u8>) {

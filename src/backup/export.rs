@@ -28,7 +28,7 @@ pub struct Export {
     history_left: RangeInclusive<i64>,
     /// The compaction revision to record in the file. It is recorded only if it is positive.
     compacted: i64,
-    /// Ordered by id, as in the file.
+    /// The leases, ordered by id as in the file.
     leases: Vec<LeaseState>,
     /// The progress of writing the leases. `None` until the current pass has written all keys.
     tail: Option<Tail>,

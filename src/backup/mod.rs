@@ -1,12 +1,14 @@
 //! etcd's database file: the format of client snapshots, from which a new cluster can be started.
 //!
-//! The file is a database of bbolt, etcd's B+ tree on disk. `etcdctl snapshot save` receives it,
-//! and `etcdutl snapshot restore` starts a cluster from it. It is written from front to back with
-//! little memory. That takes two passes over the store: the positions of the trees' roots are at
-//! the front of the file, and every message contains the length of the file.
+//! The file is a bbolt database, etcd's B+ tree on disk. `etcdctl snapshot save` receives such a
+//! file, and `etcdutl snapshot restore` starts a cluster from it.
 //!
-//! The file contains the keys at one revision, with their revisions and versions, and the leases,
-//! users and roles, and the deletions of that revision. Earlier history counts as compacted.
+//! The export writes the file from front to back, with little memory. It needs two passes over the
+//! store, because the file begins with the position of its root page, and every streamed response
+//! contains the file's length.
+//!
+//! The file contains the keys, leases, users and roles at one revision, and the deletions of that
+//! revision. Keys keep their revisions and versions. Earlier history counts as compacted.
 //!
 //! This module deliberately does not modify existing files, and writes no free pages or alarms.
 

@@ -15,7 +15,7 @@ use super::schema;
 /// A database with an in-memory copy of the pages that a running etcd may overwrite.
 pub(crate) struct Pinned<S> {
     source: S,
-    /// The results of reads, by offset and length.
+    /// The cached bytes of each recorded read, keyed by offset and length.
     reads: RefCell<BTreeMap<(u64, usize), Vec<u8>>>,
     is_recording: bool,
 }

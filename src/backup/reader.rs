@@ -1,4 +1,4 @@
-//! Reads a bbolt file. Every byte is checked before it is used.
+//! Reads a bbolt file. Every offset and length is checked before it is used.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use super::page::{
 
 /// The length of the hash at the end of the file.
 pub(super) const HASH_BYTES: u64 = 32;
-/// The database consists of blocks of this length. `etcdctl` appends the hash.
+/// A database's length is a multiple of this size, so the remainder shows whether a hash follows.
 const BLOCK_BYTES: u64 = 512;
 
 /// The maximum depth of a tree. No valid file is large enough to exceed it.
@@ -95,8 +95,8 @@ pub enum Error {
     Io(#[from] io::Error),
     /// The file's length is not valid for a database, with or without a hash.
     #[error(
-        "it has {bytes} bytes, and no SHA-256 behind it: either it is cut off, or it is neither \
-         a file from `etcdctl snapshot save` nor etcd's member/snap/db"
+        "it has {bytes} bytes and no SHA-256 behind it. It is truncated, or it is neither a file \
+         from `etcdctl snapshot save` nor etcd's member/snap/db"
     )]
     NoHash {
         /// The length of the file.
@@ -118,8 +118,8 @@ pub enum Error {
     Content(&'static str),
     /// The file has an unknown schema version.
     #[error(
-        "it has the storage version {0:?}, and only those of etcd up to 3.7 are known. Use a later \
-         raft-node, or convert the data with `etcdutl migrate --target-version 3.7`"
+        "it has the storage version {0:?}, but this release reads only versions up to 3.7. Use a \
+         later raft-node, or convert the data with `etcdutl migrate --target-version 3.7`"
     )]
     Version(String),
 }
@@ -362,7 +362,7 @@ fn find_meta<S: Source + ?Sized>(source: &S, end_bytes: u64) -> Result<Meta, Err
     let meta = found.ok_or(Error::Damaged { page: 0, what: "neither meta page is valid" })?;
     let pages = end_bytes / u64::from(meta.page_bytes);
     if meta.end > pages {
-        return Err(Error::Damaged { page: pages, what: "the file is cut off before it" });
+        return Err(Error::Damaged { page: pages, what: "the file is cut off before this page" });
     }
     Ok(meta)
 }

@@ -23,7 +23,7 @@ const REVISION_MAX: i64 = 1 << 62;
 
 type Deleted = BTreeMap<Vec<u8>, u32>;
 
-/// The content of a file.
+/// The content of a backup file, loaded into memory.
 #[derive(Debug)]
 pub struct Backup {
     revision: i64,

@@ -108,8 +108,8 @@ pub(super) fn check_version(text: &[u8]) -> Result<(), Error> {
     Err(Error::Version(String::from_utf8_lossy(text).chars().take(20).collect()))
 }
 
-/// Decodes a change of a key. None for a row that only marks a revision, as `etcdutl snapshot
-/// restore --bump-revision` and [`Export`](super::Export) write it.
+/// Decodes a change of a key. Returns `None` for a row that only marks a revision. Both `etcdutl
+/// snapshot restore --bump-revision` and [`Export`](super::Export) write such rows.
 pub(crate) fn parse_change(value: Bytes) -> Result<Option<mvccpb::KeyValue>, Error> {
     if value.is_empty() {
         return Ok(None);
@@ -123,8 +123,8 @@ pub(super) fn key_value(kv: KeyValue) -> mvccpb::KeyValue {
     mvccpb::KeyValue { key, create_revision, mod_revision, version, value, lease }
 }
 
-/// Encodes a lease without its remaining time. etcd clears that field only if lease checkpoints are
-/// enabled. Otherwise every renewal would reset the lease to that time instead of its full TTL.
+/// Encodes a lease without its remaining time. Unless lease checkpoints are enabled, etcd never
+/// clears that field, so every renewal would reset the lease to that time instead of its full TTL.
 pub(super) fn lease(state: LeaseState) -> Vec<u8> {
     Lease { id: state.id.0, ttl: state.ttl_s, remaining: 0 }.encode_to_vec()
 }

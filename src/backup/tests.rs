@@ -14,11 +14,11 @@ use crate::kv::{
 };
 use crate::proto::authpb;
 
-/// Saved by `etcdctl` from etcd 3.5.1, after writes, a compaction, a transaction with two puts, the
-/// grant of a lease, and finally a deletion.
+/// A backup that `etcdctl` saved from etcd 3.5.1. Its history has writes, a compaction, a lease,
+/// and a transaction with two puts. The last change is a deletion.
 const OF_ETCD: &[u8] = include_bytes!("testdata/etcd-3.5.1.db");
 
-/// Saved from etcd 3.5.30 after `etcdutl snapshot restore --bump-revision`.
+/// A backup saved from etcd 3.5.30 after `etcdutl snapshot restore --bump-revision`.
 const BUMPED: &[u8] = include_bytes!("testdata/etcd-3.5.30-bumped.db");
 
 fn apply(machine: &mut Machine, command: Command) {
@@ -186,7 +186,7 @@ fn backup_with_bumped_revision_is_imported() {
 }
 
 #[test]
-fn a_damaged_file_is_refused() {
+fn damaged_backup_is_refused() {
     let stride = if harness::sweep::is_whole() { 61 } else { 1021 };
     for at in (0..OF_ETCD.len()).step_by(stride) {
         let mut damaged = OF_ETCD.to_vec();
@@ -280,7 +280,7 @@ fn database_without_a_hash_is_read_and_its_structure_checked() {
 }
 
 #[test]
-fn error_names_the_compression_format() {
+fn error_for_a_compressed_backup_names_the_format() {
     let formats: [(&[u8], &str); 3] =
         [(b"\x1f\x8b\x08", "gzip"), (b"\x28\xb5\x2f\xfd", "zstd"), (b"PK\x03\x04", "zip")];
     for ((magic, name), bytes) in formats.into_iter().zip([77, 512 + 32, 4096]) {
@@ -313,8 +313,8 @@ fn corrupt_file_with_valid_hash_does_not_panic() {
             }
             let file = saved(changed);
             let sound = Content::check(&file[..]).is_ok();
-            // The converse need not hold: only the import has all keys in memory, so it may reject
-            // a file that passes the check.
+            // Every importable file must pass the check. The import may still reject a file that
+            // passes, because only the import has all keys in memory.
             assert!(sound || imported(&file).is_err(), "the check rejected an importable file");
         }
     }

@@ -1,4 +1,4 @@
-//! Writes B+ trees from the leaves up, each from elements in ascending order.
+//! Writes B+ trees from the leaves up. The elements must be added in ascending key order.
 //!
 //! A page is written once it is full, and its first key is added to the page above. So only one
 //! page of each level is in memory.
@@ -14,8 +14,9 @@ use super::page::{
     BRANCH, BRANCH_ELEMENT_BYTES, HEADER_BYTES, LEAF, LEAF_ELEMENT_BYTES, PAGE_BYTES, fill, header,
 };
 
-/// A leaf grows into overflow pages while its padding would exceed 1/`PADDING_PART` of its content.
-/// If every leaf were a single page, values of 2 KiB would double the size of the file.
+/// Limits a leaf's padding to 1/`PADDING_PART` of its content. A leaf with more padding takes
+/// further elements, and grows into overflow pages. With single-page leaves, values of 2 KiB would
+/// double the size of the file.
 const PADDING_PART: usize = 16;
 
 /// A tree that is being written. Each bucket is a tree.
@@ -288,7 +289,7 @@ mod tests {
     /// The leaf counts cover the points at which a branch fills up. A branch holds 123 keys of 17
     /// bytes (the length of a revision key), or 4 keys of 1000 bytes.
     #[test]
-    fn invariants_hold_for_every_number_of_leaves() {
+    fn tree_is_valid_for_every_number_of_leaves() {
         for leaves in (0..260).chain([15_006, 15_007, 15_008, 15_130]) {
             check(&vec![(17, 4000); leaves]);
         }
@@ -299,7 +300,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn invariants_hold_for_any_sizes(sizes in vec((8..5000_usize, 0..5000_usize), 0..40)) {
+        fn tree_is_valid_for_any_row_sizes(sizes in vec((8..5000_usize, 0..5000_usize), 0..40)) {
             check(&sizes);
         }
     }
