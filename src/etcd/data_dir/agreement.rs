@@ -21,8 +21,9 @@ pub struct Offer {
     /// etcd's id of the member.
     pub member_id: u64,
     pub last: Position,
-    /// Whether this copy may be imported: the member is a voter, and knows that its membership is
-    /// committed. The most up-to-date of the other members then waits for this offer.
+    /// Whether this copy may be imported. That requires the member to be a voter both at its commit
+    /// index and at the end of its log. The other member with the most up-to-date log then knows
+    /// this voter too, and waits for its offer.
     pub is_candidate: bool,
 }
 
@@ -50,9 +51,9 @@ impl Offer {
         }
         let candidates = offers().filter(|offer| offer.is_candidate);
         let best = candidates.max_by_key(|offer| (offer.last, Reverse(offer.member_id)));
-        // This log is stale if two or more voters are ahead of it. A single non-candidate may be
-        // ahead with an uncommitted change of its own role. But membership changes one member at a
-        // time, so two voters can be ahead only if this log lacks a committed entry.
+        // Do not import if two or more voters have a newer log. One voter may be ahead without
+        // being a candidate, through an uncommitted change of its own role. Membership changes one
+        // member at a time, so a second such voter proves that this log lacks a committed entry.
         let is_ahead = |voter: &&Member| {
             offers().any(|offer| offer.member_id == voter.id && offer.last > self.last)
         };
@@ -142,7 +143,8 @@ mod tests {
             (&[1, 2, 3][..], [offer(2, 1, 3), offer(3, 1, 3)], true),
             (&[1, 2, 3], [offer(2, 2, 50), offer(3, 2, 50)], true),
             (&[1, 2, 3], [offer(2, 1, 3), offer(3, 3, 10)], false),
-            // The entry removed member 3, which had acknowledged it.
+            // One of two voters is not a majority. The entry removed member 3, and was committed by
+            // members 1 and 3.
             (&[1, 2], [offer(2, 1, 3), offer(4, 1, 3)], false),
         ] {
             assert_eq!(is_outvoted(committed, &voters(ids), &others), expected, "{others:?}");

@@ -1,8 +1,10 @@
 //! Rebuilds a member's Raft log from the records of its write-ahead log. No I/O.
 //!
-//! The records are only appended, so they include entries that Raft has discarded. An entry
-//! replaces all earlier ones from its index on. A snapshot that does not match the log came from
-//! the leader, and replaces all entries, also those beyond its index.
+//! The write-ahead log is append-only, so it still contains entries that Raft has discarded. Two
+//! kinds of record discard entries:
+//! - An entry replaces all earlier entries with the same or a higher index.
+//! - A snapshot that does not match the log came from the leader. It replaces all entries, even
+//!   those beyond its index.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +20,7 @@ const GAP: &str = "entries are missing between the snapshot and the end of the l
 pub(super) struct Log {
     pub(super) owner: Owner,
     pub(super) state: HardState,
-    /// The membership changes up to the snapshot's index that occur in the records read.
+    /// The membership changes that were read and are at or below the snapshot's index.
     pub(super) earlier_changes: Vec<Entry>,
     snapshot: Position,
     applied: u64,
@@ -216,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn snapshot_takes_effect_with_its_record_and_commit_index() {
+    fn snapshot_takes_effect_only_once_it_is_recorded_and_committed() {
         let records = [entries(1, 1..=6), commit(2), mark(2, 4), commit(4)];
         let confirms = |count| read((2, 4), 4, &records[..count]).confirms_snapshot();
         assert_eq!([2, 3, 4].map(confirms), [false, false, true]);

@@ -65,8 +65,8 @@ pub(super) enum LearnerLimit {
     Configured,
 }
 
-/// The available evidence of whether etcd accepted a promotion or a new learner after a learner was
-/// updated.
+/// The evidence for whether etcd accepted a promotion or a new learner. It is needed only after a
+/// learner was updated.
 ///
 /// The outcome depends on the release. Before 3.5.31 and 3.6.12, an update made etcd list the
 /// learner as a voter. Later releases still list it as a learner.

@@ -172,7 +172,7 @@ pub(super) struct V2Request {
 pub(super) struct Request {
     #[prost(message, optional, tag = "100")]
     pub(super) header: Option<Header>,
-    /// `None` if the request changes no imported state.
+    /// The operation, or `None` if it changes no state that is imported.
     #[prost(
         oneof = "Body",
         tags = "4, 5, 6, 7, 8, 9, 10, 1000, 1011, 1100, 1101, 1103, 1104, 1105, 1200, 1201, 1203, \

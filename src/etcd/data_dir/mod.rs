@@ -99,8 +99,8 @@ pub(crate) enum Error {
     )]
     Uncertain { index: u64, why: &'static str },
     #[error(
-        "etcd has the alarm CORRUPT, so its members differ. Start etcd again, replace the member \
-         that `etcdctl alarm list` names, disarm the alarm, and repeat the migration"
+        "etcd has the alarm CORRUPT: its members hold different data. Start etcd again, replace \
+         the member that `etcdctl alarm list` names, disarm the alarm, and repeat the migration"
     )]
     Corrupt,
 }
@@ -181,7 +181,7 @@ impl Paths {
     }
 }
 
-/// An open directory.
+/// An etcd data directory that is open for reading.
 pub(crate) struct DataDir {
     _lock: Option<File>,
     path: PathBuf,

@@ -83,8 +83,8 @@ impl Replay {
     /// Handles a transaction that etcd may have either applied or rejected. Fails with `why` if it
     /// changes the store, because the two outcomes then differ.
     ///
-    /// Top-level reads are dropped first, as etcd does before all checks on a member where no
-    /// client waits for the response.
+    /// The transaction's top-level reads are dropped first. An etcd member does the same before all
+    /// checks, unless a client is waiting there for the response.
     fn expect_no_change(
         &mut self,
         mut txn: kv::TxnRequest,

@@ -35,7 +35,7 @@ impl Snapshot {
         Some(Self { last, ids: meta.members, v2_store })
     }
 
-    /// The members in the v2 store; none if it cannot be decoded.
+    /// The members in the v2 store, or `None` if the store cannot be decoded.
     pub(super) fn membership(&self) -> Option<Membership> {
         let mut membership = Membership::default();
         if self.last.index == 0 {
@@ -84,7 +84,7 @@ struct Root {
     cluster: Folder<Cluster>,
 }
 
-/// The children of both folders are named by member id.
+/// The v2 store's folders of current and removed members. Their children are named by member id.
 #[derive(Deserialize)]
 #[allow(clippy::zero_sized_map_values, reason = "it is an object in JSON")]
 struct Cluster {
@@ -96,6 +96,6 @@ struct Cluster {
 #[serde(rename_all = "camelCase")]
 struct MemberFiles {
     raft_attributes: File,
-    /// None until the member has run.
+    /// The file with the member's name. `None` until the member has run.
     attributes: Option<File>,
 }

@@ -145,7 +145,7 @@ impl Tail {
             // Refuse passwords: only the hash is known, and the reader may be etcd 3.4, which needs
             // the plain password.
             AuthRequest::UserAdd { .. } | AuthRequest::UserChangePassword { .. } => {
-                return Err("sets a password, which etcd 3.4 would not take from its log");
+                return Err("sets a password, and etcd 3.4 cannot apply a password hash");
             }
             AuthRequest::UserDelete { name } => {
                 Body::UserDelete(pb::AuthUserDeleteRequest { name })

@@ -102,7 +102,7 @@ fn refuse_variables_for_file(translation: &mut Translation, environment: &Enviro
     for (name, value) in environment.iter().filter(|(name, _)| name.starts_with(FOR_FILE)) {
         if !config::injected_for_a_service(name, &value.to_string_lossy()) {
             let name = name.escape_debug();
-            translation.fail(format!("{name} is refused: use etcd's own variable, or its file"));
+            translation.fail(format!("{name} is refused: use etcd's own variable or config file"));
         }
     }
 }

@@ -1,5 +1,5 @@
-//! etcd's configuration file, in YAML or JSON. Most keys are the names of flags; those for TLS are
-//! in a section for each port.
+//! Reads etcd's configuration file, in YAML or JSON. Most keys are flag names. The TLS keys are in
+//! two sections, one for clients and one for peers.
 
 use super::flags::{self, Flag, Treatment};
 use super::number;

@@ -25,7 +25,7 @@ pub(super) enum Treatment {
     Copied(&'static str),
     /// An integer. 0 selects the default, and a negative value means no limit.
     Number(Bounded),
-    /// A duration in Go's form, for a variable in milliseconds. 0 stands for the default.
+    /// A Go duration, which is converted to milliseconds. 0 selects the default.
     Duration(Bounded),
     /// Custom code translates the flag to these variables. The string is a remark for the help
     /// text.

@@ -57,7 +57,7 @@ pub(super) fn translate(
     peers.extend(initial_members.iter().map(|(name, url)| format!("{}={url}", member_id(name))));
     translation.set("RAFT_PEERS", url::join(peers));
     if is_unlisted && has_data {
-        translation.warn(INITIAL_CLUSTER, " lacks this member: the members are in the data");
+        translation.warn(INITIAL_CLUSTER, " lacks this member: the stored member list is used");
     } else if is_unlisted {
         translation.refuse(INITIAL_CLUSTER, &format!("it lacks this member, --name={name:?}"));
     }
@@ -139,7 +139,7 @@ fn discovery(translation: &mut Translation, has_data: bool) -> bool {
     for flag in ["discovery", "discovery-srv", "discovery-endpoints"] {
         is_asked |= translation.text(flag).is_some();
         if has_data {
-            translation.warn(flag, " is ignored: the members are in the data");
+            translation.warn(flag, " is ignored: the stored member list is used");
         } else {
             translation
                 .refuse(flag, "there is no discovery; list the members in --initial-cluster");
@@ -153,7 +153,8 @@ fn discovery(translation: &mut Translation, has_data: bool) -> bool {
 fn initial_cluster(translation: &mut Translation, has_data: bool) -> Vec<(String, Url)> {
     let list = translation.text(INITIAL_CLUSTER).unwrap_or_default();
     if has_data && parse_members(&list).is_err() {
-        translation.warn(INITIAL_CLUSTER, " is invalid, and ignored: the members are in the data");
+        translation
+            .warn(INITIAL_CLUSTER, " is invalid, and ignored: the stored member list is used");
         return Vec::new();
     }
     let mut entries = translation.parse(INITIAL_CLUSTER, parse_members).unwrap_or_default();
@@ -164,7 +165,7 @@ fn initial_cluster(translation: &mut Translation, has_data: bool) -> Vec<(String
     let mut members: Vec<(String, Url)> = Vec::new();
     for (member, url) in entries {
         if members.iter().any(|(known, _)| *known == member) {
-            let remark = format!(": a member is dialled at its first URL, and not at {url}");
+            let remark = format!(": {url} is not used: only a member's first URL is dialled");
             translation.warn(INITIAL_CLUSTER, &remark);
         } else {
             members.push((member, url));
@@ -190,7 +191,7 @@ fn own_url(
     let served = listen.iter().find(|url| !url.is_loopback()).unwrap_or(&listen[0]);
     let own = entry.or(advertised.first().cloned()).unwrap_or_else(|| served.clone().dialable());
     if advertised.iter().any(|url| *url != own) {
-        translation.warn(ADVERTISE, &format!(": a member has one peer URL, which is {own}"));
+        translation.warn(ADVERTISE, &format!(": only one peer URL is advertised, which is {own}"));
     }
     own
 }

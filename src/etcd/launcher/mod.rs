@@ -178,7 +178,7 @@ fn configure(
     environment.retain(|name, _| !name.starts_with(ETCD_PREFIX));
     for (name, value) in &translation.variables {
         if environment.insert((*name).to_owned(), value.into()).is_some_and(|old| old != **value) {
-            warnings.push(format!("{name} is ignored: etcd's settings and defaults decide it"));
+            warnings.push(format!("{name} is ignored: etcd's settings and defaults override it"));
         }
     }
     let pairs = environment.into_iter().map(|(name, value)| (name.into(), value));

@@ -166,7 +166,7 @@ fn kubeasz_flags_serve_both_https_and_http() {
     assert_eq!(config.client_listen.to_string(), "10.0.0.1:2379");
     let published = config.published_client_addrs(2379);
     assert_eq!(published, "10.0.0.1:2379,http://127.0.0.1:2379");
-    assert!(!config.client_tls_options.names_users, "that needs --client-cert-auth");
+    assert!(!config.client_tls_options.names_users, "certificate users need --client-cert-auth");
     assert_eq!(config.auto_compaction, AutoCompaction::Period(Duration::from_hours(1)));
     assert_eq!(config.etcd_wal_dir, Some("/no/wal".into()));
 }
@@ -369,7 +369,7 @@ fn table_names_each_flag_once_and_only_known_variables() {
 }
 
 #[test]
-fn docs_contain_the_table() {
+fn docs_contain_the_current_flag_table() {
     let rows = flags::TABLE.iter().map(|row| {
         let names: Vec<String> = row.flags().map(|flag| format!("`--{}`", flag.name)).collect();
         format!("| {} | {} |\n", names.join(", "), row.treatment)

@@ -203,8 +203,8 @@ impl Translation {
         }
         let heartbeat = heartbeat.unwrap_or(HEARTBEAT_MS);
         let shortest = election.unwrap_or(ELECTION_TIMEOUT_MS);
-        // Keep the range narrow, because the minimum lease TTL grows with the longest timeout. With
-        // etcd's default timeout of 1 s, the minimum TTL is then 2 s, as in etcd.
+        // Keep the longest election timeout close to the shortest, because it determines the
+        // minimum lease TTL. With etcd's default timeout of 1 s, that TTL is 2 s, as in etcd.
         let longest = shortest.saturating_add(heartbeat.max(shortest / 3));
         self.set("RAFT_HEARTBEAT_INTERVAL_MS", heartbeat.to_string());
         self.set("RAFT_ELECTION_TIMEOUT_MIN_MS", shortest.to_string());
@@ -232,7 +232,9 @@ impl Translation {
         self.limit("auth-token-ttl", ttl, seconds);
         match self.parse("bcrypt-cost", integer) {
             Some(cost @ 4..=31) => self.set("RAFT_BCRYPT_COST", cost.to_string()),
-            Some(_) => self.warn("bcrypt-cost", " is not 4 to 31: as in etcd, the default is used"),
+            Some(_) => {
+                self.warn("bcrypt-cost", " is outside 4 to 31: as in etcd, the default is used")
+            }
             None => {}
         }
     }
@@ -246,7 +248,13 @@ impl Translation {
         match config::go_duration(&retention).filter(|time| !time.is_zero()) {
             Some(time) if is_by_revision => {
                 let kept = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-                self.warn(FLAG, &format!(" is a time: as in etcd, {kept} revisions are kept"));
+                self.warn(
+                    FLAG,
+                    &format!(
+                        " is a duration, but the mode is `revision`: as in etcd, \
+                         {kept} revisions are kept"
+                    ),
+                );
                 self.set(VARIABLE, kept.to_string());
             }
             Some(_) => {
@@ -323,7 +331,7 @@ fn host(origin: &str) -> String {
     with_port.map_or(address, |(host, _)| host).to_owned()
 }
 
-/// Accepts the same words as Go's `strconv.ParseBool`.
+/// Parses a boolean. Accepts the words of Go's `strconv.ParseBool`, but in any letter case.
 fn switch(value: &str) -> Result<bool, String> {
     match value.to_ascii_lowercase().as_str() {
         "1" | "t" | "true" => Ok(true),

@@ -25,7 +25,7 @@ impl Url {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
         if is_socket(text) {
-            return Err("http or https URLs: unix sockets serve no peers or metrics".to_owned());
+            return Err("http or https URLs: unix sockets work only for clients".to_owned());
         }
         let parse = || {
             let (scheme, rest) = text.split_once("://")?;
@@ -63,9 +63,8 @@ impl Url {
 
     /// Converts an advertised URL to one that can be dialled.
     ///
-    /// etcd lets a member advertise `0.0.0.0`, which becomes the loopback address that it would
-    /// reach. Port 0 becomes the default port: no peer dials such a member, but the log needs a
-    /// valid address.
+    /// The host `0.0.0.0`, which etcd lets a member advertise, becomes the loopback address. Port 0
+    /// becomes the default port: no peer dials such a member, but the log needs a valid address.
     pub(super) fn dialable(self) -> Self {
         let is_unspecified =
             self.host.is_empty() || self.ip().is_some_and(|ip| ip.is_unspecified());

@@ -105,7 +105,7 @@ fn gateway_is_on_unless_it_is_turned_off() {
 }
 
 #[test]
-fn origins_keep_their_scheme_and_port() {
+fn cors_origins_keep_their_scheme_and_port() {
     let port = of_flags("--cors=HTTPS://a.org:8443,https://b.org:443/,c --host-whitelist=d,::1");
     let origins = ["https://a.org:8443", "https://b.org", "http://c", "https://c"];
     assert_eq!(port.allowed_origins.expect("a list"), origins);

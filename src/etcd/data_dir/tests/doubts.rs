@@ -122,9 +122,9 @@ fn import_refuses_a_permission_grant_for_an_empty_range() {
 #[test]
 fn import_refuses_to_narrow_a_permission_that_etcd_may_keep() {
     let mut etcd = Etcd::new();
-    etcd.send("root", grant(Type::Read, "app0")).expect("replaces the only one with its key");
+    etcd.send("root", grant(Type::Read, "app0")).expect("replaces the key's only permission");
     etcd.send("root", grant(Type::Read, "app/z")).expect("is another range");
-    etcd.send("root", grant(Type::Readwrite, "app/z")).expect("includes the earlier one");
+    etcd.send("root", grant(Type::Readwrite, "app/z")).expect("only widens the permission");
     etcd.send("root", grant(Type::Read, "app/z")).expect_err("etcd still permits writes");
 }
 

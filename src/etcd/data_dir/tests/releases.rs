@@ -100,7 +100,7 @@ fn second_learner_is_refused_as_in_etcd() {
 }
 
 #[test]
-fn restored_directory_has_the_members_of_the_restore() {
+fn restored_directory_is_imported_with_its_new_members() {
     let fixture = Fixture::of("3.4/restored");
     assert_eq!(fixture.members(), ["m4=127.0.0.1:23804", "m5=127.0.0.1:23805"]);
     assert_eq!(fixture.value(), ("value".into(), 2));
@@ -136,7 +136,7 @@ fn entries_discarded_by_a_received_snapshot_are_not_replayed() {
 }
 
 #[test]
-fn snapshot_without_its_commit_index_has_no_effect() {
+fn snapshot_beyond_the_recorded_commit_index_is_ignored() {
     let fixture = crashed_after_snapshot(0);
     uninstall_snapshot(&fixture);
     let last = fixture.open().expect("opens").offer().last;

@@ -46,7 +46,7 @@ fn commands() -> Vec<Command> {
         Command::Put(put("rejected", 6)),
         Command::Auth(AuthRequest::UserAdd { name: root(), password_hash, no_password: true }),
         Command::Auth(AuthRequest::UserGrantRole { name: root(), role: root() }),
-        // Deletes `a` and `c` but not `b`, so it must not become a single range deletion.
+        // This deletes `a` and `c` but not `b`, so it must not be translated to one range deletion.
         txn([("a", ""), ("c", "")].map(|(a, b)| RequestOp::DeleteRange(delete(a, b))).to_vec()),
         txn(vec![RequestOp::DeleteRange(delete("d", "g")), RequestOp::Put(put("a", 0))]),
         Command::DeleteRange(delete("none", "")),
@@ -106,7 +106,9 @@ fn single_change_of_members_is_translated_and_any_other_refused() {
         assert_eq!(opened.members().iter().map(peer).collect::<Vec<_>>(), after.peers);
     }
     for after in [&[voter, (3, 1, false)][..], &[voter, learner, (3, 1, true)], &[(1, 1, true)]] {
-        Tail::default().push_change(next, &before, &cluster(after)).expect_err("etcd cannot");
+        Tail::default()
+            .push_change(next, &before, &cluster(after))
+            .expect_err("etcd cannot express this change");
     }
 }
 
