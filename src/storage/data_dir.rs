@@ -129,9 +129,11 @@ impl<D: Disk> OpenedDataDir<D> {
     }
 }
 
-/// The id of the cluster whose data the directory holds, if it can be read. In order of precedence,
-/// this is the cluster that the member forced, that it rejoined, or for which the directory was
-/// created.
+/// The id of the cluster whose data the directory holds, if it can be read. The first of these that
+/// exists is used:
+/// 1. The new cluster that the member forced.
+/// 2. The cluster that the member rejoined.
+/// 3. The cluster for which the directory was created.
 ///
 /// # Errors
 ///
@@ -225,8 +227,8 @@ fn remove_data<D: Disk>(disk: &D) -> Result<(), Error> {
     Ok(())
 }
 
-/// Whether `name` is that of one of this module's data files. Other files are the operator's, such
-/// as backups, or the file system's, such as `lost+found`.
+/// Whether `name` is one of this module's data files. Other files, such as an operator's backups or
+/// `lost+found`, must be kept.
 fn is_data(name: &str) -> bool {
     const TEXTS: [&str; 4] =
         [identity_file::FILE, new_cluster::FILE, restart_count::FILE, restored::FILE];
@@ -261,12 +263,12 @@ fn initialise<D: Disk>(
             None => snapshot::parse_file_name(name).is_none(),
         };
         if !unformed {
-            let what = format!("the identity is missing, but {name} is here");
+            let what = format!("the identity is missing, but the data file {name} exists");
             return Err(Error::corrupt(disk.path(identity_file::FILE), 0, what));
         }
     }
-    // Remove a leftover directory id, unless `begin_again` wrote it. Without an identity file the
-    // data are gone, and the old id would let peers keep relying on them.
+    // Remove a leftover directory id, unless `begin_again` wrote it. The old data are gone, and
+    // peers detect that loss only if the id changes.
     let is_directory_id = |name: &str| name == peer_directories::FILE;
     let begins_again = peer_directories::rejoined(disk)?.is_some();
     let is_leftover = |name: &&String| {

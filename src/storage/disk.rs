@@ -57,8 +57,8 @@ pub trait Disk: Clone + Send + Sync + 'static {
     /// Locks the directory with the lock file `name`. Returns `None` if another process holds the
     /// lock.
     fn lock(&self, name: &str) -> io::Result<Option<Self::Lock>>;
-    /// Drops the file `name` from the page cache, so that the next reads hit the disk. Dirty pages
-    /// stay. This is advice, and may have no effect.
+    /// Evicts the file `name` from the page cache, so that the next reads go to the disk. Dirty
+    /// pages stay cached. This is only a hint, and may have no effect.
     fn forget_cached(&self, _name: &str) {}
     /// The free space on the disk, in bytes.
     fn free_bytes(&self) -> io::Result<u64>;

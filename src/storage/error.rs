@@ -1,4 +1,4 @@
-//! Errors of the disk. Every variant names the file, for the operator who reads the log line.
+//! Storage errors. Every variant names the file, so that the operator can find it.
 //!
 //! Only [`Error::NoRoom`] may be retried: it comes before anything was written. After a
 //! failed write or `fsync` the kernel may have dropped the data and marked its pages clean, so a
@@ -23,7 +23,8 @@ pub enum Error {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// There is no space for another log segment. Nothing was written, so the call may be retried.
+    /// There is no space for another log segment or for a snapshot. The log is unchanged, so the
+    /// append or the snapshot may be retried.
     #[error("not enough disk space for {}: {source}", path.display())]
     NoRoom {
         /// The file that could not be created.
@@ -31,7 +32,7 @@ pub enum Error {
         /// The error of the operating system.
         source: io::Error,
     },
-    /// Durable bytes differ from what was written. They are never repaired or served.
+    /// Stored data differs from what was written. Damaged data is never repaired or served.
     #[error("{} is damaged at byte {offset_bytes}: {what}", path.display())]
     Corrupt {
         /// The damaged file.
@@ -56,7 +57,7 @@ pub enum Error {
     /// The directory belongs to another member or another cluster.
     #[error("{} belongs to {found}, this member is {expected}", path.display())]
     ForeignDirectory {
-        /// The identity file.
+        /// The file that records the other owner: the identity file, a segment or a snapshot.
         path: PathBuf,
         /// The owner of the directory.
         found: Identity,
@@ -119,7 +120,7 @@ fn unknown_format(found: u32, supported: u32) -> String {
     if found == supported {
         return format!("a layout of format version {found} that this program does not know");
     }
-    format!("format version {found}, this program knows up to {supported}")
+    format!("format version {found}, but this release supports only versions up to {supported}")
 }
 
 /// Whether the disk is full, or a quota is reached.

@@ -152,8 +152,8 @@ impl DirectoryReport {
         for snapshot in &mut self.snapshots {
             snapshot.needed = snapshot.name == base;
         }
-        // Ignore damage past the end of a finished segment, which the next segment records. A start
-        // reads nothing beyond that end.
+        // Ignore damage past the end of a full segment's data, because a start does not read that
+        // far. The end offset is recorded in the next segment.
         for at in 1..self.segments.len() {
             let end_bytes = self.segments[at].previous_end_bytes;
             let full = &mut self.segments[at - 1];
@@ -371,14 +371,15 @@ fn contradictions<D: Disk>(disk: &D, report: &DirectoryReport) -> Vec<Error> {
     if let Some(newest) = newest.filter(|newest| newest.is_sealed) {
         found.push(segment::successor_lost(disk, newest.number));
     }
-    // A log with a nonzero term must have an identity file, which the first start writes earlier.
+    // Report a missing identity file only if the term is above 0. The first start creates the log
+    // before that file, but raises the term only afterwards.
     if report.identity.is_none() && report.damages.is_empty() && log.hard_state.term.0 > 0 {
         found.push(Error::corrupt(disk.path(identity_file::FILE), 0, "the identity is missing"));
     }
     let name = snapshot::file_name(log.base.last);
     let has_base = report.snapshots.iter().any(|snapshot| snapshot.name == name);
     if log.base.last.index.0 > 0 && !has_base {
-        let what = "the snapshot that the log names is missing";
+        let what = "the log's base snapshot is missing";
         found.push(Error::corrupt(disk.path(&name), 0, what));
     }
     let files = needed.iter().map(|segment| (&segment.name, segment.identity));

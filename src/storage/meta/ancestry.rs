@@ -2,8 +2,8 @@
 //! restored (ADR 56). Every member keeps a copy, so that the record survives the loss of any one
 //! directory.
 //!
-//! The file contains its cluster's id, and is ignored in any other cluster. So it does no harm if a
-//! rebuild, or a release that does not know the file, leaves it behind.
+//! The file contains its cluster's id, and is ignored in any other cluster. So a stale file is
+//! harmless. A rebuild or an older release can leave one behind.
 
 use std::fmt::Write;
 

@@ -63,7 +63,7 @@ impl FenceReason {
     }
 }
 
-/// The side that has the newer data.
+/// Whether the fenced directory or the reporting member has the newer data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Newer {
     /// The fenced directory.
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn fence_round_trips_and_holds_when_damaged() {
+    fn fence_round_trips_and_stays_in_force_when_damaged() {
         let disk = SimDisk::new(1);
         assert_eq!(Fence::read(&disk).expect("reads"), None);
         for (reason, _) in FenceReason::NAMES {

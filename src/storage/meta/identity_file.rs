@@ -14,7 +14,7 @@ use super::small_file;
 pub(crate) const FILE: &str = "identity";
 const VERSION: u32 = 1;
 const TITLE: &str = "raft-node data directory";
-/// The longest valid file.
+/// The maximum size of a valid identity file.
 const FILE_BYTES_MAX: usize = 4096;
 
 impl Identity {
@@ -43,7 +43,7 @@ pub fn read<D: Disk>(disk: &D) -> Result<Option<Identity>, Error> {
         text.rfind("crc32c ").ok_or_else(|| damaged("the identity has no checksum"))?;
     let body = &text[..body_bytes];
     if text != small_file::with_checksum(body) {
-        return Err(damaged("the identity's checksum differs"));
+        return Err(damaged("the identity's checksum is wrong"));
     }
     let unknown = || Error::unknown_layout(disk.path(FILE), VERSION);
     let mut lines = body.lines();

@@ -23,7 +23,7 @@ pub const FOUNDED: NumberFile = NumberFile { name: "origin", if_damaged: 0 };
 /// unknown.
 pub const FAMILY: NumberFile = NumberFile { name: "family", if_damaged: 0 };
 
-/// How often a confirmed `RAFT_FORCE_NEW_CLUSTER` was refused since the last one that took effect.
+/// How many confirmed `RAFT_FORCE_NEW_CLUSTER` attempts were refused since the last successful one.
 pub const FORCE_REFUSALS: NumberFile = NumberFile { name: "force-refusals", if_damaged: 1 };
 
 /// When the confirmation code for `RAFT_FORCE_NEW_CLUSTER` was printed, in milliseconds since 1970.

@@ -348,7 +348,7 @@ mod tests {
         let mut again = PeerDirectories::open(&disk, DirectoryId(9)).expect("opens");
         assert_eq!((again.own(), again.rejoined()), (DirectoryId(8), Some(known)));
         assert_eq!(check(&mut again, &proven(2, 20)), ClaimCheck::Current);
-        assert_eq!(rejoined(&disk).expect("reads"), Some(known), "it stays");
+        assert_eq!(rejoined(&disk).expect("reads"), Some(known), "the rejoin record is kept");
     }
 
     #[test]

@@ -10,8 +10,8 @@ use crate::testpoints::mutate;
 use super::small_file;
 
 pub(crate) const FILE: &str = "restarts";
-/// The file's former name, in directories written by commit 392f18e. It is still read, because its
-/// numbers appear in the log and must not be reused.
+/// The file's former name, in directories written by commit 392f18e. That file is still read,
+/// because its counts are part of request ids in the log and must not be reused.
 pub(crate) const FORMER_FILE: &str = "openings";
 const FILE_BYTES_MAX: usize = 256;
 

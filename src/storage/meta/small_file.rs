@@ -1,9 +1,9 @@
 //! Small text files, which are read and replaced as a whole. After a crash, a file has its old
 //! content or the new one.
 //!
-//! A file in a future format begins with the line `version N`. Files in the first format, the only
-//! one so far, have no such line: the first release would treat it as damage, so writing it would
-//! prevent a downgrade (`docs/adr/0024-the-version-of-a-cluster.md`).
+//! Future formats will begin with the line `version N`. The current format has no such line. The
+//! first release would treat the line as damage, which would prevent a downgrade
+//! (`docs/adr/0024-the-version-of-a-cluster.md`).
 
 use std::io::ErrorKind;
 

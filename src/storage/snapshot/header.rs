@@ -50,7 +50,7 @@ pub(super) fn read(
     header.resize(bytes, 0);
     let count = file.read_at(&mut header, 0).context("read", || path.to_path_buf())?;
     if count < bytes || header[..4] != crc32c::crc32c(&header[4..]).to_le_bytes() {
-        return Err(damaged("the header's checksum differs"));
+        return Err(damaged("the header's checksum is wrong"));
     }
     let version = u16::from_le_bytes([header[8], header[9]]);
     if version != VERSION {
@@ -60,7 +60,7 @@ pub(super) fn read(
     let cluster_id = u64::from_le_bytes(header[16..24].try_into().expect("eight bytes"));
     let node_id = u64::from_le_bytes(header[24..32].try_into().expect("eight bytes"));
     let node_id = NodeId::new(node_id);
-    let node_id = node_id.ok_or_else(|| damaged("the header names no node"))?;
+    let node_id = node_id.ok_or_else(|| damaged("the header has no node id"))?;
     let meta = record::decode_meta(&Bytes::copy_from_slice(&header[FIXED_BYTES..]));
     let meta = meta.ok_or_else(|| Error::unknown_layout(path.to_path_buf(), VERSION))?;
     Ok((meta, Identity { cluster_id, node_id }, header))

@@ -35,8 +35,8 @@ const CHUNK_HEAD_BYTES: usize = 8;
 /// The length of the footer (chunk count and content bytes), which follows the head of the final,
 /// empty chunk.
 const FOOTER_BYTES: usize = 16;
-/// Between syncs, writeback is started after every this many bytes, so that the disk writes while
-/// the next part is produced.
+/// The number of new bytes after which writeback is started. The disk then writes while the next
+/// part of the snapshot is produced.
 const WRITEBACK_BYTES: u64 = 1 << 20;
 /// A snapshot is abandoned when free space falls below this, so that the log can still be written.
 const FREE_BYTES_MIN: u64 = 4 << 20;
@@ -100,7 +100,7 @@ impl<D: Disk> SnapshotStore<D> {
                 return Err(Error::corrupt(
                     path,
                     0,
-                    "the snapshot is not the one that the log names",
+                    "the snapshot does not match the log's base snapshot",
                 ));
             }
             *store.current() = Some(info);
@@ -474,11 +474,7 @@ impl<D: Disk> SnapshotReader<D> {
         let path = disk.path(name);
         let file = disk.open(name, Access::Read).map_err(|source| {
             if source.kind() == std::io::ErrorKind::NotFound {
-                return Error::corrupt(
-                    path.clone(),
-                    0,
-                    "the snapshot that the log names is missing",
-                );
+                return Error::corrupt(path.clone(), 0, "the log's base snapshot is missing");
             }
             Error::Io { path: path.clone(), op: "open", source }
         })?;
@@ -519,7 +515,7 @@ impl<D: Disk> SnapshotReader<D> {
         let mut bytes = vec![0; if end { FOOTER_BYTES } else { length as usize }];
         self.read_exact(&mut bytes, CHUNK_HEAD_BYTES as u64)?;
         if link != chunk_link(self.link, length, &bytes) {
-            return Err(self.corrupt("a chunk's checksum differs"));
+            return Err(self.corrupt("a chunk's checksum is wrong"));
         }
         if end {
             return self.end(&bytes);

@@ -11,7 +11,7 @@ use super::sim_disk::SimDisk;
 use crate::raft::types::{Entry, Index, NodeId};
 use crate::storage::{DataDir, Error, Options, SnapshotInfo, SpareJob, SpareSegment};
 
-/// A member across restarts, and everything that it has written.
+/// A simulated member's storage across restarts, with a model of what the member has written.
 pub struct Life {
     /// The member's disk.
     pub disk: SimDisk,
@@ -117,7 +117,7 @@ impl Life {
         self.append_entries(count, 1200)
     }
 
-    /// Appends a group that is larger than any preallocated segment.
+    /// Appends a group that is usually larger than a preallocated segment.
     fn append_much(&mut self) -> Result<(), Error> {
         self.append_entries(6, 6000)
     }

@@ -49,7 +49,7 @@ struct State {
     /// The directory entries that the running system sees, as a map from name to inode.
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
-    /// The changes of names that are not durable yet.
+    /// The directory changes that are not durable yet.
     pending_names: Vec<NameChange>,
     /// The generation of the current process. Handles of earlier generations fail all calls.
     life: u64,
@@ -238,7 +238,7 @@ impl SimDisk {
         if self.life.is_none_or(|life| life == state.life) {
             Ok(state)
         } else {
-            Err(io::Error::other("a dead process"))
+            Err(io::Error::other("the simulated process has crashed"))
         }
     }
 
@@ -443,7 +443,11 @@ impl SimFile {
     /// Locks the disk's state. Fails if this file was opened before the last crash.
     fn live_state(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.disk.state();
-        if state.life == self.life { Ok(state) } else { Err(io::Error::other("a dead handle")) }
+        if state.life == self.life {
+            Ok(state)
+        } else {
+            Err(io::Error::other("the file was opened before the last simulated crash"))
+        }
     }
 }
 

@@ -1,4 +1,5 @@
-//! Corrupted and missing files: acknowledged data is replayed, or the start fails with the reason.
+//! Tests of corrupted and missing files. A start must either replay all acknowledged data, or fail
+//! with the reason.
 
 use harness::sweep;
 

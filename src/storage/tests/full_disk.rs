@@ -35,7 +35,7 @@ fn fill(dir: &mut DataDir<SimDisk>) -> u64 {
 }
 
 #[test]
-fn full_disk_uses_the_reserve_and_then_waits() {
+fn log_on_a_full_disk_uses_the_reserve_and_then_returns_a_retryable_error() {
     let disk = SimDisk::new(5);
     let mut dir = ready(&disk);
     disk.set_capacity(Some(disk.used_bytes()));

@@ -63,7 +63,7 @@ fn segments_and_reserve_double_up_to_their_limits() {
 }
 
 #[test]
-fn spare_that_is_too_short_for_the_groups_is_extended() {
+fn spare_segment_that_is_too_short_for_an_append_is_extended() {
     let disk = SimDisk::new(1);
     let mut dir = started(&disk, Options::default());
     append(&mut dir, 3 * MIB);

@@ -1,4 +1,5 @@
-//! Configurations in the layout of commit 392f18e, and layouts that this program does not know.
+//! Tests of reading the old configuration layout of commit 392f18e, and of refusing unknown
+//! layouts.
 
 use crate::raft::types::{Configuration, Entry, Payload, RequestId, SnapshotMeta};
 use crate::storage::meta::small_file;
@@ -34,7 +35,7 @@ fn short(removed: &[u64], addresses: &[u64], sequence: u64) -> (Configuration, V
 /// Varies the bytes after a configuration, because they determine whether it also parses in the
 /// wrong layout.
 #[test]
-fn both_layouts_are_read_despite_trailing_bytes() {
+fn old_and_new_configuration_layouts_decode_whatever_bytes_follow() {
     let shapes: [(&[u64], &[u64]); 4] = [(&[3], &[]), (&[], &[4]), (&[3], &[1, 4]), (&[], &[])];
     let sequences = [0, 1, 2, 3, 4, 5].map(|low| if low == 0 { 0 } else { (1 << 40) + low });
     for ((removed, addresses), sequence) in shapes.iter().flat_map(|s| sequences.map(|q| (*s, q))) {

@@ -1,4 +1,4 @@
-//! The rules of the log: which records replace others, and which are removed.
+//! Tests of the log: which records replace others, and which are removed.
 
 use crate::raft::types::{Configuration, Entry, Payload};
 use crate::storage::disk::Access;
@@ -193,7 +193,7 @@ fn a_recycled_segment_is_blank_before_it_is_written() {
     let reserve = dir.wal.spare_job().unwrap().run().unwrap();
     dir.wal.add_spare(reserve);
     assert!(dir.wal.has_spare() && dir.wal.has_reserve());
-    assert!(dir.wal.spare_job().is_none(), "one of each is enough");
+    assert!(dir.wal.spare_job().is_none(), "one spare and one reserve are enough");
     for index in 1..=4 {
         dir.wal.append(hard_state(1, 1, 0), None, &[command(index, 1, vec![3; 700])]).unwrap();
     }
@@ -231,7 +231,7 @@ fn replay_stops_at_the_visitors_first_error() {
 }
 
 #[test]
-fn bytes_since_the_snapshot_survive_a_restart() {
+fn log_size_since_the_snapshot_is_recovered_after_a_restart() {
     let disk = SimDisk::new(1);
     let options = Options { segment_bytes: 1 << 20, urgent_segment_bytes: 1 << 19, ..small() };
     let (mut dir, _) = reopen(&disk, options).unwrap();

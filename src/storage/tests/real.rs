@@ -151,7 +151,7 @@ fn cluster_id_is_read_from_other_files_if_the_identity_file_is_damaged() {
 }
 
 #[test]
-fn reset_keeps_foreign_files() {
+fn resetting_a_directory_keeps_unrelated_files() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(dir.path()).unwrap();
     let (mut data, _) = reopen(&disk, small()).unwrap();

@@ -1,4 +1,5 @@
-//! Losing the newest segments is damage; a crash during a segment switch is not.
+//! Tests of segment seals. A lost newest segment must be reported as damage, but a crash during a
+//! segment switch must not.
 
 use super::model::*;
 use crate::storage::testing::{Fault, SimDisk};
@@ -36,7 +37,7 @@ fn assert_damaged(disk: &SimDisk, file: &str) {
 }
 
 #[test]
-fn missing_newest_segments_are_damage() {
+fn missing_newest_segments_are_reported_as_damage() {
     for entries in 3..10 {
         let disk = log_of(entries);
         let names = segments(&disk);
@@ -49,7 +50,7 @@ fn missing_newest_segments_are_damage() {
 }
 
 #[test]
-fn emptied_newest_segment_is_damage() {
+fn emptied_newest_segment_is_reported_as_damage() {
     let changes: [fn(&mut Vec<u8>); 2] = [Vec::clear, |content| content.fill(0)];
     for change in changes {
         let disk = log_of(5);
@@ -60,7 +61,7 @@ fn emptied_newest_segment_is_damage() {
 }
 
 #[test]
-fn start_seals_segments_without_a_seal() {
+fn startup_adds_missing_seals_to_full_segments() {
     let disk = log_of(7);
     let names = segments(&disk);
     for name in &names {

@@ -1,5 +1,5 @@
-//! The frame around a group of records: a header of 64 bytes with the position of the group, a link
-//! to the previous one, and how much of the log was durable when it was written.
+//! The frame around a group of records. Its 64-byte header holds the group's position, the previous
+//! group's checksum, and the offset up to which the log was already durable.
 //!
 //! Three properties distinguish a write that a crash interrupted from damage:
 //!
@@ -25,8 +25,7 @@ pub(crate) const ALIGN_BYTES: usize = 64;
 pub(crate) const HEADER_BYTES: usize = 64;
 /// The log format version that this release reads and writes.
 pub(crate) const VERSION: u16 = 1;
-/// The maximum size of a group's body. It is far above any real batch, but far below the values
-/// that a damaged length field could have.
+/// The maximum size of a group's body that may be written. It is far above any real batch.
 pub(super) const BODY_BYTES_MAX: usize = 1 << 30;
 
 const MAGIC: [u8; 4] = *b"RWAL";
@@ -200,7 +199,7 @@ fn unblank(offset_bytes: u64, stored: &mut [u8]) -> u32 {
         }
         apply_mask(stored, mask);
     }
-    unreachable!("a pseudo-random mask leaves 64 bytes nearly blank once in 2^400")
+    unreachable!("no mask worked, although each fails with a probability of only 2^-400")
 }
 
 /// Splits a body into sectors, skipping the part that shares a sector with the header.

@@ -44,7 +44,7 @@ use state::{LogState, Volume};
 /// The size of a durability marker, which is a group with only a hard state.
 const MARKER_BYTES: u64 = 128;
 
-/// The log, open for appending. Dropping it unlocks the directory.
+/// The log, open for appending. It shares the directory's lock with the snapshot store.
 pub struct Wal<D: Disk> {
     pub(super) disk: D,
     pub(super) options: Options,
@@ -106,7 +106,7 @@ pub(super) struct SpareSegments<D: Disk> {
     pub awaited: Option<SpareKind>,
     /// The kind of file to create first if both the next segment and the reserve are missing.
     pub preferred: SpareKind,
-    /// Decides how the next segment is zeroed.
+    /// The average size of recent syncs, which decides how the next segment is zeroed.
     pub recent_syncs: RecentSyncs,
     /// The names of old files that can be zeroed and reused as segments.
     pub recyclable: Vec<String>,
@@ -198,7 +198,7 @@ impl<D: Disk> Wal<D> {
         if base.last.index <= self.state.base.last.index {
             return Ok(());
         }
-        assert!(base.last.index <= self.state.last.index, "a snapshot covers what was logged");
+        assert!(base.last.index <= self.state.last.index, "a snapshot must end within the log");
         self.guarded(|wal| {
             let covered = wal.sealed.iter().filter(|sealed| sealed.last <= base.last.index);
             let keep_from = covered.map(|sealed| sealed.number + 1).max();
@@ -378,9 +378,9 @@ impl<D: Disk> Wal<D> {
     /// Asserts Raft's rules for term and vote (§5.1), and keeps the commit index from decreasing.
     fn checked_hard_state(&self, next: HardState) -> HardState {
         let before = self.state.hard_state;
-        assert!(next.term >= before.term, "the term never goes back");
+        assert!(next.term >= before.term, "the term must not decrease");
         let same_vote = before.vote.is_none() || before.vote == next.vote;
-        assert!(next.term > before.term || same_vote, "one vote in a term");
+        assert!(next.term > before.term || same_vote, "a member has only one vote in a term");
         HardState { commit: next.commit.max(before.commit), ..next }
     }
 
@@ -389,13 +389,13 @@ impl<D: Disk> Wal<D> {
             Some(base) => (base.last.index, base.last.index),
             None => (self.state.base.last.index, self.state.last.index),
         };
-        assert!(base >= self.state.base.last.index, "the log never goes back behind a snapshot");
+        assert!(base >= self.state.base.last.index, "the base snapshot's index must not decrease");
         let Some(first) = entries.first() else { return };
         let fits = first.id.index > base && first.id.index <= last.next();
         assert!(fits, "entries continue the log, or replace its end");
         let consecutive =
             entries.windows(2).all(|pair| pair[1].id.index == pair[0].id.index.next());
-        assert!(consecutive, "a batch is consecutive");
+        assert!(consecutive, "the entries of a batch must have consecutive indexes");
     }
 
     fn apply_record(&mut self, record: &LogRecord) {

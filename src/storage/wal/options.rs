@@ -22,8 +22,8 @@ pub struct Options {
     pub urgent_segment_bytes: u64,
     /// The maximum number of released segments that are kept for reuse.
     pub recycled_max: usize,
-    /// The average sync size from which a spare segment is zeroed by allocating blank blocks
-    /// instead of writing zeros.
+    /// If the average sync is at least this large, a spare segment is zeroed by allocating blank
+    /// blocks instead of writing zeros.
     pub large_sync_bytes: u64,
 }
 
@@ -63,9 +63,9 @@ impl Options {
         self.doubled_bytes(active).min(self.segment_bytes)
     }
 
-    /// The length of the reserve while segment `active` is written. It grows with the log, because
-    /// deleting more data needs more log space. With a snapshot, which may hold any amount of data,
-    /// it has its maximum length.
+    /// The length of the reserve while segment `active` is written. The reserve grows with the log,
+    /// because deleting more data needs more log space. If there is a snapshot, the reserve has its
+    /// maximum length, because a snapshot may hold any amount of data.
     pub(super) fn reserve_bytes_at(&self, active: u64, has_snapshot: bool) -> u64 {
         let needed_bytes = if has_snapshot { u64::MAX } else { self.doubled_bytes(active) };
         needed_bytes.min(self.reserve_bytes())

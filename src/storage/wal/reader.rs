@@ -418,9 +418,8 @@ impl<V> Replay<V> {
     {
         match record {
             LogRecord::HardState(hard_state) => (self.visit)(Record::HardState(hard_state)),
-            // Skip an entry that follows a gap. The missing entries were in a segment that was
-            // removed after a snapshot was received, and that snapshot's record replaces the log
-            // later.
+            // Skip an entry that follows a gap. The gap is left by a segment that was removed after
+            // a snapshot was received. That snapshot's record comes later, and replaces the log.
             LogRecord::Entry(entry) if entry.id.index.prev() > self.handed_out => Ok(()),
             LogRecord::Entry(entry) if entry.id.index > self.base => {
                 self.handed_out = entry.id.index;

@@ -24,8 +24,8 @@ const PAYLOAD_NOOP: u8 = 0;
 const PAYLOAD_COMMAND: u8 = 1;
 const PAYLOAD_CONFIG: u8 = 2;
 
-/// A tag in the position of the voter count. It marks a configuration that contains more than
-/// voters and learners.
+/// A tag that is written in place of the voter count. It marks a configuration with more fields
+/// than just the voters and learners.
 const FULL_CONFIG: u16 = u16::MAX;
 /// Like [`FULL_CONFIG`], for a configuration that also lists the directory ids of rejoined members.
 const REJOINED_CONFIG: u16 = u16::MAX - 1;

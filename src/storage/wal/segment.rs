@@ -54,7 +54,7 @@ impl<D: Disk> Unsealed<D> {
 /// The error for a log whose last segment `number` is sealed, which proves that its successor was
 /// lost.
 pub(crate) fn successor_lost<D: Disk>(disk: &D, number: u64) -> Error {
-    let what = "the segment is missing or blank, but the one before is sealed";
+    let what = "the segment is missing or blank, but its predecessor's seal proves that it existed";
     Error::corrupt(disk.path(&name(number.saturating_add(1))), 0, what)
 }
 
@@ -175,7 +175,7 @@ impl<D: Disk> GroupReader<D> {
             HeaderBytes::Blank => return Ok(Next::End),
             HeaderBytes::Valid(header) => header,
             HeaderBytes::Future(version) => return Err(self.future(version)),
-            HeaderBytes::Damaged => return Err(self.corrupt(at, "a header's checksum differs")),
+            HeaderBytes::Damaged => return Err(self.corrupt(at, "a header's checksum is wrong")),
         };
         let mut expected = self.place;
         // The first group's link is checked by the caller, which knows the segment before.
@@ -200,7 +200,7 @@ impl<D: Disk> GroupReader<D> {
                 Ok(Next::Group(Group { header, records }))
             }
             Body::Torn => Ok(Next::End),
-            Body::Damaged => Err(self.corrupt(at, "a group's checksum differs")),
+            Body::Damaged => Err(self.corrupt(at, "a group's checksum is wrong")),
         }
     }
 

@@ -14,8 +14,9 @@ use crate::testpoints::{Mark, mark, mutate};
 use super::frame::SECTOR_BYTES;
 use super::options::Options;
 
-/// The size of one write of zeros. It is small because Linux caches a file in pieces as large as
-/// the writes that created them, and every later write and sync visits all blocks of its piece.
+/// The size of one write of zeros. Linux caches a file in pieces as large as the writes that
+/// created them. Every later write and sync visits all blocks of its piece, so small pieces are
+/// faster.
 const STEP_BYTES: u64 = 32 << 10;
 /// How many zero bytes are written between two syncs. This limits how long zeroing can delay a sync
 /// of the log.

@@ -61,7 +61,7 @@ impl LogState {
             }
             LogRecord::Entry(entry) => {
                 if entry.id.index <= self.base.last.index {
-                    return Err("an entry lies below the snapshot");
+                    return Err("an entry's index is not above the base snapshot's index");
                 }
                 if entry.id.index.prev() > self.last.index {
                     return Err("entries are missing");
