@@ -28,10 +28,10 @@ pub enum NotHostPort {
     #[error("has no port: expected host:port")]
     WithoutPort,
     /// The part after the colon is not a port.
-    #[error("has no port from 1 to 65535")]
+    #[error("has no port in the valid range of 1 to 65535")]
     Port,
     /// The part before the colon is not a host.
-    #[error("has no host that is a name or an IP address")]
+    #[error("has an invalid host: expected a name or an IP address")]
     Host,
 }
 
@@ -91,8 +91,8 @@ impl PartialEq<HostPort> for String {
     }
 }
 
-/// Removes the brackets around an IPv4 address. Configuration templates put both IPv4 and IPv6
-/// addresses in brackets, and Go has accepted that.
+/// Removes the brackets around an IPv4 address. Some configuration templates put every address in
+/// brackets, and Go programs have accepted that form.
 pub(crate) fn without_needless_brackets(host: &str) -> &str {
     let inside = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     inside.filter(|inside| inside.parse::<Ipv4Addr>().is_ok()).unwrap_or(host)

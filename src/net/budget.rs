@@ -4,8 +4,8 @@
 //! connection may still use an equal share of `shared_bytes`, so a new connection always gets
 //! memory.
 //!
-//! Memory that is already taken is not reclaimed when more connections arrive. So `n` connections
-//! that fill their shares one after another hold `1 + ln n` times `shared_bytes`.
+//! Memory that is already taken is not reclaimed when more connections arrive. So if `n`
+//! connections fill their shares one after another, they hold about `(1 + ln n) * shared_bytes`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn single_connection_gets_the_common_part() {
+    fn single_connection_may_use_the_whole_common_budget() {
         let budget = Arc::new(FairBudget::new(COMMON_BYTES, COMMON_BYTES / 2));
         let held = fill(&budget);
         assert_eq!((held.len(), budget.refused().get()), (1024, 1));
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn refused_growth_keeps_the_reservation() {
+    fn reservation_keeps_its_size_if_growing_it_is_refused() {
         let budget = Arc::new(FairBudget::new(10, 5));
         let mut held = Held::empty(&budget, &Arc::default());
         assert_eq!([8, 11].map(|bytes| held.resize(bytes)), [Ok(()), Err(Exhausted)]);

@@ -1,9 +1,10 @@
-//! A token bucket, in the form of the generic cell rate algorithm: its state is one instant.
+//! A token bucket that uses the generic cell rate algorithm. Its only state is the time at which it
+//! will be full again.
 
 use std::time::{Duration, Instant};
 
-/// The cap on a wait. Without a cap, callers that do not wait could overdraw the bucket without
-/// bound.
+/// The longest wait that `take` returns. Without this cap, callers that do not wait could overdraw
+/// the bucket without bound.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug)]
@@ -47,6 +48,6 @@ mod tests {
         assert_eq!(bucket.take(u32::MAX, start), WAIT_MAX);
         let later = start + Duration::from_mins(1);
         assert_eq!(bucket.take(10, later), Duration::ZERO);
-        assert_eq!(bucket.take(1, later), Duration::from_millis(10), "never more than a burst");
+        assert_eq!(bucket.take(1, later), Duration::from_millis(10), "the bucket holds one burst");
     }
 }

@@ -13,8 +13,9 @@ use crate::os::tcp::tcp_bytes;
 /// `TCP_USER_TIMEOUT`: the kernel ends a connection whose bytes stay unacknowledged for so long.
 pub(super) const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(20);
 
-/// The idle time before TCP keepalive probes begin. They apply `UNACKNOWLEDGED_MAX` to an idle
-/// connection. A healthy connection is never probed, because the peer port pings it sooner.
+/// The idle time before TCP keepalive probes begin. Without probes, `UNACKNOWLEDGED_MAX` would
+/// never end an idle connection. A healthy connection is not probed, because the peer port pings it
+/// sooner.
 pub(super) const PROBE_AFTER: Duration = Duration::from_secs(10);
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 

@@ -115,8 +115,8 @@ impl Dialer {
         }
     }
 
-    /// Resolves the name in `addr` without a timeout, so that the next dial has the result. For
-    /// callers that must not mistake a slow name server for an absent host.
+    /// Resolves the name in `addr` without a timeout, so that the next dial has the result. Use
+    /// this if a slow name server must not be mistaken for an absent host.
     pub async fn look_up(&self, addr: &HostPort) {
         self.names.settle(addr.host()).await;
     }
@@ -209,7 +209,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn dns_lookup_outlives_its_dial() {
+    async fn dns_lookup_continues_after_its_dial_times_out() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let addr = listener.local_addr().expect("an address");
         let (answer, answered) = watch::channel(false);

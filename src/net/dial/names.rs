@@ -25,7 +25,8 @@ use crate::telemetry::causes::describe;
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(250);
 /// The wait before a lookup that failed is repeated within a dial.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
-/// The cache size: more names than any cluster has. The least recently dialled is evicted first.
+/// The maximum number of cached names, which is more than any cluster has. The least recently
+/// dialled name is evicted first.
 const NAMES_MAX: usize = 256;
 
 /// The addresses of a host, in order of preference. The ports are ignored.
@@ -35,9 +36,11 @@ pub type Addresses = Vec<SocketAddr>;
 type Answer = Result<Addresses, String>;
 type Resolver = dyn Fn(String) -> BoxFuture<'static, Answer> + Send + Sync;
 
-/// A DNS lookup shared by any number of dials. Every dial polls it, because any single dial may
-/// stop being polled: a lazy connection's dial is polled only while a request waits. The system
-/// resolver runs on its own thread, so it progresses without polling.
+/// A DNS lookup that any number of dials share.
+///
+/// Every waiting dial polls the lookup, because any single dial may stop being polled. For example,
+/// a lazy connection's dial is polled only while a request waits. The system resolver itself runs
+/// on its own thread, and needs no polling.
 type Lookup = Shared<BoxFuture<'static, Answer>>;
 
 /// A DNS resolver with one lookup per name at a time. Clones share the cache.

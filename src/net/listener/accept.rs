@@ -1,9 +1,9 @@
 //! Accepts connections, with a rate limit and a backoff after system errors.
 //!
-//! A listener never ends, and never retries without a pause. A connection that ended before it was
-//! accepted is skipped. When the system has no descriptor or memory left, accepting pauses. It also
-//! pauses when connections come so fast that the port would have no time for its other work; the
-//! kernel holds them meanwhile.
+//! A listener never stops because of an error. It skips a connection that ended before it was
+//! accepted. It pauses if the system is out of descriptors or memory, or if connections arrive so
+//! fast that they would starve the port's other work. New connections then wait in the kernel's
+//! backlog.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -103,8 +103,8 @@ impl IntakeLimits {
     };
 }
 
-/// Builds the connection info for requests. The certificate is set after the handshake, and absent
-/// on a port without TLS.
+/// Builds the connection info that is attached to each request. The certificate argument is `None`
+/// without TLS. With TLS, the handshake fills it in later.
 type DescribeConnection<I> = fn(&TcpStream, &ConnectionSlot, Option<PresentedCertificate>) -> I;
 
 /// The stream of connections to one port. `I` is the connection info for requests.

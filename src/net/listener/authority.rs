@@ -1,4 +1,4 @@
-//! Removes from header blocks (HPACK, RFC 7541) an `:authority` that h2 would reject.
+//! Removes any `:authority` field that h2 would reject from HPACK header blocks (RFC 7541).
 //!
 //! gRPC clients put their target there: `http://a:2379`, `a:2379,b:2379`, `#initially=[a:2379]`.
 //! Go's server accepts any text. h2 resets such a stream, but serves a stream that has no

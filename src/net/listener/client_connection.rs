@@ -35,7 +35,7 @@ pub struct ClientConnection {
     certificate: Option<PresentedCertificate>,
     address: Option<SocketAddr>,
     pub(crate) goaway: Arc<GoAway>,
-    /// Set if the connection is another member's tunnel.
+    /// The original client, if this connection is a tunnel from another member.
     forwarded: Option<Arc<ForwardedClient>>,
 }
 
@@ -143,8 +143,9 @@ impl ClientConnection {
         take(&self.calls) | take(&self.streams)
     }
 
-    /// Whether the newest request may be a watch stream. Without this limit, long-lived watch
-    /// streams could use up the connection's requests and block the client's other calls.
+    /// Whether the newest request may be a watch stream: at most three quarters of the request
+    /// limit may be in use. Otherwise long-lived watch streams could block the client's other
+    /// calls.
     pub(crate) fn has_room_for_watches(&self) -> bool {
         self.requests() <= self.requests_max as usize / 4 * 3
     }

@@ -16,9 +16,9 @@ use crate::telemetry::log_detail::detail;
 const RESERVE: u64 = 150;
 /// The part of the reserve for incoming connections of peers.
 const PEERS: u64 = 64;
-/// With a descriptor limit of at least this, the reserve is multiplied by [`AMPLE_FACTOR`]. Large
-/// clusters need that: each member opens four connections to every other member, and with replicas
-/// there can be more than twenty members.
+/// The descriptor limit from which the reserve is multiplied by [`AMPLE_FACTOR`]. Large clusters
+/// need a larger reserve: each member opens four connections to every other member, and with
+/// replicas there can be more than twenty members.
 const AMPLE_LIMIT: u64 = 4096;
 const AMPLE_FACTOR: u64 = 3;
 
@@ -71,7 +71,7 @@ pub fn raise_descriptor_limit(clients_max: u32) {
     let limits = ConnectionLimits::of_process().with_clients_max(clients_max);
     grow_descriptor_table(limits.clients + limits.peers);
     detail!(
-        // Not logged if there is no limit.
+        // This field is omitted if there is no limit.
         limit,
         clients_max = limits.clients,
         peers_max = limits.peers,

@@ -16,16 +16,16 @@ use super::connections::UnfinishedHeaders;
 /// The maximum time from the first frame of a header block to its end.
 pub(super) const HEADERS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The maximum total pause of one flood. The connection is then closed, since its client may be
-/// gone: EOF is seen only after all unread bytes.
+/// How long a flooding connection may be paused in total before it is closed. The client may be
+/// gone by then, but its EOF would be seen only after all unread bytes.
 const FLOOD_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct FloodControl {
     pause: Option<Pin<Box<Sleep>>>,
     paused_for: Duration,
-    /// Whether anything was written since the last pause. A dead client's kernel keeps sending
-    /// until it gets a response, so an empty socket alone does not end a flood.
+    /// Whether anything was written since the last pause. An empty socket ends a flood only if this
+    /// is true, because a dead client's kernel keeps sending until it gets a response.
     is_answered: bool,
     unfinished: Option<Unfinished>,
 }
@@ -37,7 +37,7 @@ struct Unfinished {
 }
 
 impl FloodControl {
-    /// Stops reading for `wait`. An error if the flood has lasted too long.
+    /// Stops reading for `wait`. Fails if the flood has lasted too long.
     pub(super) fn pause(&mut self, wait: Duration) -> io::Result<()> {
         let left = FLOOD_TIMEOUT.saturating_sub(self.paused_for);
         if left.is_zero() {

@@ -1,12 +1,12 @@
 //! Inspects the HTTP/2 frames of a client before h2, hyper's implementation, reads them.
 //!
-//! It rewrites frames that Go's gRPC server accepts and h2 does not. No payload changes, so flow
-//! control is not affected.
+//! The filter rewrites frames that Go's gRPC server accepts and h2 does not. DATA payloads do not
+//! change, so flow control is not affected.
 //!
 //! - An invalid `:authority` is removed from header blocks (see `authority`).
 //! - DATA frames of a stream that arrive together are merged. Clients send one frame per message,
 //!   and h2 closes a connection that has too many small unread frames.
-//! - h2 also closes a connection at its 101st empty DATA frame. Those are dropped.
+//! - Empty DATA frames are dropped, because h2 closes a connection at the 101st such frame.
 //!
 //! The filter also limits frames that are cheap to send, such as pings and resets. Each such frame
 //! costs *credit*, and each response byte earns one unit back. An ordinary client never runs out.
@@ -31,9 +31,9 @@ const CONTINUATION: u8 = 9;
 /// The maximum credit of a connection: 500 pings or 60 cancelled requests.
 const CREDIT: i64 = 16 << 10;
 
-/// The maximum size of request trailers. Longer trailers close the connection: decoded, they grow
-/// up to 72 times, and h2 buffers them outside any budget until the request body is read. No etcd
-/// client sends trailers.
+/// The maximum size of request trailers. Longer trailers close the connection. Trailers grow up to
+/// 72 times when decoded, and h2 buffers them outside any budget until the request body is read. No
+/// etcd client sends trailers.
 const TRAILER_BYTES_MAX: usize = 64;
 
 /// The frame size that every HTTP/2 endpoint must accept.
@@ -97,7 +97,7 @@ pub(super) struct FrameFilter {
     head: Vec<u8>,
     /// The number of payload bytes that remain before the next frame head.
     payload_bytes: usize,
-    /// While a header block arrives: the heads of its first and its latest frame.
+    /// The heads of the first and the latest frame of the unfinished header block, if there is one.
     headers: Option<(Head, Head)>,
     block: Vec<u8>,
     authority: AuthorityFilter,

@@ -41,7 +41,8 @@ struct Frame {
     written_bytes: watch::Sender<usize>,
 }
 
-// The waker and the channel hold nothing that a panic could leave half changed.
+// `GoAway` is unwind-safe: its waker and channel hold nothing that a panic could leave half
+// changed.
 impl std::panic::RefUnwindSafe for GoAway {}
 
 impl GoAway {

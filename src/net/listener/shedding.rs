@@ -72,12 +72,12 @@ mod tests {
     }
 
     #[test]
-    fn largest_holders_close_until_enough_is_free() {
+    fn largest_connections_are_closed_until_enough_memory_is_free() {
         assert_eq!([0, 50, 51].map(|missing| chosen(missing, 0)), ["", "b", "bd"]);
     }
 
     #[test]
-    fn granted_memory_is_kept_in_any_shortage() {
+    fn shedding_stops_once_connections_are_within_their_granted_memory() {
         assert_eq!([100, 99, 10].map(|granted| chosen(1000, granted)), ["", "b", "bd"]);
     }
 }

@@ -22,8 +22,8 @@ pub(super) const PEER_PINGED_AFTER: Duration = Duration::from_secs(7);
 /// How many times a timer looks for progress within its timeout.
 const STEPS: u32 = 10;
 
-/// Expires when no bytes were transferred for a timeout. It checks in steps, so it may expire up to
-/// one step late.
+/// A timer that expires once no bytes have been transferred for the length of its timeout. It
+/// checks in steps, so it may expire up to one step late.
 ///
 /// It counts steps instead of reading the clock, so a pause of this process uses up only one step
 /// of the client's timeout.

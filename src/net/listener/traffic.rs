@@ -18,7 +18,8 @@ use super::port_log::PortLog;
 /// The fewest bytes that count as progress. Pings and their replies stay below that.
 const PROGRESS_BYTES: u64 = 256;
 
-/// The traffic of one connection. The default stands for no connection, and never makes progress.
+/// The byte counts of one connection. The default value belongs to no connection, and never reports
+/// progress.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Traffic(Option<Arc<Shared>>);
 
@@ -155,7 +156,7 @@ impl Traffic {
     pub(crate) fn report_stalled_call(&self, why: &'static str) {
         let Some(shared) = &self.0 else { return };
         shared.log.counts.calls_timed_out.inc();
-        shared.log.warn(shared.sender, "a call is cancelled", Some(why.to_owned()));
+        shared.log.warn(shared.sender, "a call is cancelled after a timeout", Some(why.to_owned()));
     }
 }
 

@@ -25,9 +25,9 @@ static P521_SHA256: Ecdsa = Ecdsa(Curve::P521, &SHA256, alg_id::ECDSA_SHA256);
 static P521_SHA384: Ecdsa = Ecdsa(Curve::P521, &SHA384, alg_id::ECDSA_SHA384);
 static P521_SHA512: Ecdsa = Ecdsa(Curve::P521, &SHA512, alg_id::ECDSA_SHA512);
 
-/// The accepted signature algorithms. In TLS 1.2 an ECDSA scheme determines only the hash, so
-/// `mapping` lists an algorithm for each curve. Elsewhere the scheme also determines the curve, and
-/// only the first listed algorithm is used.
+/// The accepted signature algorithms. In TLS 1.2, an ECDSA scheme determines only the hash, so
+/// `mapping` lists an algorithm for each curve. In TLS 1.3 and in JSON Web Tokens, the scheme also
+/// determines the curve, so only the first listed algorithm is used.
 pub(super) static SIGNATURES: WebPkiSupportedAlgorithms = WebPkiSupportedAlgorithms {
     all: &[
         of_ring::ECDSA_P256_SHA256,

@@ -24,9 +24,9 @@ use super::{files, keys};
 /// How outgoing connections are secured.
 #[derive(Clone, Debug)]
 pub enum Dialling {
-    /// To other members: with the peer port's current certificate, key and CAs.
+    /// Connections to other members, which use the peer port's current certificate, key and CAs.
     Members(Port),
-    /// To other servers: with fixed settings.
+    /// Connections to other servers, which use fixed settings.
     Fixed(Arc<ClientConfig>),
 }
 

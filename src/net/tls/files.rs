@@ -145,7 +145,7 @@ impl<'a> Reader<'a> {
             && !Certificate::new(leaf).speaks_for(*id)
         {
             let why = format!(
-                "the certificate is not valid for {id}.{MEMBER_DOMAIN}, by which others know node \
+                "the certificate is not valid for {id}.{MEMBER_DOMAIN}, which identifies node \
                  {id}. If it is this member's certificate, add that name, or set \
                  {variables}IDENTITY=host on every member (docs/security.md)"
             );
@@ -171,7 +171,7 @@ impl<'a> Reader<'a> {
         let (file, pem) = (self.settings.ca_file.as_ref()?, contents.ca.as_ref()?);
         let mut trust = self.take("CA_FILE", file, trust(pem))?;
         for why in trust.unusable(now_s) {
-            let why = format!("{why}; meanwhile it is not trusted");
+            let why = format!("{why}; this certificate is currently not trusted");
             self.warnings.push(self.describe("CA_FILE", file, why));
         }
         if let (Some(file), Some(lists)) = (&self.settings.crl_file, &contents.crl) {
@@ -189,7 +189,7 @@ type Chain = Vec<CertificateDer<'static>>;
 /// The certificates in `pem`, at least one.
 pub(super) fn certificates(pem: &[u8]) -> Result<Chain, String> {
     let found: Result<Chain, _> = CertificateDer::pem_slice_iter(pem).collect();
-    let found = found.map_err(|_| "holds damaged PEM, or an encrypted key: write it again")?;
+    let found = found.map_err(|_| "holds damaged PEM, or an encrypted key: recreate the file")?;
     if found.is_empty() {
         return Err(
             "holds no certificate in PEM: convert DER with `openssl x509 -inform DER`".into()

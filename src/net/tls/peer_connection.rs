@@ -19,9 +19,9 @@ pub struct PresentedCertificate(Arc<Presented>);
 struct Presented {
     certificate: OnceLock<Certificate>,
     is_probe: AtomicBool,
-    /// The port does not authenticate by certificate.
+    /// Whether the certificate is ignored, because the port does not identify callers by it.
     is_anonymous: AtomicBool,
-    /// The client has chosen plain text at an address that serves both TLS and plain text.
+    /// Whether the client chose plain text at an address that serves both TLS and plain text.
     is_plain: AtomicBool,
 }
 
@@ -66,7 +66,7 @@ impl PresentedCertificate {
     }
 
     pub(super) fn set(&self, certificate: Certificate) {
-        // Set once, at the end of the handshake.
+        // Ignore the result: the certificate is set only once, at the end of the handshake.
         let _ = self.0.certificate.set(certificate);
     }
 }

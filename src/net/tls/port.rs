@@ -117,7 +117,7 @@ impl Port {
         Ok((Self(inner), Watcher { port, served: contents, found: None, reported: None }))
     }
 
-    /// When the first of the current certificates expires, in seconds since 1970.
+    /// The earliest expiry time of the current certificates, in seconds since 1970.
     pub fn expires_s(&self) -> Option<i64> {
         Some(self.0.current().material.validity.1)
     }

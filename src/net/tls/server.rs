@@ -103,7 +103,8 @@ impl Server {
     }
 }
 
-/// Whether the peer is on this host: a local connection has equal source and destination addresses.
+/// Whether the client is on this host: its address is a loopback address, or equals the address
+/// that it dialled.
 fn is_local(stream: &TcpStream) -> bool {
     let (Ok(local), Ok(remote)) = (stream.local_addr(), stream.peer_addr()) else { return false };
     remote.ip() == local.ip() || remote.ip().to_canonical().is_loopback()

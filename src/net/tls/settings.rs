@@ -76,11 +76,10 @@ pub struct Settings {
     pub crl_file: Option<PathBuf>,
     /// Whether clients have to present a certificate.
     pub client_auth: ClientAuth,
-    /// A client's certificate must have one of these common names. If there are none, any is
-    /// accepted.
+    /// The common names that a client's certificate may have. An empty list allows any name.
     pub allowed_cn: Vec<String>,
-    /// A client's certificate must be valid for one of these host names or IP addresses. If there
-    /// are none, any is accepted.
+    /// The allowed host names and IP addresses. A client's certificate must be valid for one of
+    /// them, unless the list is empty.
     pub allowed_hostnames: Vec<String>,
     /// The member whose certificate this is, on the peer port.
     pub member: Option<u64>,
@@ -106,7 +105,8 @@ pub struct Options {
     /// The offered TLS 1.2 suites. As in Go, TLS 1.3 suites are not configurable.
     pub(crate) cipher_suites: Vec<&'static str>,
     pub(crate) offers_tls13: bool,
-    /// The port generates a self-signed certificate. The peer port then authenticates no caller.
+    /// Whether the port generates a self-signed certificate. If so, the peer port authenticates no
+    /// caller by certificate.
     pub(crate) is_self_signed: bool,
     /// Whether the common name of a client's certificate is its user.
     pub(crate) names_users: bool,

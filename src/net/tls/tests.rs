@@ -351,7 +351,7 @@ fn wildcard_certificate_identifies_all_members() {
 }
 
 #[test]
-fn each_file_fault_gets_one_line() {
+fn each_faulty_tls_file_is_reported_on_its_own_line() {
     let mut fixture = Fixture::new();
     fixture.settings.key_file = fixture.path().join("missing.pem");
     fixture.settings.ca_file = Some(fixture.path().join("missing-too.pem"));

@@ -1,7 +1,9 @@
 //! One accepted connection, as hyper reads and writes it.
 //!
-//! It adds what hyper lacks: timeouts for the first bytes and for a client that does not read or
-//! reply, a way to close the connection from outside, the `frame_filter`, and the `goaway`.
+//! This wrapper adds what hyper lacks:
+//! - Timeouts for the first bytes, and for a client that does not read or reply.
+//! - A way to close the connection from outside.
+//! - Filtering of incoming frames (`frame_filter`), and sending a `GOAWAY` (`goaway`).
 
 use std::io::{self, IoSlice};
 use std::mem;
@@ -476,9 +478,9 @@ impl<I: Unpin> AsyncWrite for Connection<I> {
         self.written(polled, cx)
     }
 
-    /// Returns false before the first HTTP/2 write, which is when h2 asks. h2 then copies payloads
-    /// of up to 1 KiB into its buffer, instead of up to 256 bytes. A payload that is not copied
-    /// costs two extra writes.
+    /// For HTTP/2, returns false until the first write. h2 checks this only once, before that
+    /// write. If the result is false, h2 copies payloads of up to 1 KiB into its buffer, instead of
+    /// up to 256 bytes. Copying a payload saves two writes.
     ///
     /// HTTP/1 uses vectored writes from the start. Otherwise hyper would copy all payloads, and
     /// keep the buffer for the life of the connection.

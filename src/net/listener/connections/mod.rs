@@ -42,9 +42,9 @@ const SPARE_SLOTS: usize = 8;
 /// Maximum number of connections with unfinished headers. Each may take 1 MiB.
 const UNFINISHED_HEADERS_MAX: usize = 64;
 
-/// The rate of the peer port's token bucket, which refills connections that run out of
-/// `frame_filter` credit. It allows 60,000 pings or 4000 cancelled requests a second. The burst is
-/// small because this port's thread also runs consensus.
+/// The rate at which the peer port refills the `frame_filter` credit of its connections. It allows
+/// 60,000 pings or 4000 cancelled requests a second. The burst is small because this port's thread
+/// also runs consensus.
 const PEER_FRAMES: Rate = Rate { burst: 1 << 18, per_s: 1 << 20 };
 /// The client port's rate has a larger burst, because a client may cancel thousands of requests at
 /// once. If its resets were read slowly, the client would get responses to cancelled requests,
@@ -110,7 +110,7 @@ pub(super) struct ConnectionState {
     protocol_known: AtomicBool,
     /// The time of the last read or write, in milliseconds since the port was created.
     active_ms: AtomicU64,
-    /// Whether the connection is being evicted.
+    /// Whether the connection has been told to close.
     closing: AtomicBool,
     /// Whether the connection is being closed to free its memory.
     is_shed: AtomicBool,
@@ -453,7 +453,7 @@ impl ConnectionSlot {
     /// Returns an error if this connection has to close.
     pub(super) fn check(&self) -> io::Result<()> {
         if self.state.closing.load(Ordering::Relaxed) {
-            let why = "closed because the port or the memory is full";
+            let why = "connection closed because the port is full or memory is short";
             return Err(io::Error::new(io::ErrorKind::ConnectionAborted, why));
         }
         Ok(())

@@ -36,7 +36,7 @@ pub(super) fn of<'a>(certificate: &X509Certificate<'a>) -> Option<Vec<Name<'a>>>
     Some(names)
 }
 
-/// Whether `certificate` names a host or an IP address.
+/// Whether `certificate` names a host or an IP address. Also true if its names are malformed.
 pub(crate) fn has_host(certificate: &X509Certificate<'_>) -> bool {
     of(certificate)
         .is_none_or(|all| all.iter().any(|name| matches!(name, Name::Dns(_) | Name::Ip(_))))

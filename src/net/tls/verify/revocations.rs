@@ -21,11 +21,11 @@ use super::x509::{self, X509Certificate};
 pub(crate) enum ListError {
     #[error("holds no revocation list in PEM, DER or base64, or a damaged one")]
     Malformed,
-    #[error("the list of {0:?} {flaw}", flaw = Flaw::Signature)]
+    #[error("the revocation list of {0:?} {flaw}", flaw = Flaw::Signature)]
     Signature(String),
     #[error(
-        "the list of {0:?} is signed by no CA in the CA file: add its CA there (also an \
-         intermediate one), or remove the list"
+        "the list of {0:?} is signed by no CA in the CA file: add its CA to that file, even if it \
+         is an intermediate CA, or remove the list"
     )]
     UnknownIssuer(String),
 }

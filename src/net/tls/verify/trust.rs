@@ -1,8 +1,10 @@
 //! Decides whether a certificate is accepted, in both directions and on both ports.
 //!
-//! `webpki` builds the chain and checks its signatures. It trusts every certificate of the CA file
-//! unchecked, so each chain must also pass the rules of Go's `crypto/x509`: a non-CA certificate
-//! admits only itself, an expired one admits nothing, and name constraints and policies hold.
+//! `webpki` builds the chain and checks its signatures, but does not check the certificates in the
+//! CA file. So each chain must also pass these rules of Go's `crypto/x509`:
+//! - A non-CA certificate in the CA file is accepted itself, but cannot be an issuer.
+//! - An expired certificate in the CA file is not trusted.
+//! - Name constraints and policies are enforced.
 
 use std::cell::Cell;
 
