@@ -1,13 +1,13 @@
-//! Calls between members outside of Raft: lease requests, reports, and times of entries.
+//! Calls between members outside of Raft: lease requests, status reports, and entry timestamps.
 //!
 //! **Lease requests** go to the leader on the Raft message streams, like forwarded proposals. So
 //! they can use a connection that the leader opened, and reach a leader that nobody can dial. A
 //! request or its reply may be lost, so the request is retried with the same id until the reply
 //! arrives.
 //!
-//! **Reports** for the status page, **times of entries** for traces and **requests for leadership**
-//! are always gRPC calls. These are few, so all of them share one connection to each member, which
-//! is separate from the lanes and dialled when it is first needed.
+//! **Reports** for the status page, **entry timestamps** for traces and **leadership requests** are
+//! always gRPC calls. They are rare, so they share one connection to each member. That connection
+//! is separate from the lanes, and is dialled on first use.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

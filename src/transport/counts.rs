@@ -45,11 +45,11 @@ pub struct PeerCounts {
     pub reached: bool,
     /// The time since the peer's last frame. `None` if no frame has arrived yet.
     pub last_contact: Option<Duration>,
-    /// Bytes of the messages put into a stream, without the frames around them.
+    /// The estimated size of the messages put into a stream: their content plus a fixed overhead.
     pub sent_bytes: u64,
     /// Bytes of the messages received from the peer, counted like `sent_bytes`.
     pub received_bytes: u64,
-    /// Messages dropped, for any reason.
+    /// Messages dropped because no stream was open or its queue was full.
     pub send_failures: u64,
     /// How many times this peer was reported as lost.
     pub losses: u64,

@@ -1,10 +1,9 @@
 //! Splits request and response bodies so that tonic copies a large message only once.
 //!
-//! tonic collects messages in a buffer. Once it has read the length of a message, it reserves that
-//! many further bytes, even if the message is in the buffer already. A large message that arrives
-//! in one piece would thus be copied again, to a buffer of twice its size, and the log in memory
-//! would keep that buffer with the entries. So the head of a large piece, which contains the
-//! length, is passed on alone, and the rest after it.
+//! When tonic has read a message's length, it reserves that many more bytes in its buffer, even if
+//! the message is already there. A large message that arrives in one piece would be copied again,
+//! to a buffer of twice its size. The entries in the in-memory log would then keep that buffer
+//! alive. To avoid this, the head with the length is passed on first, and the rest separately.
 
 use std::mem;
 use std::pin::Pin;

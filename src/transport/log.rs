@@ -83,14 +83,14 @@ pub const CLUSTER_HINT: &str = "a cluster id is made of RAFT_CLUSTER_TOKEN, the 
     away";
 
 /// A hint for when a peer cannot be dialled, although calls with its id arrive.
-pub const ADDRESS_HINT: &str = "calls from this peer are refused until it is reached: check \
-    RAFT_PEER_ADVERTISE there, whether its RAFT_PEER_LISTEN covers that address, and whether this \
+pub const ADDRESS_HINT: &str = "calls from this peer are refused until it is reached: check the \
+    peer's RAFT_PEER_ADVERTISE, whether its RAFT_PEER_LISTEN covers that address, and whether this \
     member can dial it";
 
 /// A hint for when nothing listens at a peer's address.
-pub const LISTEN_HINT: &str = "if that member runs, check its RAFT_PEER_LISTEN: it needs this \
-     port, and 0.0.0.0 to be reached from other hosts";
+pub const LISTEN_HINT: &str = "if that member runs, check its RAFT_PEER_LISTEN: the port must \
+    match, and the host must be reachable from here, for example 0.0.0.0";
 
 /// A hint for when this member can dial a peer, but the peer cannot dial this member.
 pub const OWN_ADDRESS_HINT: &str =
-    "check that RAFT_PEER_LISTEN here covers the host and the port that the others dial";
+    "check that this member's RAFT_PEER_LISTEN covers the host and the port that its peers dial";

@@ -138,8 +138,8 @@ const STREAMS_MAX: u32 = 256;
 /// The HTTP/2 flow control windows, per stream and per connection.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// The time needed to send a full stream window at 100 kbit/s. This timeout is the last resort. It
-/// detects a proxy that acknowledges a connection's bytes but does not deliver them.
+/// The last-resort timeout, which detects a proxy that acknowledges bytes but does not deliver
+/// them. It is the time needed to send a full stream window at 100 kbit/s.
 const WINDOW_TIMEOUT: Duration = Duration::from_secs(STREAM_WINDOW_BYTES as u64 / 12_500);
 /// The maximum HTTP/2 frame size. It is large to reduce the overhead of frame headers.
 const HTTP2_FRAME_BYTES: u32 = 1 << 20;
@@ -152,8 +152,8 @@ const ERROR_RESETS_MAX: usize = 1024;
 /// Maximum number of streams that the peer has reset before this side accepted them. Cancelled
 /// calls cause such streams legitimately, so the limit only bounds their memory.
 const PENDING_RESETS_MAX: usize = 4096;
-/// The timeout for dials, votes and keepalives, as a multiple of the longest election timeout, and
-/// its cap.
+/// The timeout for dials, votes and keepalives, as a multiple of the longest election timeout. The
+/// result is capped at `CALL_TIMEOUT_MAX`.
 const CALL_ELECTION_TIMEOUTS: u32 = 2;
 const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 
@@ -170,8 +170,8 @@ pub enum Delivery {
         /// The address that was dialled.
         address: String,
     },
-    /// The last control connection with this peer broke. This is reported once, and not for failed
-    /// dials.
+    /// The last control connection with this peer broke, or a bulk connection that had carried
+    /// entries did. Each loss is reported once. Failed dials are not reported.
     PeerLost(NodeId),
     /// A peer has connected and sent its attributes.
     Introduced {
@@ -208,7 +208,8 @@ pub struct Introduction {
 }
 
 impl Introduction {
-    /// The longest name and the longest address. An introduction with a longer one is ignored.
+    /// The maximum length of the name and of the address. An introduction that exceeds it is
+    /// ignored.
     pub const BYTES_MAX: usize = 512;
 }
 
@@ -222,10 +223,10 @@ pub trait Inbox: Clone + Send + Sync + 'static {
         std::future::ready(())
     }
 
-    /// Takes a measured round-trip time to `peer`.
+    /// Receives a measured round-trip time to `peer`.
     fn round_trip(&self, _peer: NodeId, _took: Duration) {}
 
-    /// Takes a peer's lease request: TTL queries and keep-alives. Only a leader replies.
+    /// Receives a peer's lease request: TTL queries and keep-alives. Only a leader replies.
     fn lease_times(&self, _questions: Vec<LeaseQuestion>, _reply: LeaseReply) {}
 
     /// Verifies the identity that the other side of a connection claims. On first contact with a
@@ -285,9 +286,9 @@ pub struct Config {
     /// The ids of former clusters that this member has left to continue alone with its data.
     /// Callers from them are rejected with [`PeerRejection::ClusterLeft`].
     pub left_clusters: Vec<u64>,
-    /// The id that the cluster would have if it had started without data. If this differs from
-    /// `cluster`, a caller with this id has an empty directory or belongs to another cluster, and
-    /// is rejected with [`PeerRejection::ClusterHasData`].
+    /// The id that the cluster would have if it had started without data. If it differs from
+    /// `cluster`, callers with this id are rejected with [`PeerRejection::ClusterHasData`]. Such a
+    /// caller has an empty directory, or belongs to another cluster.
     pub id_without_data: u64,
     /// The id of this member.
     pub me: NodeId,
@@ -449,7 +450,7 @@ impl Transport {
     /// during a transfer is merged with that transfer.
     pub fn send_snapshot(&self, to: NodeId) {
         if let Some(peer) = self.peers.peer(to) {
-            // If the queue is full, a request is waiting already, and its outcome serves both.
+            // Ignore a full queue: the request that is already waiting will send the snapshot.
             let _ = peer.snapshots.try_send(peer.led_term());
         }
     }

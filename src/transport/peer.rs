@@ -72,8 +72,8 @@ pub struct Peer {
     heard_there: AtomicBool,
     /// Whether we have ever accepted the peer as our leader.
     followed: AtomicBool,
-    /// Whether a control connection was in use, in either direction, since the peer was last
-    /// reported as lost. Only then is another loss reported.
+    /// Whether another loss of the peer may be reported. True if a control connection has been in
+    /// use, in either direction, since the last report.
     may_report_loss: AtomicBool,
     /// Whether a caller has claimed the peer's id without proof.
     unproven: AtomicBool,
@@ -183,8 +183,8 @@ impl Peer {
         self.addr().is_some() || self.followed.load(Ordering::Relaxed)
     }
 
-    /// Stores the peer's token hash from `metadata`, which must be of a response from the peer's
-    /// address. Returns false if it contains no hash.
+    /// Stores the peer's token hash from `metadata`, which must come from a response of the peer's
+    /// address. Returns false if there is no hash.
     pub fn learn_token(&self, metadata: &MetadataMap) -> bool {
         let Some(hash) = TokenHash::read(metadata) else { return false };
         *self.token_hash.locked() = Some(hash);
@@ -227,8 +227,8 @@ impl Peer {
             self.led.store(term.0, Ordering::Relaxed);
         }
         let frame = match encode::encode(cluster, message) {
-            // Queue a call for our control connection, unless that is down and the peer's
-            // connection can carry the call instead.
+            // Send a vote request or `TimeoutNow` on our control connection. Use the peer's
+            // connection instead only if it is open and ours is not.
             Frame::Call(call) if self.is_connected() || !self.beat_replies.is_open() => {
                 return self.calls.try_send(call).map_err(|_| Dropped::Full);
             }

@@ -5,8 +5,8 @@
 //! unreachable, a firewall may drop idle connections, or a network path may work in one direction
 //! only. So a message takes another stream if the preferred one is not open.
 //!
-//! Replies and requests to a member take the connection on which its last frame came. So requests
-//! reach the leader as long as its heartbeats arrive.
+//! Replies and forwarded requests prefer the connection on which the peer's last frame arrived. So
+//! requests reach the leader as long as its heartbeats arrive.
 //!
 //! These are pure functions, so the simulated network uses them too.
 
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_takes_the_connection_that_brings_heartbeats() {
+    fn requests_and_replies_prefer_the_connection_of_the_peers_last_frame() {
         let path = Kind::Request.choose(Dialled::There, |_| true);
         assert_eq!(path, Some(Path { stream: Stream::Requests, dialled: Dialled::There }));
         let path = Kind::HeartbeatReply.choose(Dialled::Here, |_| true);

@@ -1,8 +1,8 @@
 //! The streams and calls that peers open to this member.
 //!
-//! One task per stream does everything: it writes the replies, reads the frames, validates them,
-//! and passes them to the inbox. For that, the response body contains the reader. So a frame passes
-//! through no other task, and the end of a stream frees everything that belongs to it.
+//! One task per stream reads and validates the frames, passes them to the inbox, and writes the
+//! replies. To make that possible, the response body owns the reader. A frame thus passes through
+//! no other task, and the end of a stream frees all of its resources.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -336,9 +336,9 @@ impl<I: Inbox> Reader<I> {
                 return Err(refused(&self.peers, self.sender, gone));
             }
             if let Some(number) = frame.ping() {
-                // Only after the first ping does a broken stream count as a lost peer. Before that,
-                // the peer may abandon this stream because the other stream of its session was
-                // refused.
+                // Mark the connection as in use only once a ping arrives, so that an earlier break
+                // does not count as a lost peer. Until then, the peer may abandon this stream
+                // because its other stream was refused.
                 self.peer.set_in_use();
                 self.peer.contact.ping_came(self.peers.now_us());
                 let pong = encode::pong(number);

@@ -28,8 +28,8 @@ use super::{Inbox, dial, metadata};
 
 /// How often a tunnel checks that a control connection with its peer is still open.
 const CONTACT_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the peer may be silent before the tunnel ends. It exceeds the control lane's timeout,
-/// because a tunnel's data can starve that lane.
+/// How long the peer may be silent before the tunnel ends. It exceeds the control lane's default
+/// timeout, because a tunnel's data can starve that lane.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// Drains this member's clients before its removal.

@@ -33,7 +33,7 @@ pub const ITEMS_MAX: usize = 65_536;
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Error {
     /// The sender is a member of another cluster.
-    #[error("frame is of cluster {theirs:016x}, this is cluster {ours:016x}")]
+    #[error("the frame belongs to cluster {theirs:016x}, but this is cluster {ours:016x}")]
     OtherCluster {
         /// The frame's cluster.
         theirs: u64,
@@ -61,7 +61,7 @@ pub enum Error {
         /// The id of the sender.
         from: NodeId,
     },
-    /// The sender has another data directory than the one that is recorded for its id.
+    /// The sender's data directory differs from the one that is recorded for its id.
     #[error("node {from} has lost the data directory by which node {me} knows it")]
     OtherDirectory {
         /// The id of the sender.

@@ -73,7 +73,7 @@ pub fn lanes<I: Inbox, S: Snapshots>(
     ]
 }
 
-/// The state shared by the lanes to one peer.
+/// The state of the control lane or the bulk lane to one peer.
 struct Outbound<I> {
     peers: Arc<Peers>,
     peer: Arc<Peer>,
@@ -248,8 +248,8 @@ impl<I: Inbox> Outbound<I> {
     ) -> Result<(), String> {
         self.peer.learn_token(metadata);
         let (from, me) = (self.peer.id, self.peers.config.me);
-        // A response without a directory id passes only if the call named none. A peer that still
-        // has the named directory repeats its id (see `metadata`).
+        // Accept a response without a directory id only if the call sent no expected id. A peer
+        // that still has the expected directory repeats its id (see `metadata`).
         let directory = metadata::directory_id(metadata);
         if directory.is_none() && known.is_none() {
             return Ok(());
@@ -406,8 +406,8 @@ impl<I: Inbox> Outbound<I> {
         if !carried {
             return;
         }
-        // If the control connection breaks, or has broken and opened again, the loss is reported
-        // already.
+        // Report the loss only if the same control connection is still open after the grace period.
+        // Otherwise the control lane handles it.
         let epoch = self.peer.epoch.load(Ordering::Relaxed);
         tokio::time::sleep(BULK_GRACE).await;
         if self.peer.is_connected() && self.peer.epoch.load(Ordering::Relaxed) == epoch {
@@ -424,7 +424,7 @@ fn root_cause(status: &Status) -> String {
     cause.split(": https://docs.rs/").next().unwrap_or_default().to_owned()
 }
 
-/// Keeps the latest call for the next connection. Older ones belong to older campaigns.
+/// Keeps only the latest call for the next connection. Older calls belong to earlier elections.
 async fn keep_latest(calls: &mut mpsc::Receiver<Call>, waiting: &mut Waiting) -> Infallible {
     loop {
         match calls.recv().await {

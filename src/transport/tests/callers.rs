@@ -1,5 +1,5 @@
-//! Which callers are accepted: members that prove their identity, and inbound-only peers, but no
-//! member that lost its data directory.
+//! Tests of which callers are accepted. Members that prove their identity and inbound-only peers
+//! are accepted. A member that has lost its data directory is refused.
 
 use tonic::Code;
 
@@ -79,8 +79,8 @@ fn an_inbound_only_peer_learns_no_directory_id() {
     });
 }
 
-/// This happens when a leader joined while a member was down: the leader calls before the member's
-/// log lists it.
+/// A leader that joined while a member was down is an inbound-only peer of that member, until the
+/// member's log lists it.
 #[test]
 fn an_inbound_only_peer_gets_replies_and_keeps_its_streams_when_it_becomes_a_member() {
     let ([node1, node2], peers) = two_listeners();
@@ -96,8 +96,8 @@ fn an_inbound_only_peer_gets_replies_and_keeps_its_streams_when_it_becomes_a_mem
     assert_eq!(node1.transport.counters().peers_lost, 0, "no connection was closed");
 }
 
-/// Any host could have opened such streams in advance, and waited for a member with that id to
-/// join.
+/// Streams without proof of identity must end, because any host could have opened them in advance
+/// with the id of a future member.
 #[test]
 fn unproven_streams_end_when_their_peer_becomes_a_member() {
     let ([node1, node2], peers) = two_listeners();
@@ -189,7 +189,7 @@ fn caller_from_a_former_cluster_is_rejected_with_cluster_left() {
 }
 
 #[test]
-fn wrong_cluster_id_does_not_reveal_the_right_one() {
+fn refusal_of_a_wrong_cluster_id_does_not_reveal_the_right_id() {
     let ([node1, _], peers) = two_listeners();
     let node1 = Member::start(1, node1, &peers, Store::default());
     Runtime::new().unwrap().block_on(async {

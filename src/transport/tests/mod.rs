@@ -31,7 +31,7 @@ mod detours;
 mod votes;
 
 const CLUSTER: u64 = 0xBEE;
-/// A generous timeout.
+/// The timeout for every wait in these tests. It is generous, for slow machines.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn node(id: u64) -> NodeId {
@@ -387,7 +387,7 @@ fn killed_peer_is_reported_once_and_reconnected() {
     assert_eq!(node1.next(), Delivery::PeerLost(node(2)));
     assert!(killed.elapsed() < Duration::from_secs(1), "took {:?}", killed.elapsed());
     until("the loss is known", || !node1.transport.connected(node(2)));
-    // Dials fail meanwhile, and none of them is reported.
+    // Failed dials must not be reported as further losses.
     let before = node1.transport.counters().dials_failed;
     until("dials fail", || node1.transport.counters().dials_failed > before + 4);
     assert_eq!(node1.next_within(Duration::from_millis(100)), None);
