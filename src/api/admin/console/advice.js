@@ -1,5 +1,5 @@
-// The cards above every view: one for each condition that needs a person. The member decides on
-// them and words them (see `admin/advice`); this file adds the buttons.
+// The advice cards above every view, one for each condition that needs an operator. The server
+// chooses the cards and their texts (see `admin/advice`); this file adds the buttons.
 
 import { h } from "./lib/dom.js";
 import { copyButton } from "./lib/export.js";
@@ -21,7 +21,9 @@ const ACTIONS = href("actions");
 const SPACE = { "Show what fills the store": href("keys", { sort: "size" }), "Compact…": ACTIONS };
 const BACKUP = { "Save a backup…": ACTIONS };
 
-/** @type {Record<string, Record<string, string> | undefined>} Captions and places, by kind. */
+/**
+ * @type {Record<string, Record<string, string> | undefined>} Button captions and links, by kind.
+ */
 const BUTTONS = {
   "nospace": SPACE,
   "near-quota": SPACE,
@@ -55,7 +57,7 @@ const card = ({ kind, severity, title, findings, effect, remedy, command, manual
     h("a.small.manual", { href: `console/${manual}`, target: "_blank" }, manual)));
 
 /**
- * @param {Advice[]} advice the gravest first
+ * @param {Advice[]} advice sorted with the most severe first
  * @param {boolean} isOverview whether the first card is unfolded
  */
 export const adviceCards = (advice, isOverview) => advice.length > 0

@@ -94,7 +94,7 @@ mount(() => {
   const view = VIEWS.find((one) => one.name === name) ?? VIEWS[0];
   const { cluster } = feed;
   const [words, tone] = verdict(cluster);
-  // A hidden tab gets no news.
+  // Omit the cluster's state from the title of a hidden tab, which receives no updates.
   const title = [view.title, ...document.hidden ? [] : [words], "raft-node"].join(" – ");
   if (document.title !== title) document.title = title;
   patch(root, [

@@ -20,28 +20,28 @@ import { confirmChange, pending, problem } from "./lib/widgets.js";
  * @typedef {object} Lease
  * @property {bigint} id
  * @property {number} grantedMs
- * @property {number} endsAt by `performance.now()`, unless it is renewed
+ * @property {number} endsAt the expiry time by `performance.now()`, unless the lease is renewed
  * @property {number} readAt
- * @property {string} revision the store's, when `keys` were read
+ * @property {string} revision the store's revision when `keys` was read
  * @property {Bytes[]} keys
  * @property {boolean} hasHiddenKeys the user may not read all of its keys, so `keys` is empty
  */
 /** @typedef {{name: Bytes, places: KeyValue[], count: number}} Queue */
 /**
  * @typedef {object} State
- * @property {bigint[]} ids of all leases
- * @property {Map<bigint, Lease>} leases those of the page
+ * @property {bigint[]} ids the ids of all leases
+ * @property {Map<bigint, Lease>} leases the leases on the current page
  * @property {Queue[]} queues
  * @property {string} revision
  */
 
 const PAGE_LEASES = 100;
 const POLL_MS = 2000;
-/** Each lease takes a call. While the store is idle, a poll reads this many again, */
+/** While the store is idle, a poll refreshes this many leases. Each lease costs one call. */
 const POLL_LEASES = 4;
-/** and those that were last read this share of their time ago. */
+/** A poll also refreshes every lease that was last read at least this fraction of its TTL ago. */
 const STALE_SHARE = 0.5;
-/** A user who may not list leases sees those of this many keys in each permitted range. */
+/** For a user who may not list leases, this many keys per readable range are scanned for leases. */
 const SCANNED_KEYS = 5000;
 const [KEYS_SHOWN, PLACES_SHOWN] = [3, 6];
 
@@ -71,7 +71,7 @@ async function loadIds(may) {
  */
 async function loadLease(id, may, at) {
   const read = (/** @type {boolean} */ keys) => call("lease/timetolive", { ID: id, keys });
-  // Listing its keys needs the permission for all of them.
+  // Listing a lease's keys needs permission for all of them, so fall back to reading only its TTL.
   const { TTL = 0, grantedTTL = 0, keys = [], hasHiddenKeys = false } = await read(true)
     .catch(async (error) => (may.isAdmin ? Promise.reject(error)
       : { ...await read(false), hasHiddenKeys: true }));
@@ -79,13 +79,13 @@ async function loadLease(id, may, at) {
   return {
     id, readAt, revision: at, keys: keys.map(atob).sort(), hasHiddenKeys,
     grantedMs: Number(grantedTTL) * 1000,
-    // The member rounds down.
+    // Add 999 ms, because the member rounds the TTL down to whole seconds.
     endsAt: readAt + Number(TTL) * 1000 + 999,
   };
 }
 
 /**
- * The name of the lock or election in which `key` is a place, with its slash.
+ * Returns `[name]` if `key` belongs to a lock or an election, else `[]`. The name ends in a slash.
  * @param {Bytes} key
  * @param {bigint} lease
  */
@@ -125,7 +125,7 @@ async function load(may, params, old) {
   const ids = isIdle && !may.isAdmin ? old.ids : await loadIds(may);
   const shown = pageOf(ids, params);
   const known = shown.flatMap((id) => old?.leases.get(id) ?? []);
-  // Clients renew a lease after a third of its time, so short ones are out of date first.
+  // Measure staleness relative to the TTL, because clients renew a lease after a third of its TTL.
   const staleness = (/** @type {Lease} */ lease) =>
     (performance.now() - lease.readAt) / Math.max(lease.grantedMs, 1);
   const kept = known.sort((one, other) => staleness(other) - staleness(one))
@@ -138,7 +138,8 @@ async function load(may, params, old) {
   }
   const names = new Set([...leases.values()]
     .flatMap(({ id, keys }) => keys.flatMap((key) => queueOf(key, id)))
-    // The first key of a part of a queue need not be the holder's.
+    // Skip a queue that the user can read only in part: its first visible key may not be the
+    // holder.
     .filter((name) => covers(may.reads, prefixed(name))));
   const queues = await Promise.all([...names].sort().map((name) =>
     (isIdle && old.queues.find((queue) => queue.name === name)) || loadQueue(name)));

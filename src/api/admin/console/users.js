@@ -17,7 +17,7 @@ const RIGHTS = { READ: "read", WRITE: "write", READWRITE: "read, write" };
 /** @type {Query<Awaited<ReturnType<typeof load>>>} */
 const state = new Query();
 
-// These reads go through the log, so they are made once for each visit, and not polled.
+// Reload users and roles once per visit instead of polling, because these reads go through the log.
 addEventListener("hashchange", () => state.expire());
 
 /** @param {Access} may */

@@ -24,7 +24,7 @@ import { extent, overlaps, percent, place, timeAxis } from "./axis.js";
  */
 
 const HEIGHT = 104;
-/** With fewer requests than this, the plots look empty. The quick start makes a handful. */
+/** Below this many requests, the cluster counts as idle. The quick start stays below it. */
 const IDLE_CALLS = 50;
 const LOAD_COMMAND = "raft-drill load mixed --clients 1 --keys 100 --duration-s 60";
 
@@ -35,7 +35,8 @@ const sum = (numbers) => numbers.reduce((total, number) => total + number, 0);
 const rate = (count) => (samples) => sum(samples.map(count)) * 1000 / SAMPLE_MS;
 
 /**
- * The median is the weighted mean of the members' medians, and p99 is the slowest member's.
+ * Defines a latency plot. Its median is the weighted mean of the members' medians, and its p99 is
+ * the highest p99 of any member.
  * @param {string} title
  * @param {(sample: Sample) => Calls} kind
  * @returns {Plot}
@@ -77,7 +78,8 @@ const PLOTS = [
 let pointer = null;
 
 /**
- * The intervals in `span` for which the samples are in: a sum without a member looks like a dip.
+ * Groups the samples in `span` by time. Omits the latest interval while a member's sample for it is
+ * still due, because an incomplete sum would look like a dip.
  * @param {Cluster} cluster
  * @param {Interval} span
  * @returns {Point[]}
@@ -96,7 +98,7 @@ function pointsOf({ members }, span) {
 }
 
 /**
- * From 0 to a round number whose half is round too.
+ * A linear scale from 0 to a round number whose half is round too.
  * @param {number[]} values
  * @returns {Scale}
  */
@@ -108,7 +110,8 @@ function linear(values) {
 }
 
 /**
- * Whole powers of ten, so that a median shows beside the p99 of an outage.
+ * A logarithmic scale over whole powers of ten. It keeps the median readable beside the high p99 of
+ * an outage.
  * @param {number[]} values
  * @returns {Scale}
  */
@@ -137,7 +140,7 @@ function figure({ title, scale, show, series }, points, gaps, span, width) {
   const path = (/** @type {(number | null)[]} */ line) => line.map((value, at) => {
     if (value === null) return "";
     const joins = at > 0 && line[at - 1] !== null && points[at].at - points[at - 1].at <= SAMPLE_MS;
-    // Without the line of no length, a point between two gaps is not drawn.
+    // Append a zero-length line (`h0`), so that an isolated point between two gaps is drawn too.
     return `${joins ? "L" : "M"}${place(span, points[at].at).toFixed(2)},${y(value).toFixed(1)}h0`;
   }).join("");
   const point = act((/** @type {PointerEvent} */ event) => {

@@ -21,11 +21,14 @@ import { SHOWN_MAX, formatsOf, formatted, preview, valueBox } from "./value.js";
 /** @import { Params } from "../lib/router.js" */
 /** @import { Access } from "../lib/session.js" */
 /** @import { Format } from "./value.js" */
-/** @typedef {{modified: bigint, kv?: KeyValue, atMs: number | null}} Version or a deletion */
+/**
+ * A version of a key. A deletion has no `kv`.
+ * @typedef {{modified: bigint, kv?: KeyValue, atMs: number | null}} Version
+ */
 
 const VERSIONS_STEP = 5;
 
-/** @type {Query<Version[]>} The newest first. */
+/** @type {Query<Version[]>} The versions of the chosen key, newest first. */
 const versions = new Query();
 
 /** @param {Bytes} key */
@@ -43,7 +46,8 @@ let chosen = choicesFor("");
 const trees = new WeakMap();
 
 /**
- * A version never changes, and formatting a megabyte at each redraw would be felt.
+ * Caches the tree that `make` builds for a version. A version never changes, and formatting a large
+ * value at each redraw would be slow.
  * @param {KeyValue} kv
  * @param {string} name
  * @param {() => Tree} make
@@ -64,7 +68,8 @@ async function loadVersions(key, depth, known) {
   const found = [];
   for (const change of await consoleCall("changes", { key: btoa(key), limit: depth + 1 })) {
     const modified = BigInt(change.revision);
-    // A version may be older than the compaction that has kept it.
+    // A version may survive although its own revision is compacted. Read such a version just before
+    // the next change, or at the current revision (0) if it is the latest.
     const at = found.length > 0 ? found[found.length - 1].modified - 1n : 0n;
     const kv = change.version === "0" ? undefined
       : known.find((one) => one.modified === modified)?.kv
@@ -119,7 +124,7 @@ function versionRow(all, at, undoLink) {
 }
 
 /**
- * @param {Version[]} all one more than is shown, if there is one
+ * @param {Version[]} all the versions to show, plus one earlier version if it exists
  * @param {((to: bigint) => string) | false} undoLink
  */
 function history(all, undoLink) {

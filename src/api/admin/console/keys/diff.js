@@ -7,14 +7,14 @@ import { formatsOf, formatted } from "./value.js";
 /** @import { Bytes } from "../lib/bytes.js" */
 /** @typedef {[sign: " " | "-" | "+", text: string]} Line */
 
-/** Beyond this product of their numbers of lines, all that lie between differences are replaced. */
+/** The size limit of the comparison table. Above it, the diff is not minimal. */
 const CELLS_MAX = 4e6;
 const CONTEXT_LINES = 2;
 const LINES_MAX = 400;
 const COLUMNS_MAX = 2000;
 
 /**
- * By the longest common subsequence.
+ * Computes a line diff from the longest common subsequence.
  * @param {string[]} old
  * @param {string[]} fresh
  * @returns {Line[]}
@@ -56,7 +56,8 @@ function compare(old, fresh) {
 export function diff(old, fresh) {
   if (old === fresh) return h("p.faint", {}, "The value is the same.");
   const [before, after] = [formatsOf(old), formatsOf(fresh)];
-  // Values that differ only in what their format hides, such as spacing, are compared in the next.
+  // Use the first format in which the values differ. A format may hide differences, such as
+  // spacing.
   const isBinary = [before[0], after[0]].includes("Hex");
   const format = before.find((one) => !isBinary && after.includes(one)
     && formatted(old, one) !== formatted(fresh, one)) ?? "Hex";

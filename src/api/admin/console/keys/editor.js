@@ -14,7 +14,7 @@ import { formatsOf } from "./value.js";
 /** @import { KeyValue } from "../lib/gateway.js" */
 /**
  * @typedef {object} Draft
- * @property {Bytes} place the key at which the editor is shown; empty for a new one
+ * @property {Bytes} place the key being edited; empty for a new key
  * @property {string} name the new key as typed
  * @property {KeyValue | undefined} base the version that saving replaces
  * @property {string} text
@@ -25,7 +25,7 @@ import { formatsOf } from "./value.js";
  * @property {string} error
  */
 
-/** @type {Map<Bytes, Draft>} By place. A draft outlasts a visit to another key or view. */
+/** @type {Map<Bytes, Draft>} The drafts by key. They survive navigation to another key or view. */
 const drafts = new Map();
 
 /** @param {Bytes} place */
@@ -38,7 +38,8 @@ addEventListener("beforeunload", (event) => {
 });
 
 /**
- * The value as a text area can hold it: that would turn a carriage return into a line feed.
+ * The value as plain text, or null if it is not UTF-8 or has control characters other than tab and
+ * line feed. A text area would, for example, turn a carriage return into a line feed.
  * @param {Bytes} value
  */
 function plain(value) {

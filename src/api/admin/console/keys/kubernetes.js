@@ -27,7 +27,7 @@ const METADATA = {
 
 /**
  * @param {Bytes} bytes
- * @returns {WireField[] | null} null unless they are one whole message
+ * @returns {WireField[] | null} null unless `bytes` is one complete protobuf message
  */
 function split(bytes) {
   let at = 0;
@@ -60,7 +60,7 @@ function split(bytes) {
   return at === bytes.length ? fields : null;
 }
 
-/** @param {WireField["value"]} value one that must be a message */
+/** @param {WireField["value"]} value a field value that must be a protobuf message */
 function message(value) {
   const fields = typeof value === "string" && split(value);
   if (!fields) throw new RangeError("malformed");
@@ -75,11 +75,12 @@ const scalar = (value) =>
   (typeof value === "bigint" ? String(BigInt.asIntN(64, value)) : escaped(value, "\n\t"));
 
 /**
- * The wire does not tell a string from a message. Text counts as a string, since tags and lengths
- * are mostly control characters. The tag of field 1 is a line feed.
+ * Guesses whether a field is a string or a nested message, which protobuf encodes alike. Printable
+ * text counts as a string, because tags and lengths are mostly control characters. A leading line
+ * feed suggests a message, because it is the tag of field 1.
  * @param {WireField} field
  * @param {number} depth
- * @param {{left: number}} budget of fields
+ * @param {{left: number}} budget the number of fields that may still be decoded
  * @returns {Field}
  */
 function guess({ number, value }, depth, budget) {
@@ -116,7 +117,7 @@ function metadataOf(wire, budget) {
 
 /**
  * @param {Bytes} value
- * @returns {KubernetesObject | null} null if it is none, malformed, or too large to lay out
+ * @returns {KubernetesObject | null} null for other values, and for malformed or oversized objects
  */
 export function decode(value) {
   if (!value.startsWith(MAGIC)) return null;
@@ -144,7 +145,7 @@ export function decode(value) {
 }
 
 /**
- * One line for each line of each value, with its path, so that a diff of lines is one of fields.
+ * Flattens the fields into `path: value` lines, so that a line diff shows which fields differ.
  * @param {Field[]} fields
  * @returns {string[]}
  */

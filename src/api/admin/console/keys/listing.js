@@ -1,7 +1,7 @@
-// Reads one page of the keys below a prefix, with folders for those that go on after a `/`.
+// Reads one page of the keys below a prefix. Keys with a further `/` are grouped into folders.
 //
-// A range read has to count every key in its range, whatever its limit. So a large folder is
-// skipped instead of read, and the next one is first looked for in a narrow range.
+// A range read counts every key in its range, whatever its limit. To keep reads cheap, the listing
+// skips over a large folder, and first searches a narrow range for the next entry.
 
 import { only, prefixed, within } from "../lib/bytes.js";
 import { range } from "../lib/gateway.js";
@@ -26,7 +26,7 @@ async function count(readable, span) {
 }
 
 /**
- * The first keys of `span`, as many as there are up to `limit`.
+ * Reads up to `limit` keys from the start of `span`.
  * @param {Span[]} readable
  * @param {Span} span
  * @param {number} limit
@@ -63,13 +63,13 @@ export async function list(readable, { prefix, from, isFlat }, isWanted) {
   /** @type {Entry[]} */
   const skipped = [];
   let start = from > prefix ? from : prefix;
-  // The next keys are looked for among those that begin with `near`.
+  // Search for the next keys under the prefix `near`, and shorten it when it has no more keys.
   let [near, widening] = [prefix, 1];
   while (entries.length <= PAGE_ENTRIES && isWanted()) {
     const limit = PAGE_ENTRIES + 1;
     const kvs = await firstKeys(readable, { start, end: prefixed(near).end }, limit);
     for (const kv of kvs) {
-      // A slash that begins a key ends no folder.
+      // A leading slash does not count as a folder separator.
       const slash = isFlat ? -1 : kv.key.indexOf("/", Math.max(prefix.length, 1));
       const [folder, last] = [kv.key.slice(0, slash + 1), entries.at(-1)];
       if (slash < 0) entries.push({ path: kv.key, kv, keys: 1 });

@@ -37,7 +37,8 @@ addEventListener("hashchange", reset);
 document.addEventListener("visibilitychange", () => state.watch.abort());
 
 /**
- * Events of the cluster redraw the page several times a second, so changes need not.
+ * Watches `prefix`, and collects its changes. A change triggers no redraw, because the cluster feed
+ * already redraws the page several times a second.
  * @param {State} own
  * @param {Bytes} prefix
  */

@@ -1,8 +1,8 @@
 // Returns keys to an earlier revision, by new writes. History stays, and watches see ordinary
 // events. Each write applies only if its key is still as the plan found it.
 //
-// A key that has its earlier value and lease is left alone, so a second plan for the same revision
-// contains only what an interrupted one did not do.
+// A key that already has its earlier value and lease is skipped. So after an interrupted undo, a
+// new plan for the same revision contains only the remaining keys.
 //
 // `raft-node archive undo` has the same rules, in `cli/archive/undo/plan.rs`, and `cases.json`
 // there tests both.
@@ -19,14 +19,14 @@ import { currentRevision, scan } from "./scan.js";
  * @property {Bytes} key
  * @property {KeyValue} [earlier] none if the key did not exist
  * @property {KeyValue} [current]
- * @property {string} [skipped] why it is not written
+ * @property {string} [skipped] the reason why the key is not written
  * @property {boolean} [isDone]
  */
 /**
  * @typedef {object} Plan
  * @property {Change[]} changes
  * @property {boolean} isPartial whether more keys are to be written than one plan holds
- * @property {number} unlisted skipped keys beyond those that one plan holds
+ * @property {number} unlisted the number of skipped keys that did not fit into the plan
  * @property {bigint} readAt
  */
 /**
@@ -36,7 +36,7 @@ import { currentRevision, scan } from "./scan.js";
  * @property {Span[]} writes the ranges that the user may write
  */
 
-/** What one plan holds in the browser's memory. */
+/** The size limits of one plan, which is held in the browser's memory. */
 const [PLAN_KEYS_MAX, PLAN_BYTES_MAX] = [100000, 256 << 20];
 const [BATCH_KEYS_MAX, BATCH_BYTES_MAX] = [64, 512 << 10];
 const LEASED = "it belongs to a live lease, as a lock or a leader key does";
@@ -44,7 +44,10 @@ const LEASE_ENDED = "its lease has ended";
 const LOCK_RELEASED = "it is a released lock";
 const CREATED_AGAIN = "it was created again";
 const CHANGED = "it was changed meanwhile";
-/** These refusals have no effect, and may be due to one key or to the size of the batch. */
+/**
+ * Errors after which a batch is split and retried. They mean that nothing was written, and may be
+ * caused by a single key or by the size of the batch.
+ */
 const REFUSAL = /lease not found|permission denied|too many operations|too large|larger than/;
 
 /** @param {Change} change */
@@ -70,8 +73,8 @@ async function* pairs(span, revision, readAt, isWanted) {
 }
 
 /**
- * Why a key is not to be written, if its earlier lease is alive: "" if the key is to be written,
- * and undefined if the undo has no business with the key.
+ * Returns the reason to skip a key, "" if the key should be written, or undefined if the undo does
+ * not affect the key. Assumes that the key's earlier lease is still alive.
  * @param {Change} change
  * @param {Scope} scope
  */
@@ -80,17 +83,19 @@ export function objection({ key, earlier, current }, { deletes, includesLeased, 
   if (!deletes && current && earlier?.created !== current.created) {
     return earlier && CREATED_AGAIN;
   }
-  // The owner of a released lock or election would not know that it holds the lock again.
+  // Never recreate a released lock or election key: its owner would not know that it holds it
+  // again.
   if (!current && earlier?.lease && key.endsWith(`/${earlier.lease.toString(16)}`)) {
     return LOCK_RELEASED;
   }
-  // A key with a lease is left alone, now or earlier: the lease's owner would not notice the undo.
+  // By default, skip a key that has or had a lease: the lease's owner would not notice the undo.
   if ((current?.lease || earlier?.lease) && !includesLeased) return LEASED;
   return covers(writes, only(key)) ? "" : "you may not write it";
 }
 
 /**
- * Skipped keys have a bound of their own, so that a repeated undo gets past them.
+ * Plans the undo of `span` to `revision`. Skipped keys have a separate size limit, so that they
+ * cannot fill the plan and keep a repeated undo from making progress.
  * @param {Span} span
  * @param {bigint} revision
  * @param {Scope} scope
@@ -124,7 +129,7 @@ export async function plan(span, revision, scope, isWanted) {
 }
 
 /**
- * One transaction of transactions, so that a conflict affects one key only.
+ * Writes a batch with one nested transaction per key, so that a conflict affects only that key.
  * @param {Change[]} batch
  * @returns {Promise<void>}
  */
@@ -155,8 +160,8 @@ async function write(batch) {
 }
 
 /**
- * Skips the absent keys that were written since `readAt`. If they were deleted again, no
- * comparison of a transaction can see that.
+ * Skips the keys that were absent at `readAt`, but have been written since. A transaction's
+ * comparison cannot detect such a write if the key was deleted again.
  * @param {Change[]} batch in the order of the keys
  * @param {bigint} readAt
  */

@@ -35,17 +35,17 @@ export async function* scan({ start, end }, revision) {
   }
 }
 
-/** @param {Span} span one that the user may read */
+/** @param {Span} span a range that the user may read */
 export const currentRevision = async (span) =>
   (await range(only(span.start || "\0"), { count_only: true })).revision;
 
 /**
  * Saves a file in the form of `etcdctl get -w json`.
- * @param {Span[]} spans at least one
+ * @param {Span[]} spans the ranges to export; must not be empty
  */
 export async function exportKeys(spans) {
   const revision = await currentRevision(spans[0]);
-  // A browser can keep blobs on its disk.
+  // Collect the text as blobs, which the browser can keep on disk instead of in memory.
   const parts = [];
   let [text, count] = [`{"header":{"revision":${revision}},"kvs":[`, 0];
   for (const span of spans) {

@@ -23,7 +23,7 @@ const ROWS_STEP = 20;
 /** @param {string} subject */
 const stateFor = (subject) => ({
   subject,
-  /** A plan is never read again unasked: the user confirms what is shown. */
+  /** The plan is never refreshed automatically, so the user confirms exactly what is shown. */
   plan: /** @type {Plan | null} */ (null),
   stage: /** @type {"preview" | "running" | "ended"} */ ("preview"),
   error: "",
@@ -36,7 +36,8 @@ let state = stateFor("");
 addEventListener("hashchange", () => { state = stateFor(""); });
 
 /**
- * The command for a shell. The command reads the console's escapes, so no quote ends its argument.
+ * Builds the shell command for an undo from the archive. Quotes and spaces in the prefix become hex
+ * escapes, which the command decodes, so the prefix cannot end its quoted argument.
  * @param {Bytes} prefix
  * @param {string} to
  */
@@ -72,7 +73,7 @@ function unfold(change) {
 /** @param {Change[]} changes */
 function rows(changes) {
   const tones = { skip: "warn", delete: "bad", revert: "calm", recreate: "good" };
-  // Skipped and deleted keys come first, since they are the surprises.
+  // List skipped and deleted keys first, because the user is least likely to expect them.
   const sorted = Object.keys(tones).flatMap((verb) => changes.filter((c) => verbOf(c) === verb));
   return h("div.changes", {}, sorted.slice(0, state.rows).map((change) => h("details.version", {
     key: change.key,
@@ -106,9 +107,9 @@ async function run(own, known) {
 const typedRevision = (data) => String(data.get("to")).replace(/[\s,]/g, "");
 
 /**
- * Previews again if the form names another target than the plan that is shown.
+ * Starts a new preview if the form's target differs from that of the plan being shown.
  * @param {bigint} to the plan's revision
- * @returns {boolean} whether it did
+ * @returns {boolean} whether a new preview was started
  */
 function previewIfEdited(to) {
   const form = /** @type {HTMLFormElement} */ (document.querySelector("#undo form"));

@@ -11,7 +11,7 @@ import { consoleCall, keysOf } from "../lib/gateway.js";
  * @typedef {object} Usage
  * @property {Bytes} path
  * @property {boolean} isFolder
- * @property {number} keys those that exist
+ * @property {number} keys the number of live keys
  * @property {number} live in bytes
  * @property {number} history in bytes
  * @property {bigint} modified the revision of the last change
@@ -35,7 +35,8 @@ const added = (known, json) => ({
 export const bytesOf = ({ live, history }) => live + history;
 
 /**
- * The member sends at most 100 children of each range, the largest first.
+ * Fetches the sizes of `span` and its children. The member sends at most 100 children of each
+ * range, the largest first.
  * @param {Span[]} readable
  * @param {Span} span
  * @param {{prefix_bytes?: number, live_first?: boolean}} grouping

@@ -11,7 +11,7 @@ const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s"{}[\
 const INDENT_MAX = 32;
 const COLOURED_MAX = 100000;
 const ROW_BYTES = 16;
-/** More of a value is laid out only on request. */
+/** The number of characters of a value that are shown, unless the user asks for all. */
 export const SHOWN_MAX = 65536;
 
 /**
@@ -26,13 +26,13 @@ export function formatsOf(value) {
   try {
     if (/^\s*[{[]/.test(text) && JSON.parse(text)) return ["JSON", "Text", "Hex"];
   } catch {
-    // It only begins like JSON.
+    // The value is not valid JSON, so show it as text.
   }
   return ["Text", "Hex"];
 }
 
 /**
- * Works on tokens: parsing would round 64-bit numbers, and drop repeated names.
+ * Indents JSON token by token. Parsing it would round 64-bit numbers, and drop duplicate names.
  * @param {string} json
  */
 function indented(json) {

@@ -1,7 +1,7 @@
 // The view of the keys: a page of the tree on one side, and the chosen key on the other.
 //
-// Both are read again when the member's revision changes. A watch would carry every value that is
-// written below the prefix to the browser.
+// Both are reloaded when the member's revision changes. The view uses no watch, which would send
+// every value written below the prefix to the browser.
 
 import { covers, escaped, label, prefixed, unescaped, within } from "../lib/bytes.js";
 import { act, h, typed } from "../lib/dom.js";
@@ -26,23 +26,32 @@ import { bar, bytesOf, measure, quotaLine } from "./usage.js";
 /** @import { Entry, Page } from "./listing.js" */
 /** @import { Sizes } from "./usage.js" */
 
-/** Each search makes the member count keys, so it waits for a pause in typing. */
+/** The debounce delay of the search field. Each search makes the member count keys. */
 const TYPING_MS = 150;
 
 const NO_PANEL = { key: "", panel: "", to: "", keep: "", leased: "" };
 const SIZES_HINT = "Keys, values and their overhead, as the quota counts them. A compaction frees "
   + "the old versions.";
 
-/** @type {Query<Sizes>} A scan visits every version, so it rests 20 times as long as it took. */
+/**
+ * A size scan visits every version, so the pause after it is 20 times its duration.
+ * @type {Query<Sizes>}
+ */
 const usage = new Query(20);
 
 /** @type {Query<Page>} */
 const listing = new Query();
 
-/** @type {Map<Bytes, Bytes>} Where each page was reached from: ranges are read forwards only. */
+/**
+ * Maps each page's first key to the previous page's, because ranges can only be read forwards.
+ * @type {Map<Bytes, Bytes>}
+ */
 const previous = new Map();
 
-/** The field keeps what was typed, such as half an escape, while that stands for the prefix. */
+/**
+ * The search field's state. The typed text, which may end in an incomplete escape, is kept as long
+ * as it corresponds to the current prefix.
+ */
 let search = { text: "", prefix: "", timer: 0 };
 let failure = "";
 let isBusy = false;
@@ -99,7 +108,7 @@ function row({ path, kv, keys }, sizes, params) {
   return h("li", { key: path, class: keys === 0 && "deleted" }, h("a", link,
     h("span.name.mono", {}, label(name || path)),
     Boolean(kv?.lease) && h("span.tag", {}, "lease"),
-    // A new element, so that its animation shows the change.
+    // Key the element by its text, so that a change recreates it and replays its animation.
     h("span.note", { key: note }, note),
     [used?.live, used?.history].map((bytes) =>
       h("span.size", {}, bytes ? size(bytes) : used && "–")),

@@ -3,20 +3,20 @@
 
 /** @typedef {string} Bytes */
 /**
- * The keys from `start` up to, but without, `end`. An `end` of `LAST` has no bound.
+ * The keys from `start` (inclusive) to `end` (exclusive). An `end` of `LAST` means unbounded.
  * @typedef {{start: Bytes, end: Bytes}} Span
  */
 
-/** Greater than every key, since it is no byte. */
+/** A sentinel that sorts after every key, because its character code exceeds any byte. */
 export const LAST = "\u0100";
 
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
-/** One character of UTF-8 by its form, or else one byte that is not plain ASCII. */
+/** Matches a multi-byte UTF-8 sequence, a backslash, or a byte that is not printable ASCII. */
 const SPECIAL =
   /[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-\xf4][\x80-\xbf]{3}|[^ -[\]-~]/g;
 
-/** Characters that would hide, or reorder their neighbours. */
+/** Matches characters that are invisible, or that reorder the surrounding text. */
 const INVISIBLE = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/u;
 
 /** @param {Bytes} bytes */
@@ -35,7 +35,7 @@ export const fromText = (text) =>
 
 /**
  * @param {Bytes} bytes
- * @returns {string | null} null unless they are UTF-8
+ * @returns {string | null} null unless `bytes` is valid UTF-8
  */
 export function toText(bytes) {
   try {
@@ -49,7 +49,7 @@ export function toText(bytes) {
 export const hex = (byte) => byte.charCodeAt(0).toString(16).padStart(2, "0");
 
 /**
- * Text for any bytes: `\xff` for those that are not visible UTF-8, and `\\` for a backslash.
+ * Escapes bytes for display: `\xff` for a byte that is not visible UTF-8, `\\` for a backslash.
  * @param {Bytes} bytes
  * @param {string} kept control characters that stay as they are
  */
@@ -70,7 +70,8 @@ export const unescaped = (text) => fromText(text).replace(/\\(?:\\|x([0-9a-fA-F]
   (_, digits) => (digits ? String.fromCharCode(parseInt(digits, 16)) : "\\"));
 
 /**
- * The name of a user or role, for display: no name may pass for another.
+ * Formats a user or role name. Escapes commas and blank characters that could make the name look
+ * like another.
  * @param {string} name
  */
 export const nameLabel = (name) => label(fromText(name), Infinity)
@@ -117,7 +118,7 @@ export const within = (spans, bounds) => spans
   .filter(({ start, end }) => start < end);
 
 /**
- * The same keys in order, in spans that do not touch.
+ * Sorts the spans, and merges those that overlap or touch.
  * @param {Span[]} spans
  */
 export function merged(spans) {

@@ -2,8 +2,8 @@
 // a text node, so no text of a user can become markup.
 
 /**
- * Attributes by name, and handlers as `onclick` and the like. An element keeps its node, and so its
- * focus, while its `key` is among its siblings.
+ * An element's attributes, and its handlers such as `onclick`. An element with a `key` keeps its
+ * DOM node, and thus its focus, as long as its parent has a child with that key.
  * @typedef {Record<string, string | number | boolean | undefined | Handler>} Props
  */
 /** @typedef {(event: any) => unknown} Handler */
@@ -26,7 +26,7 @@ export function h(selector, props = {}, ...children) {
   return {
     tag,
     props: { ...props, class: [...classes, props.class || ""].join(" ").trim() || undefined },
-    // An absent child keeps its place, so that its siblings keep their nodes.
+    // Replace an absent child with empty text, so that its siblings keep their positions and nodes.
     children: children.flat().map((child) => child || ""),
   };
 }
@@ -87,7 +87,7 @@ function update(node, tree, parent) {
 function set(element, name, value) {
   if (name.startsWith("on") || name === "checked") Reflect.set(element, name, value ?? null);
   else if (name === "value") {
-    // Setting it moves the caret.
+    // Set `value` only if it differs, because setting it moves the caret.
     if (Reflect.get(element, name) !== value) Reflect.set(element, name, value ?? "");
   } else if (value === false || value === undefined) element.removeAttribute(name);
   else element.setAttribute(name, value === true ? "" : String(value));
@@ -102,7 +102,7 @@ export function mount(drawPage) {
   redraw();
 }
 
-/** Draws the page once, after the code that is running. */
+/** Schedules a redraw as a microtask. Several calls cause only one redraw. */
 export function redraw() {
   if (isDue) return;
   isDue = true;
@@ -113,7 +113,7 @@ export function redraw() {
 }
 
 /**
- * A handler that changes what the page shows.
+ * Wraps an event handler, so that the page is redrawn when the handler starts and when it ends.
  * @template {Event} E
  * @param {(event: E) => unknown} change
  * @returns {(event: E) => Promise<void>}

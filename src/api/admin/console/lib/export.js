@@ -10,7 +10,7 @@ let last = { name: "", outcome: "" };
 /** @param {string} text */
 async function copy(text) {
   if (navigator.clipboard) return navigator.clipboard.writeText(text).then(() => true, () => false);
-  // Over plain HTTP, only localhost has `navigator.clipboard`.
+  // Fall back to `execCommand`: over plain HTTP, only localhost has `navigator.clipboard`.
   document.addEventListener("copy", (event) => {
     event.clipboardData?.setData("text/plain", text);
     event.preventDefault();

@@ -48,8 +48,8 @@ import { duration } from "./format.js";
  * @property {number | null} silent_ms
  * @property {string | null} silent_why
  * @property {boolean} [awaits_rebuild]
- * @property {boolean} stopped it announced its stop
- * @property {{from_ms: number, to_ms: number, stopped: boolean}[]} outages those that have ended
+ * @property {boolean} stopped whether the member announced its shutdown
+ * @property {{from_ms: number, to_ms: number, stopped: boolean}[]} outages past outages
  * @property {Report | null} report
  * @property {Sample[]} samples
  */
@@ -57,7 +57,7 @@ import { duration } from "./format.js";
  * @typedef {object} Cluster
  * @property {string} by
  * @property {number} now_ms
- * @property {string | null} leader the one that this member follows
+ * @property {string | null} leader the id of the leader that this member follows
  * @property {string} compact_revision
  * @property {string[]} alarms
  * @property {import("../advice.js").Advice[]} advice
@@ -69,7 +69,10 @@ export const SAMPLES_MAX = 180;
 const PROBE_MS = 1000;
 const SILENCE_MS = 2000;
 
-/** After a drawing, events draw nothing for this many times as long, so that none queue up. */
+/**
+ * After a redraw, events trigger no redraw for this multiple of its duration, so that they do not
+ * queue up.
+ */
 const REST_FACTOR = 4;
 let restsUntil = 0;
 
@@ -78,7 +81,7 @@ export const feed = {
   cluster: null,
   /** The member that served the page does not answer. */
   isLost: false,
-  /** @type {Member | null} Another one that answers in that case. */
+  /** @type {Member | null} Another member that responds, while `isLost` is set. */
   fallback: null,
 };
 
@@ -98,7 +101,7 @@ export const isReachable = (member) => member.silent_ms === null;
 /** @param {Cluster} cluster */
 export const ownOf = (cluster) => cluster.members.find(({ id }) => id === cluster.by);
 
-/** The revision of this member's store. The data changes only together with it. */
+/** The revision of this member's store. Keys change only when this revision changes. */
 export const revision = () => (feed.cluster && ownOf(feed.cluster)?.report?.revision) ?? "0";
 
 /**
@@ -152,7 +155,8 @@ export function urlOf({ client_addrs: [address = ""] }) {
 }
 
 /**
- * An event has only new samples. Those of a clock that was set back replace older ones.
+ * Stores a cluster event, and appends its new samples to the known ones. If a member's clock was
+ * set back, the new samples replace the overlapping old ones.
  * @param {Cluster} cluster
  */
 function accept(cluster) {
@@ -173,7 +177,7 @@ function accept(cluster) {
 }
 
 /**
- * Whether anything answers at `url`. The response of another member is hidden from this page.
+ * Whether a server responds at `url`. The status is ignored: a cross-origin response is opaque.
  * @param {string | null} url
  */
 const answers = async (url) => url !== null && fetch(`${url}livez`, {
@@ -213,7 +217,8 @@ function listen() {
 }
 
 /**
- * Keeps `feed` current. A hidden tab holds no connection: a browser has six for each member.
+ * Keeps `feed` up to date. A hidden tab closes its connection, because a browser allows only six
+ * connections per host.
  * @param {() => boolean} mayLeave whether nothing is lost by loading another member's console
  */
 export async function follow(mayLeave) {

@@ -1,6 +1,6 @@
 // Numbers, sizes and times in words.
 
-/** A number stays on the line of its unit. */
+/** A non-breaking space, which keeps a number and its unit on one line. */
 const SPACE = "\u00a0";
 
 /** @param {number | bigint} number */
@@ -22,7 +22,7 @@ export function size(bytes) {
 }
 
 /**
- * A long time, in its two largest units.
+ * Formats a long duration in its two largest units.
  * @param {number} ms
  */
 export function duration(ms) {
@@ -36,7 +36,7 @@ export function duration(ms) {
 }
 
 /**
- * A short time, in milliseconds while those can be read.
+ * Formats a duration in milliseconds, or in larger units from 10 s on.
  * @param {number} ms
  */
 export function millis(ms) {

@@ -28,14 +28,14 @@ export class CallError extends Error {
   }
 }
 
-/** It lasts as long as the tab, and is sent to this member only. */
+/** The user's login. It lasts as long as the tab, and its token is sent only to this member. */
 export const login = {
   name: sessionStorage.getItem("name") ?? "",
   token: sessionStorage.getItem("token") ?? "",
-  /** The member has refused a call for want of a valid token. */
+  /** Whether the user must log in, after a logout or a call without a valid token. */
   isRequired: false,
   hasExpired: false,
-  /** Calls that were not permitted: after one, the user's permissions may have changed. */
+  /** The number of denied calls. Each denial makes the console reload the user's permissions. */
   denials: 0,
 };
 
@@ -67,7 +67,7 @@ async function post(path, request, signal) {
   if (response.ok) return response;
   const text = await response.text();
   if (text.startsWith("404 page")) throw new Error("this view needs RAFT_GATEWAY=true");
-  // The guards of the port, and proxies, answer in plain text.
+  // An error may be plain text instead of JSON, if it comes from a proxy or the port's own checks.
   const error = new CallError(text.startsWith("{") ? JSON.parse(text) : { message: text.trim() });
   const needsLogin = error.code === Code.UNAUTHENTICATED
     || /^(user name is empty|revision of auth store is old)/.test(error.message);
@@ -89,7 +89,7 @@ export const call = async (path, request = {}) =>
   (await post(`v3/${path}`, request, AbortSignal.timeout(TIMEOUT_MS))).json();
 
 /**
- * A read for which etcd has no call (see `api/console.rs`).
+ * Calls the console's own API, for reads that etcd's API lacks (see `api/console.rs`).
  * @param {"access" | "usage" | "changes" | "revision"} name
  * @param {object} request
  * @returns {Promise<any>}
@@ -121,7 +121,7 @@ export async function* stream(path, request = {}, signal = null) {
 }
 
 /**
- * The fields by which a request names `span`.
+ * Converts `span` to the `key` and `range_end` fields of a request.
  * @param {Span} span
  */
 export function keysOf({ start, end }) {
@@ -143,7 +143,7 @@ export function spanOf({ key = "", range_end: rangeEnd = "" }) {
 /**
  * The comparison that guards a write.
  * @param {Bytes} key
- * @param {bigint} modified 0 if it must not exist
+ * @param {bigint} modified the expected mod revision; 0 if the key must not exist
  */
 export const isAt = (key, modified) =>
   ({ key: btoa(key), target: "MOD", result: "EQUAL", mod_revision: modified });

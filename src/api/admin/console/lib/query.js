@@ -17,7 +17,7 @@ export class Query {
   /** @type {unknown} */
   #version;
   #notBefore = 0;
-  /** Counts the reads, so that one that was superseded has no effect. */
+  /** The number of the latest load. The results of earlier loads are discarded. */
   #run = 0;
   #pauseFactor;
 
@@ -26,8 +26,8 @@ export class Query {
   }
 
   /**
-   * To be called whenever the view is drawn.
-   * @param {string} subject what is read; a new one drops the value
+   * Returns the cached value, and starts a reload if it is stale. Call this on every redraw.
+   * @param {string} subject identifies the data; a change discards the cached value
    * @param {unknown} version the value is read again when this changes
    * @param {(isWanted: () => boolean) => Promise<T>} load
    */

@@ -1,10 +1,10 @@
-// The place in the console is in the fragment of its URL: `#/keys?prefix=/app/`.
+// Routing. The URL fragment holds the current view and its parameters: `#/keys?prefix=/app/`.
 
 import { hex } from "./bytes.js";
 
 /** @typedef {Record<string, import("./bytes.js").Bytes | undefined>} Params */
 
-/** Browsers limit the length of a URL. A longer parameter is cut, and completed from `long`. */
+/** A longer parameter is truncated, because browsers limit URLs. `long` keeps its full value. */
 const PARAM_BYTES_MAX = 4096;
 
 /** @type {Map<string, string>} */

@@ -55,7 +55,7 @@ const loginForm = () => h("form.card.login", { key: "login", onsubmit: act(logIn
   h("button.primary", {}, "Log in"));
 
 /**
- * `view` once the user's permissions are known, and the login form if there has to be a user.
+ * Draws `view` once the user's permissions are loaded, or the login form if a login is required.
  * @param {(access: Access) => Tree} view
  */
 export function withAccess(view) {

@@ -10,7 +10,7 @@ export const problem = (message) => message !== ""
   && h("p.notice.bad", { role: "alert" }, message[0].toUpperCase() + message.slice(1));
 
 /**
- * Stands for data that is not there yet.
+ * A placeholder for data that is still loading, or that failed to load.
  * @param {string} error
  */
 export const pending = (error) =>
@@ -21,7 +21,7 @@ export const facts = (pairs) => h("dl.facts", {}, pairs.map((pair) =>
   pair && h("div", {}, h("dt", {}, pair[0]), h("dd", {}, pair[1]))));
 
 /**
- * Buttons of which one is chosen.
+ * A group of buttons, of which exactly one is selected.
  * @template {string} T
  * @param {string} name
  * @param {T[]} options
@@ -34,7 +34,7 @@ export const choice = (name, options, chosen, choose) =>
   }, option)));
 
 /**
- * Asks before a change, and shows its error.
+ * Shows a confirmation dialogue, runs the change if it is confirmed, and shows any error.
  * @param {object} change
  * @param {string} change.title
  * @param {Child[]} change.effects one paragraph each
