@@ -9,10 +9,10 @@ import { problem } from "../../../../api/admin/console/lib/widgets.js";
  * @property {string} name
  * @property {number | null} instance the number of the instance that the process belongs to
  * @property {boolean} is_running
- * @property {Record<string, number>} connections by member
- * @property {Record<string, string[]>} watches by key, the member of each watch
- * @property {Record<string, number>} leases by id, the time to live
- * @property {Record<string, boolean>} locks by name, whether the instance holds the lock
+ * @property {Record<string, number>} connections the number of connections to each member
+ * @property {Record<string, string[]>} watches for each key, the members that serve its watches
+ * @property {Record<string, number>} leases the TTL of each lease, by lease id
+ * @property {Record<string, boolean>} locks for each lock, whether the instance holds it
  * @property {number | null} recovery_ms
  * @property {boolean} is_absent
  * @property {boolean} has_failed

@@ -15,7 +15,7 @@ const GROUPS = {
   protocol: "Protocol", instances: "Your application's instances",
 };
 const DURATIONS = { "2 s": 2000, "5 s": 5000, "30 s": 30000 };
-/** The duration of the faults that have none of their own. */
+/** The default duration of a fault. The user's choice applies only to faults with this default. */
 const USUAL_MS = 5000;
 
 /** @type {State | null} */
@@ -47,7 +47,7 @@ const command = (...request) => act(async () => {
 });
 
 /**
- * The chosen target, as a request for `kind` names it.
+ * Converts the selected target to the `target` field of a request for a fault of this `kind`.
  * @param {Kind} kind
  */
 function aim(kind) {
@@ -129,7 +129,8 @@ mount(() => {
 /** @param {number} ms */
 const sleep = (ms) => new Promise((resolve) => { setTimeout(resolve, ms); });
 
-// By itself, because the judge of a long run is slow. The loop below reports a lab that has gone.
+// Poll the application in a separate loop, because evaluating a long run is slow. Ignore errors
+// here: the loop below reports an unreachable lab.
 (async () => {
   for (;;) {
     observed = await call("GET", "application").catch(() => observed);

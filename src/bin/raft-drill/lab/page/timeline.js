@@ -15,12 +15,12 @@ import { clock, millis } from "../../../../api/admin/console/lib/format.js";
 /**
  * @typedef {object} State
  * @property {number} now_ms
- * @property {boolean} is_scheduled a schedule causes the faults, and no user
+ * @property {boolean} is_scheduled whether a schedule, rather than the user, injects the faults
  * @property {string} system the program that the members run
  * @property {string | null} leader
  * @property {{name: string, endpoint: string, periods: (Time & {role: Role})[]}[]} members
  * @property {{name: string, periods: (Time & {state: keyof STATES})[]}[]} instances
- * @property {string | null} awaited what the application lacks before the first fault
+ * @property {string | null} awaited the condition that the first fault is waiting for
  * @property {{at_ms: number, leader: string, term: number}[]} elections
  * @property {Fault[]} faults
  * @property {Kind[]} kinds
@@ -29,7 +29,7 @@ import { clock, millis } from "../../../../api/admin/console/lib/format.js";
 
 const [SPAN_MIN_MS, SPAN_MAX_MS] = [15000, 90000];
 const EVENTS_SHOWN = 8;
-/** A pause that begins this long after a fault still belongs to it. */
+/** A write pause that begins within this time after a fault is still attributed to that fault. */
 const AFTERMATH_MS = 300;
 const ROLES = {
   leader: "leader", follower: "follower", leaderless: "no leader", unreachable: "unreachable",
@@ -76,7 +76,7 @@ function events({ faults, elections, load }, figures, origin) {
 
 /**
  * @param {string} name
- * @param {Record<string, string>} paints by class, the label
+ * @param {Record<string, string>} paints the label for each CSS class
  */
 const legend = (name, paints) => h("div.key", {}, h("span.faint.small", {}, name),
   h("ul.legend", {},
