@@ -121,7 +121,7 @@ fn sockets(reader: &mut Reader, is_tcp_served: bool) -> Option<Sockets> {
     let has_certificate = security::CLIENTS.is_on(reader);
     let check = |(path, tls): (&str, bool)| {
         if tls && !has_certificate {
-            return Err(format!("{} beside unixs://", security::CLIENTS.cert));
+            return Err(format!("{} to be set for unixs://", security::CLIENTS.cert));
         }
         if path.is_empty() || !path.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err("a path in ASCII without blanks, such as unix:///run/etcd.sock".to_owned());
@@ -159,7 +159,7 @@ pub(super) fn advertised(reader: &mut Reader, listen: Option<&Listen>) -> Vec<En
 }
 
 /// Validates the `advertised` addresses, and splits them into the main address and the rest. The
-/// main address is derived from `listen.clients` if none is set for it.
+/// main address defaults to the address of `listen.clients`.
 pub(super) fn with_default(
     reader: &mut Reader,
     mut advertised: Vec<Endpoint<HostPort>>,
@@ -231,7 +231,7 @@ fn take_first<A>(endpoints: &mut Vec<Endpoint<A>>, tls: bool) -> Option<A> {
 }
 
 fn without_certificate(variable: &str) -> String {
-    format!("{variable} beside it: https:// alone does not turn TLS on")
+    format!("{variable} to be set too: https:// alone does not turn TLS on")
 }
 
 fn check_peer_schemes(reader: &mut Reader) {

@@ -16,7 +16,7 @@ const RESTORE: &str = "RAFT_RESTORE";
 const HOUR_MS: u64 = 60 * 60 * 1000;
 const RETENTION_MAX: Duration = Duration::from_hours(100 * 366 * 24);
 
-/// The settings of the uploads.
+/// The settings for uploads to the archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Archiving {
     pub(crate) url: ArchiveUrl,
@@ -31,7 +31,8 @@ pub(crate) struct ArchiveAccess {
     pub(crate) key_file: Option<PathBuf>,
     /// Whether credentials may come from the cloud's metadata address.
     pub(crate) uses_metadata: bool,
-    /// The environment with the cloud provider's variables. `None` means that of this process.
+    /// The environment from which the cloud provider's variables are read. `None` means this
+    /// process's environment.
     pub(crate) environment: Option<ForeignVariables>,
 }
 
@@ -137,8 +138,8 @@ impl ArchivedState {
 
     fn parse_url(url: &str, query: &str) -> Result<Self, String> {
         const FORM: &str = "a file, or an archive as URL?revision=NUMBER, optionally with \
-                            &history=NAME. A revision makes all members begin alike: `raft-node \
-                            archive list` shows the revisions";
+                            &history=NAME. The revision is required so that all members restore \
+                            the same state; `raft-node archive list` shows the revisions";
         let (url, mut revision, mut history) = (ArchiveUrl::parse(url)?, None, None);
         let mut index = None;
         for pair in query.split('&') {

@@ -37,15 +37,15 @@ pub struct Authentication {
 /// The kind of token that a login returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TokenKind {
-    /// Signed by the cluster.
+    /// A token that the cluster signs with its own key.
     Simple,
     /// A JSON Web Token.
     Jwt {
         /// The algorithm, by its name in RFC 7518.
         sign_method: String,
-        /// The file of the key that verifies.
+        /// The file with the public key that verifies tokens.
         public_key: Option<PathBuf>,
-        /// The file of the key that signs, or of the secret.
+        /// The file with the private key or shared secret that signs tokens.
         private_key: Option<PathBuf>,
         /// How long a token is valid.
         ttl: Duration,

@@ -14,7 +14,7 @@ enum Version {
     V2,
 }
 
-/// The limit in bytes. `read` gives the text of a file.
+/// The effective memory limit in bytes, if there is one. `read` returns the text of a file.
 pub(super) fn memory_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let mut limits = Vec::new();
     for (version, mount_point, below) in own_groups(&read) {

@@ -32,7 +32,7 @@ const TXN_OPS: RangeInclusive<u64> = 1..=32 << 10;
 const RESPONSE_MEMORY_BYTES: RangeInclusive<u64> = 4 << 20..=64 << 30;
 const ELECTION_TIMEOUT_MAX_MS: u64 = 300;
 
-/// The whole configuration; `None` only if a fault was noted.
+/// Reads the whole configuration. Returns `None` only if `reader` has recorded a fault.
 #[allow(clippy::too_many_lines, reason = "one line for each field")]
 pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<NodeConfig> {
     // Everything is read before the first `?`, so that all faults are reported at once.
@@ -71,7 +71,8 @@ pub(super) fn read(reader: &mut Reader, cgroup_limit: Option<u64>) -> Option<Nod
     let pod = pod::read(reader, identity.as_ref().is_none_or(|identity| identity.is_auto));
     let root_password = auth::root_password(reader);
     let is_preferred = timing.as_ref().is_some_and(|timing| timing.preferred_leader);
-    // With etcd's flags, a joining member is in the peer list too, so check `RAFT_JOIN` as well.
+    // A member with an automatic id joins whenever `RAFT_JOIN` is set, even if it is in the peer
+    // list: etcd's flags list a joining member too.
     let is_added =
         identity.as_ref().is_some_and(|identity| identity.is_auto) && reader.is_set("RAFT_JOIN");
     let joins = members.as_ref().map(|members| members.peers.is_empty() || is_added);
@@ -240,12 +241,13 @@ fn members(
     let own_entry = peers.iter().flatten().find(|peer| peer.id == id).cloned();
     let joins = reader.is_set("RAFT_JOIN") && own_entry.is_none();
     if reader.is_set("RAFT_JOIN") && !reader.is_set("RAFT_NODE_ID") {
-        reader.fault("RAFT_NODE_ID", "an id that no member of the cluster to join ever had");
+        reader
+            .fault("RAFT_NODE_ID", "an id that no member of the cluster in RAFT_JOIN has ever had");
     }
     if joins {
         check_joining(reader, listen);
     } else if reader.is_set("RAFT_REPLACES") {
-        let expected = "it together with RAFT_JOIN, and on a machine that is no initial member";
+        let expected = "RAFT_JOIN to be set too, and no entry for this node in RAFT_PEERS";
         reader.fault("RAFT_REPLACES", expected);
     }
     if replaces == Some(id) {
@@ -260,7 +262,8 @@ fn members(
         .or_else(|| own_entry.map(|peer| peer.addr))
         .unwrap_or_else(|| reachable(listen.peers));
     if peer_advertise.port() == 0 {
-        let expected = "a port from 1, or RAFT_PEER_ADVERTISE as well: the log needs an address";
+        let expected = "a port other than 0, unless RAFT_PEER_ADVERTISE is set: peers need an \
+                        address";
         reader.fault("RAFT_PEER_LISTEN", expected);
     }
     let (client_advertise, more_client_advertise) =

@@ -1,4 +1,4 @@
-//! The memory limit, and the defaults that follow it.
+//! The memory limit, and the defaults that are derived from it.
 //!
 //! A member needs 1.5 times its data plus [`BASE_BYTES`], and the default quota follows from that.
 //! Below [`FULL_BYTES`], the default of each budget shrinks in proportion to the limit. A variable
@@ -60,7 +60,8 @@ impl MemoryLimit {
         (data_bytes.div_ceil(2) * 3 + BASE_BYTES).min(MEMORY_PER_DATA_MAX * data_bytes)
     }
 
-    /// The quota if it is set, else its default under this limit, which is at least `least`.
+    /// Reads `RAFT_QUOTA_BYTES`. If it is unset, the default is reduced to fit this memory limit,
+    /// but not below `least`.
     pub(super) fn quota(self, reader: &mut Reader, least: u64) -> Option<u64> {
         let mut quota = reader.get(QUOTA, |raw| value::size(QUOTA_BYTES, raw))?;
         if !self.is_quota_set {
@@ -89,7 +90,8 @@ impl MemoryLimit {
         (limit / MEMORY_PER_DATA_MAX).max(least).min(quota_bytes)
     }
 
-    /// The value of `name` if it is set, else its default under this limit.
+    /// Reads the budget in the variable `name`. If it is unset, the default is scaled to this
+    /// memory limit, but not below `least`.
     pub(super) fn budget(
         self,
         reader: &mut Reader,
@@ -102,7 +104,7 @@ impl MemoryLimit {
     }
 }
 
-/// The limit in the variable if it is set, else `of_cgroup`.
+/// Reads `RAFT_MEMORY_LIMIT_BYTES`, which defaults to the cgroup's limit `of_cgroup`.
 pub(super) fn read(reader: &mut Reader, of_cgroup: Option<u64>) -> MemoryLimit {
     let set = reader.get(LIMIT, |raw| match value::switch(raw) {
         Ok(false) => Ok(None),

@@ -9,8 +9,8 @@
 //! which the functions in [`value`] parse. figment's own environment provider would guess types (it
 //! read a cluster token of `00123` as a number) and stop at the first error.
 //!
-//! Deliberately absent: flags that configure, configuration files, and resolving names. Errors in a
-//! file that a variable names are reported by the module that reads it.
+//! This module deliberately reads no flags or configuration files, and resolves no host names. If a
+//! variable names a file, the module that reads the file reports its errors.
 
 mod addresses;
 mod archive;
@@ -74,7 +74,7 @@ pub(crate) use pod::{Pod, PodAddress};
 pub(crate) use usage::{USUAL, reference};
 pub(crate) use value::{parse_duration, switch};
 
-/// Every variable begins with this.
+/// The prefix of every variable's name.
 pub const PREFIX: &str = "RAFT_";
 
 /// An initial member of the cluster.
@@ -82,7 +82,7 @@ pub const PREFIX: &str = "RAFT_";
 pub struct Peer {
     /// The member's id.
     pub id: NonZeroU64,
-    /// Where this node reaches it.
+    /// The peer address at which this node reaches the member.
     pub addr: HostPort,
 }
 
@@ -133,7 +133,8 @@ pub(crate) fn reachable(listen: SocketAddr) -> HostPort {
     address.expect("an IP address and a port").with_port(listen.port())
 }
 
-/// The 64-bit FNV-1a hash. Unlike the standard library's hasher, it is stable across releases.
+/// The 64-bit FNV-1a hash, with murmur3's finaliser. Unlike the standard library's hasher, it is
+/// stable across releases.
 struct Fnv1a(u64);
 
 impl Fnv1a {
@@ -176,8 +177,8 @@ impl Reader {
         Self { values, set, faults, warnings, has_notify_socket }
     }
 
-    /// Parses `name` with `parse`, whose error says what it expected. `None` if the variable is
-    /// unset and has no fixed default, or if it is invalid, which records a fault.
+    /// Parses the variable `name` with `parse`, whose error says what was expected. Returns `None`
+    /// if the variable has no value or an invalid one. An invalid value is recorded as a fault.
     fn get<T>(
         &mut self,
         name: &'static str,

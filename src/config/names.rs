@@ -11,7 +11,7 @@ use super::variables::VARIABLES;
 
 const PROTOCOLS: [&str; 3] = ["TCP", "UDP", "SCTP"];
 
-/// Whether `name` was put there by Kubernetes or docker to announce a service.
+/// Whether Kubernetes or docker has injected the variable `name` to announce a service.
 pub(crate) fn injected_for_a_service(name: &str, value: &str) -> bool {
     // RAFT_SERVICE_HOST, RAFT_SERVICE_PORT, RAFT_X_SERVICE_PORT_CLIENT
     if name.ends_with("_SERVICE_HOST") {

@@ -33,7 +33,7 @@ pub struct NodeConfig {
     pub(crate) role: Role,
     pub(crate) pod: Option<Pod>,
     pub(crate) cluster_token: String,
-    /// The initial members including this one, ascending by id. Empty if it joins.
+    /// The initial members including this one, ascending by id. Empty for a joining member.
     pub(crate) peers: Vec<Peer>,
     pub(crate) join: Vec<HostPort>,
     pub(crate) replaces: Option<NonZeroU64>,
@@ -60,7 +60,7 @@ pub struct NodeConfig {
     pub(crate) metrics_listen: Vec<Endpoint<SocketAddr>>,
     pub(crate) client_tls: Option<tls::Settings>,
     pub(crate) client_tls_options: tls::Options,
-    /// Whether calls in JSON are served.
+    /// Whether the client port serves the JSON gateway.
     pub(crate) has_gateway: bool,
     pub(crate) allowed_hosts: Vec<String>,
     pub(crate) allowed_origins: Option<Vec<String>>,
@@ -71,7 +71,7 @@ pub struct NodeConfig {
 
     // Users
     pub(crate) authentication: Authentication,
-    /// False with `RAFT_AUTH_TOKEN=none`.
+    /// Whether logins issue tokens. False with `RAFT_AUTH_TOKEN=none`.
     pub(crate) has_tokens: bool,
     pub(crate) root_password: Option<RootPassword>,
 
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn published_addresses_are_those_that_clients_reach() {
+    fn published_addresses_default_to_the_listen_addresses() {
         for (pairs, published) in [
             (&[(LISTEN, "127.0.0.1:0")][..], "127.0.0.1:7"),
             (&[(LISTEN, ":0"), (ADVERTISE, "a:1")], "a:1"),

@@ -12,7 +12,8 @@ use std::str::FromStr;
 use super::{Reader, value};
 
 const VARIABLE: &str = "RAFT_FORCE_NEW_CLUSTER";
-/// The value that etcd's flag has. Here it only makes the member print a confirmation code.
+/// The value that corresponds to etcd's `--force-new-cluster`. It only makes the member print a
+/// confirmation code.
 const UNCONFIRMED: &str = "true";
 /// Hexadecimal digits of a cluster id.
 const CLUSTER_DIGITS: usize = 16;
@@ -22,7 +23,7 @@ const STATE_DIGITS: usize = 8;
 /// When empty initial members form a new cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BootstrapPolicy {
-    /// Once a majority of them is running, and none has reached a member with data.
+    /// Once a majority of the initial members runs, and none has reached a member with data.
     Majority,
     /// Once all initial members have answered that they are empty.
     All,
@@ -52,7 +53,7 @@ pub enum ForceNewCluster {
 }
 
 impl ForceNewCluster {
-    /// The member that is to continue, once that is confirmed.
+    /// The member that the confirmation code names. `None` if no code is set.
     pub(crate) fn member(self) -> Option<LastMember> {
         match self {
             Self::Unconfirmed => None,

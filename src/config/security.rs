@@ -137,13 +137,19 @@ fn peers(reader: &mut Reader, id: Option<NonZeroU64>) -> Option<Settings> {
     if reader.is_set(PEERS.self_signed) {
         for name in [PEERS.ca, PEERS.crl, PEERS.allowed_cn, PEERS.allowed_hostnames] {
             if reader.is_set(name) {
-                reader.fault(name, format!("no {}, which verifies nobody", PEERS.self_signed));
+                reader.fault(
+                    name,
+                    format!(
+                        "no value while {} is set: self-signed peers are not verified",
+                        PEERS.self_signed
+                    ),
+                );
             }
         }
         return Some(Settings { identity: PeerIdentity::Host, ..settings });
     }
     if !reader.is_set(PEERS.ca) {
-        reader.fault(PEERS.ca, "the authority of all members' certificates");
+        reader.fault(PEERS.ca, "the file with the CA that signs all members' certificates");
     }
     let is_auto = reader.raw("RAFT_NODE_ID").is_some_and(|raw| raw.eq_ignore_ascii_case("auto"));
     // In a pod, skip the check for this member's id: a wildcard certificate covers all ids.
@@ -241,7 +247,9 @@ fn options(reader: &mut Reader, names: &Names, settings: Option<&Settings>) -> O
     let (cipher_suites, unsupported) = listed.unwrap_or((CIPHER_SUITES.to_vec(), Vec::new()));
     if !unsupported.is_empty() {
         let (name, suites) = (names.cipher_suites, unsupported.join(", "));
-        reader.warnings.push(format!("{name}: these are not supported, and not offered: {suites}"));
+        reader
+            .warnings
+            .push(format!("{name}: ignoring cipher suites that are not supported: {suites}"));
     }
     let is_self_signed = reader.is_set(names.self_signed);
     Options { cipher_suites, offers_tls13, is_self_signed, ..Options::default() }

@@ -30,13 +30,13 @@ const UNITS: [(&str, u64); 4] =
 /// How a log line is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
     /// One JSON object per line, for machines.
     Json,
 }
 
-/// Which history the leader keeps; what is older is compacted.
+/// How much history automatic compaction keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
     /// Keep all history until a client compacts it.
@@ -73,11 +73,11 @@ pub(super) fn compaction_retention(
         CompactionMode::Revision => digits(raw)
             .filter(|kept| *kept > 0)
             .map(AutoCompaction::Revisions)
-            .ok_or_else(|| "a number of revisions, 0 for all".to_owned()),
+            .ok_or_else(|| "a number of revisions, or 0 to keep all".to_owned()),
         CompactionMode::Periodic => {
             let bounds = COMPACTION_PERIOD_MIN..=COMPACTION_PERIOD_MAX;
-            let expected = "hours, or a time such as 90s, 1h30m or 7d, from 1s to 10 years; 0 for \
-                            all of it";
+            let expected = "hours, or a time such as 90s, 1h30m or 7d, from 1s to 10 years; 0 \
+                            keeps all history";
             period(raw)
                 .filter(|period| bounds.contains(period))
                 .map(AutoCompaction::Period)
@@ -108,7 +108,7 @@ pub(crate) fn parse_duration(raw: &str) -> Result<Duration, String> {
         .map_err(|cause| format!("expected a duration such as 90s, 1h or 7d{cause}"))
 }
 
-/// Milliseconds: plain, or a time with units.
+/// Parses a plain number of milliseconds, or a duration with units.
 pub(super) fn milliseconds(range: RangeInclusive<u64>, raw: &str) -> Result<u64, String> {
     let (least, most) = (range.start(), range.end());
     let expected = |cause: &str| {
@@ -163,7 +163,7 @@ pub(super) fn log_filter(raw: &str) -> Result<String, String> {
     Ok(filter)
 }
 
-/// `module=level` with the module as Rust spells it: the package `raft-node` is `raft_node`.
+/// Normalises a `module=level` directive to Rust's spelling: `raft-node` becomes `raft_node`.
 fn directive(raw: &str) -> String {
     match raw.split_once('=') {
         Some((module, level)) => format!("{}={}", module.trim().replace('-', "_"), level.trim()),
@@ -274,8 +274,8 @@ pub(super) fn advertise(raw: &str) -> Result<HostPort, String> {
     without_url(raw).parse().map_err(|why| format!("{expected}; this {why}"))
 }
 
-/// Members and where they are, ascending by id: `1=node1:5001,2=node2:5001`. The message of an
-/// error names the entry that is wrong.
+/// Parses a member list such as `1=node1:5001,2=node2:5001`, and sorts it by id. An error names the
+/// invalid entry.
 pub(super) fn peers(raw: &str) -> Result<Vec<Peer>, String> {
     let expected = "id=host:port for each member, such as 1=node1:5001,2=node2:5001";
     let mut peers = Vec::new();
@@ -313,7 +313,7 @@ pub(super) fn join(raw: &str) -> Result<Vec<HostPort>, String> {
     addrs.into_iter().map(|addr| advertise(addr).map_err(|_| wrong(addr))).collect()
 }
 
-/// Names without ports, or `*` for any.
+/// Parses a list of host names without ports. `*` stands for any host.
 pub(super) fn hosts(raw: &str) -> Result<Vec<String>, String> {
     let expected = "host names without ports, such as etcd.example.com, or * for any";
     let host = |host: &str| match host {

@@ -26,8 +26,8 @@ const NOT_CARRIED: &str = "`Config` cannot hold this value, so no node starts fr
 pub struct Config {
     /// This member (`RAFT_NODE_ID`).
     pub node_id: NonZeroU64,
-    /// Whether the data directory or the cluster decides the id (`RAFT_NODE_ID=auto`). Until one
-    /// does, `node_id` follows from the name.
+    /// Whether the id comes from the data directory or the cluster (`RAFT_NODE_ID=auto`). If so,
+    /// `node_id` is only a provisional id, derived from the name.
     pub node_id_is_auto: bool,
     /// The human-readable name (`RAFT_NODE_NAME`).
     pub node_name: String,
@@ -36,7 +36,7 @@ pub struct Config {
     /// Peer addresses of the running cluster (`RAFT_JOIN`), through which a node without data
     /// joins. An initial member uses them only if it has lost its data.
     pub join: Vec<HostPort>,
-    /// The member that it replaces when it joins (`RAFT_REPLACES`).
+    /// The member that this node replaces when it joins (`RAFT_REPLACES`).
     pub replaces: Option<NonZeroU64>,
     /// Peer addresses that override those in the log (`RAFT_PEER_OVERRIDES`).
     pub peer_overrides: Vec<Peer>,
@@ -44,7 +44,8 @@ pub struct Config {
     pub peer_listen: SocketAddr,
     /// Where the other members reach this one (`RAFT_PEER_ADVERTISE`).
     pub peer_advertise: HostPort,
-    /// Where the client port is bound, with TLS if there is any (`RAFT_CLIENT_LISTEN`).
+    /// The main listen address of the client port (`RAFT_CLIENT_LISTEN`). It uses TLS if any TCP
+    /// client address does.
     pub client_listen: SocketAddr,
     /// The other addresses in `RAFT_CLIENT_LISTEN`.
     pub more_client_listen: Vec<Endpoint<SocketAddr>>,
@@ -52,7 +53,7 @@ pub struct Config {
     pub client_advertise: HostPort,
     /// The other addresses in `RAFT_CLIENT_ADVERTISE`.
     pub more_client_advertise: Vec<Endpoint<HostPort>>,
-    /// Where only probes and metrics are served (`RAFT_METRICS_LISTEN`).
+    /// The listen addresses that serve only probes and metrics (`RAFT_METRICS_LISTEN`).
     pub metrics_listen: Vec<Endpoint<SocketAddr>>,
     /// Additional host names by which browsers may reach the client port, or `*`
     /// (`RAFT_ALLOWED_HOSTS`).
@@ -77,7 +78,7 @@ pub struct Config {
     pub restore_bump_revision: u64,
     /// etcd's data directory, which is imported once (`RAFT_ETCD_DATA_DIR`).
     pub etcd_data_dir: Option<PathBuf>,
-    /// etcd's log, if that is not in its data directory (`RAFT_ETCD_WAL_DIR`).
+    /// etcd's WAL directory, if it is outside etcd's data directory (`RAFT_ETCD_WAL_DIR`).
     pub etcd_wal_dir: Option<PathBuf>,
     /// Whether a member continues without the others (`RAFT_FORCE_NEW_CLUSTER`).
     pub force_new_cluster: Option<ForceNewCluster>,
@@ -287,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn no_node_starts_from_a_config_that_lacks_a_setting() {
+    fn public_config_is_refused_if_it_cannot_hold_a_set_variable() {
         let started = |pair| NodeConfig::of_view(&Config::from_pairs([pair]).unwrap());
         for (name, value) in [
             ("RAFT_ALLOWED_ORIGINS", "https://app.test"),

@@ -68,8 +68,8 @@ impl PodAddress {
         format!("{}-{suffix}{namespace}", self.set)
     }
 
-    /// The ordinal in `address`, if that is a pod of the same set. Only the Service and the
-    /// namespace are compared: etcd's data may spell the cluster's domain in another way.
+    /// The ordinal of the pod at `address`, if it belongs to the same `StatefulSet`. The DNS suffix
+    /// after the namespace is ignored, because etcd's data may spell it differently.
     pub(crate) fn ordinal_of(&self, address: &str) -> Option<u64> {
         let scope = |pod: &Self| {
             let labels = pod.domain.split('.').take(2).chain([pod.set.as_str()]);

@@ -21,7 +21,7 @@ fn faults(pairs: &[(&str, &str)]) -> Vec<String> {
     lines
 }
 
-/// The only fault of `pairs`, which must name the variable and its value.
+/// Asserts that `pairs` cause exactly one fault, about `variable`, and returns its text.
 pub(super) fn fault(pairs: &[(&str, &str)], variable: &str) -> String {
     let lines = faults(pairs);
     assert_eq!(lines.len(), 1, "{lines:#?}");
@@ -134,7 +134,7 @@ fn unspecified_listen_address_is_reached_at_loopback() {
 }
 
 #[test]
-fn other_members_merges_all_variables() {
+fn other_members_combines_peers_overrides_and_join_addresses() {
     let others = |config: Config| -> Vec<String> {
         config.other_members().iter().map(ToString::to_string).collect()
     };
@@ -397,7 +397,7 @@ fn joining_needs_an_id_and_an_address() {
 }
 
 #[test]
-fn initial_and_joining_members_share_variables() {
+fn node_with_peers_and_join_set_joins_only_if_it_is_not_in_peers() {
     const JOIN: (&str, &str) = ("RAFT_JOIN", "node1:5001,node2:5001");
     let first = config(&[THREE, JOIN, ("RAFT_NODE_ID", "2")]);
     assert_eq!((first.peers.len(), first.join.len()), (3, 2));

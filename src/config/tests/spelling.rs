@@ -117,7 +117,7 @@ fn error_for_an_ambiguous_value_explains_the_cause() {
 }
 
 #[test]
-fn longest_election_timeout_follows_the_shortest() {
+fn default_maximum_election_timeout_is_derived_from_the_minimum() {
     for (shortest, longest) in [("100", 300), ("250", 300), ("251", 502), ("1s", 2000)] {
         let config = config(&[("RAFT_ELECTION_TIMEOUT_MIN_MS", shortest)]);
         assert_eq!(config.election_timeout_max_ms, longest);
