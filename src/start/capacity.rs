@@ -22,14 +22,14 @@ const MEASURING_BYTES_PER_KEY: u64 = 256;
 /// The [extra memory](Sizes::extra_memory) of a short key with a small value.
 const EXTRA_MEMORY_BYTES_PER_KEY: u64 = 160;
 
-/// Data that do not fit.
+/// The error for data that exceed the member's quota or memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TooLarge {
     #[error(
         "the data take {data} in memory without old versions, and the quota is {quota}, so every \
          write would be refused. Nothing was written. Give the member {planned} of memory, and a \
-         larger quota (RAFT_QUOTA_BYTES or --quota-backend-bytes); by default that follows the \
-         memory limit, up to 2 GiB"
+         larger quota (RAFT_QUOTA_BYTES or --quota-backend-bytes); by default the quota follows \
+         the memory limit, up to 2 GiB"
     )]
     Quota { data: ByteSize, quota: ByteSize, planned: ByteSize },
     #[error(

@@ -24,7 +24,8 @@ pub(super) const STAGED_BACKUP: &str = "restore-from-archive.db";
 /// again.
 const CODE_LIFETIME: Duration = Duration::from_hours(6);
 
-/// The small files of a data directory. The default is a directory that does not exist.
+/// The state of a data directory, read without replaying its log. The default describes a missing
+/// directory.
 #[derive(Clone, Debug, Default)]
 #[allow(clippy::struct_excessive_bools, reason = "independent observations")]
 pub struct Directory {
@@ -38,9 +39,9 @@ pub struct Directory {
     pub damage: Option<Damage>,
     /// Whether a member has ever opened the directory.
     pub is_used: bool,
-    /// Whether its log goes beyond the initial entry of a new cluster.
+    /// Whether the log has entries after the initial entry of a new cluster.
     pub has_history: bool,
-    /// Whether a client wrote after the decision to fence the directory, before the node stopped.
+    /// Whether a client wrote between the decision to fence the directory and the node's stop.
     pub has_late_writes: bool,
     /// The fingerprint of the backup from which the directory was restored.
     pub restored_from: Option<u64>,
@@ -115,7 +116,8 @@ impl Directory {
         Ok(directory)
     }
 
-    /// The cluster that accepted this directory as a replacement, or else its original cluster.
+    /// The id of the cluster that this directory rejoined, or else of the cluster it was created
+    /// in.
     pub(super) fn accepted_by(&self) -> Option<u64> {
         self.rejoined.or(self.owner.map(|owner| owner.cluster_id))
     }
@@ -169,7 +171,8 @@ impl Log {
             refusals: 0,
             nonce: 0,
         };
-        // Read these files only when they are needed, so that damage in them stops no other start.
+        // Read the refusal count and the nonce only for a force, so that damage in their files
+        // cannot stop an ordinary start.
         if config.force_new_cluster.is_some() && !log.is_half_forced() {
             log.refusals = storage::FORCE_REFUSALS.read(disk)?;
             log.nonce = unless_expired(storage::FORCE_NONCE.read(disk)?, now);

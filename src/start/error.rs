@@ -114,18 +114,19 @@ impl StartError {
     }
 }
 
-/// Names the variables that have changed since the directory was created, if they caused `error`.
+/// For a foreign directory, returns a hint at the variables that have changed since its creation.
+/// The hint is empty for any other `error`.
 fn changed(error: &storage::Error) -> &'static str {
     let storage::Error::ForeignDirectory { found, expected, .. } = error else {
         return "";
     };
     match (found.node_id == expected.node_id, found.cluster_id == expected.cluster_id) {
-        (false, true) => ": RAFT_NODE_ID is not what it was, or RAFT_DATA_DIR is another member's",
+        (false, true) => ": RAFT_NODE_ID has changed, or RAFT_DATA_DIR belongs to another member",
         (false, false) => ": RAFT_DATA_DIR is the directory of a member of another cluster",
         (true, _) => {
             ": the cluster id is made of RAFT_CLUSTER_TOKEN and the ids in RAFT_PEERS, and one of \
-             them is not what it was at the first start (they never change, also when members \
-             come and go; a member that joined keeps RAFT_JOIN)"
+             them has changed since the first start (keep both unchanged, even when members are \
+             added or removed; a member that joined keeps RAFT_JOIN)"
         }
     }
 }
@@ -135,13 +136,13 @@ fn is_temporary(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::AddrInUse | io::ErrorKind::AddrNotAvailable)
 }
 
-/// Why a member cannot begin with the data in a file (`RAFT_RESTORE`).
+/// Why the restore from a backup file failed (`RAFT_RESTORE`).
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// The file cannot be used.
     #[error(
-        "RAFT_RESTORE={}: {source}. If the cluster has begun with a backup before, unset the \
-         variable: the other members rebuild this one",
+        "RAFT_RESTORE={}: {source}. If the cluster has been restored already, unset the variable: \
+         the other members rebuild this one",
         .path.display()
     )]
     File {
@@ -159,9 +160,12 @@ pub enum RestoreError {
         source: SnapshotError,
     },
     /// A restore was interrupted, and `RAFT_RESTORE` is now unset or names another file.
-    #[error("the data directory was set up to be restored from a backup ({hash:016x})")]
+    #[error(
+        "a restore is unfinished: the data directory was set up to be restored from a backup \
+         ({hash:016x})"
+    )]
     Unfinished {
-        /// The hash of the file.
+        /// The fingerprint of the backup file and the revision bump.
         hash: u64,
     },
 }
@@ -172,19 +176,19 @@ pub enum RestoreError {
 pub enum NewClusterError {
     /// The member has no data to continue with.
     #[error(
-        "RAFT_FORCE_NEW_CLUSTER: there is no member's data in {}, and without data there is \
-         nothing to continue with",
+        "RAFT_FORCE_NEW_CLUSTER: there is no member's data in {}, so no new cluster can be forced \
+         from it",
         .directory.display()
     )]
     NoData {
         /// The data directory.
         directory: PathBuf,
     },
-    /// This initial member has no data. It forms no empty cluster, because the variable names a
-    /// survivor that has data.
+    /// This initial member has no data. It must not form an empty cluster, because
+    /// `RAFT_FORCE_NEW_CLUSTER` names a survivor that has data.
     #[error(
-        "RAFT_FORCE_NEW_CLUSTER: there is no member's data in {}, and this node forms no empty \
-         cluster as long as the variable names a member that continues",
+        "RAFT_FORCE_NEW_CLUSTER: there is no member's data in {}. This node forms no empty \
+         cluster while the variable names a surviving member",
         .directory.display()
     )]
     Emptied {

@@ -53,8 +53,8 @@ pub(super) fn continue_alone<D: Disk>(
         last_entry = %log.last,
         not_known_committed = log.last.index.0.saturating_sub(commit.0),
         "this member continues alone, as a new cluster. Writes that only the others had are lost, \
-         so the revision jumps ahead, and clients read anew. Start the others, and follow the last \
-         line of their logs"
+         so the revision jumps ahead, and clients must read their data again. Start the other \
+         members, and follow the advice in the last line of their logs"
     );
     Ok(())
 }

@@ -14,13 +14,13 @@ use crate::raft::{Configuration, NodeId};
 #[derive(Clone, Debug)]
 pub struct Identity {
     pub id: NonZeroU64,
-    /// Where the other members reach it.
+    /// The advertised peer address.
     pub address: HostPort,
     /// Whether the member replaces an etcd process. See [`is_launched`].
     pub is_launched: bool,
     /// The initial members. Empty for a member that was added later.
     pub peers: Vec<Peer>,
-    /// Where a join request goes.
+    /// The peer addresses to which a join request is sent.
     pub join: Vec<HostPort>,
     /// The peer addresses of all other members that are known without the log, each once.
     pub others: Vec<HostPort>,
@@ -122,7 +122,7 @@ pub struct Bootstrap {
 }
 
 impl Bootstrap {
-    /// The successor of an etcd cluster.
+    /// The cluster that results from importing etcd's data.
     pub fn imported(outcome: &Outcome) -> Self {
         let mut first = Configuration::default();
         for member in &outcome.members {
@@ -151,7 +151,8 @@ pub(super) fn is_launched(config: &NodeConfig) -> bool {
     config.node_id_is_auto && config.etcd_data_dir.is_some()
 }
 
-/// Whether the advertised peer address may be a mere default, as without any `--initial-*` flag.
+/// Whether the advertised peer address is probably only a default, because the launcher got no
+/// `--initial-*` flags.
 pub(super) fn lacks_address(config: &NodeConfig) -> bool {
     is_launched(config) && config.peers.len() <= 1 && is_placeholder(&config.peer_advertise)
 }

@@ -6,8 +6,8 @@
 //!
 //! A member whose directory is damaged, or fenced for a rebuild, sends the same request with a new
 //! directory id (`raft::rejoin`). Its old data are removed only after the cluster has accepted the
-//! request. The cluster refuses if those data belong to another cluster, or if it was formed again
-//! without them.
+//! request. The cluster refuses if the old data belong to another cluster, or if the cluster was
+//! formed anew without those data.
 
 use tracing::info;
 
@@ -23,8 +23,8 @@ use super::identity::{Bootstrap, Identity};
 pub enum Applicant {
     Voter,
     Replica,
-    /// A member that asks to be rebuilt. `is_empty` means that its directory has no cluster's data.
-    /// `contacts` are the addresses of the cluster that fenced the directory.
+    /// A member that asks to be rebuilt. `is_empty` means that its directory has no data.
+    /// `contacts` are the peer addresses that the directory's fence records.
     Lost {
         is_empty: bool,
         contacts: Vec<HostPort>,
@@ -90,7 +90,8 @@ pub(super) fn request<D: Disk>(
     Ok(request)
 }
 
-/// Acts on the `reply` with which the `join_target` has accepted the `request`.
+/// Handles an accepted join request: empties the directory if `reply` assigns a new directory id,
+/// and returns the cluster.
 pub(super) fn on_acceptance<D: Disk>(
     disk: &D,
     request: &wire::JoinRequest,
@@ -104,7 +105,8 @@ pub(super) fn on_acceptance<D: Disk>(
         Ok(Some(directory)) => {
             storage::begin_again(disk, directory, Rejoined { cluster_id, term: Term(reply.term) })?;
             let term = reply.term;
-            info!(by = %join_target, term, "this member begins again with an empty directory");
+            info!(by = %join_target, term, "accepted for a rebuild; this member begins again with \
+                                            an empty directory");
         }
         // Keep the cluster id that the directory has recorded. If the cluster has changed its id
         // since, the other members later make this member rebuild its directory.

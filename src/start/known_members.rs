@@ -94,9 +94,9 @@ impl KnownMembers {
             peers.sort();
         }
         Identity {
-            // If the flags list other members, derive this id from the flags. Example: member 3
-            // loses its disk and derives the id from the current flags. Members 1 and 2 must have
-            // the same value to recognise it.
+            // If the flags list other members, derive the cluster id from the flags, not from the
+            // saved list. Example: member 3 loses its disk, so it has only the flags. Members 1 and
+            // 2 must derive the same id to recognise member 3.
             plain_cluster_id: founded.filter(|_| !lists_others).unwrap_or(flags.plain_cluster_id),
             imported: flags.imported,
             ..Identity::new(config, flags.id.into(), peers, contacts).known_at(config, own)

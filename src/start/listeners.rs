@@ -20,7 +20,7 @@ use super::security::Security;
 const PEER_LISTEN: &str = "RAFT_PEER_LISTEN";
 const CLIENT_LISTEN: &str = "RAFT_CLIENT_LISTEN";
 
-/// The listeners that the runtime for clients serves.
+/// The sockets of the client port and of the metrics port.
 pub(crate) struct ClientListeners {
     /// The sockets of the client port. Never empty.
     pub(crate) sockets: Vec<(Socket, Encryption)>,
@@ -70,7 +70,7 @@ impl ClientListeners {
     }
 }
 
-/// Binds the peer port, and its `more` addresses.
+/// Binds the main peer address, and the additional addresses in `more`.
 pub(crate) fn listen_for_peers(
     config: &NodeConfig,
     more: &[SocketAddr],

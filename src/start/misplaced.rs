@@ -1,5 +1,5 @@
-//! Finds etcd's files where the settings do not expect them, as after an operator has changed the
-//! program and kept the volume.
+//! Finds etcd's files where the settings do not expect them, for example after an operator has
+//! replaced etcd with raft-node on the same volume.
 
 use std::path::{Path, PathBuf};
 
@@ -16,7 +16,7 @@ const DATABASE: &str = "member/snap/db";
 pub enum Misplaced {
     DatabaseInOwn(PathBuf),
     NoteInOwn(PathBuf),
-    /// The note is in etcd's directory, and the cluster that wrote it did not begin empty.
+    /// etcd's directory has the note file of a cluster that began with imported or restored data.
     NoteInNamed(PathBuf),
     DatabaseNearNamed(PathBuf),
 }

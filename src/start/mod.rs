@@ -1,4 +1,5 @@
-//! From settings and a data directory to a member that can run (etcd: `etcdserver/bootstrap.go`).
+//! Turns the settings and a data directory into a member that is ready to run (etcd:
+//! `etcdserver/bootstrap.go`).
 //!
 //! | part | job |
 //! |---|---|

@@ -1,5 +1,6 @@
-//! One round of answers from other members. Answers count only within their round, because a member
-//! may return with another directory, or as etcd, at any time.
+//! The questions that a starting member asks its peers, and one round of their answers. Answers
+//! expire with their round, because a peer may restart at any time with another directory, or as
+//! etcd.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +34,7 @@ pub enum Question {
     Reports { inquiry: Box<Report>, listens: bool },
 }
 
-/// What a start serves at its peer port, before there is a node.
+/// What a starting member serves on its peer port, until its Raft node runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Shown {
     EmptyPod,
@@ -67,7 +68,7 @@ impl Question {
 pub enum Answer {
     /// No answer, and why.
     Silence(String),
-    /// The empty pod with this address.
+    /// The peer is a pod without data. The value is the address that it reports for itself.
     EmptyPod(String),
     Report(Box<Report>),
     Offer(Offer),
@@ -122,7 +123,7 @@ impl Token {
 /// A node that looks for its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
-    /// `None` if only the cluster knows the id.
+    /// The node's id, or `None` if the node has to learn it from the cluster.
     pub id: Option<NodeId>,
     pub address: HostPort,
     pub token: Option<Token>,

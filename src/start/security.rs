@@ -46,8 +46,8 @@ impl Security {
         ) {
             Ok((port, watcher)) => {
                 if let Some(why) = port.not_valid_yet() {
-                    warn!(%why, "serving the certificate; others refuse it until it is valid by \
-                        their clocks");
+                    warn!(%why, "serving the certificate before its start date; clients and peers \
+                                 refuse it until it is valid by their clocks");
                 }
                 warn_of_files(&watcher);
                 watchers.push(watcher);
@@ -70,7 +70,7 @@ impl Security {
         {
             let why = format!(
                 "the certificate is not valid for {}, the host in RAFT_PEER_ADVERTISE: correct \
-                 one of them",
+                 the certificate or the address",
                 config.peer_advertise.host()
             );
             let fault = tls::Faults::of("RAFT_PEER_TLS_CERT_FILE", &settings.cert_file, why);
@@ -149,7 +149,8 @@ fn warn_of_files(watcher: &Watcher) {
     }
 }
 
-/// Reloads the certificates of all ports. Ends when there is no port any more.
+/// Polls the certificates of all ports, and reloads changed ones. Returns once all ports are
+/// closed.
 fn follow(mut watchers: Vec<Watcher>) {
     while !watchers.is_empty() {
         thread::sleep(POLL_INTERVAL);
@@ -162,7 +163,10 @@ fn follow(mut watchers: Vec<Watcher>) {
                 }
                 Some(Err(faults)) => {
                     let why = faults.to_string().replace('\n', "; ");
-                    warn!(why, "new TLS files are not used: the old ones stay");
+                    warn!(
+                        why,
+                        "new TLS files are not used: they failed to load, so the old ones stay"
+                    );
                 }
                 None => {}
             }
@@ -171,7 +175,8 @@ fn follow(mut watchers: Vec<Watcher>) {
     }
 }
 
-/// Polls the root password, and accepts the peer secret derived from a new one without a restart.
+/// Polls the root password. When it changes, derives the new peer secret, and accepts that secret
+/// too without a restart.
 ///
 /// Example: the password changes, and then pod 3 loses its volume. Pod 3 can derive only the new
 /// secret, so the running pods 1 and 2 must accept it.

@@ -26,7 +26,7 @@ pub enum Cause {
     // The member's own directory.
     Fenced(NodeId, Fence),
     Damaged(Damage),
-    /// The directory belongs to another member or cluster than the settings.
+    /// The member id or cluster id in the directory differs from the settings.
     Foreign {
         found: storage::Identity,
         expected: storage::Identity,
@@ -57,7 +57,7 @@ pub enum Cause {
         wait: Wait,
         failures: Vec<String>,
     },
-    /// The member at this address is in a cluster that was forced from the same history.
+    /// The cluster was already forced elsewhere. The value is an address in the new cluster.
     AlreadyForced(String),
     /// Too few initial members have agreed on the revision of a restore.
     Restoring {
@@ -98,8 +98,8 @@ pub enum Cause {
     },
     /// This member has the longest etcd log, but most voters lack entries that it has committed.
     Outvoted,
-    /// This member was rolled back to etcd, but the member at address `at` was not. `is_outdated`
-    /// means that the cluster there has a leader, and all data of this copy.
+    /// This member was rolled back to etcd, but the peer at address `at` was not. `is_outdated`
+    /// means that the peer's cluster has a leader, and has all data in this member's etcd files.
     Reverted {
         at: HostPort,
         is_outdated: bool,

@@ -45,22 +45,23 @@ impl Cause {
                 )
             }
             Self::ReplacedMemberRuns(id) => format!(
-                "is to replace member {id} (RAFT_REPLACES), and waits because that member still \
-                 answers the cluster"
+                "is configured to replace member {id} (RAFT_REPLACES), and waits because that \
+                 member still answers the cluster"
             ),
             Self::Rival(at) => format!(
-                "a second cluster serves at {at}, and a restore or a force has parted it from this \
-                 one. Each cluster lacks the other's writes"
+                "a second cluster serves at {at}, and a restore or a force has split it from this \
+                 cluster. Each cluster lacks the other's writes"
             ),
-            Self::Stalled(Stall::RolledBack { .. }) => "was rolled back, and refuses clients. Too \
-                few of the other voters run to rebuild it"
+            Self::Stalled(Stall::RolledBack { .. }) => "was rolled back, and refuses clients. It \
+                                                        cannot be rebuilt until more of the other \
+                                                        voters are running"
                 .into(),
             Self::Stalled(Stall::LostEntries) => "was rolled back, and elects no leader, because \
                 the voters that answer lack acknowledged writes too"
                 .into(),
             Self::UnknownToEmptyMembers if config.pod.is_some() => {
-                "the list of pods lacks this pod, so empty \
-                pods could form a new cluster without asking this pod for its data"
+                "RAFT_JOIN does not list this pod, so empty pods could form a new cluster without \
+                 asking this pod for its data"
                     .into()
             }
             Self::UnknownToEmptyMembers => {
@@ -79,10 +80,11 @@ impl Cause {
             ),
             Self::Declined(_, declined) => match declined.why {
                 Why::IdSpent(free) => format!(
-                    "a member of this id was removed, or many with higher ids were, and an id is \
-                     never used again. Each new member needs an id of its own, from {free} on"
+                    "a member of this id was removed (or many members with higher ids were), and \
+                     an id is never used again. Each new member needs an id of its own, {free} or \
+                     higher"
                 ),
-                Why::AddressInUse(id) => format!("node {id} has this address"),
+                Why::AddressInUse(id) => format!("node {id} has this address already"),
                 _ => declined.text.clone(),
             },
             Self::Pod { wait, failures } => waiting_pod(config, wait) + &details(failures),
@@ -100,9 +102,9 @@ impl Cause {
             }
             Self::Stalled(Stall::NoLeader { silent, .. }) => {
                 format!(
-                    "has no leader, and these voters do not answer: {}. If they run, they may \
-                     wait at their start, or have other settings for TLS: see their logs and this \
-                     member's",
+                    "has no leader, and these voters do not answer: {}. If they are running, they \
+                     may still be starting, or have other settings for TLS: see their logs and \
+                     this member's",
                     silent.join(", ")
                 )
             }
@@ -155,11 +157,12 @@ impl Cause {
                 .into(),
             Self::Reverted { at, is_outdated: true } => format!(
                 "was reverted to etcd, or etcd has run again here, but its cluster still runs \
-                 raft-node at {at}, and has all data of this copy"
+                 raft-node at {at}, and has all data in this member's etcd files"
             ),
             Self::Reverted { at, is_outdated: false } => format!(
                 "was reverted to etcd, or etcd has run again here, and the member at {at} was not \
-                 reverted. That member has no leader, or may lack writes of this copy"
+                 reverted. That member has no leader, or may lack writes that this member's etcd \
+                 files have"
             ),
             Self::RemovedFromEtcd => StartError::RemovedFromEtcd.to_string(),
             Self::ImportLost => format!(
@@ -194,7 +197,7 @@ fn waiting_pod(config: &NodeConfig, wait: &Wait) -> String {
             format!("waits for a leader among the pods with data: {}", names(pods))
         }
         Wait::Answers(_) | Wait::Cluster if config.awaits_import() => {
-            "has no data of etcd, and waits for a pod that has".into()
+            "has no data of etcd, and waits for a pod that has such data".into()
         }
         Wait::Answers(pods) => format!(
             "forms a new cluster only when all pods answer that they are empty, and waits for pods \
@@ -261,9 +264,9 @@ fn fenced(config: &NodeConfig, id: NodeId, fence: &Fence) -> String {
         ),
         FenceReason::Superseded => format!(
             "{reporter} shows that the cluster knows node {id} with another data directory than \
-             {directory}: this one began empty or from a backup, or is out of date, so there are \
-             two histories. {newer}, and each side may have writes that the other lacks. Nothing \
-             was deleted"
+             {directory}. This directory began empty or from a backup, or is out of date, so there \
+             are two histories. {newer}, and each side may have writes that the other lacks. \
+             Nothing was deleted"
         ),
         FenceReason::Contradicted => format!(
             "the leader's log contradicts entries that are committed in {directory}: the volume of \
@@ -281,12 +284,13 @@ fn fenced(config: &NodeConfig, id: NodeId, fence: &Fence) -> String {
              {directory} holds are not part of the new cluster"
         ),
         FenceReason::Replaced => format!(
-            "{reporter} is in a cluster that was restored from a backup, and has replaced the one \
-             of {directory}. {newer}, and this directory may be the only copy of the writes after \
-             the backup"
+            "{reporter} is in a cluster that was restored from a backup, and has replaced the \
+             cluster that {directory} belongs to. {newer}, and this directory may be the only copy \
+             of the writes after the backup"
         ),
         FenceReason::Unknown => format!(
-            "{} keeps this member from serving {directory}, and is damaged or of a later release",
+            "{} keeps this member from serving {directory}. The file is damaged, or was written \
+             by a later release",
             config.data_dir.join(Fence::FILE).display()
         ),
     }

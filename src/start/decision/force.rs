@@ -28,7 +28,8 @@ impl Rules<'_> {
         let applies = |asked: ForceNewCluster| match asked {
             ForceNewCluster::Unconfirmed => true,
             ForceNewCluster::Confirmed(named) => named == this,
-            // Ignore the code if this directory never printed one: it was for an earlier directory.
+            // A code with a checksum applies only if this directory has printed a code. Otherwise
+            // the code was meant for an earlier directory.
             ForceNewCluster::ConfirmedFor(named, _) => {
                 named == this && self.held.own.has_force_nonce
             }
@@ -46,8 +47,8 @@ impl Rules<'_> {
             // An interrupted attempt is completed, even if the variable is unset by now.
             _ if log.is_half_forced() => return act(OpenAct::Force),
             None => return Continue(()),
-            // Ignore etcd's `--force-new-cluster` in a single-member cluster. It has no effect
-            // there in etcd, so deployments leave it set.
+            // Ignore etcd's `--force-new-cluster` in a single-member cluster. The flag is harmless
+            // for a single etcd, so deployments leave it set.
             Some(ForceNewCluster::Unconfirmed)
                 if identity.is_launched && members == [identity.node_id()].into() =>
             {
@@ -73,8 +74,8 @@ impl Rules<'_> {
             self.ignore_force("it names a cluster that this member is not in, or has left")
         } else if !is_code_valid {
             self.ignore_force(
-                "it was refused, has expired, or is for another state of the directory; `true` \
-                 prints a new one",
+                "it was refused, has expired, or is for another state of the directory; set the \
+                 variable to `true` to print a new code",
             )
         } else if members.is_empty() {
             // The log has no members: the cluster has accepted this member, but not sent the data
@@ -163,11 +164,11 @@ fn state_checksum(log: &Log) -> u32 {
     }
 }
 
-/// Whether `report` comes from a cluster that was forced from the history in `log`. A cluster that
-/// `log` itself was forced from does not count.
+/// Whether `report` comes from a cluster that was forced from this member's history. A predecessor
+/// of this member's cluster does not count.
 ///
-/// A report without ancestry is recognised by having the same founding time but another cluster id,
-/// which only a force produces.
+/// If the report has no ancestry, the same founding time with a different cluster id counts as
+/// evidence, because only a force produces that combination.
 fn is_successor(report: &Report, log: &Log) -> bool {
     let Lineage { origin_ms, ancestry, .. } = &log.lineage;
     let is_forced = report.ancestry.force_from(log.cluster_id).is_some()

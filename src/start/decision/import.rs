@@ -1,4 +1,5 @@
-//! Whether a member continues a stopped etcd cluster, and with whose copy of the data (ADR 34).
+//! Decides whether a member imports a stopped etcd cluster, and whose copy of the data is used (ADR
+//! 34).
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow::{Break, Continue};
@@ -87,8 +88,9 @@ impl Rules<'_> {
             // cluster has a leader. Example: member 1 was rolled back to etcd, all machines reboot,
             // and members 2 and 3 are still electing.
             (_, Some(cause)) if awaits_election => Step::Wait(cause),
-            // Never import next to the former cluster. Example: only member 1 was rolled back to
-            // etcd, and is migrated again. Its import would compete with members 2 and 3.
+            // Refuse the import while the former raft-node cluster still runs. Example: only member
+            // 1 was rolled back to etcd, and is migrated again. Its import would compete with
+            // members 2 and 3.
             (_, Some(cause)) if has_older_import || is_alone => Step::Refuse(cause),
             // The operator has confirmed that this member imports without the others.
             _ if is_alone => Step::Act(ImportAct::Install { is_alone }),
@@ -180,8 +182,8 @@ impl Rules<'_> {
         Continue(others)
     }
 
-    /// The step after another member has imported its copy: follow that member, unless etcd's
-    /// cluster had removed this one.
+    /// Chooses the step after a peer has completed the import: follow that peer, unless the local
+    /// member was removed from etcd's cluster.
     fn follow_import(&self, copy: &EtcdCopy, outcome: &Outcome) -> Step<ImportAct> {
         match copy.record(outcome.clone()) {
             Some(record) => Step::Act(ImportAct::Follow(record)),

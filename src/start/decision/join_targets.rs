@@ -69,7 +69,8 @@ impl Rules<'_> {
         let is_listed_anywhere = answers.iter().any(|(_, answer)| lists_candidate(answer));
         mutate!(OwnClusterNotPreferred => let is_listed_anywhere = false);
         let declined = &self.facts.round.declined;
-        // Give up over old releases only if every address has one: a silent address may be newer.
+        // A `TooOld` refusal is final only if all addresses return it: a member that has not
+        // answered may run a newer release.
         let is_too_old =
             |address| declined.get(address).is_some_and(|refusal| refusal.why == Why::TooOld);
         let are_too_old = addresses.iter().all(is_too_old);
@@ -78,9 +79,9 @@ impl Rules<'_> {
             let why = match (answer, declined.get(address)) {
                 // Never join a cluster that has another token.
                 (Answer::Members(cluster), _) if candidate.is_foreign(cluster) => FOREIGN,
-                // If some cluster lists this member, skip the others. Example: member 3 is rebuilt,
-                // and a test cluster now has member 1's old address. Only member 2 gets the
-                // request.
+                // If some cluster lists this member, skip the clusters that do not. Example: member
+                // 3 is rebuilt, and a test cluster now has member 1's old address. Only member 2
+                // gets the request.
                 (Answer::Members(_), _) if is_listed_anywhere && !lists_candidate(answer) => {
                     continue;
                 }
@@ -147,8 +148,8 @@ impl Rules<'_> {
 
     fn warn_of_kept_member(&mut self, old: NodeId, predicate: &str) {
         self.warnings.push(format!(
-            "RAFT_REPLACES has no effect: member {old} {predicate}, so this node joins beside it. \
-             To remove that member all the same, run `etcdctl member remove {:x}`",
+            "RAFT_REPLACES has no effect: member {old} {predicate}, so this node joins as an \
+             additional member. To remove that member anyway, run `etcdctl member remove {:x}`",
             old.get()
         ));
     }
@@ -156,7 +157,7 @@ impl Rules<'_> {
 
 /// Whether a refusal is permanent, so that the start fails instead of retrying.
 ///
-/// A rejoining member that has `contacts` in its fence takes only their refusals as permanent.
+/// If the fence of a rejoining member lists `contacts`, only a refusal by a contact is permanent.
 /// Example: member 3 asks to be rebuilt, and another cluster now has member 1's old address. That
 /// cluster answers "no such member", and member 3 must keep trying member 2.
 fn is_final(declined: &Declined, by: &HostPort, applicant: &Applicant) -> bool {

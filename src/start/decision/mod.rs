@@ -89,7 +89,7 @@ pub(super) fn open(
     })
 }
 
-/// Why a start would be refused, as far as the directories alone show that.
+/// Predicts from the directories alone, without asking any peer, why a start would be refused.
 pub(crate) fn refusal(config: &NodeConfig, held: Description) -> Option<Cause> {
     let facts = StartFacts { held, ..StartFacts::default() };
     let identity = match identify(config, &facts).step {
@@ -218,7 +218,7 @@ impl Rules<'_> {
         self.formation(Some(identity)) != Formation::Never && self.config.restore.is_none()
     }
 
-    /// Refuses a first start next to etcd files that would not be imported. Later starts only warn.
+    /// Refuses the first start if it would ignore misplaced etcd files. Later starts only warn.
     ///
     /// Example: an operator replaces etcd on member 1, and points `RAFT_DATA_DIR` at etcd's
     /// directory. Without this rule, member 1 would serve an empty store.
@@ -234,7 +234,7 @@ impl Rules<'_> {
             return Break(Step::Refuse(Cause::Misplaced(misplaced.clone())));
         }
         let file = misplaced.file().display();
-        self.warnings.push(format!("there are also data of etcd, which are not read: {file}"));
+        self.warnings.push(format!("ignoring data of etcd found at {file}"));
         Continue(())
     }
 

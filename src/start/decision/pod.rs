@@ -29,7 +29,8 @@ impl Rules<'_> {
         let record = self.held.owner.as_ref();
         let uid = (self.facts.waited < DELETION_WAIT).then_some(pod.uid);
         let Some(volume) = Volume::of(own, record.and_then(ChosenMember::owner), uid) else {
-            let (path, what) = (config.data_dir.clone(), "no file names the member of its data");
+            let (path, what) =
+                (config.data_dir.clone(), "no file names the member that owns the data");
             let unnamed = Damage { path, offset_bytes: 0, what: what.to_owned() };
             return Break(Step::Refuse(Cause::Damaged(own.damage.clone().unwrap_or(unnamed))));
         };
@@ -60,9 +61,9 @@ impl Rules<'_> {
             if let Decision::Begin(VolumeOwner { initial_members: 1.., .. })
             | Decision::Resume(VolumeOwner { initial_members: 1.., .. }) = decide(&answers)
             {
-                // Before forming a cluster, also ask the pods that the settings omit, because
-                // release 0.2.0 let those join. Example: the settings list pods 1 to 3, and pod 4
-                // has data. Such a pod counts only if it answers.
+                // Before forming a cluster, also ask the pods that the settings omit. Release 0.2.0
+                // let such pods join, so they may have data. An omitted pod that does not answer is
+                // ignored.
                 let all = (first..first + Pod::REPLICAS_MAX).filter(|other| *other != ordinal);
                 let (mut further, _) = self.ask_pods(pod, volume, all)?;
                 further.retain(|_, reply| *reply != pod::Answer::Silence);

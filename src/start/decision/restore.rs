@@ -98,8 +98,8 @@ impl Rules<'_> {
             };
         for report in reports.iter().filter(|report| report.has_history()) {
             match revision_of(report) {
-                // Adopt the revision of a restore that went ahead. Example: members 1 and 2 have
-                // restored the backup and serve, and member 3 starts an hour later.
+                // Adopt the revision of a restore that the peers have completed. Example: members 1
+                // and 2 have restored the backup and serve, and member 3 starts an hour later.
                 Some(revision) if self.is_latecomer(identity, report) => return adopt(revision),
                 // Ignore a peer with other data if its cluster cannot rebuild this member.
                 None if !can_rebuild(report, identity) => {}
@@ -108,9 +108,9 @@ impl Rules<'_> {
                 Some(_) | None => return Break(Step::Fence(emptied(report, identity))),
             }
         }
-        // Prefer the revision that most members have already restored, since they cannot change it,
-        // and then the highest. Example: member 2 has restored at revision 40, so member 1 drops
-        // its proposal of 50.
+        // Prefer the revision that most members have already restored, because they cannot change
+        // it. Break a tie by the highest revision. Example: member 2 has restored at revision 40,
+        // so member 1 drops its proposal of 50.
         let holders =
             |revision| reports.iter().filter(move |report| revision_of(report) == Some(revision));
         let rank = |&revision: &i64| {

@@ -18,7 +18,7 @@ use crate::start::restore::Plan;
 use crate::start::round::{Answer, Question, Round};
 use crate::storage::Fence;
 
-/// What every phase of a start knows.
+/// The inputs that all phases of a start share.
 #[derive(Clone, Debug, Default)]
 pub(in crate::start) struct StartFacts {
     pub held: Description,
@@ -53,7 +53,7 @@ pub(in crate::start) struct Decision<A> {
 /// The next step of a start. `A` is the type of the actions that are specific to one phase.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::start) enum Step<A> {
-    /// Add the answers of these addresses to the round.
+    /// Ask these addresses, and add their answers to the round.
     Ask(Question, Vec<HostPort>),
     /// Open the peer port for this question, and wait long enough for running members to call.
     Listen(Question),
@@ -68,7 +68,7 @@ pub(in crate::start) enum Step<A> {
 #[derive(Clone, Debug)]
 #[allow(clippy::large_enum_variant, reason = "a start has few steps")]
 pub(in crate::start) enum IdentifyAct {
-    /// Lock and read etcd's directory at this path, and go on with an [`ImportAct`].
+    /// Lock and read etcd's directory at this path. An [`ImportAct`] follows.
     Import(PathBuf),
     /// Delete the member's own record of an import, so that a backup can be restored.
     ForgetImport,
@@ -82,7 +82,7 @@ pub(in crate::start) enum ImportAct {
     Install { is_alone: bool },
     /// Start empty, and receive the data from the member that imported them.
     Follow(ImportRecord),
-    /// Record in a pod that etcd's cluster has removed its member.
+    /// Record on the pod's volume that the pod's member was removed from etcd's cluster.
     Leave,
 }
 

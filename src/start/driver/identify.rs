@@ -35,7 +35,7 @@ impl<'a, P: Platform> Start<'a, P> {
         runner.write_record(record)?;
         if config.node_id_is_auto {
             let is_initial = !identity.peers.is_empty();
-            info!(node_id = identity.id.get(), is_initial, "this is the id of this member");
+            info!(node_id = identity.id.get(), is_initial, "determined the id of this member");
         }
         runner.read_own_directory()?;
         runner.end_phase()?;

@@ -1,4 +1,4 @@
-//! Carries out what the [`decision`](super::decision) says, on any [`Platform`].
+//! Carries out the steps that [`decision`](super::decision) chooses, on any [`Platform`].
 //!
 //! A start has three phases, and each takes the result of the one before:
 //!
@@ -27,7 +27,7 @@ use runner::Runner;
 pub use open::Opened;
 pub use runner::PhaseFailure;
 
-/// The start of a member that knows its id.
+/// A start in progress, after the first phase has determined the member's id.
 pub struct Start<'a, P> {
     runner: Runner<'a, P>,
     identity: Identity,

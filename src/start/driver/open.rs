@@ -29,7 +29,8 @@ pub struct Opened<D: Disk> {
 }
 
 impl<P: Platform> Start<'_, P> {
-    /// Replays the directory, and again after a restore or a force has rewritten it.
+    /// Replays the directory, and applies any restore or force. Either of those causes another
+    /// replay.
     pub async fn open(
         &mut self,
         cluster: Bootstrap,

@@ -18,8 +18,8 @@ use crate::start::platform::{DiskOf, Platform};
 use crate::start::round::{Answer, Question, Round};
 use crate::storage::{self, Fence};
 
-/// The bounds of the backoff between rounds. It grows because a peer that still runs etcd logs
-/// every request.
+/// The bounds of the backoff between rounds. The backoff grows because a peer that still runs etcd
+/// logs every request.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 

@@ -1,4 +1,5 @@
-//! A member's copy of etcd's data, as far as the decisions depend on it.
+//! A summary of one member's etcd files (its *copy*), with the facts that the import decisions
+//! need.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -20,7 +21,7 @@ pub struct EtcdCopy {
     pub committed: Position,
     /// The members at the end of the log.
     pub members: Vec<Member>,
-    /// The voters, before and after the changes that may be uncommitted.
+    /// Every member that is a voter before or after any membership change that may be uncommitted.
     pub voters: Vec<Member>,
     /// False if etcd has only been started on an empty directory.
     pub has_data: bool,
@@ -80,7 +81,7 @@ impl EtcdCopy {
         crossed(config, self.own().map(|own| (own.name.as_str(), own.address()))?, &others)
     }
 
-    /// This member's record of `outcome`. None if it is not in that cluster.
+    /// Builds this member's import record. Returns `None` if `outcome` does not list this member.
     pub(crate) fn record(&self, outcome: Outcome) -> Option<ImportRecord> {
         let Self { last_entry, database_checksum, .. } = *self;
         let record = ImportRecord::new(self.offer.member_id, outcome)?;
@@ -176,8 +177,9 @@ fn address_of_sole_member(config: &NodeConfig, member: &Member) -> HostPort {
 /// The name and the peer address of a member.
 type Place<'a> = (&'a str, &'a str);
 
-/// Returns the member among `others` that the `settings` describe, unless they describe the `owner`
-/// of the data. A changed name or a stale address alone is no mismatch, because etcd accepts both.
+/// Detects that the `settings` describe one of the `others` instead of the data's `owner`, and
+/// returns that member. A changed name or a stale address alone is no mismatch, because etcd
+/// accepts both.
 fn decide<'a>(settings: Place, owner: Place, others: &[Place<'a>]) -> Option<Place<'a>> {
     let (name, address) = settings;
     let (owner_name, owner_address) = owner;
@@ -203,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_settings_of_another_member_are_refused() {
+    fn etcd_data_are_refused_only_if_the_settings_describe_another_member() {
         let (named, unnamed) = ([("a", "a:1"), ("b", "b:1")], [("x", "a:1"), ("x", "b:1")]);
         for ([owner, other], settings, is_crossed) in [
             (named, ("a", "a:1"), false),

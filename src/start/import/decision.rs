@@ -1,5 +1,5 @@
-//! Whether a member imports etcd's data. The files stay beside the member after an import, and grow
-//! stale, so a second import would silently undo every write since the first.
+//! Decides whether a member imports etcd's data. etcd's files stay on disk after an import and
+//! become stale, so a second import would silently undo every write since the first.
 
 /// The cluster id that was found in an import record or a data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct ImportFacts {
     pub has_unmarked_data: bool,
     /// Whether the import was interrupted: the member has written its record, but not the data.
     pub is_unfinished: bool,
-    /// Whether etcd's log ends elsewhere than the record says.
+    /// Whether etcd's last log entry differs from the one in the import record.
     pub has_etcd_run_again: bool,
     /// Whether etcd's `member/` has another database than at the import, or has data again after it
     /// was moved away.

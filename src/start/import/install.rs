@@ -43,8 +43,8 @@ pub(crate) struct OpenCopy {
 }
 
 impl OpenCopy {
-    /// Locks and reads etcd's directory. Returns `None` while etcd runs on it. Fails if the data do
-    /// not fit this member, which has to hold them whichever copy is imported.
+    /// Locks and reads etcd's directory. Returns `None` while etcd runs on it. Fails if the data
+    /// are too large: this member must hold them even if a peer's copy is imported.
     pub(in crate::start) fn open(
         config: &NodeConfig,
         etcd_dir: &Path,
@@ -68,8 +68,8 @@ impl OpenCopy {
             Ok(footprint) => Ok((footprint, capacity.decide(&footprint).map_err(refusal)?)),
             Err(error) => Err(error),
         };
-        // An entry after term 1 shows that etcd had a leader. In term 1, check the database too,
-        // because a restored directory also starts in that term.
+        // The copy counts as having data if its log is past term 1, so that etcd had a leader. In
+        // term 1 the database decides, because a restored directory also starts in that term.
         let is_unused =
             |(size, _): &(Footprint, _)| size.revision <= 1 && size.users + size.leases == 0;
         copy.has_data = copy.offer.last.term > 1 || !measured.as_ref().is_ok_and(is_unused);
@@ -160,7 +160,7 @@ pub(crate) fn snapshot_index(outcome: &Outcome) -> Index {
     Index(outcome.last.index).max(FIRST_INDEX.next())
 }
 
-/// Writes the snapshot into a blank directory. `term` is etcd's.
+/// Writes the snapshot into a blank directory. `term` is etcd's latest Raft term.
 fn write_snapshot<D: Disk>(
     blank: &mut Replayed<D>,
     machine: &Machine,

@@ -102,8 +102,8 @@ impl ImportFiles {
         };
         let Some(etcd_dir) = etcd_dir else { return Ok(files) };
         let wal_dir = config.etcd_wal_dir.as_deref();
-        // Look for data to import only without a marker. After an import, etcd's files may be gone
-        // or damaged.
+        // Look for data to import only if etcd's directory has no import marker. After an import,
+        // etcd's files may be gone or damaged.
         let is_unmarked = recorded != Found::Unreadable && marker == Found::Nothing;
         facts.has_unmarked_data =
             is_unmarked && fs.has_etcd_data(etcd_dir, wal_dir).map_err(refusal)?;
@@ -157,8 +157,8 @@ fn is_replaced(
     record: &ImportRecord,
 ) -> Result<bool, String> {
     match record.database_checksum {
-        // After `member` was moved away, any data in it are new. Ignore a separate `--wal-dir`,
-        // which may still have the old log.
+        // etcd's `member/` was moved away, so any data there now are new. Ignore a separate
+        // `--wal-dir`, which may still have the old log.
         _ if record.is_retired => fs.has_etcd_data(etcd_dir, None),
         Some(recorded) => {
             let found = fs.etcd_checksum(etcd_dir, Capacity::of(config).keys_max())?;
@@ -183,7 +183,7 @@ fn write_own(
     config: &NodeConfig,
     record: &ImportRecord,
 ) -> Result<(), StartError> {
-    // This creates the directory.
+    // Opening the disk creates the data directory if it is missing.
     fs.open_disk(&config.data_dir)?;
     let path = own_path(config);
     Ok(record.write(fs, &path).map_err(|source| storage::Error::Io {
@@ -193,7 +193,7 @@ fn write_own(
     })?)
 }
 
-/// Writes the copies of the `record` that are missing.
+/// Writes `record` to both the data directory and etcd's directory, unless it is there already.
 pub(super) fn write_records(
     fs: &impl FileSystem,
     config: &NodeConfig,
@@ -210,7 +210,8 @@ pub(super) fn write_records(
             warn!(
                 directory = %etcd_dir.display(),
                 "etcd's directory is read-only, so the import is not marked there. Unset \
-                 RAFT_ETCD_DATA_DIR: a member that loses its data would import the stale files"
+                 RAFT_ETCD_DATA_DIR, or else a member that loses its data would import the stale \
+                 files"
             );
             Ok(())
         }
@@ -227,8 +228,8 @@ pub(crate) fn refusal(why: impl Display) -> StartError {
 fn unreadable(cause: &str, config: &NodeConfig) -> StartError {
     refusal(format!(
         "etcd's files cannot be read, so it is unknown whether etcd has run again since the \
-         import: {cause}. If it has not, move `member` and the logs in any --wal-dir away: this \
-         member's data are in {}. If this user may not read the files, use `chown -R`",
+         import: {cause}. If etcd has not run, move `member` and the logs in any --wal-dir away: \
+         this member's data are in {}. If this user may not read the files, use `chown -R`",
         config.data_dir.display()
     ))
 }

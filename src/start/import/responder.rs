@@ -42,9 +42,9 @@ impl Responder {
         self.copy.own().map(|own| Report::inquiry(id_of(own), own.address().to_owned()))
     }
 
-    /// Builds the survey that informs the member at `address` that it has lost etcd's data.
-    /// `peer_report` is that member's report. Returns `None` if it never had data, or if this
-    /// member has run in its cluster.
+    /// Builds the survey request that informs the peer at `address` that it has lost etcd's data.
+    /// Returns `None` if the peer never had data, or if `peer_report` shows that the local member
+    /// has run in the peer's cluster.
     pub fn call(&self, address: &HostPort, peer_report: &Report) -> Option<Report> {
         let own = self.copy.own()?;
         let other = self.copy.members.iter().find(|member| member.address() == address.as_str())?;

@@ -92,9 +92,9 @@ pub struct EtcdFiles<F> {
 }
 
 impl<F: FileSystem> EtcdFiles<F> {
-    /// Finds the files to retire. Returns `None` if nothing is left to do. A member under the
-    /// launcher needs the note file even without an import, or etcd could form an empty cluster
-    /// here.
+    /// Finds the etcd files to move away. Returns `None` if nothing is left to do. Under the
+    /// launcher, the note file is needed even without an import, so that etcd cannot form an empty
+    /// cluster here.
     fn find(fs: &F, config: &NodeConfig, is_launched: bool) -> Option<Self> {
         let directory = config.etcd_data_dir.as_deref().filter(|directory| fs.is_dir(directory))?;
         let files = Self::of(fs, config, directory);
@@ -122,7 +122,7 @@ impl<F: FileSystem> EtcdFiles<F> {
         }
     }
 
-    /// The files that the member has to retire while it runs in the cluster `cluster_id`.
+    /// The etcd files that a member of cluster `cluster_id` must move away once they are stale.
     pub fn to_retire(
         fs: &F,
         config: &NodeConfig,
@@ -158,7 +158,8 @@ impl<F: FileSystem> EtcdFiles<F> {
         let has_files = self.database.is_some();
         match self.replace_by_note() {
             Ok(()) if !has_files => {
-                info!(note = %member.display(), "etcd can no longer start here");
+                info!(note = %member.display(), "wrote a note file, so etcd can no longer start \
+                                                 here");
             }
             Ok(()) => info!(directory = %member.display(), "etcd's files are stale, and retired"),
             Err(error) => warn!(
@@ -173,7 +174,7 @@ impl<F: FileSystem> EtcdFiles<F> {
     pub(crate) fn replace_by_note(self) -> io::Result<()> {
         let (fs, directory, member) = (&self.fs, &self.directory, self.directory.join(MEMBER));
         if database_in(fs, directory).is_some_and(|found| Some(found) != self.database) {
-            return Err(io::Error::other("they have changed since this member started"));
+            return Err(io::Error::other("etcd's files have changed since this member started"));
         }
         if note_in(fs, directory).is_none() {
             // Prepare the replacement first: while `member` is missing, etcd would start empty.

@@ -33,8 +33,8 @@ const TIMEOUTS: CallTimeouts = CallTimeouts { dial: TIMEOUT, response: TIMEOUT }
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
 
 const NO_PEER_PORT: &str = "its member waits to restore a backup or to import etcd's data, or it \
-                            is no peer port of raft-node. A node joins by peer addresses, and not \
-                            by client addresses";
+                            is no peer port of raft-node. Use peer addresses to join, not client \
+                            addresses";
 
 pub(super) struct Asker<'a> {
     pub(super) config: &'a NodeConfig,
@@ -90,8 +90,8 @@ impl Asker<'_> {
     }
 
     async fn pod(&self, address: &HostPort) -> Result<Answer, Status> {
-        // Use the ordinal as the caller's id: a certificate that lists member ids lists the
-        // ordinals.
+        // Use the pod's ordinal as the caller's id, because a peer certificate that names member
+        // ids names the ordinals.
         let ordinal = self.config.pod.as_ref().and_then(|pod| NodeId::new(pod.address.ordinal));
         let id = ordinal.unwrap_or(self.config.node_id.into());
         let inquiry = Report::inquiry(id, self.config.peer_advertise.to_string());

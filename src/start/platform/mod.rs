@@ -1,5 +1,5 @@
-//! All that a start needs from outside: files, time, randomness and peers. `real` is the machine,
-//! and `tests/sim/starts` simulates one.
+//! The interface through which a start reaches files, time, randomness and peers. `real` implements
+//! it for a real machine, and `tests/sim/starts` for the simulator.
 
 mod ask;
 mod early_port;
@@ -38,7 +38,7 @@ pub trait Platform {
     async fn stage_backup(&mut self) -> Result<(), StartError>;
     /// Reads the backup file: the one in `RAFT_RESTORE`, or the one made from the archive.
     fn read_backup(&self) -> Result<Backup, StartError>;
-    /// Runs long `work` so that a signal still ends the process at once.
+    /// Runs slow `work` on another thread, so that a signal can still end the process at once.
     async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, StartError> + Send + 'static,

@@ -35,8 +35,8 @@ const WAIT_NOTICE: Duration = Duration::from_secs(1);
 /// How often a longer wait is logged again.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The text that says what a start waits for, shown in the advice to the operator. It continues the
-/// words "this member". Clones share the text.
+/// What the start is waiting for, as a text that follows the words "this member" in the advice to
+/// the operator. Clones share the text.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Awaited(Arc<Mutex<String>>);
 

@@ -2,9 +2,11 @@
 //!
 //! Three rules keep empty pods from displacing a cluster with data:
 //!
-//! 1. A cluster forms only if every pod answers that it is empty. Example: pods 1 and 2 lose their
-//!    volumes while pod 3 is down. They wait for pod 3, although they are a majority.
-//! 2. A pod that empty pods would not ask never becomes a member.
+//! 1. With `RAFT_BOOTSTRAP=all`, a cluster forms only if every pod answers that it is empty.
+//!    Example: pods 1 and 2 lose their volumes while pod 3 is down. They wait for pod 3, although
+//!    they are a majority.
+//! 2. A pod that the settings omit cannot join, because empty pods would not wait for its data.
+//!    With `RAFT_BOOTSTRAP=never` it can.
 //! 3. Data is moved aside only after its member has learned of its own removal, from its log or
 //!    from a peer with the same history. Example: pod 1 serves a cluster that does not list pod 2.
 //!    Pod 2 keeps its data, because that cluster may have begun empty.
@@ -22,7 +24,7 @@ use crate::testpoints::mutate;
 pub struct VolumeOwner {
     /// Its id.
     pub id: NodeId,
-    /// The number of initial members, if it is one of them; else 0.
+    /// The number of initial members, or 0 if this member joined later.
     pub initial_members: u64,
 }
 
@@ -43,7 +45,7 @@ pub enum Volume {
     Removed {
         /// The member.
         id: NodeId,
-        /// Whether the member has served in this very pod, whose deletion may be imminent.
+        /// Whether the member has served in the current pod, which may be about to be deleted.
         is_same_pod: bool,
     },
 }
@@ -132,9 +134,9 @@ impl Answer {
 /// The inputs of the decision for a starting pod.
 #[derive(Clone, Copy, Debug)]
 pub struct PodFacts<'a> {
-    /// Its number in the set.
+    /// The pod's ordinal in its `StatefulSet`.
     pub ordinal: u64,
-    /// Its data directory.
+    /// The state of the pod's data directory.
     pub volume: Volume,
     /// The lowest ordinal of the set.
     pub first: u64,
@@ -345,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn cluster_forms_only_if_all_pods_are_empty() {
+    fn cluster_forms_only_if_enough_pods_are_empty_and_none_has_data() {
         use Formation::{All, Majority, Never};
         let wait = Decision::Wait;
         let removed = Volume::Removed { id: id(1), is_same_pod: false };

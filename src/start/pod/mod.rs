@@ -65,13 +65,14 @@ pub fn record_removal(
     }
 }
 
-/// Records that the member has had a leader in this pod, so that after its removal the pod waits
-/// for its deletion.
+/// Records the pod's UID once the member has a leader. If the member is removed later, the same pod
+/// then waits to be deleted instead of joining again.
 pub fn record_service(fs: &impl FileSystem, config: &NodeConfig) {
     let Some(pod) = &config.pod else { return };
     let written =
         fs.open_disk(&config.data_dir).and_then(|disk| storage::SERVED_IN.write(&disk, pod.uid));
     if let Err(error) = written {
-        warn!(%error, "could not record this pod's UID; if its member is removed, it joins again");
+        warn!(%error, "could not record this pod's UID; if its member is removed, the pod will \
+                       join again instead of waiting to be deleted");
     }
 }

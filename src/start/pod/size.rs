@@ -39,8 +39,8 @@ pub struct PodState {
 /// The members to remove when the set is scaled down to end at ordinal `last`. They are removed in
 /// one change, so that no intermediate configuration needs a stopped pod for its quorum.
 pub fn surplus(last: u64, members: &[PodMember]) -> Vec<NodeId> {
-    // Trust `last` only if its pod is older than the DNS cache. Example: a stale record has pod 5's
-    // old IP address, which pod 2 got at its restart, so pod 2 seems to be the last.
+    // Trust `last` only if that pod has run for longer than the DNS caches a record. Example: pod 2
+    // restarts with pod 5's old IP address, so a stale record makes pod 2 seem to be the last.
     let stays = |state: PodState| state.is_ready && state.uptime >= DNS_CACHE_MAX;
     let is_confirmed =
         |member: &PodMember| member.ordinal == last && member.state.is_some_and(stays);

@@ -1,5 +1,5 @@
-//! The files on a pod's volume, beside the data directory. The chart of release 0.2.0 has the same
-//! ones, so that an upgrade and a rollback keep the member's id and the peers' secret.
+//! The files on a pod's volume, beside the data directory. The chart of release 0.2.0 uses the same
+//! files, so an upgrade or a rollback keeps the member's id and the peer secret.
 
 use std::fmt::Write as _;
 use std::io::{self, ErrorKind};
@@ -105,9 +105,9 @@ impl ChosenMember {
 pub(crate) fn check_layout(config: &NodeConfig, pod: &Pod) -> Result<(), StartError> {
     if config.etcd_data_dir.is_some() && !config.awaits_import() && pod.volume.join(OWN).exists() {
         return Err(refusal(
-            "this volume has a member of a release without Bitnami's values. To continue with it, \
-             remove `raftNodeImage`, `replicaCount` and `auth.rbac` from the chart's values. To \
-             begin empty, delete the claims"
+            "this volume was created by a Helm release without Bitnami's values. To keep its \
+             data, remove `raftNodeImage`, `replicaCount` and `auth.rbac` from the chart's values. \
+             To begin empty, delete the claims"
                 .into(),
         ));
     }
@@ -145,8 +145,8 @@ pub(crate) fn may_write(directory: &Path) -> bool {
     matches!(access(directory, Access::WRITE_OK), Ok(()) | Err(Errno::ROFS))
 }
 
-/// Moves the member's directory to `name` on the volume, in place of an earlier one. Returns the
-/// new path, if there was a directory.
+/// Renames the member's directory to `name` on the volume, and deletes any earlier directory of
+/// that name. Returns the new path, or `None` if the member had no directory.
 pub(super) fn set_aside(
     fs: &impl FileSystem,
     config: &NodeConfig,
@@ -171,8 +171,9 @@ pub(crate) fn derives_secret(config: &NodeConfig) -> bool {
     config.pod.as_ref().is_some_and(|pod| config.peer_secret_file == Some(pod.volume.join(SECRET)))
 }
 
-/// If `RAFT_PEER_SECRET_FILE` is on the volume, derives the secret from root's password. All pods
-/// then get the same secret, however the chart is rendered. Returns whether the secret is new.
+/// Derives the peer secret from the root password, if `RAFT_PEER_SECRET_FILE` is the volume's
+/// `peer-secret` file. All pods then get the same secret, however the chart is rendered. Returns
+/// whether the secret has changed.
 pub(in crate::start) fn derive_secret(config: &NodeConfig) -> Result<bool, StartError> {
     let Some(pod) = config.pod.as_ref().filter(|_| derives_secret(config)) else {
         return Ok(false);

@@ -1,6 +1,7 @@
 //! The conditions under which each option of a remedy applies.
 
-/// A fact that the operator can check, or a goal. Its text begins a sentence.
+/// The condition of one option in a remedy: a fact that the operator can check, or a goal. Its text
+/// begins the option's sentence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
     Always,
@@ -72,9 +73,9 @@ impl When {
             Self::NoMemberHasData => "If no member has the data",
             Self::OthersHaveData => "If other members have the data",
             Self::DataIsElsewhere => "If members with data run at other addresses",
-            Self::DataIsUnlisted => "If it does not know the members that have data",
+            Self::DataIsUnlisted => "If this member does not know the members that have data",
             Self::ImportIsLost => {
-                "If the member that imported etcd's data was lost before it sent them"
+                "If the member that imported etcd's data was lost before it replicated the data"
             }
             Self::CopyExists => "If you have a whole copy of the directory",
             Self::PresentDirectoryExists => "If the member's present directory still exists",
@@ -90,43 +91,41 @@ impl When {
             Self::AddressesHaveChanged => "If the members run at other addresses now",
             Self::InitialMemberIsGone => "If an initial member is gone for good",
             Self::RestoreSettingsDiffer => {
-                "If the initial members run, and the restore does not go on"
+                "If the initial members run, and the restore makes no progress"
             }
             Self::NoPodHasEtcdData => "If no pod has etcd's data",
             Self::FileIsUnreadable => "If this user may not read the file",
-            Self::MessageStays => "If this message stays",
+            Self::MessageStays => "If this message persists",
             Self::ToDropData => "To discard this member's data",
             Self::ToMoveCluster => "To move or copy a cluster",
             Self::ToStartNewMember => "To start a new member",
             Self::ForNewMember => "For a new member",
-            Self::ToForceAnyway => "To continue without them all the same",
+            Self::ToForceAnyway => "To continue without those voters anyway",
             Self::ToFinishRestore => "To finish the restore, and lose any writes after the backup",
-            Self::ToAbandonRestore => "To give the restore up",
+            Self::ToAbandonRestore => "To abandon the restore",
             Self::ToUndoRestore => "To undo the restore, and lose the writes since",
             Self::ToRebuildHere => "To have that member rebuilt here",
             Self::ToReplace => "To replace that member",
-            Self::ToJoinNow => {
-                "The pod joins as a new member in two minutes. For that to happen now"
-            }
+            Self::ToJoinNow => "The pod joins as a new member in two minutes. To make it join now",
             Self::ToJoinOtherCluster => "To join the other cluster",
             Self::ToJoinRestoredCluster => "To join the restored cluster",
             Self::ToReturn => "To return to that cluster",
             Self::ToReuseMachine => "To use this machine again",
             Self::ToKeepThisCluster => "To keep this cluster",
             Self::ToKeepOtherHistory => "To keep the other history",
-            Self::ToKeepThisHistory => "To keep this one",
+            Self::ToKeepThisHistory => "To keep this directory's history",
             Self::ToKeepOldCluster => {
                 "To keep this directory's cluster, and lose the writes of the other"
             }
-            Self::ToKeepOtherCopies => "To keep their data",
+            Self::ToKeepOtherCopies => "To keep the other voters' data",
             Self::ToKeepThisCopy => "To keep this copy",
             Self::ToServeEtcdData => "To serve what is in etcd's directory",
-            Self::ToDropEtcdData => "To continue without it",
+            Self::ToDropEtcdData => "To continue without the data in etcd's directory",
             Self::ToImport => "To import etcd's data",
             Self::ToImportStaleFiles => "To import the stale files instead",
             Self::ToRevert => "To go back to etcd",
             Self::ToRestoreDatabase => {
-                "To begin with that file, or with one of `etcdctl snapshot save`"
+                "To restore that database, or a backup from `etcdctl snapshot save`"
             }
             Self::ToBeginEmpty => "To begin with an empty store",
         }

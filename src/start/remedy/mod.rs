@@ -1,5 +1,5 @@
-//! What an operator does about a stop or a wait. A remedy is a value, so that the simulator can
-//! carry it out, and its text is rendered for the way in which the member is deployed.
+//! Remedies: what an operator should do when a member stops or waits. A remedy is a data structure,
+//! so that the simulator can carry it out. Its text depends on how the member is deployed.
 
 mod conditions;
 mod objects;
@@ -29,7 +29,7 @@ pub struct Choice {
     pub actions: Vec<Action>,
 }
 
-/// One step of an operator. It concerns this member, unless it says otherwise.
+/// One step for the operator. A step applies to this member, unless its variant says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Move the member's data elsewhere, so that it starts as on a new disk.
@@ -182,8 +182,8 @@ impl Action {
                 format!("set RAFT_BOOTSTRAP=never and RAFT_JOIN={}", contacts.join(","))
             }
             Self::JoinNewMembers => format!(
-                "stop any new members that were started with another list, because they may have \
-                 formed a cluster of their own. Move their data away, and start them with \
+                "stop any new members that were started with a different RAFT_PEERS, because they \
+                 may have formed a cluster of their own. Move their data away, and start them with \
                  RAFT_JOIN={} instead of RAFT_PEERS",
                 config.peer_advertise
             ),

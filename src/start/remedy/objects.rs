@@ -28,7 +28,7 @@ impl Correction {
     pub(super) fn text(self) -> &'static str {
         match self {
             Self::WholeCopy => "put that copy in its place",
-            Self::PresentDirectory => "start it with that directory",
+            Self::PresentDirectory => "start the member with that directory",
             Self::IdentitySettings => {
                 "put RAFT_NODE_ID, RAFT_CLUSTER_TOKEN and the ids in RAFT_PEERS back to what \
                  they were when the directory was formed"
@@ -51,10 +51,12 @@ impl Correction {
             Self::SameSnapshot => "put the same backup or volume snapshot here",
             Self::EtcdDataDir => "name etcd's data directory in RAFT_ETCD_DATA_DIR",
             Self::BothDataDirs => {
-                "name it in RAFT_ETCD_DATA_DIR, and the imported data in this variable"
+                "name etcd's directory in RAFT_ETCD_DATA_DIR, and the imported data in \
+                 RAFT_DATA_DIR"
             }
             Self::DataDirFlag => {
-                "set --data-dir to the absolute path of the directory that holds its `member`"
+                "set --data-dir to the absolute path of the directory that contains etcd's \
+                 `member/`"
             }
             Self::EmptyDataDir => "name an empty directory",
         }
@@ -75,7 +77,7 @@ impl Party {
     pub(super) fn text(self) -> &'static str {
         match self {
             Self::Etcd => "stop etcd",
-            Self::OtherVoters => "stop them for good",
+            Self::OtherVoters => "stop the other voters for good",
             Self::OtherCluster => "stop the members of the other cluster for good",
             Self::Original => "stop the original for good or cut the copy off from the cluster",
             Self::ReplacedMember => "stop it",

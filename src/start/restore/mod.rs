@@ -182,9 +182,9 @@ fn warn_of_risks(path: &Path, config: &NodeConfig, backup: &Backup) {
     if config.restore_bump_revision == 0 && !config.restore_bump_is_auto {
         warn!(
             revision = backup.revision(),
-            "revisions continue from the backup's. A client that has seen a later one, such as \
-             Kubernetes, keeps a wrong cache without an error: restart all clients, or restore \
-             again with RAFT_RESTORE_BUMP_REVISION=auto"
+            "revisions continue from the backup's revision. A client that has seen a later \
+             revision, such as Kubernetes, keeps a wrong cache without an error: restart all \
+             clients, or restore again with RAFT_RESTORE_BUMP_REVISION=auto"
         );
     }
 }

@@ -1,5 +1,5 @@
-//! Tests each rule of the start with a case that it stops, and the most similar case that it
-//! allows. `tests/sim/starts` tests whole cluster lifecycles.
+//! Tests each start rule with one case that the rule rejects and a similar case that it allows.
+//! `tests/sim/starts` tests whole cluster lifecycles.
 
 mod single_acts;
 mod steps;

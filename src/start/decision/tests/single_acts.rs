@@ -13,7 +13,7 @@ fn family() -> u64 {
     Identity::configured(&config(INITIAL_MEMBER)).plain_cluster_id
 }
 
-/// Member 2 of a cluster with the id 9, which has data and knows member 1.
+/// The report of member 2 in cluster 9. The member has data, and knows that member 1 has run.
 fn member() -> Report {
     Report {
         cluster_id: 9,
