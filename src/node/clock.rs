@@ -32,8 +32,7 @@ impl Ticker {
         self.tick
     }
 
-    /// Caps `ticks` to the number that the driver may sleep through and still feed the watchdog in
-    /// time.
+    /// Caps an idle sleep of `ticks` ticks, so that the driver wakes before the watchdog times out.
     pub fn sleepable(&self, ticks: u32) -> u32 {
         let most = WATCHDOG_TIMEOUT.as_nanos() / 2 / self.tick.as_nanos().max(1);
         ticks.min(u32::try_from(most).unwrap_or(u32::MAX))

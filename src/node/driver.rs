@@ -41,10 +41,11 @@ use super::workers::{applier, persister};
 /// Maximum number of events from one source per iteration, so that no source starves the others.
 const BURST_MAX: usize = 256;
 
-/// How often the timer may be reset within one tick before it is left at the next tick.
+/// Maximum number of timer resets within one tick. After that, the timer stays set to the next
+/// tick.
 ///
-/// A single request on an idle member resets the timer to the next tick and back, which is cheaper
-/// than a wake-up. But each reset is a system call, so many resets are not.
+/// One request on an idle member resets the timer twice, which is cheaper than an extra wake-up.
+/// But each reset is a system call, so many resets cost more than the wake-up.
 const TIMER_MOVES_MAX: u32 = 3;
 
 /// Sends messages to the peers.
@@ -256,9 +257,8 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         }
     }
 
-    /// Polls the state that no event reports. Runs after any tick, including those that the loop
-    /// slept through, because a follower that constantly receives entries may sleep through all of
-    /// its ticks.
+    /// Polls the state that no event reports. This also runs for ticks that passed during a sleep,
+    /// because a follower that constantly receives entries may have no other ticks.
     fn check_periodically(&mut self) {
         let (least, longest) = self.engine.election_ticks();
         let seconds = self.timeouts.report(least, longest);
@@ -275,8 +275,8 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         self.update_match_indexes();
     }
 
-    /// Updates the followers' match indexes for the status. The core resets a follower's index when
-    /// its connection breaks. This keeps the last known index, to show how far the follower got.
+    /// Updates the followers' match indexes for the status. A disconnected follower keeps its last
+    /// known index here, although the Raft core resets it.
     fn update_match_indexes(&mut self) {
         let known = &self.match_indexes;
         let latest = |(id, index): (NodeId, Index)| {
@@ -416,7 +416,8 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         });
     }
 
-    /// Reports the last contact with a leader, and the first commit of a new leader.
+    /// Passes the last contact with the leader, and a new leader's first commit, to the election
+    /// log.
     fn report_contact(&mut self, ticked: bool) {
         let (raft, seen) = (self.engine.raft(), self.engine.seen());
         let leads = seen.role == Role::Leader;
@@ -450,7 +451,9 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
             return;
         }
         match (self.status.borrow().disk_stalled, next.disk_stalled) {
-            (false, true) => warn!("the disk has stalled: a write takes longer than an election"),
+            (false, true) => {
+                warn!("the disk has stalled: a write takes longer than an election timeout")
+            }
             (true, false) => info!("the disk has recovered from its stall"),
             (false, false) | (true, true) => {}
         }

@@ -81,8 +81,8 @@ pub enum Event<T: Replies> {
         reply: T::LeaseTimes,
         /// The sender.
         follower: NodeId,
-        /// The follower's term after it had received all of `requests`. With term zero, the request
-        /// does not confirm the leader.
+        /// The follower's term, read after it had received all of `requests`. Zero means that this
+        /// request does not count towards confirming the leader.
         term: Term,
     },
     /// The state machine has halted before an entry that this version does not understand. It stays
@@ -144,13 +144,13 @@ pub enum Event<T: Replies> {
         /// The member votes or campaigns only for a log that is at least as up to date as this
         /// entry.
         floor: EntryId,
-        /// Members that joined after the end of the local log, and are accepted as candidates and
-        /// leaders all the same.
+        /// Members that the local log does not list yet, but that are accepted as candidates and
+        /// leaders.
         newcomers: Vec<NodeId>,
     },
     /// Requests [`Engine::view`](super::Engine::view).
     View {
-        /// The entry to compare with another member's.
+        /// The index of the entry that the survey compares with another member's log.
         probe: Index,
         /// Receives the view as soon as the event is handled.
         reply: ViewReply,
@@ -184,8 +184,8 @@ pub struct LeaseRequest {
 pub struct PeerTable {
     /// The configuration in force.
     pub configuration: Configuration,
-    /// The address of each peer to dial: the other members of every configuration still in use and,
-    /// for a while, newly removed members, so that they receive the entry that removed them.
+    /// The address of each peer to dial: the other members of every configuration still in use.
+    /// Newly removed members stay for a while, so that they receive the entry that removed them.
     pub peers: BTreeMap<NodeId, String>,
     /// Removed members that are no longer dialled. Their connections are refused.
     pub removed: BTreeSet<NodeId>,

@@ -17,8 +17,8 @@ use crate::telemetry::stages::{self, Stage};
 
 use super::large_writes::{LargeWrites, Turn};
 
-/// Maximum bytes of admitted commands. It is below the bounds of the log writer, the engine and
-/// the queue to a leader.
+/// Maximum total bytes of admitted commands. It is below the limits of the log writer, the engine
+/// and the send queue to the leader.
 pub const ADMITTED_BYTES_MAX: usize = 64 << 20;
 
 /// The bytes that may wait for admission, as a multiple of the limit. More are refused.
@@ -74,7 +74,7 @@ impl Admission {
     /// [`RequestError::TooManyRequests`] if the queue is full, or the wait times out.
     pub async fn admit(&self, bytes: usize) -> Result<Admitted, RequestError> {
         let permits = u32::try_from(bytes.min(self.bytes_max)).unwrap_or(u32::MAX);
-        // If the queue is full, the write proceeds unpaced.
+        // Skip the pacing if the waiting queue is full, so that pacing never makes a write fail.
         let needs_turn = self.large_writes.needs_turn(bytes)
             && self.waiting_room.available_permits() >= permits as usize;
         if !needs_turn && let Ok(permit) = Arc::clone(&self.room).try_acquire_many_owned(permits) {

@@ -51,12 +51,12 @@ pub struct Limits {
 /// The store of a [`Handle`]. A long command holds its lock for seconds.
 pub type SharedStore = Arc<RwLock<kv::Machine>>;
 
-/// Replaces the store in the handles of the consensus thread. That thread must never wait for the
-/// store's lock, because heartbeats would stop.
+/// The store type of a [`Handle`] on the consensus thread: it gives no access. That thread must
+/// never wait for the store's lock, because heartbeats would stop.
 #[derive(Clone, Copy, Debug)]
 pub struct NoStore;
 
-/// The node, as the modules that serve clients see it.
+/// The interface through which the modules that serve clients use the node.
 #[derive(Clone)]
 pub struct Handle<S = SharedStore> {
     requests: mpsc::Sender<Event<ReplyChannels>>,
@@ -170,13 +170,13 @@ impl Handle {
         Self { freshness: Arc::new(Freshness::new(lag_max)), ..self }
     }
 
-    /// Sends reads through the [`read_batcher::run`] behind `reads`.
+    /// Routes reads through the [`read_batcher::run`] task that receives from `reads`.
     #[must_use]
     pub fn with_read_batcher(self, reads: mpsc::Sender<read_batcher::Waiting>) -> Self {
         Self { read_batcher: Some(reads), ..self }
     }
 
-    /// Sends commands through the [`proposal_batcher`] behind `commands`.
+    /// Routes commands through the [`proposal_batcher`] task that receives from `commands`.
     #[must_use]
     pub fn with_proposal_batcher(self, commands: mpsc::Sender<proposal_batcher::Waiting>) -> Self {
         Self { proposal_batcher: Some(commands), ..self }
@@ -194,7 +194,7 @@ impl Handle {
         if data.len() > request_bytes_max {
             return Err(RequestError::TooLarge);
         }
-        // This consumes the command, so a waiting request usually keeps only the encoded copy.
+        // `Claim::of` consumes the command, so a waiting request usually keeps only `data`.
         let claim = Claim::of(envelope.command, request_bytes_max);
         let mut admitted = self.admission.admit(data.len()).await?;
         let charged =
@@ -330,7 +330,7 @@ impl<S> Handle<S> {
         is_replica && self.freshness.is_stale(Instant::now())
     }
 
-    /// Wakes when the revision of the store changes, or the store is replaced.
+    /// Subscribes to revision changes. Replacing the store also counts as a change.
     pub fn revisions(&self) -> watch::Receiver<i64> {
         self.revisions.clone()
     }
@@ -545,7 +545,7 @@ impl<S> Handle<S> {
         while self.is_draining() && self.status().proposals_pending > 0 {
             sleep(DRAIN_INTERVAL).await;
         }
-        // Wait for earlier reads by queueing one more. If it fails, they have failed too.
+        // Queue one more read to wait for the earlier reads. If it fails, they have failed too.
         let _ = self.read_index().await;
     }
 

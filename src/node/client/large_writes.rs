@@ -73,7 +73,7 @@ impl Default for LargeWrites {
 }
 
 impl LargeWrites {
-    /// Notes a request that large writes would delay.
+    /// Records a small request, which turns pacing on for [`PACING_PERIOD`].
     pub(super) fn note_small_request(&self) {
         let until = self.0.created.elapsed() + PACING_PERIOD;
         self.0.until_ms.store(until.as_millis() as u64, Ordering::Relaxed);
@@ -152,7 +152,8 @@ mod tests {
         Entry { id: EntryId::default(), payload }
     }
 
-    /// When each of `count` writes begins, in milliseconds, if all arrive now and take `took`.
+    /// Submits `count` writes at once, each of which lasts `took`. Returns their start times in
+    /// milliseconds.
     async fn begins_ms(count: usize, bytes: usize, took: Duration) -> Vec<u128> {
         let (writes, start) = (LargeWrites::default(), Instant::now());
         let mut tasks = JoinSet::new();

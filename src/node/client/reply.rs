@@ -30,10 +30,10 @@ pub struct Applied {
 pub trait Replies: Debug {
     /// The channel for a command. It carries the state machine's result.
     type Proposal: Debug;
-    /// For requests whose reply has no value: a read index, a leadership transfer, a membership
-    /// change.
+    /// The channel for a request whose reply has no value: a read index, a leadership transfer or a
+    /// membership change.
     type Done: Debug;
-    /// For the remaining times of leases.
+    /// The channel for a request for the remaining times of leases.
     type LeaseTimes: Debug;
 }
 

@@ -18,9 +18,9 @@ pub struct StoreGate(Arc<Shared>);
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// Write-locked while the gate is closed. It must not be an async lock, which is granted to a
-    /// waiting task: if the task's client has stopped reading, the task may never be polled again,
-    /// and the applier would wait for ever.
+    /// Write-locked while the gate is closed. An async lock could deadlock here: it may be granted
+    /// to a task that is never polled again because its client has stopped reading. The applier
+    /// would then wait for ever.
     lock: RwLock<()>,
     opened: Notify,
     closed_at: Mutex<Option<Instant>>,
@@ -99,8 +99,8 @@ fn run_inside<R>(work: impl FnOnce() -> R) -> R {
     result
 }
 
-/// In test builds, panics if the clients' runtime locks the store outside of the gate. So every
-/// test with real processes detects such a lock, even if no long write blocks it.
+/// In test builds, panics if the clients' runtime locks the store outside the gate. Tests then
+/// detect that mistake even without a long write.
 pub(super) fn assert_may_lock() {
     #[cfg(testpoints)]
     assert!(

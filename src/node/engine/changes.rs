@@ -1,9 +1,8 @@
 //! Changes of the membership that callers wait for.
 //!
-//! A change is submitted to the leader of a term, and can enter the log in that term only. So if a
-//! change is neither done nor in progress when an entry of a later term is applied here, it was
-//! lost, and is submitted again. A change therefore survives a leader change, and is made only
-//! once.
+//! A change can enter the log only in the term in which it was submitted. Once this member applies
+//! an entry of a later term, any change that is neither done nor in progress is lost, and is
+//! submitted again. So a change survives a leader change, and is made only once.
 
 use crate::raft::{Change, ChangeError, Configuration, Refusal, RequestId, Term};
 
@@ -98,7 +97,7 @@ impl<T> Changes<T> {
         self.0.take_first(|request| request.is(id)).map(|reply| (reply, outcome))
     }
 
-    /// A configuration was applied. Returns the reply channel of the request that led to it.
+    /// Completes the request that produced the applied `config`, and returns its reply channel.
     pub fn applied(&mut self, config: &Configuration) -> Option<T> {
         let id = config.request.filter(|_| !config.is_joint())?;
         self.0.take_first(|request| request.is(id))

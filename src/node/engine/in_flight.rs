@@ -14,8 +14,8 @@ use crate::node::workers::persister::GROUP_BYTES_MAX;
 use crate::raft::{Message, PersistSeq, SnapshotMeta};
 use crate::testpoints::mutate;
 
-/// For every this many bytes in flight, the stall limit grows by the limit of a small batch. By
-/// default, this requires the disk to write 3.5 MB/s.
+/// The stall limit grows by its base value for every `STEP_BYTES` in flight. By default, this
+/// requires the disk to write 3.5 MB/s.
 const STEP_BYTES: u64 = 2 << 20;
 
 /// A batch may take this many times as long as recent batches. It may have to wait for the previous
@@ -91,7 +91,7 @@ impl InFlightBatches {
     /// small batch.
     pub fn is_stalled(&self, small_ticks: u32) -> bool {
         self.batches.front().is_some_and(|batch| {
-            // Count the batches that directly follow too, because they share this batch's sync.
+            // Add the bytes of the next batches, because they may share this batch's sync.
             let behind = (self.bytes - batch.bytes).min(GROUP_BYTES_MAX as u64);
             let bytes = batch.bytes_before + behind;
             let small_ticks = u64::from(small_ticks);

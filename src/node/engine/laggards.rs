@@ -17,16 +17,17 @@ use crate::testpoints::mutate;
 use super::Engine;
 use super::pending::Tick;
 
-/// The pace of writers: the number of request timeouts in which they may fill half of the log
-/// cache. Indexed by the number of snapshots that the follower has received in a row. If the slower
-/// pace fails too, the follower is too slow to wait for, and pacing is off for six snapshots.
+/// How much writers are slowed for a lagging follower, indexed by the number of snapshots that it
+/// has received in a row. `Some(n)` lets writers fill half of the log cache in `n` request
+/// timeouts. If both paces fail, the follower is too slow to wait for, so the next six attempts are
+/// unpaced.
 const PACES: [Option<u32>; 8] = [Some(2), Some(8), None, None, None, None, None, None];
 
 /// A follower is stuck after this fraction of a request timeout without progress.
 const STUCK_PART: u32 = 2;
 
 /// Maximum number of doublings of the backoff between consecutive snapshots for a replica. The
-/// backoff starts from an election timeout.
+/// first backoff, after its second snapshot, is two election timeouts.
 const BACKOFF_DOUBLINGS_MAX: usize = 7;
 
 /// A follower that needed a snapshot, and has not caught up since.

@@ -29,7 +29,8 @@ use super::reads::{PendingLeaseRequest, ReadWaiter};
 /// Maximum number of checkpoints per command.
 const CHECKPOINTS_MAX: usize = 256;
 
-/// A request for leases, some of which wait until a checkpoint is applied.
+/// A lease request whose reply waits until some of its leases have their checkpoints reset, or are
+/// revoked.
 #[derive(Debug)]
 pub(super) struct AwaitingCheckpoint {
     answers: Vec<Option<LeaseTime>>,
@@ -153,8 +154,8 @@ impl<T: Replies> Engine<T> {
 
     /// Handles the lease changes and requests since the last flush.
     ///
-    /// They are deferred to the flush because, after a process pause, a member handles queued
-    /// events before the overdue ticks. A lease renewed before those ticks would expire too early.
+    /// This work is deferred to the flush so that it follows any overdue ticks. After a process
+    /// pause, a lease that was renewed before those ticks would expire too early.
     pub(super) fn settle_leases(&mut self) {
         for change in std::mem::take(&mut self.leases.changes) {
             self.lease_changed(change);

@@ -54,8 +54,8 @@ impl<T> MembershipWork<T> {
 }
 
 impl EngineConfig {
-    /// The address at which `id` is dialled. The committed configuration has precedence over the
-    /// one in force, which may never be committed if its new address is wrong.
+    /// The address at which member `id` is dialled. The committed configuration takes precedence,
+    /// because an uncommitted change to a wrong address might otherwise never commit.
     fn address_of(
         &self,
         id: NodeId,
@@ -118,8 +118,8 @@ impl<T: Replies> Engine<T> {
         }
     }
 
-    /// Reports the table of peers, if it changed. A node that joins has no configuration yet, and
-    /// dials the members to which it sent its request.
+    /// Emits the peer table if it has changed. A joining node has no configuration yet, so it dials
+    /// the addresses that it started with.
     pub(super) fn update_peers(&mut self) {
         let own_id = self.config.raft.id;
         let configuration = self.raft.membership().clone();
@@ -159,8 +159,8 @@ impl<T: Replies> Engine<T> {
         }
     }
 
-    /// Resolves the pending changes after a snapshot was installed. Those whose outcome the
-    /// snapshot does not show fail.
+    /// Resolves the pending membership changes after a snapshot was installed. A change fails if
+    /// the snapshot does not show its outcome.
     pub(super) fn membership_skipped_to(&mut self, meta: &SnapshotMeta) {
         let done = self.membership.changes.applied(&meta.config);
         self.effects.extend(done.map(Effect::ChangeDone));

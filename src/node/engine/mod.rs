@@ -55,8 +55,8 @@ use pending::{Pending, Tick};
 use pending_proposals::PendingProposals;
 use pending_reads::{Reads, Repeats};
 
-/// The minimum spacing of overlapping read index requests, as a fraction of the heartbeat interval:
-/// 10 ms by default. On a local network the reply arrives much sooner.
+/// Overlapping read index requests are at least a heartbeat interval divided by this apart: 10 ms
+/// by default. On a local network the reply arrives much sooner.
 const READ_SPACING_PART: u32 = 5;
 
 /// The settings of an engine.
@@ -82,8 +82,8 @@ pub struct EngineConfig {
     /// The log kept is also limited to the data size or `snapshot_log_bytes_min`, whichever is
     /// larger, because beyond that a snapshot is cheaper to send.
     pub log_cache_limits: LogCacheLimits,
-    /// A snapshot is due when the log exceeds this and the size of the data, so that snapshots cost
-    /// a constant factor of what is written.
+    /// A snapshot is due when the log is larger than both this minimum and the data. So the cost of
+    /// snapshots stays proportional to the bytes written.
     pub snapshot_log_bytes_min: u64,
     /// How leases expire.
     pub lessor: LessorConfig,
@@ -113,8 +113,8 @@ pub struct Engine<T: Replies> {
     leaderless_since: Tick,
     /// Refused requests are not retried before this tick, unless the leader changes.
     retry_at: Tick,
-    /// Proposals that a busy leader refused are not retried before this, unless an entry is applied
-    /// here.
+    /// After a busy leader has refused a proposal, submissions pause until this tick, or until this
+    /// member applies an entry.
     busy_until: Tick,
     pending_proposals: PendingProposals<T::Proposal>,
     reads: Reads<ReadWaiter<T>>,
@@ -302,8 +302,8 @@ impl<T: Replies> Engine<T> {
 
     fn tick(&mut self, late: bool) {
         self.now += 1;
-        // While this member may not start an election, the time does not count as leaderless. So
-        // early requests wait for the first election instead of failing.
+        // Time spent waiting for the survey does not count as leaderless, so early requests wait
+        // for the first election instead of failing.
         if self.is_waiting() {
             self.leaderless_since = self.now;
         }

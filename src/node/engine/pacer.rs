@@ -11,7 +11,7 @@ use crate::raft::{Body, Message, Proposal};
 /// The size of an entry without its command.
 const OVERHEAD_BYTES: usize = 64;
 
-/// Whose proposals go to the core next.
+/// One item in the pacing queue: the source of the next proposals for the Raft core.
 #[derive(Debug)]
 pub(super) enum Turn {
     /// The proposals of this member's clients.

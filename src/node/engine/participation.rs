@@ -17,10 +17,10 @@ pub(super) struct Gate {
     /// The member votes only for a log that is at least as up to date as this entry.
     floor: EntryId,
     contradicted_by: Option<NodeId>,
-    /// The log had no history at the start.
+    /// Whether the member started without data.
     began_empty: bool,
-    /// For each peer whose connection has broken: its data directory according to the configuration
-    /// at that time, and the latest committed entry that it had acknowledged.
+    /// The latest committed entry that each disconnected peer had acknowledged, with the directory
+    /// id that the configuration listed for the peer at that time.
     acknowledged: BTreeMap<NodeId, (Option<DirectoryId>, EntryId)>,
 }
 
@@ -121,9 +121,9 @@ impl<T: Replies> Engine<T> {
         }
     }
 
-    /// Whether this member is a leaderless sole voter whose log is behind the vote floor. Its
-    /// election timer must then stop: it sends no vote requests that [`passes`](Self::passes) could
-    /// block.
+    /// Whether this member is a leaderless sole voter whose log is too old to be elected (see
+    /// `Gate::floor`). The caller must then stop the election timer, because a sole voter elects
+    /// itself without a vote request that [`passes`](Self::passes) could block.
     pub(super) fn would_elect_itself_below_floor(&self) -> bool {
         mutate!(SoleVoterBelowFloor => return false);
         let raft = &self.raft;

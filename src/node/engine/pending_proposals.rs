@@ -2,10 +2,9 @@
 //!
 //! Each proposal is submitted under a fresh [`RequestId`], which identifies it when it is applied.
 //!
-//! Proposals survive a failover: once an entry of a later term is applied here, a proposal that was
-//! submitted in an earlier term and not applied by then is in no log that can still win an election
-//! (Leader Completeness, §5.4.3; a leader accepts forwarded proposals of its own term only). So it
-//! certainly has no effect, and is submitted again instead of being failed.
+//! Proposals survive a failover. Once this member applies an entry of a later term, an unapplied
+//! proposal from an earlier term can never commit, so it is safe to submit again. This follows from
+//! Leader Completeness (§5.4.3), because a leader accepts forwarded proposals of its own term only.
 //!
 //! Flow control: at most a window of bytes is submitted and unresolved; the rest stays queued, in
 //! order of arrival. The windows of all members together fit into the leader's limit, so clients

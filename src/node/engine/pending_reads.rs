@@ -150,7 +150,8 @@ impl<T> Reads<T> {
     pub fn granted(&mut self, id: RequestId, index: Index, applied: Index, now: Tick) -> Vec<T> {
         let Some(request) = self.requests.remove(&id) else { return Vec::new() };
         self.replied_after(request.sent, now);
-        // Ids ascend, and every read of an earlier request arrived before this one was sent.
+        // Drop the earlier requests too: their reads arrived before request `id` was sent, so this
+        // reply serves them.
         self.requests.retain(|other, _| *other > id);
         let is_served =
             |stage: Stage| matches!(stage, Stage::Requested(requested) if requested <= id);

@@ -114,7 +114,8 @@ impl<T: Replies> Engine<T> {
         }
         let config = self.raft.membership();
         let members = config.voters.len() + config.outgoing.len() + config.learners.len();
-        // Replicas do not shrink the share of a voter.
+        // Voters divide the leader's limit without counting replicas. A replica gets a smaller
+        // share.
         let shares = match config.replicas().count() {
             _ if config.is_replica(self.raft.id()) => 2 * members,
             replicas => members - replicas,

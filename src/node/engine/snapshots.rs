@@ -33,8 +33,9 @@ pub(super) struct SnapshotWork {
 /// On an almost full disk, the minimum log size for a snapshot is divided by this.
 const SHORT_PART: u64 = 16;
 
-/// While no member is known to need old entries, the log in memory is limited to this fraction of
-/// the data size. It is kept for followers that lag a little when this member becomes leader.
+/// While no follower is known to need old entries, the log in memory is limited to about the data
+/// size divided by this. That remainder serves slightly lagging followers if this member becomes
+/// leader.
 const UNNEEDED_PART: usize = 32;
 
 /// Maximum number of doublings of the retry delay, which starts from an election timeout.
@@ -149,7 +150,7 @@ impl<T: Replies> Engine<T> {
 
     pub(super) fn save_snapshot(&mut self) {
         let is_backoff_over = self.now >= self.snapshots.retry_at;
-        // While the state machine is halted, one snapshot is enough.
+        // Skip the snapshot if the state machine has halted and its state is already saved.
         let same = self.halted_before().is_some() && self.applied <= self.snapshots.latest;
         if self.knows_members() && is_backoff_over && !same && self.snapshots.saving.is_none() {
             self.snapshots.saving = Some(self.snapshots.log_bytes);

@@ -64,8 +64,8 @@ pub struct Voter {
 
 /// Whether the voter `own` may request leadership from `leader`, which must have a lower priority.
 ///
-/// It may not if a ready voter among `others` ranks higher. Nor may it if an operator has moved
-/// leadership away from a ready voter of at least its priority, since that would undo the move.
+/// The voter must not ask if another ready voter ranks higher. It also must not undo an operator's
+/// transfer away from a ready voter of equal or higher priority.
 pub fn may_ask(own: NodeId, priority: Priority, leader: NodeId, others: &[Voter]) -> bool {
     let is_lower = |other: &Voter| {
         mutate!(EqualPriorityAsks => return other.rank.priority <= priority);

@@ -19,8 +19,9 @@ const DOUBLINGS_MAX: u32 = 8;
 /// A wait of up to this many doublings counts as short.
 const SOON_DOUBLINGS: u32 = 2;
 
-/// This many losses of leadership cause no backoff, since a drill injects several faults in a row.
-/// Each further loss quadruples the wait, which soon exceeds the uptime of a flapping link.
+/// The number of leadership losses that cause no backoff, because a failover drill injects several
+/// in a row. Each further loss quadruples the wait, so a member on a flapping link soon stops
+/// asking.
 const FAULTS_FREE: u32 = 3;
 
 /// Leadership for this long clears the count of faults.
@@ -227,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn asks_once_stable_and_then_backs_off() {
+    fn member_requests_leadership_once_stable_and_then_backs_off() {
         let mut preference = started();
         assert_eq!(requests(&mut preference, UNREADY, 100), [0; 0]);
         assert!(preference.is_waiting());
@@ -260,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn deposed_leader_asks_again() {
+    fn deposed_leader_requests_leadership_again() {
         let mut preference = leading();
         assert_eq!(requests(&mut preference, Observation { term: Term(2), ..FOLLOWS }, 30), [20]);
     }
@@ -283,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn backoff_outlasts_absences() {
+    fn backoff_is_not_reset_by_a_loss_of_contact() {
         let mut preference = Preference::new(Duration::from_millis(300), FAULTS_FREE + 1);
         for _ in 0..20 {
             assert_eq!(requests(&mut preference, FOLLOWS, 70), [0; 0]);
@@ -293,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn backoff_outlasts_crashes() {
+    fn backoff_is_not_reset_by_a_crash() {
         let mut faults = 0;
         let runs = [(); 6].map(|()| {
             let mut preference = Preference::new(Duration::from_millis(300), faults);

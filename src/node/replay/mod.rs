@@ -210,7 +210,8 @@ pub fn load<D: Disk>(
     loader.finish(id.index.0).map(Some).map_err(unusable)
 }
 
-/// Completes a compaction at once. Otherwise a start would hold every version that the log has.
+/// Completes any pending compaction at once. Otherwise the replay would keep every key version in
+/// the log in memory.
 fn free_compacted(machine: &mut Machine) {
     const STEP_CHANGES: usize = 1000;
     while machine.store().compaction_pending() {

@@ -62,8 +62,8 @@ impl State {
 }
 
 impl Ledger {
-    /// Charges a command if the rules allow it. `level` is read under the ledger's lock, so a
-    /// command that is being applied counts twice rather than not at all.
+    /// Reserves space for a command if it fits. `level` is read under the ledger's lock, so a
+    /// command that is being applied may count twice, but is never missed.
     pub(super) fn charge(
         &self,
         charge: Charge,
@@ -103,7 +103,8 @@ impl Ledger {
         state.in_flight_bytes -= bytes;
     }
 
-    /// Drops the results that no caller waits for, because they may pin history.
+    /// Settles the finished commands whose callers have cancelled. This also drops their results,
+    /// which may pin compacted history.
     pub(super) fn sweep(&self) {
         self.state.locked().sweep();
     }

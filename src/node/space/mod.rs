@@ -102,8 +102,8 @@ struct Shared {
     ledger: Ledger,
     /// A fair lock that makes commands wait for space in order of arrival.
     queue: Mutex<()>,
-    /// Lets only one [`Claim::KeptValues`] command at a time into `queue`. Few of them may be in
-    /// flight at once, so a flood of them would otherwise hold up the other writes.
+    /// Lets only one [`Claim::KeptValues`] command at a time into `queue`. Such commands are
+    /// admitted slowly, so a flood of them would otherwise hold up the other writes.
     kept_values_queue: Mutex<()>,
     refused: Notify,
     peers: std::sync::Mutex<Peers>,
@@ -157,15 +157,14 @@ impl Space {
         &self.shared.refused
     }
 
-    /// Cleans up finished commands whose callers have left. Call this periodically: otherwise only
-    /// the next command does it, and there may be none.
+    /// Releases the space of finished commands whose callers have cancelled. Call this
+    /// periodically, because otherwise only the next command triggers the release.
     pub(crate) fn sweep(&self) {
         self.shared.ledger.sweep();
     }
 
-    /// Reserves space for a command. A command that adds nothing is never refused, since it may
-    /// free space. If the command has to wait and `deadline` is unset, it is set to `wait_max` from
-    /// now.
+    /// Reserves space for a command. A command that adds no data is never refused, since it may
+    /// free space. If the command has to wait, an unset `deadline` is set to `wait_max` from now.
     pub(crate) async fn charge(
         &self,
         claim: Claim,

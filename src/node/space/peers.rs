@@ -63,8 +63,9 @@ impl Peers {
         self.quotas.get(&id).copied()
     }
 
-    /// The smallest quota of a voter. A replica has to store the voters' writes anyway, so it uses
-    /// its `own` quota only until it knows a voter's.
+    /// The write limit: the smallest known quota among the voters and this member. A replica
+    /// ignores its `own` quota once it knows a voter's, because it must store the voters' writes
+    /// anyway.
     pub(super) fn limit(&self, own: Quota, sizes: &Sizes) -> Limit {
         let voters = self.quotas.iter().filter(|(id, _)| self.voters.contains(id));
         let voters = voters.map(|(id, quota)| (Some(*id), *quota));

@@ -22,9 +22,9 @@ pub(crate) struct Quota {
     /// The lower bound of the quota, which ensures that an emptied store accepts writes.
     pub(crate) bytes_min: u64,
     pub(crate) bytes_max: u64,
-    /// The size of ordinary data that the memory limit is enough for.
+    /// How much ordinary data fits under the memory limit.
     pub(crate) fitting_bytes: u64,
-    /// The size of data that the memory limit is enough for, even with the costliest keys.
+    /// How much data fits under the memory limit if its keys have the worst-case overhead.
     pub(crate) costly_bytes: u64,
 }
 

@@ -11,11 +11,12 @@ use super::quota::Quota;
 /// overshoots its quota.
 const WINDOW_PART: u64 = 16;
 
-/// An alarm is raised and stays while less than this fraction of the quota is free.
+/// The headroom is the quota divided by this. With less free space, a refused write raises the
+/// `NOSPACE` alarm, and the alarm is not cleared.
 const HEADROOM_PART: u64 = 8;
 
-/// At least this fraction of the quota must be free right now to clear the alarm. The rest of the
-/// headroom may be space that the next compaction frees, but that compaction needs a write first.
+/// To clear the alarm, at least the quota divided by this must be free already. The rest of the
+/// headroom may come from the next compaction, which can run only after another write.
 const FREE_NOW_PART: u64 = 64;
 
 /// While memory is not short, readers may pin this much compacted history, or as much as the quota
@@ -193,7 +194,7 @@ mod tests {
             (beside_small_peer(790), 10, 10, 0, Propose, "it fits the peer"),
             (beside_small_peer(790), 11, 11, 0, Refuse, "it exceeds the peer's quota"),
             (beside_small_peer(0), 26, 26, 25, Wait, "beyond the peer's window"),
-            (shrinking(1600), 10, 10, 0, Wait, "a compaction is being counted"),
+            (shrinking(1600), 10, 10, 0, Wait, "a compaction is freeing space"),
             (Level { has_alarm: true, ..level(0) }, 1, 1, 0, Refuse, "an alarm"),
             (Level { is_disk_short: true, ..level(0) }, 1, 1, 0, Refuse, "a full disk"),
         ] {

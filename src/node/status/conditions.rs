@@ -18,8 +18,8 @@ use crate::node::replica_lag::ReplicaLag;
 #[serde(default)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
 pub struct Conditions {
-    /// The member's quota parameters. Peers compute its quota from these and their own, newer
-    /// sizes.
+    /// The member's quota parameters. A peer computes the member's quota from these and from the
+    /// peer's own, more recent store sizes.
     pub(crate) quota: Option<Quota>,
     pub(crate) disk_free_bytes: Option<u64>,
     pub(crate) disk_full: bool,

@@ -12,8 +12,8 @@ use crate::telemetry::times::UnixClock;
 
 pub use crate::telemetry::times::{EntryTime, Interval};
 
-/// Maximum number of batches kept of each kind: more than a member produces in the second or two
-/// before they are queried.
+/// Maximum number of written batches, and of applied batches, whose times are kept. This covers the
+/// second or two until a trace queries them.
 const BATCHES_MAX: usize = 8192;
 
 /// The times of the latest batches. Clones share them. By default nothing is recorded.

@@ -84,7 +84,7 @@ pub struct TimelineEvent {
     pub at_ms: u64,
     /// The term in which the event happened.
     pub term: Term,
-    /// What happened. This member is the subject of the sentence.
+    /// The description of the event, to follow the member's name: "starts", "follows member 2".
     pub text: String,
 }
 

@@ -1,10 +1,10 @@
 //! Log lines about elections: roles, leaders, votes, and the time without a leader.
 //!
 //! The core does no I/O, so its [`Notice`]s and changes of role are logged here, under the target
-//! `raft_node::raft`. `RAFT_LOG=warn,raft_node::raft=debug` shows only these, and warnings. Every
-//! line has the terms before and after the event: with only one of them, two members could seem to
-//! lead in the same term. Lines that can repeat quickly are rate-limited. Changes of leader also go
-//! to the [`Timeline`], in sentences that the console parses: `admin/console/cluster/history.js`.
+//! `raft_node::raft`. `RAFT_LOG=warn,raft_node::raft=debug` shows only these, and warnings. A role
+//! change is logged with both the old and the new term, so that two members never seem to lead in
+//! the same term. Lines that can repeat quickly are rate-limited. Changes of leader also go to the
+//! [`Timeline`], in sentences that the console parses: `admin/console/cluster/history.js`.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -132,8 +132,8 @@ impl Reporter {
                 target: RAFT,
                 peer = follower.get(),
                 received,
-                "a follower needs another snapshot in a row, because writes outran it: check its \
-                 disk and network, or raise RAFT_LOG_CACHE_BYTES"
+                "a follower needs another snapshot in a row, because it cannot keep up with the \
+                 writes: check its disk and network, or raise RAFT_LOG_CACHE_BYTES"
             ),
             Notice::WritesPaced { follower } => {
                 let peer = follower.get();
@@ -279,8 +279,8 @@ impl Reporter {
                 target: RAFT,
                 leaderless_ms,
                 term = term.0,
-                "no leader: a majority of the voters must be up and reach each other. \
-                 `raft-node doctor` names the steps"
+                "no leader: a majority of the voters must be up and reach each other. Run \
+                 `raft-node doctor` for the steps to recover"
             );
         }
     }
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn leadership_transfer_is_reported_as_two_terms() {
+    fn leadership_transfer_is_logged_with_the_old_and_the_new_term() {
         let lines = lines_of(|reporter, now| {
             let from = NodeId::new(3).expect("positive");
             reporter.notice(Notice::HigherTerm { from, term: Term(2) }, now);

@@ -73,8 +73,8 @@ impl Succession {
                 self.ending = Some(Ending::Transfer(term));
             }
             Notice::Elected { term, .. } => self.own_term = Some(term),
-            // Record the lost quorum only if this member is the announced leader. A leader that
-            // committed nothing was never announced, and its predecessor must not be blamed.
+            // Record the lost quorum only if this member was the last leader to be logged. A leader
+            // that committed nothing is never logged, so the next line would blame its predecessor.
             Notice::QuorumLost { .. } if self.own_term == self.announced.map(|(_, term)| term) => {
                 self.ending = Some(Ending::QuorumLost);
             }

@@ -44,8 +44,8 @@ impl Clones {
             return false;
         };
         match self.rivals.get(&sender.id) {
-            // Require two more answers from the other process. The first may be a late answer of
-            // this member's previous run. Only the second proves that both run at once.
+            // Require two more answers from the other process. One could be a late answer from this
+            // member's previous run, but two prove that both processes run at once.
             Some((peer, first)) if (*peer, first.process) == (sender.process, rival.process) => {
                 mutate!(RivalIgnored => return false);
                 rival.count.saturating_sub(first.count) >= 2

@@ -62,10 +62,10 @@ fn is_superseded(member: &Report, reporter: &Report) -> bool {
     let is_contested = contests(reporter, member);
     let contests = contests(member, reporter);
     let differ = differ_on_a_third(member, reporter);
-    // If only one side has recorded a different directory for the other, that side is older,
-    // whatever the clocks say. The exception is a side that may have joined a later history, in
-    // which case the founding times decide. Example: member 4 joins a cluster that formed by
-    // accident, and records member 1's new directory. That must not stop member 1's old volume.
+    // If only side A has recorded a different directory for side B, A is older, whatever the clocks
+    // say. Exception: if A may have joined a later history, the founding times decide. Example:
+    // member 4 joins a cluster that formed by accident, and records member 1's new directory. That
+    // record must not stop member 1 when it returns with its old volume.
     let (contested, other) = if is_contested { (member, reporter) } else { (reporter, member) };
     if is_contested != contests && (!differ || contested.may_list(other.id)) {
         return is_contested;
@@ -88,8 +88,8 @@ fn across_a_restore(member: &Report, reporter: &Report) -> Option<FenceReason> {
         || (member.family.is_some() && member.family == reporter.family);
     mutate!(FamilyIgnored => let is_family = true);
     if !is_family {
-        // Outside of its cluster family, only an empty member stops. A reporter without a family
-        // may still belong to it: members that joined under an earlier release do not know theirs.
+        // A reporter from another cluster family can stop only an empty member. A reporter without
+        // a family may be from this one: members that joined under an earlier release report none.
         let is_possible =
             reporter.family.is_none() && member.is_initial_member && !member.has_history();
         return ((is_possible && contests(reporter, member))
@@ -118,8 +118,8 @@ fn across_a_restore(member: &Report, reporter: &Report) -> Option<FenceReason> {
         (is_restored && succession::is_majority_restored(member, reporter))
             .then_some(FenceReason::Replaced)
     } else {
-        // A member without history that a serving cluster lists has lost its disk. Example: only
-        // member 1 starts from a backup, while members 2 and 3 serve. They rebuild member 1.
+        // An empty member has lost its disk if a serving cluster lists it. Example: only member 1
+        // starts from a backup, while members 2 and 3 serve. They rebuild member 1.
         (!reporter.is_unused && reporter.may_list(member.id)).then_some(FenceReason::Emptied)
     }
 }
@@ -135,7 +135,8 @@ fn is_left_out_of_restore(member: &Report, reporter: &Report) -> bool {
     is_empty && is_restored && member.targets.contains(&reporter.id)
 }
 
-/// Whether `member` has lost the disk that `reporter` knows, and has begun a new cluster alone.
+/// Whether `member` has lost its disk and formed a new cluster alone, while `reporter` still
+/// records its old directory.
 ///
 /// Example: kubeadm leaves member 1 with flags that list only itself, also after members 2 and 3
 /// have joined. If member 1 loses its volume, those flags form a cluster of one. The cluster family
@@ -164,8 +165,8 @@ fn contests(reporter: &Report, member: &Report) -> bool {
     is_new && reporter.started.contains(&member.id)
 }
 
-/// Whether two members with no directory in common have recorded different directories of the same
-/// generation for a third member.
+/// Whether two members disagree about a third member's directory, although no rebuild explains the
+/// difference. This counts only if they agree on no directory at all.
 ///
 /// Example: members 2 and 3 have never met. Member 3 knows member 1's original volume, and member 2
 /// knows an empty replacement that was never rebuilt. So they have different histories.

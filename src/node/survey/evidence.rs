@@ -70,10 +70,10 @@ impl Survey {
         if sender.id == own.id {
             return self.on_own_id(own, sender, asked.is_some() && is_listed).or(non_member);
         }
-        // Ignore a leaderless history that ends within the imported etcd log: a rollback to etcd
-        // keeps terms and indexes, so it has nothing newer. Example: a cluster is rolled back to
-        // etcd and migrated again. Member 3's directory from the first migration must not stop
-        // member 1.
+        // Ignore a leaderless sender whose log ends at or before the end of the imported etcd log.
+        // A rollback to etcd keeps terms and indexes, so that sender has nothing newer. Example: a
+        // cluster is rolled back to etcd and migrated again. Member 3's directory from the first
+        // migration must not stop member 1.
         let is_older = self.settings.imported.is_some_and(|end| sender.last <= end);
         if is_older && non_member.is_some() && sender.has_history() && !sender.has_quorum() {
             return non_member;
@@ -82,9 +82,10 @@ impl Survey {
         // surveys. It has no data to lose, and must not form a second cluster.
         let may_form = !self.settings.initial.is_empty();
         let is_asked = asked.is_some() && !own.has_history() && (is_listed || may_form);
-        // An unused member also accepts evidence from a forced or restored successor that no longer
-        // lists it. Example: member 1 is forced and removes members 2 and 3. If those return empty,
-        // member 1's report keeps them from forming the old cluster again.
+        // A member without client data also accepts evidence from a forced or restored successor
+        // cluster that no longer lists it. Example: member 1 forces a new cluster and removes
+        // members 2 and 3. If they return empty, its report keeps them from forming the old cluster
+        // again.
         let is_of_family = sender.family == Some(own.cluster_id) && sender.has_history();
         let is_successor =
             sender.has_left(own) || (is_of_family && sender.cluster_id != own.cluster_id);
@@ -192,9 +193,10 @@ impl Survey {
         now_ms: u64,
     ) -> Option<Finding> {
         let stop = if own.is_unused { FenceReason::Emptied } else { reason };
-        // A forced successor may be a mere copy, unless it answers at a member's address. Example:
-        // a drill forces a copy of member 1 on another host. Members 2 and 3 continue if the real
-        // member 1 answers, and otherwise stop after `ORIGINAL_WAIT_MS`.
+        // Delay the fence unless the forced cluster answers at a member's address, because it may
+        // come from a copied volume. Example: a drill forces a copy of member 1 on another host.
+        // Members 2 and 3 continue if the real member 1 answers, and otherwise stop after
+        // `ORIGINAL_WAIT_MS`.
         let may_be_copy = own.has_history() && own.targets.is_empty();
         mutate!(ForcedCopyObeyed => let may_be_copy = false);
         if let Some(force) = sender.ancestry.force_from(own.cluster_id).filter(|_| may_be_copy) {
@@ -216,11 +218,10 @@ impl Survey {
     /// Whether the member `original` still takes part in this cluster, so that the sender's cluster
     /// was forced from a copy of it.
     ///
-    /// If the sender is the forced member and lists this member, the original must be answering
-    /// now, since such a copy stops by itself while the original runs. Any other sender may keep
-    /// running, so one answer of the original counts until this process exits. Example: a forced
-    /// copy of member 1 has removed member 2. A later restart of the real member 1 must not stop
-    /// member 2.
+    /// If the sender is the copy itself and lists this member, `original` must be answering now:
+    /// such a copy stops by itself while the original runs. Any other sender may keep running, so
+    /// one past answer from `original` is enough. Example: a forced copy of member 1 has removed
+    /// member 2. A later restart of the real member 1 must not stop member 2.
     fn is_original_here(&self, original: NodeId, sender: &Report) -> bool {
         if original == self.settings.id {
             self.led_ms.is_some()

@@ -4,10 +4,10 @@
 //! clock.
 //!
 //! A member *surveys* every address that it knows: both sides send a [`Report`] of their directory.
-//! It takes no part in Raft before the first round is over. It keeps surveying afterwards, because
-//! a member with a conflicting history can appear at any time. [`Survey`] applies the rules below
-//! to the reports, and derives the member's [`Participation`] and possibly a [`Verdict`] that stops
-//! it:
+//! The member takes no part in Raft until the first round is over or times out. It keeps surveying
+//! afterwards, because a member with a conflicting history can appear at any time. [`Survey`]
+//! applies the rules below to the reports, and derives the member's [`Participation`] and possibly
+//! a [`Verdict`] that stops it:
 //!
 //! | file | rule |
 //! |---|---|
@@ -69,8 +69,8 @@ const SLOW_INTERVAL_MS: u64 = 5000;
 const LISTEN_MS: u64 = SURVEY_INTERVAL_MS + SURVEY_RETRY_MS;
 /// Within this time, every running and reachable member has sent a report.
 pub(crate) const SETTLE_MS: u64 = 4 * SURVEY_INTERVAL_MS;
-/// How long a member waits before it is fenced by a forced cluster that may be only a copy. The
-/// original of the forced member may be restarting, and cancels the fence if it answers.
+/// How long a member delays its fence after finding a forced cluster that may come from a copied
+/// volume. The real member with that volume may be restarting, and its answer cancels the fence.
 const ORIGINAL_WAIT_MS: u64 = 5000;
 
 /// The survey results of this process.
@@ -81,7 +81,7 @@ pub struct Survey {
     pending: BTreeSet<String>,
     /// The initial members that answered without data.
     empty: BTreeSet<NodeId>,
-    /// A member of this cluster has data.
+    /// Whether any member of this cluster has reported data.
     cluster_exists: bool,
     peers: Peers,
     clones: Clones,
@@ -102,11 +102,12 @@ pub struct Survey {
     verdict: Option<Verdict>,
 }
 
-/// A pending fence, caused by a forced cluster that may be only a copy.
+/// A delayed fence. A forced cluster was found, but it may come from a mere copy of a member's
+/// volume.
 #[derive(Debug)]
 struct Suspicion {
-    /// The id of the forced member. If that member still answers in this cluster, a copy was
-    /// forced.
+    /// The id of the member that forced the new cluster. If that member still answers in this
+    /// cluster, the force ran on a copy of its volume.
     original: NodeId,
     fence: Fence,
     since_ms: u64,
@@ -120,8 +121,7 @@ struct Rollback {
     /// The reporter's last committed entry, which is at or after the lost entries.
     committed: EntryId,
     /// When a peer confirmed that this process answers at the member's address. The rebuild waits
-    /// for that, because a clone's directory is behind too, and a clone must not replace the
-    /// original.
+    /// for this confirmation: a clone also looks rolled back, and must not replace the original.
     confirmed_ms: Option<u64>,
 }
 

@@ -21,7 +21,8 @@ impl Survey {
         if self.verdict.is_some() {
             Participation::Stopped
         } else if !(has_asked || *now_ms >= FIRST_ROUND_MS_MAX) || self.forced.is_some() {
-            // Wait for the first round of surveys, or until a suspected force is settled.
+            // Wait for the first round of surveys, or while a fence for a forced cluster is
+            // pending.
             Participation::Waiting
         } else if let Some(Rollback { confirmed_ms, .. }) = self.rollback {
             // A rolled-back member waits for a rebuild, because it has also lost votes and request
@@ -94,8 +95,8 @@ impl Survey {
         }
     }
 
-    /// Whether this member has no leader, while another cluster holds or claims its cluster's
-    /// addresses. That cluster's clients may reach this member, and must not read its data.
+    /// Whether this member has no leader, and a different cluster uses the addresses of this one.
+    /// That cluster's clients may then reach this member, and must not read its data.
     ///
     /// Example: members 1 and 2 are reinstalled with a new token, and old member 3 keeps running.
     fn is_displaced(&self, log: &LogView) -> bool {

@@ -120,9 +120,9 @@ impl Peers {
         newer.filter(|_| !self.have_leader()).map(|(id, _)| *id).collect()
     }
 
-    /// Whether to delay the election, because members that have not reported yet may be starting
-    /// too, with a newer log. There is no delay in a cluster of one, or if a peer has had a leader
-    /// since its start, which shows that not all volumes were restored.
+    /// Whether to delay the election for members that may still be starting with a newer log. There
+    /// is no delay in a cluster of one. Nor is there if a peer has had a leader since its start,
+    /// because then not all volumes were restored.
     ///
     /// Example: members 1 and 2 start together, and wait up to `ASSEMBLY_MS` for member 3.
     pub(super) fn is_assembling(&self, log: &LogView, now_ms: u64) -> bool {

@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn one_rejection_stops_an_empty_member_or_an_abandoned_cluster() {
+    fn one_rejection_stops_a_member_that_is_empty_or_was_left_behind_by_a_force() {
         let voters: [&[u64]; 2] = [&[1, 2, 3], &[]];
         let table = [
             (OtherDirectory, true, true),

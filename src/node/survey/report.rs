@@ -6,8 +6,8 @@ use crate::raft::{Configuration, DirectoryId, EntryId, Index, NodeId};
 use crate::storage::Ancestry;
 use crate::testpoints::mutate;
 
-/// The index of the first leader's entry, or of the backup with which a cluster begins. A log that
-/// ends here has no history, because members that start empty reach this index too.
+/// The index of a new cluster's initial entry or restored backup. A log that ends here counts as
+/// having no history, because members that start empty reach this index too.
 pub(crate) const FIRST_INDEX: Index = Index(1);
 
 /// The cluster id of a process that belongs to no cluster yet.
@@ -208,7 +208,7 @@ impl Report {
         self.last.index > FIRST_INDEX
     }
 
-    /// Whether the directory that this member has recorded for `other` is its current one.
+    /// Whether this report records the directory that `other` currently uses.
     pub(super) fn knows(&self, other: &Self) -> bool {
         self.directories.get(&other.id) == Some(&other.directory)
     }
@@ -236,8 +236,8 @@ impl Report {
         self.ancestry.force_from(other.cluster_id).is_some()
     }
 
-    /// Whether the two histories began together. Many clusters have the same id, but a history
-    /// keeps its founding time through every force and rebuild.
+    /// Whether the two histories have the same origin. This compares founding times, which survive
+    /// every force and rebuild. Cluster ids would not do, because unrelated clusters share them.
     pub(super) fn was_founded_with(&self, other: &Self) -> bool {
         // Release 0.1.0 recorded no founding time, so require a shared directory if it is zero.
         self.origin_ms == other.origin_ms && (self.origin_ms != 0 || self.shares_a_directory(other))

@@ -18,8 +18,8 @@ use super::report::Report;
 pub(super) fn are_compared(caller: &Report, receiver: &Report) -> bool {
     let is_listed = caller.targets.contains(&receiver.id);
     mutate!(UnlistedCompared => let is_listed = true);
-    // Without a shared directory, compare only with an initial member, since only those can begin a
-    // second history by accident. A member that joined got its data from an existing cluster.
+    // If the reports have no directory id in common, the receiver must be an initial member. Only
+    // initial members can begin a second history by accident: joined members get existing data.
     let is_initial_member = receiver.is_initial_member;
     mutate!(JoinerClaimed => let is_initial_member = true);
     is_listed
@@ -47,7 +47,7 @@ fn conflict(caller: &Report, receiver: &Report) -> bool {
     ids().any(|id| agree(id) == Some(false) && (have_met(*id) || !agree_on_another))
 }
 
-/// Whether the two members belong to different clusters or histories. Neither need stop for that.
+/// Whether the two members belong to different clusters or histories. That alone stops neither.
 pub(super) fn are_apart(first: &Report, second: &Report) -> bool {
     let have_histories = first.has_history() && second.has_history();
     first.cluster_id != second.cluster_id || (have_histories && !first.shares_a_directory(second))

@@ -26,9 +26,9 @@ struct Target {
     is_pending: bool,
     /// The process that answered the last survey. `None` if there was no answer.
     process: Option<u64>,
-    /// The commit index when this survey began, which the next survey compares. A newer index could
-    /// hide a conflict: when a partition heals, Raft may append matching entries before that
-    /// survey.
+    /// The index at which the next survey compares the logs: the commit index when this survey
+    /// began. A newer index could hide a conflict, because Raft may append matching entries once a
+    /// partition heals.
     probe: Index,
 }
 
@@ -116,9 +116,8 @@ impl Survey {
         }
     }
 
-    /// Whether this member would notice any change of the peer `process` without surveying it. That
-    /// needs an open connection, which breaks if the peer exits, and the peer's own surveys must
-    /// arrive.
+    /// Whether this member would notice any change in the peer `process` without surveying it. This
+    /// holds if a connection to the peer is open, and the peer's own surveys reach this member.
     fn is_steady(&self, process: u64) -> bool {
         let own = &self.settings;
         self.peers.of_process(process).is_some_and(|peer| {
@@ -152,8 +151,8 @@ impl Survey {
         let was_calm = schedule.is_calm;
         schedule.is_calm = *now_ms >= schedule.news_ms + SETTLE_MS;
         if was_calm && !schedule.is_calm {
-            // Advance the probes left from the slow interval, or the latest entries would not be
-            // compared.
+            // On leaving the slow interval, move old probe indexes up to the commit index, so that
+            // the next survey compares the latest entries.
             let is_old = |last: &&mut Target| last.asked_ms + SURVEY_INTERVAL_MS < *now_ms;
             for last in schedule.targets.values_mut().filter(is_old) {
                 last.probe = log.committed.index;

@@ -31,15 +31,16 @@ pub(super) fn is_unrecorded_successor(member: &Report, reporter: &Report) -> boo
         && reporter.ancestry.forces.is_empty()
 }
 
-/// If both clusters were forced from a common predecessor: the force by which each left the latest
-/// such predecessor.
+/// Finds the latest cluster from which both clusters were forced, and returns the two forces.
 fn fork<'a>(first: &'a Report, second: &'a Report) -> Option<[&'a Force; 2]> {
     let mut forces = first.ancestry.forces.iter().rev();
     let found = forces.find_map(|force| Some([force, second.ancestry.force_from(force.left)?]));
     found.filter(|_| first.cluster_id != second.cluster_id && first.was_founded_with(second))
 }
 
-/// Whether `member` has to stop, if both clusters were forced from one predecessor. Else `None`.
+/// Whether `member` has to stop, given that both clusters were forced from one predecessor. `None`
+/// if they were not. Except after a repeated force, the loser stops only if the winner has a
+/// leader.
 ///
 /// - A sole voter loses to several voters, because the operator has built on their cluster.
 ///   Example: member 1 is forced, and members 4 and 5 join it. If member 2 is forced later, it
@@ -66,8 +67,8 @@ pub(super) fn yields_to_sibling(member: &Report, reporter: &Report) -> Option<bo
 /// Example: members 1 and 2 of a restored cluster lose their volumes while member 3 is down, and
 /// restore the old backup again. They stop when member 3 returns with the later writes.
 ///
-/// A deliberate second restore looks the same. So a second restore that has a history is kept if it
-/// has taken as many writes as the first, or if `reporter` runs without the variable.
+/// A deliberate second restore looks the same. So once `member` has a history, it keeps running if
+/// it has at least as many writes as `reporter`, or if `reporter` runs without the variable.
 pub(super) fn is_repeated_restore(member: &Report, reporter: &Report) -> bool {
     let Some((member_restore, reporter_restore)) =
         member.ancestry.restore.zip(reporter.ancestry.restore)

@@ -13,7 +13,8 @@ use super::report::LogView;
 pub enum Stall {
     /// The member is empty, and waits for the other initial members.
     InitialMembers(Vec<String>),
-    /// The member is empty, and `RAFT_BOOTSTRAP` forbids forming a cluster.
+    /// The member is empty, and its settings, such as `RAFT_BOOTSTRAP=never`, forbid forming a
+    /// cluster.
     NoData,
     NoLeader {
         silent: Vec<String>,
@@ -21,7 +22,7 @@ pub enum Stall {
     },
     /// The member at this address has a leader, and its cluster does not expect this member.
     LeftOut(String),
-    /// The member has no leader, and another cluster holds or claims its cluster's addresses.
+    /// The member has no leader, and a different cluster uses the addresses of this cluster.
     Displaced,
     /// This member was rolled back, and the other voters that answer are too few to rebuild it.
     RolledBack {

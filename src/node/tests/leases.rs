@@ -46,7 +46,7 @@ fn revocations(cluster: &Cluster) -> usize {
 }
 
 #[test]
-fn lease_expires_by_its_checkpoint() {
+fn lease_expires_after_the_remaining_time_in_its_checkpoint() {
     let (mut cluster, leader) = cluster();
     apply(&mut cluster, leader, Vec::new());
     cluster.tick(3 * TICKS_PER_SECOND);

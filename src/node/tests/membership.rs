@@ -78,7 +78,7 @@ fn change_lost_with_its_leader_is_resubmitted_once() {
 /// Member 1 forwards a change to leader 3, which is then lost. By the time member 1 receives the
 /// log, leader 2 has completed that change and made another.
 #[test]
-fn lagging_member_reports_a_change_that_outlived_its_leader() {
+fn change_completed_by_the_next_leader_succeeds_without_resubmission() {
     let mut cluster = Cluster::new();
     let says = |from: u64, term: u64, body| {
         Event::Message(Message { from: id(from), to: id(1), term: Term(term), body })

@@ -323,7 +323,7 @@ fn command_lost_with_its_leader_is_resubmitted_once() {
 }
 
 #[test]
-fn a_command_that_outlived_its_leader_is_not_applied_twice() {
+fn command_replicated_before_its_leader_crashes_is_applied_once() {
     let mut cluster = Cluster::new();
     let old = cluster.elect();
     let asked = follower_of(old);
@@ -503,7 +503,7 @@ fn failed_snapshot_write_is_retried_with_backoff() {
     assert!(rests[0] <= 70, "the first retry comes soon: {rests:?}");
     assert!(rests.windows(2).all(|pair| pair[0] <= pair[1] + 8), "{rests:?}");
     assert!(rests[8].abs_diff(longest) <= 8, "{rests:?}");
-    // A success resets the backoff.
+    // After a successful snapshot, the retries stop.
     while !engine.flush().iter().any(|effect| matches!(effect, Effect::SaveSnapshot)) {
         engine.handle(Event::Tick);
     }

@@ -112,7 +112,7 @@ fn settle(engine: &mut Engine<u32>) -> Vec<Effect<u32>> {
 }
 
 #[test]
-fn leader_sends_its_state_without_waiting_for_a_file() {
+fn leader_sends_a_snapshot_even_if_its_snapshot_file_is_unreadable() {
     let config_of_two =
         Configuration { learners: [id(2)].into(), ..Configuration::of_voters([id(1)]) };
     let last = EntryId { index: Index(100), term: Term(1) };

@@ -10,8 +10,8 @@ use crate::kv::{Machine, StoreFigures};
 use crate::os::sync::MutexExt;
 use crate::raft::EntryId;
 
-/// If the old state is at most this fraction of the memory limit, it is not freed before the new
-/// state is built.
+/// An old state of at most `bytes_max` divided by this is negligible: a new state of any size may
+/// be built beside it.
 const NEGLIGIBLE_PART: u64 = 16;
 
 /// A slot for one decoded snapshot. Clones share it. By default its size is not limited.
@@ -56,8 +56,8 @@ impl Staging {
         self.swap(None);
     }
 
-    /// Replaces the staged state. Returns the previous one, because freeing it under the lock would
-    /// stall the driver.
+    /// Replaces the staged state. Returns the previous state, so that it is freed outside the lock
+    /// and does not stall the driver.
     fn swap(&self, next: Option<(EntryId, Machine)>) -> Option<(EntryId, Machine)> {
         std::mem::replace(&mut *self.staged.locked(), next)
     }

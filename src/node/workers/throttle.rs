@@ -36,9 +36,9 @@ const SYNC_BYTES_MIN: u64 = STEP_BYTES as u64;
 pub(crate) const SYNC_BYTES_MAX: u64 = 16 << 20;
 const SYNC_GROWTH_BYTES: u64 = SYNC_BYTES_MIN / 4;
 
-/// Work is throttled only while it has moved this many bytes for each byte committed since it
-/// began. If the disk allows that speed, the history that the work pins is at most a quarter of the
-/// data.
+/// Background work is throttled only while it has processed at least this many times the bytes that
+/// clients have committed since it began. On a fast enough disk, the work then pins at most a
+/// quarter of the data as history.
 const LEAD_FACTOR: u64 = 4;
 
 /// Counts client requests and committed bytes, to throttle background work. Clones share the
@@ -136,9 +136,9 @@ impl Throttle {
         self.moved_bytes / LEAD_FACTOR >= committed_bytes
     }
 
-    /// How much to write between two syncs. Rare syncs make a file several times as fast, but a
-    /// sync of the log waits for everything that is being flushed. So the interval grows slowly and
-    /// shrinks fast, like TCP's window.
+    /// The bytes to write between two syncs. Rare syncs make writing a file several times faster,
+    /// but a large flush delays the syncs of the Raft log. So the interval grows slowly and shrinks
+    /// fast, like TCP's window.
     pub(crate) fn sync_interval_bytes(&self) -> u64 {
         self.sync_interval_bytes
     }
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn applier_waits_only_for_urgent_work_that_is_behind() {
+    fn applier_waits_only_while_an_urgent_snapshot_lags_behind_the_writes() {
         let demand = Demand::default();
         demand.wait_for_lead(u64::MAX);
         let urgency = Urgency::new(&demand);

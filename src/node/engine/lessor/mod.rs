@@ -251,8 +251,8 @@ impl Lessor {
             LeaseChange::Checkpointed(LeaseCheckpoint { id, remaining_s }) => {
                 let Some(lease) = self.leases.get_mut(&id) else { return };
                 lease.checkpoint_s = remaining_s;
-                // Set the flag here too, because an earlier leader may have proposed the
-                // checkpoint.
+                // Set `checkpointed` on apply as well as on proposal, because an earlier leader may
+                // have proposed this checkpoint.
                 lease.checkpointed |= remaining_s != 0;
                 if remaining_s == 0 && lease.stage == Stage::Restoring(None) {
                     lease.stage = Stage::Live;

@@ -56,8 +56,8 @@ const HELD_PAUSE: Duration = Duration::from_millis(100);
 /// Changes examined by one step of compaction while the thread is idle.
 const COMPACT_CHANGES: usize = 1000;
 
-/// Changes examined after each slice of entries: twice what the slice has added, within this range.
-/// So a member that catches up frees history faster than it replays history.
+/// The bounds on the changes that compaction examines after each slice of entries. It aims at twice
+/// the changes that the slice has added, so that it keeps up while a member catches up.
 const COMPACT_WITH_SLICE_MIN: usize = 2 * SLICE_MAX;
 const COMPACT_WITH_SLICE_MAX: usize = 16 << 10;
 
@@ -297,8 +297,8 @@ impl<D: Disk> Applier<D> {
         machine.store().size_bytes()
     }
 
-    /// Runs one step of physical compaction, while the thread is idle. Returns true when it is
-    /// complete.
+    /// Runs one step of physical compaction, while the thread is idle. Returns true if the
+    /// compaction is complete, or blocked by a reader.
     pub fn compact_step(&self) -> bool {
         self.lock().compact_step(COMPACT_CHANGES)
     }
@@ -395,9 +395,9 @@ impl<D: Disk, T: Replies> ApplierHandle<D, T> {
             Job::Apply(_) | Job::Restore(_) => self.unreported += 1,
             Job::SaveSnapshot => {}
         }
-        // The thread is gone only when the process is ending.
+        // The send fails only if the thread has exited, so the process is ending anyway.
         if self.jobs.send(job).is_err() {
-            warn!("the state machine has stopped");
+            warn!("dropping a job: the state machine has stopped");
         }
         None
     }
@@ -500,7 +500,7 @@ pub fn run<D: Disk>(applier: &Mutex<Applier<D>>, channels: &Channels) -> Result<
             }
             Job::Restore(meta) => applier.restore(&meta, || !channels.done.is_closed())?,
             Job::SaveSnapshot => {
-                // The snapshotter is gone only when the process is ending.
+                // Ignore a send error: it occurs only while the process is ending.
                 let _ = channels.snapshotter.send(applier.snapshot());
                 continue;
             }
@@ -508,7 +508,7 @@ pub fn run<D: Disk>(applier: &Mutex<Applier<D>>, channels: &Channels) -> Result<
         let report = applier.report();
         drop(applier);
         channels.demand.wait_for_lead(grown_bytes);
-        // The driver is gone only when the process is ending.
+        // Ignore send errors: the driver exits only when the process is ending.
         let _ = channels.done.blocking_send(report);
         if let Some(before) = halted {
             let _ = channels.done.blocking_send(Event::ApplyHalted { before });
@@ -564,7 +564,7 @@ fn apply<D: Disk, T>(
         let failed = unanswered.into_iter().map(|reply| (reply, Err(RequestError::ApplyHalted)));
         let outcomes: ReplyBatch<T> = answered.chain(failed).collect();
         if !outcomes.is_empty() {
-            // The callers are gone only when the process is ending.
+            // Ignore a send error: the reply batcher exits only when the process is ending.
             let _ = replies.send(outcomes);
         }
         if let Some(UnknownCommand { id, source }) = halted {

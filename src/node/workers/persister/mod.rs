@@ -42,8 +42,8 @@ pub enum Job<D: Disk> {
     RemoveReceived(EntryId),
     /// A preallocated segment, or the error from preallocating it.
     Spare(Result<SpareSegment<D>, storage::Error>),
-    /// The driver's inline writes have stopped. Wakes the thread, which does not see those writes,
-    /// so that it writes the durability marker.
+    /// Wakes the thread to write the durability marker. The driver sends this after its inline
+    /// writes have stopped, because the thread does not see those writes.
     LogIdle,
     /// Free space is short: delete files that are kept for reuse, and try the held batches again.
     DiskSpaceShort,
@@ -211,7 +211,7 @@ impl<D: Disk> Persister<D> {
             }
             Job::Spare(Err(error)) => {
                 if !std::mem::replace(&mut self.preallocation.failure_logged, true) {
-                    warn!(%error, "cannot preallocate a log segment");
+                    warn!(%error, "cannot preallocate a log segment; will retry");
                 }
                 self.preallocation.lacks_segment |= error.is_full();
                 self.wal.spare_failed();
@@ -365,9 +365,9 @@ impl<D: Disk> WalHandle<D> {
     }
 
     fn send(&self, job: Job<D>) {
-        // The thread is gone only when the process is ending.
+        // The send fails only if the thread has exited, so the process is ending anyway.
         if self.jobs.send(job).is_err() {
-            warn!("the log writer has stopped");
+            warn!("dropping a job: the log writer has stopped");
         }
     }
 

@@ -169,7 +169,7 @@ fn idle_log_gets_a_durability_marker() {
 }
 
 #[test]
-fn full_disk_holds_a_batch_and_its_successors() {
+fn batches_wait_in_order_while_the_disk_is_full() {
     let mut fixture = Fixture::new();
     let disk_space = DiskSpace::default();
     {
