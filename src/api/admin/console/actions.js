@@ -1,5 +1,5 @@
-// The view of what an administrator does: leadership, members, compaction and backups. Each is the
-// call that etcdctl makes, and needs the same permission.
+// The Actions view: leadership transfers, membership changes, compaction and backups. Each action
+// makes the same call as etcdctl, and needs the same permission.
 
 import { toArray } from "./lib/bytes.js";
 import { act, h, typed } from "./lib/dom.js";
@@ -22,7 +22,7 @@ const backup = { isRunning: false, done: 0, total: 0, note: "", error: "" };
  * @param {Member} leader
  * @param {Member} heir
  */
-const handOver = (leader, heir) => confirmChange({
+const transferLeadership = (leader, heir) => confirmChange({
   title: `Make ${nameOf(heir)} the leader?`,
   effects: [`${nameOf(heir)} leads instead of ${nameOf(leader)}.`,
     "Writes wait for some milliseconds."],
@@ -35,8 +35,8 @@ const handOver = (leader, heir) => confirmChange({
 
 /**
  * @param {Cluster} cluster
- * @param {Member[]} voters those after a change
- * @returns {string} empty if enough of them answer
+ * @param {Member[]} voters the voters after the change
+ * @returns {string} a warning, or "" if a quorum of these voters is reachable
  */
 function quorumLoss(cluster, voters) {
   const [answering, needed] = [voters.filter(isReachable).length, majority(voters.length)];
@@ -96,7 +96,7 @@ function memberRow(cluster, member) {
     class: verb === "Remove" && "risky", "aria-label": `${verb}: ${nameOf(member)}`,
     disabled: disabled || !hasLeader(), onclick,
   }, verb);
-  const lead = () => leader && handOver(leader, member);
+  const lead = () => leader && transferLeadership(leader, member);
   const mayLead = leader && state === "follower";
   return h("li", { key: member.id },
     h("b", {}, nameOf(member)),
@@ -139,7 +139,7 @@ function compaction() {
 async function download() {
   Object.assign(backup, { isRunning: true, done: 0, total: 0, note: "", error: "" });
   try {
-    // A browser can keep blobs on its disk.
+    // Collect the chunks as blobs, which the browser can keep on disk instead of in memory.
     const parts = [];
     for await (const { blob = "", remaining_bytes: left = 0 } of stream("maintenance/snapshot")) {
       const bytes = toArray(atob(blob));

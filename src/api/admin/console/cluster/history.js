@@ -1,7 +1,7 @@
-// Makes elections and the roles of members over time from the events that each member recorded.
+// Reconstructs elections, and each member's roles over time, from the members' recorded events.
 //
-// Every witness records an election, so it is known while any of them is. Events are sentences,
-// which `node::status` writes; members of all releases write the same ones.
+// Every member that observes an election records it, so one member's report is enough to show it.
+// Events are sentences that `node::status` writes. Their wording is the same in all releases.
 
 import { nameOf } from "../lib/feed.js";
 import { listed, millis } from "../lib/format.js";
@@ -14,7 +14,7 @@ import { listed, millis } from "../lib/format.js";
  * @property {number} at
  * @property {number} term
  * @property {string} text
- * @property {string} [leader] the one that it follows, or has lost
+ * @property {string} [leader] the leader that the member follows or has lost
  * @property {number} [ms] the time without a leader, or without writes
  * @property {string} [why]
  * @property {Step} [before] the member's previous step
@@ -23,10 +23,10 @@ import { listed, millis } from "../lib/format.js";
  * @typedef {object} Election
  * @property {number} term
  * @property {string} leader
- * @property {string} [former] the leader before
+ * @property {string} [former] the previous leader
  * @property {number} at
  * @property {{from: number, to: number}} [gap] the time without writes
- * @property {"handover" | "quorum" | "connection" | "timeout" | "unknown"} cause
+ * @property {"transfer" | "quorum" | "connection" | "timeout" | "unknown"} cause
  * @property {Step[]} steps
  */
 /** @typedef {"leader" | "follower" | "leaderless" | "unreachable" | "stopped"} Role */
@@ -40,16 +40,16 @@ const SENTENCES = Object.entries({
   commits: /^commits; nothing could be written for (?<ms>\d+) ms$/,
 });
 
-/** The first that any member names is the cause of an election. */
+/** The causes of an election, by precedence. The first one that any member reports is shown. */
 const CAUSES = /** @type {const} */ ([
-  ["handover", "leadership transfer"],
+  ["transfer", "leadership transfer"],
   ["quorum", "quorum lost"],
   ["connection", "connection to the leader lost"],
   ["timeout", "election timeout"],
 ]);
 
 /** A member that learns of a leader later than this took no part in its election. */
-const WITNESS_MS = 1000;
+const OBSERVER_MS = 1000;
 
 /** @param {Member} member */
 function stepsOf(member) {
@@ -67,28 +67,28 @@ function stepsOf(member) {
 }
 
 /**
- * @param {Step[]} steps of all members, in order of time
- * @param {Step} first the first that names the leader of its term
+ * @param {Step[]} steps the steps of all members, in chronological order
+ * @param {Step} first the first step that names the leader of its term
  * @returns {Election}
  */
 function electionOf(steps, first) {
   const { term } = first;
   const ofTerm = steps.filter((step) => step.term === term);
   const won = ofTerm.find((step) => step.kind === "leads") ?? first;
-  const witnesses = ofTerm.filter((step) =>
-    ["leads", "follows"].includes(step.kind) && step.at <= won.at + WITNESS_MS);
-  const losses = witnesses.flatMap(({ before }) => (before?.kind === "lost" ? [before] : []));
+  const observers = ofTerm.filter((step) =>
+    ["leads", "follows"].includes(step.kind) && step.at <= won.at + OBSERVER_MS);
+  const losses = observers.flatMap(({ before }) => (before?.kind === "lost" ? [before] : []));
   const commit = ofTerm.find((step) => step.kind === "commits");
-  // Without the leader's own measure, the shortest wait of a witness is the closest to it.
-  // A member that was cut off has waited longer than the cluster, so one witness is too few.
-  const isWitnessed = won.kind === "leads" || witnesses.length > 1;
-  const measure = commit ?? (isWitnessed ? witnesses : [])
+  // Prefer the write gap that the leader measured. Otherwise use the shortest wait of an observer.
+  // Ignore a lone follower, which may have been partitioned and waited longer than the cluster.
+  const isObserved = won.kind === "leads" || observers.length > 1;
+  const measure = commit ?? (isObserved ? observers : [])
     .filter((step) => step.before?.kind === "lost")
     .sort((one, other) => (one.ms ?? 0) - (other.ms ?? 0))[0];
   const gap = measure && { from: measure.at - (measure.ms ?? 0), to: measure.at };
   const [cause] = CAUSES.find(([, words]) => losses.some(({ why }) => why?.startsWith(words)))
     ?? ["unknown"];
-  const parts = new Set([...losses, ...witnesses, commit]);
+  const parts = new Set([...losses, ...observers, commit]);
   return {
     term,
     leader: won.leader ?? won.member,
@@ -101,10 +101,10 @@ function electionOf(steps, first) {
 }
 
 /**
- * The times in which the page's member did not reach `member`. It notices their ends late, and is
- * wrong if it was frozen itself: the steps of `member` correct both.
+ * The periods in which the local member could not reach `member`. They are corrected with the steps
+ * of `member`, because the local member notices a recovery late, and may itself have been frozen.
  * @param {Member} member
- * @param {Step[]} own its steps
+ * @param {Step[]} own the steps of `member`
  * @param {number} now
  */
 function outagesOf({ outages, silent_ms: silentMs, stopped }, own, now) {
@@ -122,7 +122,7 @@ function outagesOf({ outages, silent_ms: silentMs, stopped }, own, now) {
 
 /**
  * @param {Member} member
- * @param {Step[]} own its steps
+ * @param {Step[]} own the steps of `member`
  * @param {Election[]} elections
  * @param {number} now
  * @returns {Period[]}
@@ -136,12 +136,12 @@ function periodsOf(member, own, elections, now) {
     } else if (kind === "follows") changes.push({ at, role: "follower" });
     else if (kind === "lost" || kind === "starts") changes.push({ at, role: "leaderless" });
   }
-  // What the member did not record, or has lost, follows from the records of the others.
+  // Infer from the other members' records the role changes that this member has no record of.
   for (const { leader, former, at, gap, cause, steps } of elections) {
     const kinds = steps.filter((step) => step.member === member.id).map(({ kind }) => kind);
     if (leader === member.id && kinds.length === 0) changes.push({ at, role: "leader" });
     if (former === member.id && gap && !kinds.includes("lost")) {
-      changes.push({ at: gap.from, role: cause === "handover" ? "follower" : "unreachable" });
+      changes.push({ at: gap.from, role: cause === "transfer" ? "follower" : "unreachable" });
     }
   }
   changes.sort((one, other) => one.at - other.at);
@@ -208,7 +208,7 @@ export function summary({ leader, former, cause, term }, name) {
   if (former === undefined) return `${heir} ${term === 1 ? "is the first leader" : "was elected"}`;
   const won = leader === former ? `${heir} was elected again` : `${heir} took over`;
   return {
-    handover: `${old} handed leadership to ${heir}`,
+    transfer: `${old} transferred leadership to ${heir}`,
     quorum: `${won} after ${leader === former ? "it" : old} lost its quorum`,
     connection: `${won} after the connection to ${leader === former ? "it" : old} broke`,
     timeout: `${won} after ${leader === former ? "it" : old} fell silent`,
@@ -217,7 +217,7 @@ export function summary({ leader, former, cause, term }, name) {
 }
 
 /**
- * What a member did, with names for ids.
+ * Describes a member's step in words, with member ids replaced by names.
  * @param {Step} step
  * @param {History["name"]} name
  */

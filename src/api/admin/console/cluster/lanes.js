@@ -17,7 +17,7 @@ const ROLES = {
 /** @param {Period} period */
 const labelOf = ({ role, label }) => label ?? ROLES[role];
 
-/** Sizes in pixels. The style sheet has the same for the names beside the lanes. */
+/** Sizes in pixels. They must match the style sheet's sizes for the names beside the lanes. */
 const [TOP, LANE, BAR, NAMES, LETTER] = [30, 34, 26, 76, 7];
 
 /**
@@ -37,7 +37,7 @@ function bar(period, y, span, width) {
 }
 
 /**
- * Where labels would collide, the later mark has its own.
+ * Draws the marks with their labels. If two labels would overlap, only the later one is drawn.
  * @param {Mark[]} marks in order of time
  * @param {Interval} span
  * @param {number} bottom
@@ -85,5 +85,5 @@ export function lanes(members, marks, span, boxWidth, origin) {
 }
 
 export const legend = () => h("ul.legend", {},
-  Object.entries({ ...ROLES, gap: "gap in writes", harmless: "hand-over" })
+  Object.entries({ ...ROLES, gap: "gap in writes", harmless: "transfer" })
     .map(([role, name]) => h("li", { class: role }, name)));

@@ -13,11 +13,11 @@ import { plots } from "./plots.js";
 /** @import { Cluster, Member } from "../lib/feed.js" */
 /** @import { Election, History } from "./history.js" */
 
-/** The longest time that each choice shows. Less is shown if less is known. */
+/** The maximum time span of each choice. The span is shorter if less history is known. */
 const SPANS = { "1 min": 60000, "15 min": SAMPLES_MAX * SAMPLE_MS, All: Infinity };
 const SPAN_MIN_MS = 10000;
 const ELECTIONS_SHOWN = 5;
-/** A hand-over that takes longer is shown as an outage. */
+/** A leadership transfer that takes longer is shown as an outage. */
 const HARMLESS_MS = 1000;
 
 /** @type {keyof SPANS} */
@@ -28,18 +28,20 @@ let showsAll = false;
 const unfolded = new Set();
 
 /**
- * After a failure, the gap counts from the last heartbeat, which the leader may have outlived.
+ * Describes the gap in writes during an election. After a failure, the gap is an upper bound: it
+ * counts from the last heartbeat, and the leader may have failed later.
  * @param {Election} election
  */
 const pauseOf = ({ gap, cause }) => (gap
-  ? `no writes for ${cause === "handover" ? "" : "up to "}${millis(gap.to - gap.from)}` : "");
+  ? `no writes for ${cause === "transfer" ? "" : "up to "}${millis(gap.to - gap.from)}` : "");
 
 /** @param {Election} election */
 const isHarmless = ({ gap, cause }) =>
-  cause === "handover" && gap !== undefined && gap.to - gap.from < HARMLESS_MS;
+  cause === "transfer" && gap !== undefined && gap.to - gap.from < HARMLESS_MS;
 
 /**
- * A replica measures its lag four times a second, so less than a second is no news.
+ * Describes a replica's lag. Times below a second are not detailed, because a replica measures its
+ * lag only four times a second.
  * @param {Member} replica
  */
 function replicaLag({ lag }) {
@@ -115,7 +117,7 @@ function closeUp(election, history, width) {
   return h("div.close-up", {},
     lanes(history.lanes, marks, { from: from - margin, to: to + margin }, width, from),
     h("ol.steps", {},
-      gap && line(from, cause === "handover" ? `${history.name(former)} hands over`
+      gap && line(from, cause === "transfer" ? `${history.name(former)} transfers leadership`
         : `last contact with ${history.name(former)} as the leader`),
       steps.map((step) => line(step.at, wording(step, history.name)))));
 }
@@ -142,7 +144,7 @@ function electionRow(election, history, width) {
 }
 
 /**
- * The leader uploads, so it knows best.
+ * Shows the archive's restorable range. Prefers the report of the leader, which does the uploads.
  * @param {Cluster} cluster
  */
 function archiveLine(cluster) {
