@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::api::admin::advice::{Advice, Diagnosis, Severity};
 use crate::config::NodeConfig;
 use crate::net::address::HostPort;
-use crate::net::dial::{self, Dialer};
+use crate::net::dial::{ConnectionFailure, Dialer};
 use crate::output::{exit, log};
 use crate::start::cause::Cause;
 use crate::start::description::Description;
@@ -129,11 +129,14 @@ fn with_refusal(config: &NodeConfig, why: &str) -> String {
 
 /// Fetches the diagnosis from `address`. The outer error is a failed request, the inner error an
 /// invalid response.
-async fn ask(dialer: &Dialer, address: &HostPort) -> Result<Result<Diagnosis, String>, String> {
+async fn ask(
+    dialer: &Dialer,
+    address: &HostPort,
+) -> Result<Result<Diagnosis, String>, ConnectionFailure> {
     let response = dialer.get(address, "/advice", TIMEOUT).await;
-    let body = response.map_err(|error| dial::describe(&error))?.into_body();
+    let body = response.map_err(|error| ConnectionFailure::new(&error))?.into_body();
     if body.starts_with(b"This port speaks TLS") {
-        return Err("it refuses plain text".to_owned());
+        return Err("it refuses plain text".to_owned().into());
     }
     Ok(serde_json::from_slice(&body).map_err(|_| {
         let start = body[..body.len().min(100)].trim_ascii_end().escape_ascii();

@@ -8,7 +8,7 @@ use crate::api::admin::advice::{Diagnosis, Health, MemberHealth};
 use crate::api::health_client::{self, HealthCheckError};
 use crate::config::{Config, NodeConfig};
 use crate::net::address::HostPort;
-use crate::net::dial::describe;
+use crate::net::dial::ConnectionFailure;
 use crate::output::exit;
 
 use super::client::{Access, Connection, variable};
@@ -76,10 +76,10 @@ fn check_all(access: &Access, service: &str) -> ExitCode {
     let check = async |address: &HostPort| {
         let cause = match health_client::health(&access.dialer, address, service).await {
             Ok(is_serving) => return report(&format!("{address} "), Ok(is_serving)),
-            Err(HealthCheckError::Unreachable { source, .. }) => source.to_string(),
+            Err(HealthCheckError::Unreachable { source, .. }) => source.into(),
             Err(HealthCheckError::Refused { status, addr }) => {
                 match std::error::Error::source(&status) {
-                    Some(cause) => describe(cause),
+                    Some(cause) => ConnectionFailure::new(cause),
                     None => {
                         return report(
                             "",

@@ -6,7 +6,7 @@ use tonic::Status;
 use tonic::transport::Endpoint;
 
 use crate::net::address::HostPort;
-use crate::net::dial::{Gauge, describe};
+use crate::net::dial::{ConnectionFailure, Gauge, describe};
 use crate::proto::raft::raft_client::RaftClient;
 use crate::raft::types::NodeId;
 
@@ -19,16 +19,15 @@ const LAST_RESORT_AFTER: Duration = Duration::from_mins(1);
 
 /// Connects to the member `id` at `addr`, within the dial timeout. The caller uses `gauge` to check
 /// that the connection is alive.
-pub async fn connect(
+pub(super) async fn connect(
     config: &Config,
     id: NodeId,
     addr: Option<&str>,
     gauge: &Gauge,
-) -> Result<RaftClient<PeerChannel>, String> {
-    let endpoint = for_streams(config, addr.ok_or("no address is known")?)?;
+) -> Result<RaftClient<PeerChannel>, ConnectionFailure> {
+    let endpoint = for_streams(config, addr.ok_or_else(|| "no address is known".to_owned())?)?;
     let dialer = config.dialer.to_member(id.get()).with_gauge(gauge.clone());
-    let connected = dialer.connect(&endpoint, config.dial_timeout).await;
-    let channel = connected.map_err(|error| error.to_string())?;
+    let channel = dialer.connect(&endpoint, config.dial_timeout).await?;
     Ok(RaftClient::new(large_messages::from_channel(channel))
         .max_decoding_message_size(config.frame_bytes_max)
         .max_encoding_message_size(config.frame_bytes_max))

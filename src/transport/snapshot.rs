@@ -113,7 +113,8 @@ impl Outgoing<'_> {
     ) -> Result<u64, String> {
         let config = &self.peers.config;
         let gauge = &self.peer.contact.gauges.snapshot;
-        let mut client = dial::connect(config, self.peer.id, self.peer.addr(), gauge).await?;
+        let connected = dial::connect(config, self.peer.id, self.peer.addr(), gauge).await;
+        let mut client = connected.map_err(|failure| failure.text)?;
         let (frames, receiver) = mpsc::channel(PIECES_WAITING_MAX);
         let feed = Feed { config, route: self.peers.route(self.peer.id), frames };
         let feeding = feed.run(header, source);

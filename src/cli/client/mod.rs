@@ -15,8 +15,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 use crate::net::address::HostPort;
-use crate::net::dial::describe;
-use crate::net::tls::Dialling;
+use crate::net::dial::{ConnectionFailure, FailureKind};
+use crate::net::tls::{Dialling, HandshakeError};
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::auth_client::AuthClient;
 use crate::proto::etcdserverpb::cluster_client::ClusterClient;
@@ -90,13 +90,14 @@ impl Access {
         }
         let began = Instant::now();
         let channel = loop {
-            match self.dialer.connect(&endpoint, self.dial_timeout).await {
+            let failure = match self.dialer.connect(&endpoint, self.dial_timeout).await {
                 Ok(channel) => break channel,
-                Err(error) if is_closed(&error.to_string()) && began.elapsed() < START_TIMEOUT => {
-                    sleep(REDIAL_PAUSE).await;
-                }
-                Err(error) => return Err(self.unanswered(address, &error.to_string()).await),
+                Err(error) => ConnectionFailure::from(error),
+            };
+            if failure.kind != FailureKind::Refused || began.elapsed() >= START_TIMEOUT {
+                return Err(self.unanswered(address, &failure).await);
             }
+            sleep(REDIAL_PAUSE).await;
         };
         let mut client = Client {
             access: self,
@@ -118,25 +119,27 @@ impl Access {
     }
 
     /// Builds the error for a failed connection to `address`, with advice that fits the `cause`.
-    pub(crate) async fn unanswered(&self, address: &HostPort, cause: &str) -> StepFailure {
-        let remedy = match self.security {
-            _ if is_closed(cause) => "Start the member, or name another with --endpoints",
-            _ if cause.contains("Timeout expired") || cause.contains("deadline has elapsed") => {
-                "The member may be frozen or overloaded"
-            }
-            Security::Plain if self.speaks_tls(address).await => {
+    pub(crate) async fn unanswered(
+        &self,
+        address: &HostPort,
+        cause: &ConnectionFailure,
+    ) -> StepFailure {
+        let remedy = match (cause.kind, &self.security) {
+            (FailureKind::Refused, _) => "Start the member, or name another with --endpoints",
+            (FailureKind::Timeout, _) => "The member may be frozen or overloaded",
+            (_, Security::Plain) if self.speaks_tls(address).await => {
                 "The member uses TLS: name its CA with --cacert, and begin any URL with https://"
             }
-            Security::Plain => "Check --endpoints",
-            _ if cause.contains("speaks no TLS") => "Begin the endpoint with http://",
-            _ if cause.contains("is not valid for") => {
-                "Or give --endpoints a name that the certificate has"
-            }
-            _ if cause.contains("CA file") => {
+            (_, Security::Plain) => "Check --endpoints",
+            (FailureKind::NoTls, _) => "Begin the endpoint with http://",
+            (FailureKind::WrongName, _) => "Or give --endpoints a name that the certificate has",
+            (FailureKind::UnknownCa, _) => {
                 "Check --cacert. Without that flag, only the system's CAs are trusted"
             }
-            Security::Tls => "If the member demands a client certificate, add --cert and --key",
-            Security::MutualTls => "Check --endpoints, and that the member trusts --cert",
+            (_, Security::Tls) => {
+                "If the member demands a client certificate, add --cert and --key"
+            }
+            (_, Security::MutualTls) => "Check --endpoints, and that the member trusts --cert",
         };
         StepFailure {
             why: format!("{address} does not answer: {cause}. {remedy}"),
@@ -150,14 +153,12 @@ impl Access {
             Dialling::unverified().secure(address.host(), None, stream).await
         };
         match timeout(self.dial_timeout, handshake).await {
-            Ok(Err(error)) => error.to_string().contains("certificate"),
+            Ok(Err(error)) => {
+                error.downcast::<HandshakeError>().is_ok_and(|error| error.is_rejection())
+            }
             outcome => outcome.is_ok(),
         }
     }
-}
-
-fn is_closed(cause: &str) -> bool {
-    cause.contains("Connection refused")
 }
 
 /// Whether the member is unreachable or unavailable, so that a retry at another member may succeed.
@@ -254,8 +255,8 @@ impl Client<'_> {
 
     async fn failure(&self, verb: &str, status: &Status) -> StepFailure {
         // A status with a source is a transport error, not a response of the member.
-        if let Some(cause) = status.source().map(describe) {
-            if cause.contains("Timeout expired") {
+        if let Some(cause) = status.source().map(ConnectionFailure::new) {
+            if cause.kind == FailureKind::Timeout {
                 let waited = humantime::format_duration(self.access.command_timeout);
                 let why = format!("cannot {verb} at {}: no answer in {waited}", self.address);
                 return StepFailure { why, is_lasting: false };

@@ -33,6 +33,7 @@ use names::{Addresses, Names};
 
 pub use crate::telemetry::causes::describe;
 pub use error::DialError;
+pub(crate) use error::{ConnectionFailure, FailureKind};
 pub(crate) use gauge::Gauge;
 
 /// Opens outgoing connections. Clones share the DNS cache, so a process creates one dialer and

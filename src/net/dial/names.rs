@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::os::sync::MutexExt;
 
-use crate::telemetry::causes::describe;
+use super::error::ConnectionFailure;
 
 /// The wait for a DNS lookup before the cached addresses are tried.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(250);
@@ -118,15 +118,16 @@ impl Names {
             return Err(io::Error::other(why));
         }
         let found = tokio::select! {
-            biased;
-            connected = within(time_limit, connect(known)) => {
-                return connected.map_err(|error| {
-                    let error = describe(&error);
-                    io::Error::other(format!("{why}; the cached address failed too: {error}"))
-                });
-            }
-            found = self.found(host, lookup) => found,
-        };
+                    biased;
+                    connected = within(time_limit, connect(known)) => {
+                        return connected.map_err(|error| {
+                            let ConnectionFailure { kind, text } = ConnectionFailure::new(&error);
+        let text = format!("{why}; the cached address failed too: {text}");
+        io::Error::other(ConnectionFailure { kind, text })
+                        });
+                    }
+                    found = self.found(host, lookup) => found,
+                };
         within(time_limit, connect(found)).await
     }
 

@@ -14,7 +14,7 @@ use super::algorithms::provider;
 use super::certificate::{Certificate, MEMBER_DOMAIN};
 use super::outgoing::config;
 use super::port::Port;
-use super::refusal::explain;
+use super::refusal::HandshakeError;
 use super::server::PROBE;
 use super::settings::{MinVersion, PeerIdentity, Settings};
 use super::verify::trust::Trust;
@@ -70,7 +70,7 @@ impl Dialling {
             Self::Fixed(config) => Arc::clone(config),
         };
         let connecting = TlsConnector::from(config).connect(name, stream);
-        let secured = connecting.await.map_err(|error| io::Error::other(explain(&error)))?;
+        let secured = connecting.await.map_err(|error| io::Error::other(HandshakeError(error)))?;
         // If members are identified by host, skip the id check: the handshake has already verified
         // the host.
         let by_host = matches!(self, Self::Members(port) if port.identity() == PeerIdentity::Host);

@@ -45,6 +45,7 @@ pub use peer_connection::{
     Impostor, MemberStream, MemberStreams, PeerConnection, PresentedCertificate, check_member,
 };
 pub use port::{Accepting, Port, Watcher};
+pub(crate) use refusal::HandshakeError;
 pub use refusal::explain;
 pub(crate) use settings::{CIPHER_SUITES, CallerNames};
 pub use settings::{ClientAuth, MinVersion, Options, PeerIdentity, Role, Settings};

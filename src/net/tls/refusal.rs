@@ -129,6 +129,24 @@ pub fn explain(error: &io::Error) -> String {
     }
 }
 
+/// A failed outgoing handshake. It is displayed as its explanation for the operator.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", explain(.0))]
+pub(crate) struct HandshakeError(pub(crate) io::Error);
+
+impl HandshakeError {
+    /// The error of the TLS protocol, or `None` if the connection itself failed.
+    pub(crate) fn tls_error(&self) -> Option<&Error> {
+        self.0.get_ref()?.downcast_ref()
+    }
+
+    /// Whether the server speaks TLS, but either side has ended the handshake, for example over a
+    /// missing certificate.
+    pub(crate) fn is_rejection(&self) -> bool {
+        matches!(self.tls_error(), Some(Error::InvalidCertificate(_) | Error::AlertReceived(_)))
+    }
+}
+
 fn of_alert(alert: Alert) -> String {
     let why = match alert {
         Alert::UnknownCA => "it does not trust the CA",

@@ -6,6 +6,7 @@ use tokio::time::Instant;
 use tracing::{debug, info};
 
 use crate::net::backoff::Backoff;
+use crate::net::dial::{ConnectionFailure, FailureKind};
 use crate::transport::decode::Lane;
 use crate::transport::log::{ADDRESS_HINT, LISTEN_HINT, Line, OWN_ADDRESS_HINT};
 use crate::transport::peer::Peer;
@@ -33,7 +34,7 @@ pub(super) enum Disconnect {
 /// How a session ended.
 pub(super) enum End {
     /// The connection failed.
-    NotReached(String),
+    NotReached(ConnectionFailure),
     /// The peer refused the session, because it has not verified this member's address yet. The
     /// peer now dials this member to do so.
     NotMet(String),
@@ -43,7 +44,13 @@ pub(super) enum End {
 
 impl From<String> for End {
     fn from(why: String) -> Self {
-        Self::NotReached(why)
+        Self::NotReached(why.into())
+    }
+}
+
+impl From<ConnectionFailure> for End {
+    fn from(failure: ConnectionFailure) -> Self {
+        Self::NotReached(failure)
     }
 }
 
@@ -83,10 +90,10 @@ impl<'a> Redial<'a> {
 
     pub(super) async fn pause(&mut self, end: End) {
         match end {
-            End::NotReached(why) => {
+            End::NotReached(failure) => {
                 self.unmet_since = None;
-                let is_refused = why.contains("Connection refused");
-                self.not_reached(why, is_refused.then_some(LISTEN_HINT));
+                let is_refused = failure.kind == FailureKind::Refused;
+                self.not_reached(failure.text, is_refused.then_some(LISTEN_HINT));
             }
             End::NotMet(why) => {
                 let since = *self.unmet_since.get_or_insert_with(Instant::now);

@@ -12,9 +12,6 @@ use std::time::Duration;
 /// The durations that a fault may have.
 pub const DURATIONS: std::ops::RangeInclusive<Ms> = 100..=3_600_000;
 
-/// The prefix of a fault's note if the lab could not complete the fault.
-pub const FAILED: &str = "failed: ";
-
 /// A kind of fault. The variants' doc comments are shown in `--help` and on the lab's web page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -250,6 +247,8 @@ pub struct Fault {
     pub has_survivors: bool,
     /// What the fault achieved, or why it failed.
     pub note: String,
+    /// Whether the lab could not carry out the fault.
+    pub has_failed: bool,
 }
 
 /// One direction of a connection.
@@ -339,6 +338,7 @@ impl Fault {
             ended: true,
             has_survivors: false,
             note: String::new(),
+            has_failed: false,
         }
     }
 }

@@ -110,6 +110,8 @@ pub struct Course {
     pub failure: Option<String>,
     /// Why the lab could not go on.
     pub obstacle: Option<String>,
+    /// Whether a signal stopped the lab before the run was complete.
+    pub is_interrupted: bool,
     pub notes: Vec<String>,
 }
 

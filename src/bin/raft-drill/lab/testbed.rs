@@ -1,6 +1,6 @@
 //! A running cluster, in which faults begin and end.
 
-use super::fault::{DURATIONS, FAILED, Fault, Kind, Ms, Request, member_name};
+use super::fault::{DURATIONS, Fault, Kind, Ms, Request, member_name};
 use super::instance_faults::{self, Strike};
 use super::login::{self, Passwords};
 use super::members::Members;
@@ -240,6 +240,7 @@ impl Testbed {
             ended: false,
             has_survivors: false,
             note: String::new(),
+            has_failed: false,
         };
         record.faults.push(fault.clone());
         record.requests.fill(0);
@@ -301,12 +302,13 @@ impl Testbed {
         }
         let of_strike = strike.map(|strike| strike.note()).unwrap_or_default();
         let outcome = self.finish(&fault, &leases).await.map(|note| note + &of_strike);
-        let note = beginning.and(outcome).unwrap_or_else(|why| format!("{FAILED}{why}"));
+        let outcome = beginning.and(outcome);
         self.stage.active.send_modify(|active| active.retain(|other| other.id != fault.id));
         let recorded = &mut self.stage.record().faults[fault.id];
         recorded.to = self.stage.now();
         recorded.ended = true;
-        recorded.note = note;
+        recorded.has_failed = outcome.is_err();
+        recorded.note = outcome.unwrap_or_else(|why| format!("failed: {why}"));
     }
 
     /// Waits for the planned end of `fault`.

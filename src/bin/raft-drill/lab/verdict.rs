@@ -1,6 +1,6 @@
 //! The verdict of a run, as a pure function of its record.
 
-use super::fault::{FAILED, Ms};
+use super::fault::Ms;
 use super::finding::{Finding, Rule};
 use super::judge::probes::{Downtime, Takeover};
 use super::judge::{self, Judgement, Recovery, Tally};
@@ -170,7 +170,7 @@ fn harm_by_counter(record: &Record, charges: &[Charge]) -> Option<String> {
 
 /// Describes why the schedule was not completed, or returns `None` if it was.
 fn shortfall(record: &Record) -> Option<String> {
-    if let Some(fault) = record.faults.iter().find(|fault| fault.note.starts_with(FAILED)) {
+    if let Some(fault) = record.faults.iter().find(|fault| fault.has_failed) {
         return Some(format!("the fault {} {}", fault.title(), fault.note));
     }
     if record.faults.is_empty() {
@@ -288,7 +288,10 @@ mod tests {
             ("a short schedule", |r| r.course.planned = 2, [Inconclusive; 2], "1 of 2 faults"),
             (
                 "a failed fault",
-                |r| r.faults[0].note = format!("{FAILED}x"),
+                |r| {
+                    r.faults[0].has_failed = true;
+                    r.faults[0].note = "failed: x".to_owned();
+                },
                 [Inconclusive; 2],
                 "failed: x",
             ),

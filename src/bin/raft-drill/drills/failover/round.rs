@@ -46,7 +46,7 @@ impl Injection {
         probe: &Probe,
         number: u32,
         before_heal: impl AsyncFn(usize),
-    ) -> Result<(Round, Trace), String> {
+    ) -> Result<(Round, Trace), StepError> {
         let mut faulty = None;
         let outcome =
             interruptible(self.run_phases(cluster, probe, number, before_heal, &mut faulty)).await;
@@ -129,14 +129,23 @@ impl Injection {
     }
 }
 
-/// The error of an interrupted run.
-pub const INTERRUPTED: &str = "interrupted";
+/// Why a round or a step of a drill did not finish.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StepError {
+    /// The user pressed Ctrl-C.
+    #[error("interrupted")]
+    Interrupted,
+    #[error("{0}")]
+    Failed(String),
+}
 
 /// Stops the work when the process is interrupted.
-pub async fn interruptible<T>(work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+pub async fn interruptible<T>(
+    work: impl Future<Output = Result<T, String>>,
+) -> Result<T, StepError> {
     tokio::select! {
-        outcome = work => outcome,
-        _interrupted = tokio::signal::ctrl_c() => Err(INTERRUPTED.to_owned()),
+        outcome = work => outcome.map_err(StepError::Failed),
+        _interrupted = tokio::signal::ctrl_c() => Err(StepError::Interrupted),
     }
 }
 

@@ -16,7 +16,7 @@ pub mod step;
 #[cfg(test)]
 mod tests;
 
-use crate::drills::failover::round::{INTERRUPTED, interruptible};
+use crate::drills::failover::round::{StepError, interruptible};
 use crate::drills::probe::PaceArgs;
 use crate::shared::output;
 use crate::shared::runtime;
@@ -134,7 +134,7 @@ async fn run_all(
         seconds: (end - began).as_secs_f64(),
         steps,
         writes: acks.len() as u64,
-        unread: read_back.as_ref().err().cloned(),
+        unread: read_back.as_ref().err().map(ToString::to_string),
         read_back: read_back.unwrap_or_default(),
         stale: runner.probe.stale(),
         health: runner.health.timeline().changes().iter().map(transition).collect(),
@@ -158,11 +158,15 @@ async fn run_steps(args: &GameDayArgs, runner: &mut Runner, began: Instant) -> V
             Some(why) => {
                 StepReport { step: *step, outcome: Outcome::Skipped(why.clone()), figures: None }
             }
-            None => run_step(args, runner, *step, began).await,
+            None => match run_step(args, runner, *step, began).await {
+                Ok(report) => report,
+                Err(error) => {
+                    skip_reason = after_failure(runner, *step, &error).await;
+                    let outcome = Outcome::Failed(error.to_string());
+                    StepReport { step: *step, outcome, figures: None }
+                }
+            },
         };
-        if report.figures.is_none() && matches!(report.outcome, Outcome::Failed(_)) {
-            skip_reason = after_failure(runner, *step, &report).await;
-        }
         output::progress(&format!("      {}", describe(&report)));
         reports.push(report);
     }
@@ -174,26 +178,22 @@ async fn run_step(
     runner: &mut Runner,
     step: Step,
     began: Instant,
-) -> StepReport {
+) -> Result<StepReport, StepError> {
     let hold = Duration::from_millis(args.hold_ms);
     let settle = Duration::from_millis(args.settle_ms);
-    let outcome = match runner.obstacle(step).await {
-        Ok(None) => match runner.run(step, hold, settle).await {
-            Ok(done) => return report::judge(step, &done, began, args.max_gap_ms),
-            Err(why) => Outcome::Failed(why),
-        },
-        Ok(Some(why)) => Outcome::Skipped(why),
-        Err(why) => Outcome::Failed(why),
-    };
-    StepReport { step, outcome, figures: None }
+    if let Some(why) = runner.obstacle(step).await.map_err(StepError::Failed)? {
+        return Ok(StepReport { step, outcome: Outcome::Skipped(why), figures: None });
+    }
+    let done = runner.run(step, hold, settle).await?;
+    Ok(report::judge(step, &done, began, args.max_gap_ms))
 }
 
 /// Tries to recover the cluster after a failed step. Returns the reason to skip the remaining
 /// steps, or `None` to continue.
-async fn after_failure(runner: &mut Runner, step: Step, report: &StepReport) -> Option<String> {
+async fn after_failure(runner: &mut Runner, step: Step, error: &StepError) -> Option<String> {
     let recovered = runner.recover().await;
-    if report.outcome == Outcome::Failed(INTERRUPTED.to_owned()) {
-        return Some(INTERRUPTED.to_owned());
+    if *error == StepError::Interrupted {
+        return Some(error.to_string());
     }
     recovered.err().map(|why| format!("the cluster did not recover from {}: {why}", step.name()))
 }

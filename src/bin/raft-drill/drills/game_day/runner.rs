@@ -5,7 +5,7 @@ use super::health::{Health, HealthWatch};
 use super::step::{Action, Change, Step};
 use crate::drills::failover::docker::{Docker, docker, inspect};
 use crate::drills::failover::round::{
-    self, ELECTION_WAIT_MAX, INTERRUPTED, Injection, RETURN_TIMEOUT, Trace, run_blocking,
+    self, ELECTION_WAIT_MAX, Injection, RETURN_TIMEOUT, StepError, Trace, run_blocking,
 };
 use crate::drills::probe::{Impact, PaceArgs, Probe};
 use crate::shared::cluster::control::{Cluster, Fault};
@@ -125,7 +125,7 @@ impl Runner {
         step: Step,
         hold: Duration,
         settle: Duration,
-    ) -> Result<Done, String> {
+    ) -> Result<Done, StepError> {
         let change = match step.action() {
             Action::Inject(fault) => {
                 return self.inject(Injection { fault, hold, settle }).await;
@@ -143,7 +143,7 @@ impl Runner {
         Ok(Done { what, from: start.at, impact, health })
     }
 
-    async fn inject(&self, injection: Injection) -> Result<Done, String> {
+    async fn inject(&self, injection: Injection) -> Result<Done, StepError> {
         let fault = injection.fault;
         let checked = Cell::new(None);
         let before_heal = async |faulty| {
@@ -183,15 +183,15 @@ impl Runner {
 
     /// Runs `change` to its end even after Ctrl-C, because a partial change would leave a machine
     /// behind.
-    async fn uninterrupted(&mut self, change: Change) -> Result<String, String> {
+    async fn uninterrupted(&mut self, change: Change) -> Result<String, StepError> {
         let mut changing = pin!(self.change(change));
         tokio::select! {
-            what = &mut changing => return what,
+            what = &mut changing => return what.map_err(StepError::Failed),
             _interrupted = tokio::signal::ctrl_c() => {}
         }
         output::progress("interrupted: finishing the current change first");
-        changing.await?;
-        Err(INTERRUPTED.to_owned())
+        changing.await.map_err(StepError::Failed)?;
+        Err(StepError::Interrupted)
     }
 
     async fn change(&mut self, change: Change) -> Result<String, String> {

@@ -39,8 +39,6 @@ const COMMAND_WITHIN: Duration = Duration::from_mins(5);
 const WAIT_NOTED_AFTER: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-const INTERRUPTED: &str = "the run was interrupted";
-
 #[derive(Args)]
 pub struct RunArgs {
     /// usual, all, members, network, clients, protocol, instances, or FAULT with an optional
@@ -115,7 +113,7 @@ impl RunArgs {
             let record = self.record(setup, scenario, true);
             let charges = verdict::decide(&record, &setup.application.standard()).charges;
             let failures = charges.iter().filter_map(reduce::failure).collect();
-            (record.course.obstacle.as_deref() != Some(INTERRUPTED)).then_some(failures)
+            (!record.course.is_interrupted).then_some(failures)
         })
     }
 
@@ -130,7 +128,7 @@ impl RunArgs {
             let mut interrupted = pin!(interruption()?);
             let lab = tokio::select! {
                 lab = setup.start(stage.clone(), mode) => lab?,
-                () = &mut interrupted => return Err(INTERRUPTED.to_owned()),
+                () = &mut interrupted => return Ok(Ending::Interrupted),
             };
             if !has_command {
                 lab.print_exports();
@@ -148,6 +146,10 @@ impl RunArgs {
             Ending::Played | Ending::CutShort => {}
             Ending::Failure(why) => course.failure = Some(why),
             Ending::Obstacle(why) => course.obstacle = Some(why),
+            Ending::Interrupted => {
+                course.is_interrupted = true;
+                course.obstacle = Some("the run was interrupted".to_owned());
+            }
         }
         record
     }
@@ -186,7 +188,7 @@ impl RunArgs {
             never = changer::run(testbed), if self.change_watched => match never {},
             () = until(|| stage.record().blind_spot.is_some()) => Ending::CutShort,
             () = &mut interrupted => if has_schedule {
-                Ending::Obstacle(INTERRUPTED.to_owned())
+                Ending::Interrupted
             } else {
                 Ending::CutShort
             },
@@ -197,7 +199,7 @@ impl RunArgs {
         if let (Ending::Played, Some(script)) = (&ending, &self.verify) {
             ending = tokio::select! {
                 verified = verify(script, launcher) => verified,
-                () = interrupted => Ending::Obstacle(INTERRUPTED.to_owned()),
+                () = interrupted => Ending::Interrupted,
             };
         }
         let statuses = join_all(applications.into_iter().flatten().map(Application::end)).await;
@@ -279,6 +281,8 @@ enum Ending {
     /// One of the user's commands failed.
     Failure(String),
     Obstacle(String),
+    /// A signal stopped the lab before the run was complete.
+    Interrupted,
 }
 
 async fn until(mut holds: impl FnMut() -> bool) {
