@@ -87,7 +87,7 @@ impl RoundTrips {
                 warn!(
                     peer = peer.get(),
                     round_trip_ms = round_trip.as_millis() as u64,
-                    "the round trip to a peer comes near the election time-out; set \
+                    "the round trip to a peer comes near the election timeout; set \
                      RAFT_ELECTION_TIMEOUT_MIN_MS to {least_ms} or more and \
                      RAFT_ELECTION_TIMEOUT_MAX_MS to twice that, at all members"
                 );

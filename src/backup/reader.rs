@@ -95,7 +95,7 @@ pub enum Error {
     Io(#[from] io::Error),
     /// The file's length is not valid for a database, with or without a hash.
     #[error(
-        "it has {bytes} bytes and no SHA-256 behind it. It is truncated, or it is neither a file \
+        "it has {bytes} bytes and no SHA-256 at its end. It is truncated, or it is neither a file \
          from `etcdctl snapshot save` nor etcd's member/snap/db"
     )]
     NoHash {

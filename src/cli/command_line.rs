@@ -15,7 +15,7 @@ use crate::output::exit;
 use super::client::Connection;
 use super::completions::completions;
 use super::kubernetes::{hold, shrink, smoke_test};
-use super::local_member::{Uses, beside, stop};
+use super::local_member::{Uses, stop, with_local_config};
 use super::outcome::{answer, complain};
 use super::{archive, doctor, health, inspect};
 
@@ -126,7 +126,7 @@ pub fn run(arguments: &[OsString]) -> ExitCode {
         Command::Doctor { address, connection } => doctor::doctor(address, connection),
         Command::Inspect(arguments) => inspect::run(&arguments),
         Command::Archive(arguments) => {
-            beside(Uses::Archive, |config| archive::run(config, &arguments))
+            with_local_config(Uses::Archive, |config| archive::run(config, &arguments))
         }
         Command::Stop => stop(),
         Command::Hold(arguments) => hold::run(&arguments),

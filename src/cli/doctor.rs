@@ -16,7 +16,7 @@ use crate::start::file_system::RealFileSystem;
 use crate::start::refusal;
 
 use super::client::{Access, Connection, StepFailure, variable};
-use super::local_member::{Uses, beside, has_own_settings, own_dialer, runs_here};
+use super::local_member::{Uses, has_own_settings, own_dialer, runs_here, with_local_config};
 use super::outcome::{block_on, complain};
 
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -53,7 +53,7 @@ pub(super) fn with_diagnosis(
     let names_cluster = !has_own_settings()
         && (variable("ENDPOINTS").is_some() || (connection.has_tls_or_discovery() && !runs_here()));
     if connection.endpoints.is_empty() && !names_cluster {
-        return beside(Uses::ClientPort, |config| match ask_local(config) {
+        return with_local_config(Uses::ClientPort, |config| match ask_local(config) {
             Ok(diagnosis) => show(&diagnosis),
             Err(why) => complain(exit::UNHEALTHY, &why),
         });

@@ -13,7 +13,7 @@ use crate::output::exit;
 
 use super::client::{Access, Connection, variable};
 use super::doctor::with_diagnosis;
-use super::local_member::{Uses, beside, has_own_settings, own_dialer, runs_here};
+use super::local_member::{Uses, has_own_settings, own_dialer, runs_here, with_local_config};
 use super::outcome::{block_on, complain, say};
 
 /// Asks the node with this configuration whether `service` is healthy.
@@ -27,7 +27,7 @@ pub(super) fn run(service: &str, connection: &Connection) -> ExitCode {
     let is_remote = variable("ENDPOINTS").is_some() || connection.has_tls_or_discovery();
     let names_cluster = is_remote && !has_own_settings() && !runs_here();
     if connection.endpoints.is_empty() && !names_cluster {
-        return beside(Uses::ClientPort, |config| check_local(config, service));
+        return with_local_config(Uses::ClientPort, |config| check_local(config, service));
     }
     match connection.access(None) {
         Ok(access) => check_all(&access, service),

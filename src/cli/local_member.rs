@@ -50,7 +50,10 @@ impl Uses {
 
 /// Runs `command` with the local member's settings. If no member is found, uses the settings in
 /// this process's environment.
-pub(super) fn beside(uses: Uses, command: impl FnOnce(&NodeConfig) -> ExitCode) -> ExitCode {
+pub(super) fn with_local_config(
+    uses: Uses,
+    command: impl FnOnce(&NodeConfig) -> ExitCode,
+) -> ExitCode {
     let command_env: Variables = std::env::vars_os().collect();
     let found = LocalMember::find(&command_env).ok().and_then(|member| member.config(&command_env));
     match found.map_or_else(|| NodeConfig::for_command(&command_env, &uses.variables()), Ok) {

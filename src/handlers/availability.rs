@@ -37,7 +37,7 @@ impl Server {
     /// Whether this member is temporarily unable to serve: it is starting, joining, being rebuilt
     /// or removed, or is a stale replica. A halted member and a permanent learner do not count,
     /// because their state lasts until an operator acts.
-    pub(crate) fn is_in_passing_state(&self) -> bool {
+    pub(crate) fn is_in_transient_state(&self) -> bool {
         let status = self.handle.status();
         match self.admit() {
             _ if status.halted_before.is_some() => false,

@@ -29,7 +29,7 @@ async fn peer_urls(client: &Client, id: u64) -> Vec<String> {
 /// A second wrong address would cost the quorum, so it is refused until the first is corrected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn second_address_change_is_refused_while_first_is_unreachable() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let (first, second) = (cluster.others(lead.id)[0], cluster.others(lead.id)[1]);
     let client = cluster.client(lead.id).clone();
@@ -111,7 +111,7 @@ async fn an_operator_overrides_addresses_from_the_environment() {
 /// `NodeRegistration`. Neither claim may replace that member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn join_with_used_id_is_refused_and_changes_no_address() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let taken = cluster.others(lead.id)[0];
     let client = cluster.client(lead.id).clone();

@@ -54,7 +54,7 @@ impl Balancer {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs haproxy"]
 async fn writes_follow_the_leader_through_haproxy() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let first = cluster.settled().await;
     let balancer = Balancer::start(&mut cluster);
     let client = balancer.wait_until_forwards_to(first.id).await;

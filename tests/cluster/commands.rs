@@ -20,7 +20,7 @@ fn run(program: PathBuf, line: &str, variables: &[(&str, &str)]) -> (i32, String
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_fail_over_when_the_first_endpoint_is_frozen() {
     let folder = tempfile::tempdir().expect("a folder");
-    let options = Options::default().patient().env(INTERVAL, "200");
+    let options = Options::default().long_timeouts().env(INTERVAL, "200");
     let url = folder.path().display().to_string();
     let mut cluster = Cluster::start(options.env("RAFT_ARCHIVE_URL", url)).await;
     archived(&mut cluster, 1).await;

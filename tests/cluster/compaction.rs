@@ -8,7 +8,7 @@ use tonic::Code;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_older_than_its_retention_is_compacted_under_each_leader() {
-    let options = Options::default().patient().env("RAFT_AUTO_COMPACTION_RETENTION", "1s");
+    let options = Options::default().long_timeouts().env("RAFT_AUTO_COMPACTION_RETENTION", "1s");
     let mut cluster = Cluster::start(options).await;
     let lead = cluster.settled().await;
     old_value_is_compacted(cluster.client(lead.id), "first").await;

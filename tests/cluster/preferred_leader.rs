@@ -37,7 +37,7 @@ async fn preference_settled(cluster: &mut Cluster) -> Lead {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn preferred_member_leads_after_its_start_and_respects_move_leader() {
-    let (mut cluster, before) = start(Options::default().patient()).await;
+    let (mut cluster, before) = start(Options::default().long_timeouts()).await;
     assert_eq!(preference_settled(&mut cluster).await, Lead { id: 1, term: before.term + 1 });
     assert!(!cluster.client(2).serves(SERVICE).await, "only a preferred leader knows the service");
 
@@ -110,12 +110,12 @@ async fn highest_priority_voter_leads_and_priority_zero_transfers_leadership() {
     })
     .await;
     until_led_by(&cluster, 2, before.term + 2).await;
-    cluster.member(1).logged("has priority 0, and hands leadership over").await;
+    cluster.member(1).logged("has priority 0, and transfers leadership").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn equal_priorities_cause_no_leadership_transfer() {
-    let options = Options::default().patient().env("RAFT_LEADER_PRIORITY", "7");
+    let options = Options::default().long_timeouts().env("RAFT_LEADER_PRIORITY", "7");
     let mut cluster = Cluster::start(options).await;
     let first = cluster.settled().await;
     for id in cluster.ids() {

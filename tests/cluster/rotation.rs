@@ -21,7 +21,7 @@ use tonic::{Code, Request};
 const STALE: &str = "etcdserver: replica is further behind than RAFT_REPLICA_MAX_LAG";
 
 fn linked() -> Options {
-    Options::default().patient().linked()
+    Options::default().long_timeouts().linked()
 }
 
 /// Restarts member 3 so that it reaches only follower 2, and therefore never finishes starting.
@@ -86,7 +86,7 @@ async fn forwarded_stream_ends_when_its_voter_is_cut_off() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_removal_does_not_fail_writes_in_flight() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     cluster.lead_with(1, &[1, 2, 3]).await;
     for id in [3, 1] {
         let client = cluster.new_client(id);

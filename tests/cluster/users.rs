@@ -12,7 +12,7 @@ use raft_node::proto::etcdserverpb::auth_client::AuthClient;
 /// member catches up to a read index before it refuses a request, which applies the deletion.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_token_of_a_deleted_user_is_invalid_at_every_member() {
-    let (mut cluster, lead) = with_users(Options::default().patient()).await;
+    let (mut cluster, lead) = with_users(Options::default().long_timeouts()).await;
     let root = login(&mut cluster, 1, "root").await;
     let [follower, other] = cluster.others(lead)[..] else { panic!("three members") };
     for _ in 0..30 {
@@ -26,7 +26,7 @@ async fn the_token_of_a_deleted_user_is_invalid_at_every_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn token_is_valid_at_member_that_lags_behind_auth_enable() {
-    let (mut cluster, lead) = with_users(Options::default().patient()).await;
+    let (mut cluster, lead) = with_users(Options::default().long_timeouts()).await;
     let late = cluster.others(lead)[0];
     let addr = cluster.member(late).client_addr.clone();
     let mut root = login(&mut cluster, lead, "root").await;

@@ -52,7 +52,7 @@ impl Options {
     /// Long timeouts, so that a busy machine is not mistaken for a dead leader: for tests that
     /// assert that no election happened.
     #[must_use]
-    pub fn patient(self) -> Self {
+    pub fn long_timeouts(self) -> Self {
         Self { timing_ms: (100, 2000, 4000), ..self }
     }
 

@@ -93,7 +93,7 @@ async fn measure(case: Case) -> Figures {
     let sites: Vec<Site> = (0..4).map(|_| Site::loopback()).collect();
     let addresses: Vec<_> = (1..).zip(sites.iter().map(|site| site.peer_addr.clone())).collect();
     let net = Net::between(&addresses).await;
-    let mut options = Options { sites, ..Options::default() }.patient();
+    let mut options = Options { sites, ..Options::default() }.long_timeouts();
     options.timing_ms.0 = Options::default().timing_ms.0;
     let to_voters = [1, 2, 3].map(|id| format!("{id}={}", net.addr(4, id))).join(",");
     let mut more = vec![("RAFT_ROLE", "replica")];

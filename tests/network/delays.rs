@@ -17,7 +17,7 @@ const OCEAN: Duration = Duration::from_millis(100);
 /// How long `of_one_member` keeps one member's links slow.
 const FAR_FOR: Duration = Duration::from_secs(3);
 
-/// A round trip of 80 ms: a follower's read takes longer than the shortest election time-out.
+/// A round trip of 80 ms: a follower's read takes longer than the shortest election timeout.
 pub async fn of_a_continent() {
     serves_with(CONTINENT).await;
 }
@@ -85,7 +85,7 @@ async fn answers(cluster: &Cluster, asks: Asks, delay: Duration) -> Result<(), S
 async fn assert_latency_is_reported(cluster: &mut Cluster, id: u64) {
     within(Duration::from_secs(10), "the log to say how slow the links are", async || {
         let log = cluster.member(id).log();
-        let says = ["comes near the election time-out", "RAFT_ELECTION_TIMEOUT_MIN_MS"];
+        let says = ["comes near the election timeout", "RAFT_ELECTION_TIMEOUT_MIN_MS"];
         if says.iter().all(|words| log.contains(words)) { Ok(()) } else { Err(String::new()) }
     })
     .await;

@@ -12,7 +12,7 @@ use crate::wire::{Cut, Way};
 /// dropped, it must step down.
 pub async fn delay_and_cut() {
     let namespaces = Namespaces::new(3);
-    let options = namespaces.options(harness::Options::default().patient());
+    let options = namespaces.options(harness::Options::default().long_timeouts());
     let mut cluster = harness::Cluster::start(options).await;
     let lead = cluster.settled().await;
     let client = cluster.client(lead.id);

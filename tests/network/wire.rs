@@ -111,7 +111,7 @@ impl Wire {
     /// Starts forwarding the packets that arrive at UDP port `port`, initially without faults.
     pub fn lay(port: u16, members: &[Port]) -> Self {
         let socket = UdpSocket::bind(("0.0.0.0", port)).expect("the port of the tunnels");
-        socket.set_read_timeout(Some(POLL_INTERVAL)).expect("a time-out");
+        socket.set_read_timeout(Some(POLL_INTERVAL)).expect("a timeout");
         // Best effort: only root may exceed the system's limit.
         rustix::net::sockopt::set_socket_recv_buffer_size_force(&socket, BUFFER_BYTES).ok();
         rustix::net::sockopt::set_socket_send_buffer_size_force(&socket, BUFFER_BYTES).ok();

@@ -11,7 +11,7 @@ const DELAY_MAX_MS: u64 = 1000;
 
 pub async fn timeline_shows_a_leader_crash_within_a_second() {
     let browser = Browser::start().await;
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     despite_stalls(async || {
         let first = cluster.settled().await;
         let viewed = cluster.others(first.id)[0];

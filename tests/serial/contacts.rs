@@ -96,7 +96,7 @@ pub async fn followers_stay_in_contact_while_idle() {
 }
 
 pub async fn leader_reports_match_index_of_dead_follower() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let [dead, alive] = cluster.others(lead.id)[..] else { panic!("three members") };
     let [leader, follower] = [lead.id, alive].map(|id| cluster.member(id).client_addr.clone());

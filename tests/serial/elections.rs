@@ -8,7 +8,7 @@ use harness::{Cluster, Options, despite_stalls};
 /// first. They must not count the time of their own suspension as missed heartbeats.
 pub async fn a_host_that_stalls_causes_no_election() {
     const STALL: Duration = Duration::from_secs(5);
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     despite_stalls(async || {
         let lead = cluster.settled().await;
         let followers = cluster.others(lead.id);

@@ -17,7 +17,7 @@ pub async fn a_cluster_grows_to_five_and_shrinks_to_three_under_load() {
 }
 
 async fn grow_and_shrink() -> Result<(), String> {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let traffic = Load::start(cluster.clients());
     traffic.acknowledged(100).await;
     cluster.join(4, &[1, 2, 3], &[]);
@@ -44,7 +44,7 @@ pub async fn removed_leader_transfers_leadership_and_exits() {
 }
 
 async fn remove_the_leader() -> Result<(), String> {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     cluster.join(4, &[1], &[]);
     cluster.voters(&[1, 2, 3, 4], 1).await;
     let old = cluster.settled().await;

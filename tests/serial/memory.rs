@@ -49,7 +49,7 @@ async fn overwrite(client: &Client) -> i64 {
 }
 
 pub async fn memory_and_gauges_shrink_after_compaction() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     despite_stalls(async || gives_back(&mut cluster).await).await;
 }
 

@@ -71,7 +71,7 @@ impl Server {
 
     fn options(&self) -> Options {
         Options::default()
-            .patient()
+            .long_timeouts()
             .env("RAFT_ARCHIVE_URL", URL)
             .env(INTERVAL, UPLOAD_INTERVAL.as_millis().to_string())
             .env("AWS_ENDPOINT_URL", &self.endpoint)

@@ -15,7 +15,7 @@ const SHORT_STOP_MAX: Duration = Duration::from_secs(4);
 
 pub async fn start_and_planned_stop_log_few_lines() {
     despite_stalls(async || {
-        let mut cluster = Cluster::start(Options::default().patient()).await;
+        let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
         let old = cluster.settled().await.id;
         for id in cluster.ids() {
             let console = format!("console=\"http://{}/\"", cluster.member(id).client_addr);
@@ -26,7 +26,7 @@ pub async fn start_and_planned_stop_log_few_lines() {
         let line = format!("node{} is the leader (term {})", new.id, new.term);
         for id in cluster.others(old) {
             let leader_line = logged(&mut cluster, id, &[&line]).await;
-            let cause = format!(": node{old} handed over; writes resumed after ");
+            let cause = format!(": node{old} transferred leadership; writes resumed after ");
             // Allow six INFO lines for the start, and three for the failover.
             if lines(&mut cluster, id, &["INFO"]).len() > 9
                 || leader_line.contains(&cause) != (id == new.id)
@@ -45,7 +45,7 @@ pub async fn stopped_leader_transfers_leadership_without_election_timeout() {
 
 async fn stop_three_leaders() -> Result<(), String> {
     // With these long timeouts, only a leadership transfer can elect a leader in time.
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let traffic = Load::start(cluster.clients());
     let mut wrong: Vec<String> = Vec::new();
     let mut check = |holds: bool, otherwise: String| wrong.extend((!holds).then_some(otherwise));
@@ -73,7 +73,7 @@ async fn stop_three_leaders() -> Result<(), String> {
 pub async fn member_without_quorum_stops_within_grace_period() {
     despite_stalls(async || {
         // With these long timeouts, the member still leads when the signal arrives.
-        let options = Options::default().patient().env("RAFT_SHUTDOWN_GRACE_MS", "1000");
+        let options = Options::default().long_timeouts().env("RAFT_SHUTDOWN_GRACE_MS", "1000");
         let mut cluster = Cluster::start(options).await;
         let lead = cluster.settled().await.id;
         for id in cluster.others(lead) {
@@ -99,7 +99,8 @@ pub async fn member_without_quorum_stops_within_grace_period() {
 }
 
 pub async fn peers_log_stop_as_info_and_crash_as_warning() {
-    let options = Options::default().patient().env("RAFT_LOG", "info,raft_node::transport=debug");
+    let options =
+        Options::default().long_timeouts().env("RAFT_LOG", "info,raft_node::transport=debug");
     let mut cluster = Cluster::start(options).await;
     let lead = cluster.settled().await.id;
     let [second, third] = cluster.others(lead)[..] else { panic!("three members") };

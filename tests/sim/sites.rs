@@ -96,7 +96,7 @@ impl Simulator {
         let process = self.process(at);
         let (seen, priority_state) = (process.engine.seen(), &mut process.priority_state);
         let leads = seen.role == Role::Leader;
-        if priority.hands_over() {
+        if priority.yields_leadership() {
             return self.transfer_leadership(at, leads);
         }
         let is_due = priority_state.preference.observe(Observation {
@@ -175,7 +175,7 @@ impl Simulator {
             let is_settled = leader.as_ref().is_some_and(|(leader_priority, others)| {
                 let ranks = || others.iter().filter(|voter| voter.is_ready).map(|voter| voter.rank);
                 let is_chosen =
-                    ranks().any(|rank| rank.has_yielded) && !leader_priority.hands_over();
+                    ranks().any(|rank| rank.has_yielded) && !leader_priority.yields_leadership();
                 is_chosen
                     || ranks().all(|rank| rank.priority <= *leader_priority || rank.is_backing_off)
             });

@@ -32,7 +32,7 @@ async fn status_has_the_fields_that_etcdctl_shows() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn move_leader_transfers_leadership() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let target = cluster.others(lead.id)[0];
     let request = |target_id| pb::MoveLeaderRequest { target_id };
@@ -50,7 +50,7 @@ async fn move_leader_transfers_leadership() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_registration_reports_cluster_state() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     for id in cluster.ids() {
         let client = cluster.client(id).clone();
         assert!(client.in_touch().await.expect("an answer"), "{id} is in touch with its leader");

@@ -5,7 +5,7 @@ use harness::{Cluster, Options};
 /// The member missed its removal, and learns of it from the others when it returns.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_removed_while_down_exits_on_return() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let away = cluster.others(lead.id)[0];
     cluster.kill(away);

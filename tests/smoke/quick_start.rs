@@ -27,7 +27,7 @@ async fn node1_leads(cluster: &mut Cluster) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stop_of_node1_forces_an_election_and_keeps_the_key() {
-    let mut cluster = Cluster::prepare(Options::default().patient()).await;
+    let mut cluster = Cluster::prepare(Options::default().long_timeouts()).await;
     cluster.member(1).set("RAFT_PREFERRED_LEADER", "true");
     for id in cluster.ids() {
         cluster.member(id).start();

@@ -12,7 +12,7 @@ use harness::{Client, Cluster, Options, eventually, within};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn login_and_revocation_apply_on_all_members_and_after_restarts() {
-    let (mut cluster, lead) = with_users(Options::default().patient()).await;
+    let (mut cluster, lead) = with_users(Options::default().long_timeouts()).await;
     let root = login(&mut cluster, 1, "root").await;
     let ann = login(&mut cluster, 1, "ann").await;
     for id in [1, 2, 3] {

@@ -38,7 +38,7 @@ pub(super) struct Diversion<'a> {
 
 impl Diversion<'_> {
     pub(super) async fn destination(self) -> Destination {
-        if self.needs == Needs::ThisMember || !self.server.is_in_passing_state() {
+        if self.needs == Needs::ThisMember || !self.server.is_in_transient_state() {
             return self.admit().await.map_or_else(Destination::Nowhere, |()| Destination::Here);
         }
         tokio::select! {

@@ -109,7 +109,7 @@ impl Forwarder {
         loop {
             drop(self.0.subscribe().wait_for(|state| !matches!(state, State::Idle)).await);
             let recovered = async {
-                while server.is_in_passing_state() {
+                while server.is_in_transient_state() {
                     sleep(POLL_INTERVAL).await;
                 }
             };

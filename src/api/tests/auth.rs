@@ -469,7 +469,7 @@ async fn lease_keys_require_read_permission() {
 }
 
 #[test]
-fn debug_output_hides_passwords() {
+fn debug_output_hides_credentials() {
     let caller = crate::handlers::Credentials::Token(Arc::from("secret"));
     assert!(!format!("{caller:?}").contains("secret"));
 }

@@ -15,7 +15,7 @@ use crate::backup::{self, Content, OnDisk};
 use crate::output::exit;
 use crate::storage::{self, RealDisk, inspect};
 
-use super::local_member::{Uses, beside};
+use super::local_member::{Uses, with_local_config};
 use super::outcome::{answer, complain};
 
 use view::{BackupView, DamageView, DirectoryView, SegmentView, SnapshotView};
@@ -74,7 +74,7 @@ pub(super) fn run(Arguments { path, json }: &Arguments) -> ExitCode {
             complain(exit::CONFIGURATION, "cannot inspect a pipe: name a file")
         }
         Some(path) => show(path, *json),
-        None => beside(Uses::DataDirectory, |config| show(&config.data_dir, *json)),
+        None => with_local_config(Uses::DataDirectory, |config| show(&config.data_dir, *json)),
     }
 }
 

@@ -14,7 +14,7 @@ use http::Method;
 use serde::Deserialize;
 use tokio::time::timeout;
 
-use crate::cli::local_member::{Uses, beside, log_of_member, own_dialer};
+use crate::cli::local_member::{Uses, log_of_member, own_dialer, with_local_config};
 use crate::cli::outcome::{block_on, complain};
 use crate::config::{LogFormat, NodeConfig, PodAddress, reachable};
 use crate::net::address::HostPort;
@@ -123,7 +123,7 @@ fn decide(HookFacts { is_ready, has_dns, size, others }: &HookFacts) -> Decision
 }
 
 pub(crate) fn run(Arguments { service, seconds }: &Arguments) -> ExitCode {
-    beside(Uses::ClientPort, |config| {
+    with_local_config(Uses::ClientPort, |config| {
         let probes = config
             .metrics_listen
             .iter()

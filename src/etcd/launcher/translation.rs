@@ -233,7 +233,7 @@ impl Translation {
         match self.parse("bcrypt-cost", integer) {
             Some(cost @ 4..=31) => self.set("RAFT_BCRYPT_COST", cost.to_string()),
             Some(_) => {
-                self.warn("bcrypt-cost", " is outside 4 to 31: as in etcd, the default is used")
+                self.warn("bcrypt-cost", " is outside 4 to 31: as in etcd, the default is used");
             }
             None => {}
         }

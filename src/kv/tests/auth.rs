@@ -105,7 +105,7 @@ fn request_is_checked_against_the_union_of_roles() {
 
 /// Guards against CVE-2026-44283.
 #[test]
-fn revealing_a_key_needs_read_permission() {
+fn response_that_reveals_a_key_needs_read_permission() {
     let mut node = Node::with_users(&[("ann", PermissionKind::Write, "a", "b")]);
     assert_eq!(node.refusal("ann", put("a", "")), None);
     assert_eq!(node.refusal("ann", PutRequest { prev_kv: true, ..put("a", "") }), DENIED);

@@ -34,7 +34,7 @@ impl Priority {
     }
 
     /// Whether a leader with this priority transfers leadership at once.
-    pub fn hands_over(self) -> bool {
+    pub fn yields_leadership(self) -> bool {
         self.0 == 0
     }
 }
@@ -84,7 +84,8 @@ pub fn may_ask(own: NodeId, priority: Priority, leader: NodeId, others: &[Voter]
 /// The voter to which a leader with priority 0 transfers leadership. `None` if all ready voters
 /// have priority 0 too.
 pub fn successor(others: &[Voter]) -> Option<NodeId> {
-    let fit = others.iter().filter(|other| other.is_ready && !other.rank.priority.hands_over());
+    let fit =
+        others.iter().filter(|other| other.is_ready && !other.rank.priority.yields_leadership());
     let order =
         |voter: &&Voter| (!voter.rank.is_backing_off, voter.rank.priority, Reverse(voter.id));
     fit.max_by_key(order).map(|voter| voter.id)

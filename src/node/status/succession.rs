@@ -115,7 +115,7 @@ impl Succession {
             _ if is_same => ": contact is restored".to_owned(),
             (Some((old, _)), _) if old == leader => ": elected again".to_owned(),
             (Some((_, old)), Some(Ending::Transfer(ordered))) if ordered == term => {
-                format!(": {old} handed over")
+                format!(": {old} transferred leadership")
             }
             (Some((_, old)), Some(Ending::Disconnected)) => {
                 format!(": the connection to {old} broke")
@@ -165,7 +165,7 @@ mod tests {
             seen.notice(&transfer(3));
             seen.connection(id(1), false);
         });
-        assert_eq!(stop, ": a handed over");
+        assert_eq!(stop, ": a transferred leadership");
         let crash = cause(&|seen| {
             seen.connection(id(1), false);
             seen.notice(&timeout);

@@ -127,7 +127,7 @@ pub enum ChangeError {
     #[error("the member is in touch with the leader, so its data directory cannot count as lost")]
     InTouch,
     /// The cluster already has [`MEMBERS_MAX`] members, or [`REPLICAS_MAX`] replicas.
-    #[error("a cluster has at most {MEMBERS_MAX} members")]
+    #[error("a cluster has at most {MEMBERS_MAX} members, of which {REPLICAS_MAX} may be replicas")]
     TooMany,
     /// The change would have no effect.
     #[error("nothing would change")]

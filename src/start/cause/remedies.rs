@@ -294,7 +294,7 @@ fn after_fence(config: &NodeConfig, fence: &Fence) -> Remedy {
     let keep = |party| [Stop(party), DeleteFence];
     match fence.reason {
         FenceReason::Emptied => Remedy::of(
-            When::ReporterIsStranger,
+            When::ReporterIsUnrelated,
             [Correct(Correction::InitialMembers), MoveDataAway],
         ),
         FenceReason::RolledBack => Remedy::default(),

@@ -121,7 +121,7 @@ impl Cause {
                  new cluster would serve an empty store in its place"
             ),
             Self::EtcdRuns => "waits while etcd is running on this directory: all members must be \
-                               swapped together"
+                               migrated together"
                 .into(),
             Self::EtcdRanAgain => "etcd has run again since the import, or a backup was restored \
                 into its directory, so each side may have writes that the other lacks"
@@ -142,7 +142,7 @@ impl Cause {
                     format!("{:x} ({}, {})", member.id, member.name, member.address())
                 };
                 format!(
-                    "has changed nothing yet, because all members of etcd must be swapped \
+                    "has changed nothing yet, because all members of etcd must be migrated \
                      together. These still run etcd, are down, or lack their data: {}{}",
                     missing.iter().map(named).collect::<Vec<_>>().join(", "),
                     details(failures)

@@ -7,6 +7,7 @@ use std::ops::ControlFlow::{Break, Continue};
 use std::time::Duration;
 
 use crate::config::{Peer, Pod, PodAddress};
+use crate::net::address::HostPort;
 use crate::node::survey::Formation;
 use crate::raft::{NodeId, is_quorum};
 use crate::start::cause::Cause;
@@ -29,9 +30,8 @@ impl Rules<'_> {
         let record = self.held.owner.as_ref();
         let uid = (self.facts.waited < DELETION_WAIT).then_some(pod.uid);
         let Some(volume) = Volume::of(own, record.and_then(ChosenMember::owner), uid) else {
-            let (path, what) =
-                (config.data_dir.clone(), "no file names the member that owns the data");
-            let unnamed = Damage { path, offset_bytes: 0, what: what.to_owned() };
+            let what = "no file names the member that owns the data".to_owned();
+            let unnamed = Damage { path: config.data_dir.clone(), offset_bytes: 0, what };
             return Break(Step::Refuse(Cause::Damaged(own.damage.clone().unwrap_or(unnamed))));
         };
         let (ordinal, initial_replicas) = (pod.address.ordinal, pod.initial_replicas);
@@ -72,10 +72,7 @@ impl Rules<'_> {
         } else if !is_awaited && formation != Formation::Never {
             self.warnings.push(Cause::UnknownToEmptyMembers.explain(config));
         }
-        let answering = answers.iter().filter(|(_, answer)| **answer != pod::Answer::Silence);
-        let further = answering.filter_map(|(other, _)| pod.address.sibling(*other));
-        let further = further.filter(|addr| !config.join.contains(addr));
-        let join = config.join.iter().cloned().chain(further).collect();
+        let join = self.join_addresses(pod, &answers);
         Break(match decide(&answers) {
             // The pod continues as the member that its volume records.
             Decision::Resume(owner) => {
@@ -104,6 +101,15 @@ impl Rules<'_> {
             Decision::Wait(wait) => Step::Wait(Cause::Pod { wait, failures }),
             Decision::Refuse => Step::Refuse(Cause::UnknownToEmptyMembers),
         })
+    }
+
+    /// The addresses in `RAFT_JOIN`, followed by those of any further pods that have answered.
+    fn join_addresses(&self, pod: &Pod, answers: &BTreeMap<u64, pod::Answer>) -> Vec<HostPort> {
+        let configured = &self.config.join;
+        let answering = answers.iter().filter(|(_, answer)| **answer != pod::Answer::Silence);
+        let further = answering.filter_map(|(other, _)| pod.address.sibling(*other));
+        let further = further.filter(|addr| !configured.contains(addr));
+        configured.iter().cloned().chain(further).collect()
     }
 
     /// Asks the pods with these `ordinals`. Returns their answers, and why any of them gave none.

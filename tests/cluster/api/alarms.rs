@@ -28,7 +28,7 @@ async fn listed(client: &Client) -> Vec<(u64, AlarmType)> {
 /// All members refuse data beyond the quota, but accept requests that free space.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nospace_alarm_is_raised_at_quota_and_clears_itself() {
-    let options = Options::default().patient().env("RAFT_QUOTA_BYTES", "4MiB");
+    let options = Options::default().long_timeouts().env("RAFT_QUOTA_BYTES", "4MiB");
     let mut cluster = Cluster::start(options).await;
     cluster.settled().await;
     let client = cluster.client(1);
@@ -123,7 +123,7 @@ async fn corrupt_alarm_allows_reads_and_refuses_writes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lagging_follower_accepts_writes_after_disarm() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let lagging = cluster.others(lead.id)[0];
     let [leader, follower] = [lead.id, lagging].map(|id| cluster.client(id).clone());
@@ -146,7 +146,7 @@ async fn lagging_follower_accepts_writes_after_disarm() {
 /// `node::space` cover the detailed rules.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn smallest_quota_limits_writes_and_its_alarm_clears_while_the_member_is_down() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     cluster.kill(3);
     cluster.member(3).set("RAFT_QUOTA_BYTES", "4MiB");
     cluster.restart(3);

@@ -21,7 +21,7 @@ async fn grant(client: &Client, id: i64, ttl: i64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leases_are_listed_by_expiry() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     for (id, ttl) in [(1, 3000), (5, 2000), (3, 2000), (4, 2000), (2, 1000)] {
         grant(cluster.client(lead.id), id, ttl).await;
@@ -39,7 +39,7 @@ async fn leases_are_listed_by_expiry() {
 async fn fifty_thousand_leases_of_one_client_survive_a_failover() {
     const TTL_S: i64 = 600;
     let ids = i64::MAX - 50_000..i64::MAX;
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let leader = cluster.client(lead.id);
     stream::iter(ids.clone()).for_each_concurrent(256, |id| grant(leader, id, TTL_S)).await;

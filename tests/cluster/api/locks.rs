@@ -45,7 +45,7 @@ async fn wait_until_queued(client: &Client, key: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lock_is_granted_in_arrival_order() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     cluster.settled().await;
     let [client1, client2, client3] = [1, 2, 3].map(|id| cluster.client(id).clone());
     for id in 1..=3 {
@@ -137,7 +137,7 @@ type CampaignResult = raft_node::proto::v3electionpb::CampaignResponse;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn observer_sees_every_leader_and_proclamation_across_failover() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let others = cluster.others(lead.id);
     let [client, other] = [others[0], others[1]].map(|id| cluster.client(id).clone());

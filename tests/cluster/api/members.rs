@@ -81,7 +81,7 @@ async fn members_are_listed_with_their_addresses() {
 /// Registration is idempotent across members, but an existing id with a new address is refused.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_registration_adds_nodes_but_changes_no_address() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     for (id, addr) in [(1, "node7:5001"), (2, "node7:5001")] {
         let client = cluster.client(id).clone();
         let info = NodeInfo { id: "7".to_owned(), addr: addr.to_owned() };
@@ -121,7 +121,7 @@ fn url(address: &str) -> Vec<String> {
 /// The errors must have etcd's texts, because etcd's clients match on them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_are_added_and_removed_as_in_etcd() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let client = cluster.client(cluster.others(lead.id)[0]).clone();
     let add = async |address: &str, is_learner| {
@@ -191,7 +191,7 @@ async fn members_are_added_and_removed_as_in_etcd() {
 /// leadership first, because a new leader has had no contact with the dead member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_that_would_cost_the_quorum_is_refused() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let others = cluster.others(lead.id);
     cluster.kill(others[1]);
@@ -224,7 +224,7 @@ async fn the_last_voter_cannot_be_removed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_registration_refuses_votes_while_there_is_a_leader() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     for id in cluster.ids() {
         let client = cluster.client(id).clone();

@@ -81,7 +81,7 @@ async fn metrics_format_matches_content_type() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metrics_count_traffic_health_checks_and_live_keys() {
     const VALUE_BYTES: usize = 100_000;
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let follower = cluster.others(lead.id)[0];
     let (client, addr) = (cluster.client(follower).clone(), &cluster.member(follower).client_addr);

@@ -23,7 +23,7 @@ fn greedy() -> pb::TxnRequest {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_txn_response_uses_no_memory_on_other_members() {
     const KEYS: usize = 10_000;
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let client = cluster.client(1).with_deadline(Duration::from_mins(1));
     fill(&client, KEYS).await;
     let ids = cluster.ids();

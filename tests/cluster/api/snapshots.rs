@@ -111,7 +111,7 @@ async fn unusable_snapshot_fails_start_with_reason() {
     damaged[5000] ^= 1;
     for (content, reason) in [
         (None, "it cannot be read"),
-        (Some(&b"short"[..]), "no SHA-256 behind it"),
+        (Some(&b"short"[..]), "no SHA-256 at its end"),
         (Some(&damaged), "it is damaged"),
     ] {
         if let Some(content) = content {

@@ -11,7 +11,7 @@ use tonic_health::pb::health_client::HealthClient;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_connections_neither_block_clients_nor_crash_member() {
     take_descriptors();
-    let mut cluster = Cluster::prepare(Options::default().patient()).await;
+    let mut cluster = Cluster::prepare(Options::default().long_timeouts()).await;
     for id in cluster.ids() {
         cluster.member(id).start_with_descriptors(256);
     }

@@ -4,7 +4,7 @@ use harness::{Cluster, Load, Options};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_members_elect_one_stable_leader() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     for id in cluster.ids() {
         let leads = cluster.client(id).serves("leader").await;
@@ -19,7 +19,7 @@ async fn three_members_elect_one_stable_leader() {
 /// Pre-vote keeps the returning member, whose log is behind, from deposing the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restarted_member_causes_no_election() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let follower = cluster.others(lead.id)[0];
     let traffic = Load::start(cluster.clients());

@@ -101,7 +101,7 @@ fn instance_files(folder: &Path) -> Vec<(PathBuf, String)> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn non_member_changes_no_state() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     for id in cluster.ids() {
         cluster.client(id).surely_put("before", "it").await;
@@ -130,7 +130,7 @@ async fn non_member_changes_no_state() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn non_member_cannot_transfer_leadership() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let header = cluster.client(1).status().await.expect("it serves").header.expect("a header");
     for to in cluster.ids() {
@@ -146,7 +146,7 @@ async fn non_member_cannot_transfer_leadership() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn impostor_with_member_id_changes_no_state() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let header = cluster.client(1).status().await.expect("it serves").header.expect("a header");
     let [to, from] = cluster.others(lead.id)[..] else { panic!("three members") };
@@ -170,7 +170,7 @@ async fn impostor_with_member_id_changes_no_state() {
 /// has lost its disk. If the claim were accepted once, the real member would be locked out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn impostor_cannot_replace_member_that_is_down() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let down = cluster.others(lead.id)[0];
     cluster.kill(down);

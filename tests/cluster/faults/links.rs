@@ -64,7 +64,7 @@ async fn a_cut_off_leader_is_replaced_and_rejoins() {
 /// An isolated follower does not raise its term, so the leader stays when it returns.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cut_off_follower_rejoins_without_an_election() {
-    let mut cluster = Cluster::start(Options::default().patient().linked()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts().linked()).await;
     let traffic = Load::start(cluster.clients());
     let lead = cluster.settled().await;
     let follower = cluster.others(lead.id)[0];
@@ -124,7 +124,7 @@ async fn cluster_serves_through_a_bridge_member() {
 /// With intercontinental latency, no member may treat a slow peer as dead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_links_delay_writes_without_elections() {
-    let mut cluster = Cluster::start(Options::default().patient().linked()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts().linked()).await;
     let lead = cluster.settled().await;
     cluster.net().slow(Duration::from_millis(40));
     let traffic = Load::start(cluster.clients());

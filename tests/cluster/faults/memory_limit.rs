@@ -66,7 +66,7 @@ fn assert_within_limit(cluster: &mut Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_are_refused_before_memory_runs_out() {
-    let options = Options::default().patient().env("RAFT_MEMORY_LIMIT_BYTES", "128Mi");
+    let options = Options::default().long_timeouts().env("RAFT_MEMORY_LIMIT_BYTES", "128Mi");
     let mut cluster = Cluster::start(options).await;
     cluster.member(1).logged("memory_limit_bytes=134217728 quota_bytes=33554432").await;
     let clients = cluster.clients().iter().cycle().take(WRITERS);
@@ -90,7 +90,7 @@ async fn writes_are_refused_before_memory_runs_out() {
 /// itself: the leader has freed these versions, so the quota does not stop further writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_backup_is_aborted_only_when_its_old_versions_fill_the_memory() {
-    let options = Options::default().patient().env("RAFT_MEMORY_LIMIT_BYTES", "128Mi");
+    let options = Options::default().long_timeouts().env("RAFT_MEMORY_LIMIT_BYTES", "128Mi");
     let mut cluster = Cluster::start(options).await;
     let leader = cluster.settled().await.id;
     let follower = cluster.others(leader)[0];

@@ -29,7 +29,7 @@ async fn empty_majority_serves_nothing_and_the_survivor_can_continue_alone() {
 
     survivor.stop(Signal::KILL).await;
     survivor.start_migrated();
-    survivor.logged("must be swapped together").await;
+    survivor.logged("must be migrated together").await;
     emptied.iter_mut().for_each(Host::start_migrated);
     for host in emptied {
         host.logged("has to get its data from the cluster").await;

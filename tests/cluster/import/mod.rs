@@ -250,12 +250,12 @@ async fn migration_waits_for_all_members_and_imports_the_newest_data() {
     let [first, second, third] = &mut deployment.hosts[..] else { unreachable!("three") };
     first.stop(Signal::TERM).await;
     first.start_migrated();
-    first.logged("all members of etcd must be swapped together").await;
+    first.logged("all members of etcd must be migrated together").await;
     assert!(!first.is_healthy().await);
     second.client().surely_put("late", "1").await;
     second.stop(Signal::KILL).await;
     second.start_migrated();
-    second.logged("all members of etcd must be swapped together").await;
+    second.logged("all members of etcd must be migrated together").await;
     assert!(!first.marker().exists() && !second.marker().exists(), "a majority is not enough");
     third.stop(Signal::KILL).await;
     third.start_migrated();

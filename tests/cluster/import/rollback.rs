@@ -231,7 +231,7 @@ async fn rollback_uses_the_recorded_wal_dir_or_requires_the_flag() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
 async fn natively_configured_cluster_rolls_back_without_its_replica() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     cluster.join_replica(4, &[]).await;
     let mut hosts = [1, 2, 3, 4].map(|id| Host::new(cluster.root(), &format!("node{id}")));
     for (id, host) in (1..).zip(&mut hosts) {

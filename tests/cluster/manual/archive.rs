@@ -40,7 +40,7 @@ async fn start(shell: &mut Shell, files: &Files) -> Cluster {
     let export = shell.example("export RAFT_ARCHIVE_KEY_FILE");
     let key_file =
         shell.run(&format!("{export}; printf %s $RAFT_ARCHIVE_KEY_FILE")).expect("a path");
-    let options = Options::default().patient().env("RAFT_ROOT_PASSWORD", "secret");
+    let options = Options::default().long_timeouts().env("RAFT_ROOT_PASSWORD", "secret");
     let options = options.env("RAFT_BCRYPT_COST", "4").env("RAFT_TLS_CLIENT_AUTH", "required");
     let mut cluster = files.cluster(options).await;
     cluster.ids().into_iter().for_each(|id| cluster.member(id).start());

@@ -12,7 +12,7 @@ use super::{call, enable_users};
 #[ignore = "needs chromedriver"]
 async fn console_offers_every_action_without_authentication() {
     let browser = Browser::start().await;
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let first = cluster.settled().await;
     let successor = cluster.others(first.id)[0];
     for value in ["one", "two"] {
@@ -35,7 +35,7 @@ async fn console_offers_every_action_without_authentication() {
     browser.shows("dialog", &format!("node{successor} leads instead of node{}.", first.id)).await;
     browser.press("Make leader").await;
     browser
-        .shows(".election", &format!("node{} handed leadership to node{successor}", first.id))
+        .shows(".election", &format!("node{} transferred leadership to node{successor}", first.id))
         .await;
     assert_eq!(browser.run("return location.host").await, cluster.member(successor).client_addr);
     browser.shows(".election .pause", "no writes for").await;
@@ -61,7 +61,7 @@ async fn console_offers_every_action_without_authentication() {
 #[ignore = "needs chromedriver"]
 async fn root_logs_in_again_and_removes_a_member() {
     let browser = Browser::start().await;
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let first = cluster.settled().await;
     let addr = cluster.member(first.id).client_addr.clone();
     let remove = format!("Remove: node{}", cluster.others(first.id)[0]);

@@ -88,7 +88,7 @@ async fn advice_names_a_fenced_member_until_it_is_rebuilt() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
 async fn advice_covers_certificate_backups_and_slow_disk_of_another_member() {
-    let (browser, mut cluster, _) = start(Options::default().patient()).await;
+    let (browser, mut cluster, _) = start(Options::default().long_timeouts()).await;
     let root = cluster.root().to_owned();
     let key = rcgen::KeyPair::generate().expect("a key");
     let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).expect("a name");

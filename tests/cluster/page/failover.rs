@@ -13,7 +13,7 @@ use super::{call, enable_users, start};
 #[ignore = "needs chromedriver"]
 async fn key_list_fails_over_to_another_member() {
     let browser = Browser::start().await;
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let first = cluster.settled().await;
     let addr = cluster.member(first.id).client_addr.clone();
     cluster.client(first.id).surely_put("/app/before", "1").await;
@@ -39,7 +39,7 @@ async fn key_list_fails_over_to_another_member() {
 #[ignore = "needs chromedriver"]
 async fn lost_quorum_is_shown_and_keys_stay_readable() {
     let browser = Browser::start().await;
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let first = cluster.settled().await;
     let [viewed, other] = cluster.others(first.id)[..] else { panic!("three members") };
     cluster.client(viewed).surely_put("kept", "old value").await;
@@ -83,7 +83,7 @@ async fn lost_quorum_is_shown_and_keys_stay_readable() {
 #[ignore = "needs chromedriver"]
 async fn frozen_member_is_shown_lagging_and_unsaved_edit_delays_failover() {
     let browser = Browser::start().await;
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let first = cluster.settled().await;
     let [viewed, frozen] = cluster.others(first.id)[..] else { panic!("three members") };
     let addr = cluster.member(viewed).client_addr.clone();

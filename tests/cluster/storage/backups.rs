@@ -55,7 +55,7 @@ async fn backed_up(dir: &Path, id: u64, revision: i64) -> PathBuf {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_keep_latest_backups_and_a_cluster_restores_one() {
-    let (mut cluster, dir) = prepared(Options::default().patient(), "backups").await;
+    let (mut cluster, dir) = prepared(Options::default().long_timeouts(), "backups").await;
     let mut revision = 0;
     for key in 0..50 {
         revision =

@@ -11,7 +11,7 @@ const DISK: i32 = 74;
 
 /// Returns a killed cluster of three in which member 2 has a different value for the key `before`.
 pub(crate) async fn diverged() -> Cluster {
-    let (mut cluster, cluster_id) = killed(Options::default().patient()).await;
+    let (mut cluster, cluster_id) = killed(Options::default().long_timeouts()).await;
     alter(&mut cluster, cluster_id);
     cluster
 }

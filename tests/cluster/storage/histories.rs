@@ -238,7 +238,7 @@ async fn restart_without_acknowledged_writes(cluster: &mut Cluster, id: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolled_back_follower_is_reported_and_rebuilt() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let id = cluster.others(lead.id)[0];
     restart_without_acknowledged_writes(&mut cluster, id).await;
@@ -251,7 +251,8 @@ async fn a_rolled_back_follower_is_reported_and_rebuilt() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolled_back_member_of_two_serves_after_a_restart() {
-    let mut cluster = Cluster::start(Options { members: 2, ..Options::default().patient() }).await;
+    let mut cluster =
+        Cluster::start(Options { members: 2, ..Options::default().long_timeouts() }).await;
     let lead = cluster.settled().await;
     let id = cluster.others(lead.id)[0];
     restart_without_acknowledged_writes(&mut cluster, id).await;

@@ -54,7 +54,7 @@ async fn emptied_member_restarts_without_waiting_for_open_connections() {
 async fn joined_member_rejoins_despite_restart_during_rejoin() {
     // Long timeouts leave time for the restart: the peers refuse the emptied member for some
     // seconds after their last contact with its old directory.
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     cluster.join(4, &[1, 2, 3], &[]);
     cluster.voters(&[1, 2, 3, 4], 1).await;
     cluster.settled().await;
@@ -261,7 +261,7 @@ async fn damaged_member_keeps_its_data_if_peers_restarted_empty() {
 /// A second machine is given the id of a healthy member by mistake.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reachable_member_is_not_replaced_by_machine_with_its_id() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let id = cluster.others(lead.id)[0];
     let root = tempfile::tempdir().expect("a directory");

@@ -128,7 +128,7 @@ async fn forced_copy_of_a_member_is_fenced_when_it_reaches_the_original_cluster(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_rolled_back_followers_are_rebuilt() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let followers = cluster.others(lead.id);
     let volumes: Vec<_> = followers.iter().map(|id| snapshot(&mut cluster, *id)).collect();

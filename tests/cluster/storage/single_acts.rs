@@ -124,7 +124,7 @@ async fn raft_replaces_does_not_remove_a_reachable_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolled_back_member_of_two_is_reported_until_a_third_joins() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     cluster.lead_with(1, &[1, 2, 3]).await;
     cluster.remove(3, 1).await;
     cluster.ended_as_removed(3).await;

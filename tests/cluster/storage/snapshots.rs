@@ -43,7 +43,7 @@ async fn a_member_far_behind_gets_a_snapshot() {
 /// The member must discard its old data to load the snapshot: together they exceed its quota.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_without_room_for_two_states_loads_the_snapshot_in_place() {
-    let options = Options::default().patient().env("RAFT_QUOTA_BYTES", "16777216");
+    let options = Options::default().long_timeouts().env("RAFT_QUOTA_BYTES", "16777216");
     let mut cluster = Cluster::start(options.env("RAFT_LOG_CACHE_BYTES", "1048576")).await;
     let lead = cluster.settled().await;
     let straggler = cluster.others(lead.id)[0];
@@ -67,7 +67,7 @@ async fn a_member_without_room_for_two_states_loads_the_snapshot_in_place() {
 /// The leader's log no longer has the entries that a new machine needs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_machine_that_joins_gets_a_snapshot() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     churn(cluster.client(lead.id), FAR_BEHIND_BYTES).await;
     let traffic = Load::start(cluster.clients());
@@ -82,7 +82,7 @@ async fn a_machine_that_joins_gets_a_snapshot() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_emptied_member_is_rebuilt_although_its_leader_has_a_damaged_snapshot() {
-    let mut cluster = Cluster::start(Options::default().patient()).await;
+    let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     // Cause exactly one snapshot. It is due after 16 MiB of log, if the store is smaller than that.
     let client = cluster.client(lead.id);

@@ -136,7 +136,7 @@ impl Prometheus {
 
 /// Starts three voters and a replica with peer certificates, so that every metric has a value.
 async fn cluster() -> Cluster {
-    let mut cluster = Cluster::prepare(Options::default().patient()).await;
+    let mut cluster = Cluster::prepare(Options::default().long_timeouts()).await;
     let folder = cluster.root().to_owned();
     let authority = Authority::new("authority");
     write(&folder, "ca.pem", &authority.pem);

@@ -12,7 +12,7 @@ const LISTS: [&str; 6] = ["voters", "outgoing", "learners", "granted", "refused"
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn election_log_names_cause_and_voters() {
     // Use long timeouts, so that even on a busy host the broken connection triggers the election.
-    let options = Options::default().patient().env("RAFT_LOG", "info,raft_node::raft=debug");
+    let options = Options::default().long_timeouts().env("RAFT_LOG", "info,raft_node::raft=debug");
     let mut cluster = Cluster::start(options).await;
     let old = cluster.settled().await;
     cluster.kill(old.id);
@@ -162,7 +162,7 @@ async fn a_variable_without_effect_is_logged_with_the_reason() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_request_is_logged_with_stage_times() {
-    let options = Options::default().patient().env("RAFT_LOG_FORMAT", "json");
+    let options = Options::default().long_timeouts().env("RAFT_LOG_FORMAT", "json");
     let mut cluster = Cluster::start(options.env("RAFT_SLOW_REQUEST_MS", "200")).await;
     let lead = cluster.settled().await;
     for id in cluster.others(lead.id) {

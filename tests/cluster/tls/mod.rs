@@ -181,7 +181,7 @@ async fn peers_can_be_identified_by_host_name() {
         ("RAFT_PEER_TLS_KEY_FILE", &key),
         ("RAFT_PEER_TLS_IDENTITY", "Host"),
     ];
-    let mut cluster = files.cluster(Options::default().patient()).await;
+    let mut cluster = files.cluster(Options::default().long_timeouts()).await;
     for id in cluster.ids() {
         for (variable, value) in by_host {
             cluster.member(id).set(variable, value);

@@ -48,7 +48,7 @@ pub const LONG_KEYS: Shape = Shape { key_bytes: 1030, value_bytes: 0, is_costly:
 
 pub async fn stays_within_limit(shape: Shape) {
     let mut limit = Limit::from_environment();
-    let mut cluster = limit.cluster(Options::default().patient()).await;
+    let mut cluster = limit.cluster(Options::default().long_timeouts()).await;
     let leader = cluster.settled().await.id;
     let follower = cluster.others(leader)[0];
     let client = cluster.new_client(leader).with_deadline(TIMEOUT);

@@ -139,7 +139,7 @@ pub async fn large_responses() {
 /// Writes must succeed while both of the leader's ports get more idle connections than it has file
 /// descriptors.
 pub async fn silent_connections() {
-    let mut cluster = Cluster::prepare(Options::default().patient()).await;
+    let mut cluster = Cluster::prepare(Options::default().long_timeouts()).await;
     for id in cluster.ids() {
         cluster.member(id).start_with_descriptors(DESCRIPTORS);
     }

@@ -56,7 +56,7 @@ async fn restart_all(limit: &mut Limit, cluster: &mut Cluster) {
 
 pub async fn kept_values_and_tombstones() {
     let mut limit = Limit::from_environment();
-    let mut cluster = limit.cluster(Options::default().patient()).await;
+    let mut cluster = limit.cluster(Options::default().long_timeouts()).await;
     for prev_kv in [false, true] {
         let clients = clients(&mut cluster);
         clients[0].surely_put("k", "small").await;
@@ -109,7 +109,7 @@ pub async fn kept_values_and_tombstones() {
 
 pub async fn leases_only() {
     let mut limit = Limit::from_environment();
-    let mut cluster = limit.cluster(Options::default().patient()).await;
+    let mut cluster = limit.cluster(Options::default().long_timeouts()).await;
     let leader = cluster.settled().await.id;
     let follower = cluster.others(leader)[0];
     let client = cluster.new_client(leader).with_deadline(TIMEOUT);

@@ -116,7 +116,7 @@ async fn write_every_command(cluster: &mut Cluster, id: u64) {
 /// Checks that each release applies the other's commands. A member that could not would stop
 /// answering reads, and `same_data` would fail.
 pub async fn commands_are_compatible(earlier: PathBuf) {
-    let options = Options::default().patient();
+    let options = Options::default().long_timeouts();
     let (mut cluster, current) = of_the_earlier_release(&earlier, options).await;
     let (newer, older) = (1, 2);
     cluster.stop(newer).await;
@@ -155,7 +155,7 @@ pub async fn snapshots_are_compatible(earlier: PathBuf) {
 }
 
 pub async fn emptied_members_are_rebuilt(earlier: PathBuf) {
-    let options = Options::default().patient().env("RAFT_LOG_CACHE_BYTES", "1048576");
+    let options = Options::default().long_timeouts().env("RAFT_LOG_CACHE_BYTES", "1048576");
     let (mut cluster, current) = of_the_earlier_release(&earlier, options).await;
     churn(cluster.client(1), 12 << 20).await;
     let traffic = Load::start(cluster.clients());

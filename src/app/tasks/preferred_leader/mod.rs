@@ -43,7 +43,7 @@ pub(crate) fn start(
 ) {
     let voters = Voters { handle: handle.clone(), calls: Arc::clone(calls) };
     let priority = handle.leadership().rank().priority;
-    if priority.hands_over() {
+    if priority.yields_leadership() {
         runtime.spawn(transfer_leadership(
             voters,
             Duration::from_millis(config.election_timeout_min_ms),
@@ -109,7 +109,7 @@ async fn transfer_leadership(voters: Voters, election_timeout_min: Duration) {
             // write.
             pause = (2 * pause).clamp(POLL_INTERVAL, RETRY_MIN);
             if let Some(to) = priority::successor(&voters.poll(election_timeout_min).await) {
-                info!(to = to.get(), "this member has priority 0, and hands leadership over");
+                info!(to = to.get(), "this member has priority 0, and transfers leadership");
                 if let Err(why) = handle.transfer_leadership(Some(to)).await {
                     warn!(to = to.get(), %why, "the leadership transfer failed");
                     pause = backoff.wait();

@@ -20,7 +20,8 @@ async fn cluster_is_restored_to_the_second_before_a_deletion() {
     let [url, key] =
         ["an archive", "key"].map(|name| folder.path().join(name).display().to_string());
     fs::write(&key, "1".repeat(64)).expect("a key");
-    let options = Options::default().patient().env("RAFT_ARCHIVE_URL", &url).env(INTERVAL, "200");
+    let options =
+        Options::default().long_timeouts().env("RAFT_ARCHIVE_URL", &url).env(INTERVAL, "200");
     let mut cluster = Cluster::start(options.env("RAFT_ARCHIVE_KEY_FILE", &key)).await;
     let (before, revision) = delete_a_prefix(&mut cluster).await;
     let expected = keys(cluster.client(1), revision).await;

@@ -75,7 +75,7 @@ impl Operator {
                 .main_cluster()
                 .first()
                 .is_some_and(|host| !self.serving_with(at).contains(host)),
-            When::ReporterIsStranger | When::ToReplace | When::ToMoveCluster => false,
+            When::ReporterIsUnrelated | When::ToReplace | When::ToMoveCluster => false,
             _ => true,
         }
     }

@@ -100,7 +100,7 @@ impl Injection {
         tokio::time::sleep(self.settle).await;
         let is_preferred = survey::await_preference(&links[member], RETURN_TIMEOUT).await?;
         let settled = survey::until_steady(links, &everyone, ELECTION_WAIT_MAX).await?;
-        let handed_back = is_preferred && held.is_handed_over(member, settled);
+        let handed_back = is_preferred && held.is_one_transfer_to(member, settled);
 
         let impact = probe.impact_since(&start).await?;
         let end = impact.until;

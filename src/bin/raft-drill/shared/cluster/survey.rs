@@ -29,7 +29,7 @@ pub struct Steady {
 
 impl Steady {
     /// Whether `next` results from exactly one leadership transfer to `member`.
-    pub fn is_handed_over(self, member: usize, next: Self) -> bool {
+    pub fn is_one_transfer_to(self, member: usize, next: Self) -> bool {
         self.leader != member && next == Self { leader: member, term: self.term + 1 }
     }
 }
