@@ -1,4 +1,4 @@
-//! What `archive_segment` of `tests/parsers/targets.rs` checks, for any bytes.
+//! Feeds arbitrary bytes to the check `archive_segment` in `tests/parsers/targets.rs`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! What `certificate` of `tests/parsers/targets.rs` checks, for any bytes.
+//! Feeds arbitrary bytes to the check `certificate` in `tests/parsers/targets.rs`.
 
 #![no_main]
 

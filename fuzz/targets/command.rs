@@ -1,4 +1,4 @@
-//! What `command` of `tests/parsers/targets.rs` checks, for any bytes.
+//! Feeds arbitrary bytes to the check `command` in `tests/parsers/targets.rs`.
 
 #![no_main]
 

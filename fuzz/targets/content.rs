@@ -1,4 +1,4 @@
-//! What `content` of `tests/parsers/targets.rs` checks, for any bytes.
+//! Feeds arbitrary bytes to the check `content` in `tests/parsers/targets.rs`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! What `directory` of `tests/parsers/targets.rs` checks, for any bytes.
+//! Feeds arbitrary bytes to the check `directory` in `tests/parsers/targets.rs`.
 
 #![no_main]
 

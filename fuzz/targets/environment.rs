@@ -1,4 +1,4 @@
-//! What `environment` of `tests/parsers/targets.rs` checks, for any bytes.
+//! Feeds arbitrary bytes to the check `environment` in `tests/parsers/targets.rs`.
 
 #![no_main]
 

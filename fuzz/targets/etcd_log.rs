@@ -1,4 +1,4 @@
-//! What `etcd_log` of `tests/parsers/targets.rs` checks, for any bytes.
+//! Feeds arbitrary bytes to the check `etcd_log` in `tests/parsers/targets.rs`.
 
 #![no_main]
 

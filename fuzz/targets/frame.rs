@@ -1,4 +1,4 @@
-//! What `frame` of `tests/parsers/targets.rs` checks, for any bytes.
+//! Feeds arbitrary bytes to the check `frame` in `tests/parsers/targets.rs`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! What `records` of `tests/parsers/targets.rs` checks, for any bytes.
+//! Feeds arbitrary bytes to the check `records` in `tests/parsers/targets.rs`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! What `request` of `tests/parsers/targets.rs` checks, for any bytes.
+//! Feeds arbitrary bytes to the check `request` in `tests/parsers/targets.rs`.
 
 #![no_main]
 

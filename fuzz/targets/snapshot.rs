@@ -1,4 +1,4 @@
-//! What `snapshot` of `tests/parsers/targets.rs` checks, for any bytes.
+//! Feeds arbitrary bytes to the check `snapshot` in `tests/parsers/targets.rs`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! What `tls_input` of `tests/parsers/targets.rs` checks, for any bytes.
+//! Feeds arbitrary bytes to the check `tls_input` in `tests/parsers/targets.rs`.
 
 #![no_main]
 

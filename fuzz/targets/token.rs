@@ -1,4 +1,4 @@
-//! What `token` of `tests/parsers/targets.rs` checks, for any bytes.
+//! Feeds arbitrary bytes to the check `token` in `tests/parsers/targets.rs`.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! What `wal` of `tests/parsers/targets.rs` checks, for any bytes.
+//! Feeds arbitrary bytes to the check `wal` in `tests/parsers/targets.rs`.
 
 #![no_main]
 

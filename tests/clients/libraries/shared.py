@@ -1,4 +1,4 @@
-"""What the Python programs share. Their arguments: plain|mended watch|registration|lock."""
+"""What the Python programs share. Their arguments: plain|fixed watch|registration|lock."""
 
 import asyncio
 import inspect
@@ -12,7 +12,7 @@ from typing import Any
 
 HOST, _port = os.environ["ETCD_BALANCER"].rsplit(":", 1)
 PORT = int(_port)
-MENDED = sys.argv[1] == "mended"
+FIXED = sys.argv[1] == "fixed"
 # For a prefix that ends with a slash, etcetra computes a range that is no prefix.
 PREFIX, SERVICE, LOCK, RESULT = "config-", "services/web", "nightly", "results/last"
 TTL, REFRESH, JOB, PAUSE, QUIET = 10, 2, 0.2, 0.3, 4
@@ -57,7 +57,7 @@ async def _guard_task(use: Callable[[], Any]) -> None:
 def main(*uses: Callable[[], Any]) -> None:
     use = {each.__name__: each for each in uses}[sys.argv[2]]
     loop = asyncio.new_event_loop() if inspect.iscoroutinefunction(use) else None
-    if not MENDED:
+    if not FIXED:
         loop.run_until_complete(use()) if loop else use()
         # A service outlives a loop that ends without an error.
         signal.pause()

@@ -9,7 +9,7 @@ from shared import (
     HOST,
     JOB,
     LOCK,
-    MENDED,
+    FIXED,
     PAUSE,
     PORT,
     PREFIX,
@@ -23,7 +23,7 @@ from shared import (
 async def watch() -> None:
     async with aetcd.Client(HOST, PORT) as client:
         start = None
-        if MENDED:
+        if FIXED:
             found = await client.get_prefix(PREFIX.encode())
             start = found.header.revision + 1
             for pair in found:
@@ -36,7 +36,7 @@ async def registration() -> None:
     async with aetcd.Client(HOST, PORT) as client:
         lease = await client.lease(TTL)
         await client.put(SERVICE.encode(), b"up", lease=lease)
-        while (await lease.refresh()).TTL > 0 or not MENDED:
+        while (await lease.refresh()).TTL > 0 or not FIXED:
             shared.note("refreshed")
             await asyncio.sleep(REFRESH)
 

@@ -8,7 +8,7 @@ from shared import (
     HOST,
     JOB,
     LOCK,
-    MENDED,
+    FIXED,
     PAUSE,
     PORT,
     PREFIX,
@@ -22,7 +22,7 @@ from shared import (
 def watch() -> None:
     with etcd3.client(HOST, PORT) as client:
         start = None
-        if MENDED:
+        if FIXED:
             found = client.get_prefix_response(PREFIX)
             start = found.header.revision + 1
             for pair in found.kvs:
@@ -36,7 +36,7 @@ def registration() -> None:
     with etcd3.client(HOST, PORT) as client:
         lease = client.lease(TTL)
         client.put(SERVICE, "up", lease=lease)
-        while lease.refresh()[0].TTL > 0 or not MENDED:
+        while lease.refresh()[0].TTL > 0 or not FIXED:
             shared.note("refreshed")
             time.sleep(REFRESH)
 

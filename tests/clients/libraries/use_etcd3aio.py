@@ -6,16 +6,16 @@ import time
 
 import shared
 from etcd3aio import Etcd3Client, prefix_range_end
-from shared import JOB, LOCK, MENDED, PAUSE, PREFIX, REFRESH, RESULT, SERVICE, TTL
+from shared import JOB, LOCK, FIXED, PAUSE, PREFIX, REFRESH, RESULT, SERVICE, TTL
 
 # The library spreads its calls over all endpoints, and keeps using a silent one.
-ENDPOINTS = os.environ["ETCD_BALANCER" if MENDED else "ETCD_ENDPOINTS"].split(",")
+ENDPOINTS = os.environ["ETCD_BALANCER" if FIXED else "ETCD_ENDPOINTS"].split(",")
 
 
 async def watch() -> None:
     async with Etcd3Client(ENDPOINTS) as client:
         start, end = 0, prefix_range_end(PREFIX)
-        if MENDED:
+        if FIXED:
             found = await client.kv.get(PREFIX, range_end=end)
             start = found.header.revision + 1
             for pair in found.kvs:
@@ -32,7 +32,7 @@ async def registration() -> None:
         async with client.lease.keep_alive_context(lease.ID, TTL) as keeper:
             while keeper.alive:
                 # `alive` stays true while a keep-alive hangs.
-                if MENDED and (await client.lease.time_to_live(lease.ID)).TTL < TTL / 3:
+                if FIXED and (await client.lease.time_to_live(lease.ID)).TTL < TTL / 3:
                     return
                 shared.note("alive")
                 await asyncio.sleep(REFRESH)
@@ -41,7 +41,7 @@ async def registration() -> None:
 
 async def lock() -> None:
     # By default, the library repeats a put whose reply was lost.
-    async with Etcd3Client(ENDPOINTS, rpc_max_attempts=1 if MENDED else 3) as client:
+    async with Etcd3Client(ENDPOINTS, rpc_max_attempts=1 if FIXED else 3) as client:
         while True:
             mutex = client.lock(LOCK, ttl=TTL)
             # `with` would leave the key of an interrupted `acquire` in the queue.

@@ -8,7 +8,7 @@ from shared import (
     HOST,
     JOB,
     LOCK,
-    MENDED,
+    FIXED,
     PAUSE,
     PORT,
     PREFIX,
@@ -22,7 +22,7 @@ from shared import (
 def watch() -> None:
     client = etcd3gw.client(HOST, PORT)
     start = None
-    if MENDED:
+    if FIXED:
         # The library hides the response's revision. No other key is under the prefix.
         start = 1
         for value, pair in client.get_prefix(PREFIX):
@@ -40,7 +40,7 @@ def registration() -> None:
     client = etcd3gw.client(HOST, PORT)
     lease = client.lease(TTL)
     client.put(SERVICE, "up", lease=lease)
-    while lease.refresh() > 0 or not MENDED:
+    while lease.refresh() > 0 or not FIXED:
         shared.note("refreshed")
         time.sleep(REFRESH)
 

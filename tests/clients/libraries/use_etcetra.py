@@ -9,7 +9,7 @@ from shared import (
     HOST,
     JOB,
     LOCK,
-    MENDED,
+    FIXED,
     PAUSE,
     PORT,
     PREFIX,
@@ -25,7 +25,7 @@ ETCD = etcetra.EtcdClient(etcetra.HostPortPair(HOST, PORT))
 async def watch() -> None:
     async with ETCD.connect() as client:
         # `start_revision` raises a TypeError, so the read follows the watch's first event.
-        unread = MENDED
+        unread = FIXED
         async for event in client.watch_prefix(PREFIX):
             shared.note(int(event.value))
             if unread:
@@ -41,7 +41,7 @@ async def registration() -> None:
         keeper = client.create_lease_keepalive_task(lease, REFRESH)
         try:
             # The task ignores the replies, so only the key shows that the lease has ended.
-            while MENDED and not keeper.done():
+            while FIXED and not keeper.done():
                 if await client.get(SERVICE) is None:
                     return
                 shared.note("present")

@@ -1,4 +1,4 @@
-// clientv3, after the examples of its package. Arguments: plain|mended watch|registration|lock.
+// clientv3, after the examples of its package. Arguments: plain|fixed watch|registration|lock.
 package main
 
 import (
@@ -15,12 +15,12 @@ import (
 
 const ttl, quiet, pause = 10, 4 * time.Second, 300 * time.Millisecond
 
-var mended = os.Args[1] == "mended"
+var fixed = os.Args[1] == "fixed"
 var watchdog *time.Timer
 
 // note adds a line to the account, and holds off the watchdog.
 func note(what string) {
-	if mended {
+	if fixed {
 		watchdog.Reset(quiet)
 	}
 	fmt.Printf("%.3f %s\n", float64(time.Now().UnixMilli())/1000, what)
@@ -28,7 +28,7 @@ func note(what string) {
 
 func watch(ctx context.Context, client *clientv3.Client) error {
 	var start int64
-	if mended {
+	if fixed {
 		found, err := client.Get(ctx, "config-", clientv3.WithPrefix())
 		if err != nil {
 			return err
@@ -99,7 +99,7 @@ func attempt() error {
 	defer client.Close()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	if mended {
+	if fixed {
 		ctx = clientv3.WithRequireLeader(ctx)
 		watchdog = time.AfterFunc(quiet, func() {
 			cancel()
@@ -115,7 +115,7 @@ func attempt() error {
 }
 
 func main() {
-	for mended {
+	for fixed {
 		log.Print(attempt())
 		time.Sleep(pause)
 	}

@@ -16,7 +16,7 @@ import (
 
 const (
 	workers  = 4
-	patience = 30 * time.Second
+	waitTime = 30 * time.Second
 )
 
 func must(what string, err error) {
@@ -32,7 +32,7 @@ func work(client *clientv3.Client, key string, rounds *int64) {
 	led := clientv3.WithRequireLeader(context.Background())
 	watch := client.Watch(led, key, clientv3.WithRev(1))
 	for version := int64(1); ; version++ {
-		call, cancel := context.WithTimeout(led, patience)
+		call, cancel := context.WithTimeout(led, waitTime)
 		_, err := client.Put(call, key, "", clientv3.WithLease(session.Lease()))
 		must("put", err)
 		found, err := client.Get(call, key)
@@ -49,7 +49,7 @@ func work(client *clientv3.Client, key string, rounds *int64) {
 }
 
 func main() {
-	config := clientv3.Config{Endpoints: os.Args[1:], DialTimeout: patience}
+	config := clientv3.Config{Endpoints: os.Args[1:], DialTimeout: waitTime}
 	if password := os.Getenv("PASSWORD"); password != "" {
 		files := transport.TLSInfo{TrustedCAFile: "ca.pem", CertFile: "root.pem", KeyFile: "root.key"}
 		tls, err := files.ClientConfig()
