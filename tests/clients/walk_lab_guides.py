@@ -1,24 +1,23 @@
-"""Types the commands of the lab's guides for Patroni and for docker compose.
+"""Types the commands of the lab's guides.
 
-raft-drill and raft-node must be on the PATH.
+raft-drill and raft-node must be on the PATH, and tests/manual on the PYTHONPATH.
 """
 
 import os
 import re
+import signal
 import subprocess
 import tempfile
+import venv
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+from pages import ROOT, block, record
+
 ELECTION = ROOT / "examples/lab/election"
 CARELESS = "services:\n" + "".join(
     f"  app{number}: {{command: [python3, /careless.py]}}\n" for number in (1, 2)
 )
-
-
-def command_of(page: str, beginning: str) -> str:
-    lines = (ROOT / page).read_text().splitlines()
-    return next(line for line in lines if line.startswith(f"$ {beginning}"))[2:]
 
 
 def type_in(command: str, folder: Path, code: int, **variables: str) -> str:
@@ -27,12 +26,14 @@ def type_in(command: str, folder: Path, code: int, **variables: str) -> str:
         stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
     )
     assert done.returncode == code, f"{command} ended with {done.returncode}:\n{done.stdout}"
+    record(command)
     return done.stdout
 
 
 def patroni(scratch: str) -> None:
-    command = command_of("docs/lab-patroni.md", "examples/lab/patroni/run")
+    [command] = block("docs/lab-patroni.md", "examples/lab/patroni/run")
     output = type_in(f"{command} --report {scratch}", ROOT, 1)
+    record(command)
     takeovers = re.findall(r"^ \d (\S+) .* ([\d.]+) s, by \d", output, re.MULTILINE)
     assert [kind for kind, _ in takeovers] == ["kill-instance", "cut-off", "freeze-instance"], output
     failures = re.findall(r"^FAILED (\S+): .* at fault \d, (\S+)", output, re.MULTILINE)
@@ -41,7 +42,7 @@ def patroni(scratch: str) -> None:
 
 
 def compose(scratch: str) -> None:
-    command = command_of("docs/lab.md", "docker compose up")
+    [command] = block("docs/lab.md", "docker compose up")
     override = Path(scratch, "careless.yml")
     override.write_text(CARELESS)
     careless = {"COMPOSE_FILE": f"docker-compose.yml:{override}", "SCENARIO": "cut-off"}
@@ -55,6 +56,40 @@ def compose(scratch: str) -> None:
     print("compose: the careful election passes, and the careless one fails", flush=True)
 
 
-with tempfile.TemporaryDirectory() as folder:
-    patroni(folder)
-    compose(folder)
+def interactive_lab(scratch: str) -> None:
+    [command] = block("docs/lab.md", "raft-drill lab\n")
+    streams = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    with subprocess.Popen(command.split(), cwd=scratch, **streams, text=True) as lab:
+        try:
+            assert any("The lab is ready at http://127.0.0.1:2378/" in line for line in lab.stdout)
+            type_in("raft-drill put greeting hello", ROOT, 0)
+        finally:
+            lab.send_signal(signal.SIGINT)
+            lab.communicate()
+    record(command)
+
+
+def careless_example(part: str, finding: str) -> None:
+    *installation, command = block("docs/lab.md", part)
+    with tempfile.TemporaryDirectory() as scratch:
+        Path(scratch, "examples").symlink_to(ROOT / "examples")
+        venv.create(f"{scratch}/venv", with_pip=bool(installation))
+        path = f"{scratch}/venv/bin:{os.environ['PATH']}"
+        for line in installation:
+            type_in(line, Path(scratch), 0, PATH=path)
+        output = type_in(command, Path(scratch), 1, PATH=path, PYTHONDONTWRITEBYTECODE="1")
+    assert f"FAILED {finding}" in output, output
+    print(f"{command}: {finding}", flush=True)
+
+
+with tempfile.TemporaryDirectory() as folder, ThreadPoolExecutor() as pool:
+    interactive_lab(folder)
+    # The other labs share no port and mostly wait, so they run at the same time.
+    runs = [
+        pool.submit(patroni, folder),
+        pool.submit(compose, folder),
+        pool.submit(careless_example, "pip install", "watch-abandoned"),
+        pool.submit(careless_example, "--instances 2", "two-leaders"),
+    ]
+    for run in runs:
+        run.result()

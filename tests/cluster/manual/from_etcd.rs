@@ -84,5 +84,4 @@ async fn examples_work_as_typed() {
     type_everywhere(&mut shell, "--revert=backup.db");
     hosts.iter_mut().for_each(Host::start_etcd);
     assert_eq!(shell.surely(VALUE).await, "saved\n");
-    shell.assert_all_typed(&[]);
 }

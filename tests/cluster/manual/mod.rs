@@ -56,6 +56,7 @@ impl Shell {
     fn type_example(&mut self, part: &str) -> String {
         let example = self.example(part);
         let printed = self.run(example).unwrap_or_else(|text| panic!("{example}\n{text}"));
+        harness::steps::manual::record(example);
         let (_, after) = self.page.split_once(&format!("$ {example}\n")).expect("on the page");
         let shown = after.lines().map(str::trim).take_while(|line| !line.starts_with(['$', '`']));
         let is_plain = |word: &&str| word.chars().all(char::is_alphabetic);
@@ -92,11 +93,5 @@ impl Shell {
 
     async fn surely(&self, command: &str) -> String {
         eventually(command, async || self.run(command)).await
-    }
-
-    /// Asserts that every example has run, except those that begin with a prefix in `excused`.
-    fn assert_all_typed(&self, excused: &[&str]) {
-        let is_left = |command: &&&str| !excused.iter().any(|start| command.starts_with(start));
-        assert_eq!(self.untyped.iter().find(is_left), None);
     }
 }

@@ -15,7 +15,7 @@ REPOSITORY = "docker.io/local"
 ETCD_TAG = "3.5.30-0"
 PAUSE = f"{REPOSITORY}/pause:1"
 # As deploy/README.md names the image for kubeadm.
-SWAPPED_ETCD = f"{REPOSITORY}/etcd:3.6.5-raft-node"
+MIGRATED_ETCD = f"{REPOSITORY}/etcd:3.6.5-raft-node"
 SEARCH_PATH = "PATH=/usr/local/bin:/usr/bin:/bin"
 NONROOT = 65532
 
@@ -90,7 +90,7 @@ def load_etcd_layout(binary: str, names: list[str]) -> None:
 def load_product(binary: str) -> None:
     """Both images. The plain one is as in Dockerfile, and has no shell."""
     version = output(binary, "--version").split()[1]
-    load_etcd_layout(binary, ["raft-node:etcd", f"raft-node:{version}-etcd", SWAPPED_ETCD])
+    load_etcd_layout(binary, ["raft-node:etcd", f"raft-node:{version}-etcd", MIGRATED_ETCD])
     layer = Layer().program(binary, "/raft-node").libraries(binary)
     for folder in ("/data", "/archive"):
         layer.entry(folder, tarfile.DIRTYPE, owner=NONROOT)

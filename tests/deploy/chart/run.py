@@ -1,4 +1,4 @@
-"""Installs, updates and scales deploy/helm and deploy/kubernetes, and swaps kubeadm's etcd.
+"""Installs, updates and scales deploy/helm and deploy/kubernetes, and migrates kubeadm's etcd.
 
 Runs on the node of .ci/kubelet, in the project's folder: run.py [TEST...]
 """
@@ -19,6 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import images
+import pages
 import takeover
 from namespace import (
     CHART,
@@ -35,6 +36,7 @@ from namespace import (
 )
 from steps import OUR_IMAGE, SCRATCH, assert_commands_work, parent_chart, under_load
 
+README = f"{CHART}/README.md"
 PLAIN_IMAGE = "--set=image.tag=latest"
 TAKE_OVER = f"--values={CHART}/ci/bitnami-values.yaml"
 SAME_NAME = "--set=fullnameOverride=store-etcd"
@@ -68,6 +70,14 @@ def certificates(space: Namespace) -> Path:
     space.scheme = "https"
     space.login = f"--cacert={client}/ca.pem --cert={client}/cert.pem --key={client}/key.pem"
     return script.parent
+
+
+def run_examples(space: Namespace, commands: list[str]) -> None:
+    """Runs commands of the chart's README in the test's namespace."""
+    for command in commands:
+        program, arguments = command.partition("#")[0].split(" ", 1)
+        run(f"{program} --namespace={space.namespace} {arguments}")
+        pages.record(command)
 
 
 def hold_last_pod(space: Namespace, delete: Callable[[], object]) -> None:
@@ -113,6 +123,15 @@ def empty_volumes_never_outvote_data(space: Namespace) -> None:
         space.has(replicas)
         outage(space, replicas, lost)
     space.helm_test()
+
+
+def readme_commands_check_and_rebuild_a_member(space: Namespace) -> None:
+    space.helm("install")
+    space.begin(3)
+    _install, *checks = pages.block(README, "helm test")
+    run_examples(space, checks)
+    run_examples(space, pages.block(README, "delete pvc data-"))
+    space.has(3)
 
 
 def pods_that_helm_does_not_know_join_no_cluster(space: Namespace) -> None:
@@ -305,8 +324,7 @@ def lost_majority_is_forced_or_restored(space: Namespace) -> None:
     space.has(3)
 
     space.uninstall()
-    [command] = re.findall(r"kubectl (delete pod,pvc .*)", Path(CHART, "README.md").read_text())
-    space.kubectl(command)
+    run_examples(space, pages.block(README, "delete pod,pvc"))
     volume = f"restore.volume.persistentVolumeClaim.claimName={metadata['name']}"
     space.helm("install", f"--set={volume},restore.file=saved.db,initialReplicas=2")
     space.has(3)
@@ -534,7 +552,7 @@ def manifests_grow_only_with_the_documented_patch(space: Namespace) -> None:
     space.has(4)
 
 
-def kubeadms_etcd_is_swapped(space: Namespace) -> None:
+def kubeadms_etcd_is_migrated(space: Namespace) -> None:
     def create(number: int) -> bool:
         command = (
             f"--namespace={space.namespace} --request-timeout=5s create configmap map-{number}"
@@ -547,7 +565,7 @@ def kubeadms_etcd_is_swapped(space: Namespace) -> None:
     manifest = Path("/etc/kubernetes/manifests/etcd.yaml")
     with Writer(create) as writer:
         manifest.write_text(
-            re.sub(r"image: \S+", f"image: {images.SWAPPED_ETCD}", manifest.read_text())
+            re.sub(r"image: \S+", f"image: {images.MIGRATED_ETCD}", manifest.read_text())
         )
         until("the new store", lambda: execute("raft-node health")[0] == 0)
         writer.progress()
@@ -569,6 +587,7 @@ TESTS = [
     chart_0_4_is_upgraded_and_rolled_back,
     failed_upgrade_costs_no_voter,
     longest_names_resolve,
+    readme_commands_check_and_rebuild_a_member,
     update_keeps_the_quorum,
     previous_release_on_bitnami_volumes_is_upgraded,
     manifests_update_one_pod_at_a_time,
@@ -582,7 +601,7 @@ TESTS = [
     manifests_grow_only_with_the_documented_patch,
     single_bitnami_volume_is_taken_over,
     member_that_bitnami_removed_returns,
-    kubeadms_etcd_is_swapped,
+    kubeadms_etcd_is_migrated,
 ]
 
 
@@ -611,8 +630,8 @@ def main() -> None:
     names = sys.argv[1:]
     tests = [test for test in TESTS if not names or test.__name__ in names]
     assert len(tests) >= len(names), f"not all are tests: {names}"
-    # The swap pauses the API for all tests.
-    last = [test for test in tests if test == kubeadms_etcd_is_swapped]
+    # The migration pauses the API for all tests.
+    last = [test for test in tests if test == kubeadms_etcd_is_migrated]
     command = ["kubectl", "proxy", f"--port={PROXY_PORT}"]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as proxy, ThreadPoolExecutor(2) as pool:
         try:

@@ -5,6 +5,7 @@ import re
 import shlex
 from pathlib import Path
 
+import pages
 from namespace import CHART, MIN_READY_S, PATIENT, Namespace, run, until
 from steps import SCRATCH, assert_commands_work, parent_chart, under_load
 
@@ -44,16 +45,18 @@ class Takeover:
         """Runs a line in a shell in the namespace. The line may have the README's placeholders."""
         (self.folder / "values.yaml").write_text(json.dumps({"etcd": self.values}))
         words = {"RELEASE": "store", "CHART": self.chart, "VALUES": "values.yaml"}
+        command = line
         for word, value in {**words, "NAME": self.space.name, "REVISION": "1"}.items():
-            line = re.sub(rf"\b{word}\b", value, line)
-        shell = f"env --chdir={self.folder} KUBECONFIG=kubeconfig sh -c {shlex.quote(line)}"
-        return run(shell, succeeds=succeeds)
+            command = re.sub(rf"\b{word}\b", value, command)
+        shell = f"env --chdir={self.folder} KUBECONFIG=kubeconfig sh -c {shlex.quote(command)}"
+        output = run(shell, succeeds=succeeds)
+        pages.record(line)
+        return output
 
     def readme(self, heading: str) -> list[str]:
         """The commands in a section of the README."""
         section = Path(CHART, "README.md").read_text().split(f"# {heading}\n")[1].split("\n#")[0]
-        blocks = re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
-        return "".join(blocks).replace("&&\n", "&&").splitlines()
+        return [command for block in pages.blocks(section) for command in block]
 
     def upgrade(self, succeeds: bool = True) -> str:
         return self.type("helm upgrade RELEASE CHART --values VALUES", succeeds)

@@ -8,6 +8,7 @@ use harness::compose::containers::Containers;
 use harness::compose::docker::{PROJECT, has_wait, typed};
 use harness::eventually;
 use harness::launch::compose_tool;
+use harness::steps::manual::record;
 
 pub const TUTORIAL: &str = include_str!("../../../docs/tutorial.md");
 pub const BACKUP: &str = include_str!("../../../docs/backup.md");
@@ -89,6 +90,7 @@ pub async fn tutorial(containers: &mut Containers) {
         for step in block.trim_end().split("\n$ ").skip(1) {
             let Some((command, shown)) = step.split_once('\n') else {
                 run(&format!("$ {}", step.replace("--build", "--no-build")), directory);
+                record(step);
                 continue;
             };
             eventually(command, async || {
@@ -96,6 +98,7 @@ pub async fn tutorial(containers: &mut Containers) {
                 if printed == shown { Ok(()) } else { Err(printed) }
             })
             .await;
+            record(command);
         }
         if !block.contains(" down ") {
             containers.settled().await;
@@ -143,9 +146,9 @@ pub fn blocks<'a>(page: &'a str, language: &'a str) -> impl Iterator<Item = &'a 
 pub fn run(block: &str, directory: &Path) -> String {
     let tool = compose_tool().expect("the cluster runs").join(" ");
     let exports = TUTORIAL.lines().filter(|line| line.starts_with("$ export "));
-    let block = block.replace("|\n", "| ").replace("\\\n", " ");
+    let joined = block.replace("|\n", "| ").replace("\\\n", " ");
     let mut script = PRELUDE.to_owned();
-    for command in exports.chain(block.lines()).filter_map(|line| line.trim().strip_prefix("$ ")) {
+    for command in exports.chain(joined.lines()).filter_map(|line| line.trim().strip_prefix("$ ")) {
         let mut command = command.replace("docker compose", &tool);
         if command.contains("--wait") && !has_wait() {
             command = command.replace("--wait", "--detach") + "\nhealthy";
@@ -156,5 +159,6 @@ pub fn run(block: &str, directory: &Path) -> String {
     let shell = [("COMPOSE_PROJECT_NAME", PROJECT)];
     std::fs::write(directory.join("block.sh"), script).expect("a file");
     typed("bash -e block.sh </dev/null", directory, &shell)
+        .inspect(|_| record(block))
         .unwrap_or_else(|error| panic!("{block}\n{error}"))
 }

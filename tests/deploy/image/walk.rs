@@ -55,6 +55,7 @@ async fn walk(containers: &Containers, directory: &Path) -> [u64; 2] {
         } else {
             assert_eq!(run(command, directory), shown, "{command}");
         }
+        harness::steps::manual::record(command);
     }
     terms.push(containers.led(&[2, 3]).await.term);
     let terms: [u64; 2] = terms.try_into().expect("the quick start runs `up` once");

@@ -50,13 +50,13 @@ pub fn typed(
     variables: &[(&str, &str)],
 ) -> Result<String, String> {
     let tool = compose_tool()?.join(" ");
-    let command = command.replace("docker compose", &tool);
-    let shell = format!("cd '{}' && {command}", directory.display());
+    let adapted = command.replace("docker compose", &tool);
+    let shell = format!("cd '{}' && {adapted}", directory.display());
     let variables: Vec<String> = variables.iter().map(|(n, v)| format!("{n}={v}")).collect();
     let mut words = vec!["env"];
     words.extend(variables.iter().map(String::as_str));
     words.extend(["sh", "-c", &shell]);
-    run(&words, LIMIT)
+    run(&words, LIMIT).inspect(|_| crate::steps::manual::record(command))
 }
 
 /// Whether the compose tool supports `up --wait`.

@@ -14,6 +14,7 @@ pub mod kv;
 pub mod launcher;
 pub mod leases;
 pub mod logs;
+pub mod manual;
 pub mod snapshots;
 pub mod tls;
 pub mod users;
