@@ -452,7 +452,7 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         }
         match (self.status.borrow().disk_stalled, next.disk_stalled) {
             (false, true) => {
-                warn!("the disk has stalled: a write takes longer than an election timeout")
+                warn!("the disk has stalled: a write takes longer than an election timeout");
             }
             (true, false) => info!("the disk has recovered from its stall"),
             (false, false) | (true, true) => {}

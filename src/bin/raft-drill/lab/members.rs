@@ -133,7 +133,7 @@ fn connect_etcds(stage: &Arc<Stage>, processes: &mut Processes) -> Result<(), St
             Route { from: Caller::Etcd(numbers[..].into()), to, target: loopback(peer_port) };
         tokio::spawn(proxy::serve(front, route, stage.clone()));
         member.peer_listen_port = Some(peer_port);
-        member.peer_ports = numbers.clone();
+        member.peer_ports.clone_from(&numbers);
     }
     Ok(())
 }

@@ -174,7 +174,7 @@ impl DrillReport {
                 Ok(()) => {}
                 Err(failure @ RunError::Failed(_)) => failed = failed.or(Some(failure)),
                 Err(failure @ RunError::Inconclusive(_)) => {
-                    inconclusive = inconclusive.or(Some(failure))
+                    inconclusive = inconclusive.or(Some(failure));
                 }
             }
         }
