@@ -22,7 +22,7 @@ x-node: &node
   # those from each other (70, 74, 78): they are tried again so often and no more, see
   # deploy/README.md.
   restart: on-failure:10
-  # Past RAFT_SHUTDOWN_GRACE_MS (5 s) a stopping member ends by itself; docker's patience is longer.
+  # Past RAFT_SHUTDOWN_GRACE_MS (5 s) a stopping member ends by itself; docker's timeout is longer.
   stop_grace_period: 10s
   read_only: true
   cap_drop: [ALL]

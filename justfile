@@ -34,7 +34,7 @@ test *ARGS:
 test-compose *ARGS:
     cargo test-optimised --test image --test compose -- --include-ignored {{ARGS}}
 
-# The Helm chart and the manifests and kubeadm's swap, on a real kubelet (needs root)
+# The Helm chart and the manifests and kubeadm's migration, on a real kubelet (needs root)
 test-chart *TESTS:
     cargo build --release --bin raft-node
     .ci/earlier-release target/earlier 9b9d9b0

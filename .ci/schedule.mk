@@ -26,22 +26,24 @@ differential: upgrade
 etcdctl: differential
 image: etcdctl
 deployments: clippy
-scripts: deployments
+deny: deployments
+scripts: deny
 serial: image sweeps scripts
 fixtures: serial
 
 # ---- release
 
-instructions: fixtures
-network: instructions
+instructions rust-clients: fixtures
+hosts: rust-clients
+engines: hosts
+network: instructions engines
 floods: network
 game-day: floods
-engines: game-day
-failover: engines
+failover: game-day
 clients: failover
 chart mutants rustdoc: clients
-swap: chart
-histories: swap
+migration: chart
+histories: migration
 older-releases: histories
 small-sweeps: mutants
 fuzz: rustdoc

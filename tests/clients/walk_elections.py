@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples/lab/election"
 FINDINGS = ("FAILED two-leaders: instance", "FAILED no-leader: the application")
-VOID = 75
+INCONCLUSIVE = 75
 
 
 class Run(NamedTuple):
@@ -54,8 +54,8 @@ def is_right(run: Run, may_repeat: bool = True) -> bool:
         passes = done.returncode == 0 and "takeovers: 0" not in done.stdout
     options = " ".join(option.replace(f"={etcd}", "") for option in run.options)
     title = f"{run.example} {options}, seed {run.seed}"
-    # A busy host voids a run. A false alarm has no such excuse.
-    if done.returncode == VOID and may_repeat:
+    # A busy host makes a run inconclusive. A false alarm has no such excuse.
+    if done.returncode == INCONCLUSIVE and may_repeat:
         print(f"{title} is repeated after:\n{done.stdout}", flush=True)
         return is_right(run, may_repeat=False)
     conclusion = done.stdout.splitlines()[-1] if passes else f"WRONG\n{done.stderr}{done.stdout}"

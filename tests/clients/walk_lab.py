@@ -38,7 +38,7 @@ MISTAKES = {
     "registration-unleased": "cache",
     "lease-not-renewed": "backups",
 }
-VOID = 75
+INCONCLUSIVE = 75
 SECURED = " --tls --login"
 # Runs its arguments twice, and fails as soon as one instance ends.
 TWICE = ["bash", "-c", '"$@" & "$@" & wait -n; exit 1', "twice"]
@@ -70,8 +70,8 @@ def passes(example: str, system: str, options: str, seed: int, may_repeat: bool 
     else:
         is_right = run.returncode == 0 and len(cases) > len(MISTAKES)
     title = f"{example} on {system}{options}, seed {seed}"
-    # A busy host makes the lab miss mistakes, or void the run. A false alarm has no such excuse.
-    if not is_right and may_repeat and (is_careless or run.returncode == VOID):
+    # A busy host makes the lab miss mistakes, or give no verdict. A false alarm has no such excuse.
+    if not is_right and may_repeat and (is_careless or run.returncode == INCONCLUSIVE):
         print(f"{title} is repeated after:\n{run.stdout}", flush=True)
         return passes(example, system, options, seed, may_repeat=False)
     conclusion = run.stdout.splitlines()[-1] if is_right else f"WRONG\n{run.stderr}{run.stdout}"

@@ -114,8 +114,8 @@ class Site(ExitStack):
     def etcdctl(self, members, *arguments):
         login = ["--cacert=ca.pem", "--cert=root.pem", "--key=root.key", f"--user=root:{PASSWORD}"]
         endpoints = f"--endpoints={','.join(map(self.url, members))}"
-        patience = [f"--dial-timeout={PATIENCE_S}s", f"--command-timeout={PATIENCE_S}s"]
-        return [ETCDCTL, endpoints, *patience, *(login if self.is_secure else []), *arguments]
+        timeouts = [f"--dial-timeout={PATIENCE_S}s", f"--command-timeout={PATIENCE_S}s"]
+        return [ETCDCTL, endpoints, *timeouts, *(login if self.is_secure else []), *arguments]
 
     def run(self, member, *arguments, text=""):
         command = self.etcdctl([member], *arguments)

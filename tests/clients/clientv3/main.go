@@ -23,7 +23,7 @@ import (
 )
 
 // All of it takes no longer than that, on a machine that does much else.
-const patience = 120 * time.Second
+const waitTime = 120 * time.Second
 
 func must(err error) {
 	if err != nil {
@@ -243,7 +243,7 @@ func leasedReads(ctx context.Context, c *clientv3.Client, killLeader func()) {
 
 func main() {
 	log.SetFlags(log.Lshortfile)
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTime)
 	defer cancel()
 	c, err := clientv3.New(clientv3.Config{Endpoints: os.Args[1:], DialTimeout: 5 * time.Second})
 	must(err)

@@ -1,6 +1,6 @@
 """Runs compose files on etcd, changes their image under a writer, and compares what is there then.
 
-`.ci/swap` builds the two images and calls this.
+`.ci/migration` builds the two images and calls this.
 """
 
 import argparse
@@ -21,10 +21,10 @@ from typing import Any
 
 Json = dict[str, Any]
 
-PROJECT = "raft-node-swap"
+PROJECT = "raft-node-migration"
 LABEL = f"--filter=label=com.docker.compose.project={PROJECT}"
 PORTS = {"three.yml": [23791, 23792, 23793], "one.yml": [23791]}
-BEFORE, AFTER = "image: swap-etcd", "image: swap-raft-node"
+BEFORE, AFTER = "image: migration-etcd", "image: migration-raft-node"
 LEASE_TTL_S = 3600
 TIMEOUT_S = 90
 # gRPC's status codes.
@@ -133,7 +133,7 @@ class Deployment:
     def compose(self, *arguments: str) -> str:
         return output(*self.command, *arguments)
 
-    def swap(self) -> None:
+    def migrate(self) -> None:
         text = self.file.read_text()
         assert text.count(BEFORE) == 1
         self.file.write_text(text.replace(BEFORE, AFTER))
@@ -223,7 +223,7 @@ def scenario(deployment: Deployment, ports: list[int], megabytes: int, *, crash:
         writer.wait_for(200)
         if crash:
             output("docker", "kill", "--signal=KILL", *listed("ps"))
-        deployment.swap()
+        deployment.migrate()
         writer.wait_for(50)
         wait_until("healthy", lambda: len(listed("ps", "--filter=health=healthy")) == len(ports))
     finally:

@@ -2,7 +2,7 @@
 
 services:
   etcd:
-    image: swap-etcd
+    image: migration-etcd
     command: >-
       etcd -advertise-client-urls=http://127.0.0.1:2379 -listen-client-urls http://0.0.0.0:2379
       --data-dir /etcd

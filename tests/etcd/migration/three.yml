@@ -1,7 +1,7 @@
 # Three members of etcd, configured by flags. run.py changes the image, and nothing else.
 
 x-etcd: &etcd
-  image: swap-etcd
+  image: migration-etcd
   healthcheck:
     test: ["CMD", "etcdctl", "--user=root:secret", "endpoint", "health"]
     interval: 2s
