@@ -287,7 +287,7 @@ fn automatic_id_comes_from_the_directory_the_cluster_or_the_name() {
         let mut case = case(Directory { owner, ..Directory::default() });
         match case.next(&[answer], |case| identify(&config, &case.facts)) {
             Step::Act(IdentifyAct::Become(identity, Record::Nothing)) => Ok(identity.id.get()),
-            Step::Wait(cause) => Err(Box::new(cause)),
+            Step::Wait(reason) => Err(Box::new(reason)),
             step => panic!("expected an identity or a wait: {step:?}"),
         }
     };
