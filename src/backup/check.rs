@@ -1,5 +1,5 @@
-//! Checks whether a cluster can be started with a file. Reads the whole file, with only a few pages
-//! in memory.
+//! Checks whether a cluster can be started from a backup file. Reads the whole file, with only a
+//! few pages in memory.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +42,7 @@ impl Content {
             content.revision = content.revision.max(revision);
             let Some(kv) = schema::parse_change(value)? else { return Ok(()) };
             if kv.key.is_empty() || (!deleted && kv.mod_revision != revision) {
-                return Err(Error::Content("a key's mod_revision differs from its revision"));
+                return Err(Error::Content("a key's mod_revision differs from its row's revision"));
             }
             content.changes += u64::from(!deleted);
             Ok(())
@@ -105,7 +105,7 @@ pub(crate) fn meta<S: Source + ?Sized>(
     }
     let mut meta = Meta::default();
     if let Some(index) = applied {
-        let index = index.first_chunk().ok_or(Error::Content("its applied index is malformed"))?;
+        let index = index.first_chunk().ok_or(Error::Content("the applied index is malformed"))?;
         meta.applied = u64::from_be_bytes(*index);
     }
     for compaction in compactions {

@@ -54,7 +54,8 @@ impl Cluster {
         reader.walk(meta, &mut |name, value| {
             if name == ENTRY.as_bytes() {
                 let cluster = serde_json::from_slice(&value);
-                found = Some(cluster.map_err(|_| Error::Content("its members cannot be decoded"))?);
+                found =
+                    Some(cluster.map_err(|_| Error::Content("the member list cannot be decoded"))?);
             } else if name == schema::TERM.as_bytes() {
                 last.term = value.first_chunk().map_or(0, |term| u64::from_be_bytes(*term));
             }

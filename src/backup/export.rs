@@ -20,7 +20,7 @@ const EMPTY_REVISION: i64 = 1;
 /// Exports a store as a file, in steps.
 #[derive(Debug)]
 pub struct Export {
-    /// The keys at the revision at which the file's history begins.
+    /// The scan over all keys as of the oldest exported revision.
     scan: LiveScan,
     /// The revisions to export after the revision of `scan`.
     history: RangeInclusive<i64>,

@@ -36,8 +36,8 @@ pub(crate) struct Footprint {
     pub(crate) history: Size,
     /// The size without history.
     pub(crate) live: Size,
-    /// An upper bound of the live size at any revision. Loading the database temporarily needs this
-    /// much, even if the history is dropped.
+    /// An upper bound of the size without history, over all revisions. Loading the database
+    /// temporarily needs this much memory, even if the history is dropped.
     pub(crate) peak: Size,
     pub(crate) keys: u64,
     pub(crate) leases: u64,
@@ -76,9 +76,9 @@ impl Footprint {
         }
     }
 
-    /// Measures the bucket of keys. The keys are partitioned by hash into `shares` parts, and only
-    /// part `number` counts as live. The returned flag is false if that part exceeds `keys_max`
-    /// keys, in which case the live sizes are incomplete.
+    /// Measures the bucket of keys. The keys are partitioned by hash into `shares` parts, and the
+    /// sizes without history cover only part `number`. The returned flag is false if that part
+    /// exceeds `keys_max` keys, in which case those sizes are incomplete.
     fn of_share<S: Source + ?Sized>(
         source: &S,
         (number, shares): (u64, u64),

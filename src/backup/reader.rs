@@ -252,7 +252,7 @@ impl<'s, S: Source + ?Sized> Reader<'s, S> {
         match flags(&page) {
             LEAF => leaf(number, &page, visit),
             BRANCH if count(&page) == 0 || !is_packed(&page, BRANCH_ELEMENT_BYTES, 0) => {
-                Err(damaged("its count of elements is wrong"))
+                Err(damaged("the page's element count is wrong"))
             }
             BRANCH => {
                 for at in 0..count(&page) {
@@ -264,7 +264,7 @@ impl<'s, S: Source + ?Sized> Reader<'s, S> {
                 }
                 Ok(())
             }
-            _ => Err(damaged("it is neither a branch nor a leaf")),
+            _ => Err(damaged("the page is neither a branch nor a leaf")),
         }
     }
 
@@ -272,7 +272,7 @@ impl<'s, S: Source + ?Sized> Reader<'s, S> {
     fn page(&self, number: u64) -> Result<Bytes, Error> {
         let damaged = |what| Error::Damaged { page: number, what };
         if number < 2 || number >= self.meta.end {
-            return Err(damaged("it is outside of the file"));
+            return Err(damaged("the page is outside of the file"));
         }
         let page_bytes = u64::from(self.meta.page_bytes);
         let offset_bytes = number * page_bytes;
@@ -280,14 +280,14 @@ impl<'s, S: Source + ?Sized> Reader<'s, S> {
         self.source.read_at(&mut page, offset_bytes)?;
         let further = u64::from(word(&page, 12));
         if number_of(&page) != number {
-            return Err(damaged("its header has the wrong page number"));
+            return Err(damaged("the page's header has the wrong page number"));
         }
         let bytes = (1 + further) * page_bytes;
         if number + further >= self.meta.end || bytes > PAGE_BYTES_MAX {
-            return Err(damaged("it extends past the end of the file"));
+            return Err(damaged("the page extends past the end of the file"));
         }
         let left = self.pages_left.get().checked_sub(1 + further);
-        self.pages_left.set(left.ok_or_else(|| damaged("pages are used twice"))?);
+        self.pages_left.set(left.ok_or_else(|| damaged("a page is referenced twice"))?);
         if further > 0 {
             page = vec![0; bytes as usize];
             self.source.read_at(&mut page, offset_bytes)?;
@@ -310,10 +310,10 @@ fn leaf(
 ) -> Result<(), Error> {
     let damaged = |what| Error::Damaged { page: number, what };
     if page.len() < HEADER_BYTES || flags(page) != LEAF {
-        return Err(damaged("it is not a leaf"));
+        return Err(damaged("the page is not a leaf"));
     }
     if count(page) > 0 && !is_packed(page, LEAF_ELEMENT_BYTES, 4) {
-        return Err(damaged("its count of elements is wrong"));
+        return Err(damaged("the page's element count is wrong"));
     }
     for at in 0..count(page) {
         let from = HEADER_BYTES + at * LEAF_ELEMENT_BYTES;

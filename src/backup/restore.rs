@@ -198,7 +198,7 @@ fn add_version(
     kv: mvccpb::KeyValue,
 ) -> Result<(), Error> {
     if kv.key.is_empty() || kv.mod_revision != main {
-        return Err(Error::Content("a key's mod_revision differs from its revision"));
+        return Err(Error::Content("a key's mod_revision differs from its row's revision"));
     }
     if kv.version < 1 {
         return Err(Error::Content("a key has no version"));

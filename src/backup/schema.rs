@@ -19,27 +19,28 @@ pub(crate) const KEYS: &str = "key";
 pub(super) const LEASES: &str = "lease";
 pub(crate) const META: &str = "meta";
 
-/// Buckets that only etcd's own database has.
+/// Buckets that etcd's own database has, but raft-node's backups lack.
 pub(crate) const ALARMS: &str = "alarm";
 pub(crate) const CLUSTER: &str = "cluster";
 pub(crate) const MEMBERS: &str = "members";
 pub(crate) const REMOVED_MEMBERS: &str = "members_removed";
 
-/// The entry of `meta` with the index of the last applied entry, in big-endian.
+/// The key in the bucket `meta` that holds the index of the last applied entry, in big-endian.
 pub(super) const APPLIED: &str = "consistent_index";
-/// The entry of `meta` with the term of the last applied log entry, in big-endian.
+/// The key in the bucket `meta` that holds the term of the last applied log entry, in big-endian.
 pub(super) const TERM: &str = "term";
 /// The entries of `meta` with the revisions of the last compaction.
 pub(super) const COMPACTIONS: [&[u8]; 2] = [b"finishedCompactRev", b"scheduledCompactRev"];
-/// The entry of `meta` with the version of the schema. etcd writes it from 3.6 on.
+/// The key in the bucket `meta` that holds the version of the schema. etcd writes it from 3.6 on.
 pub(super) const VERSION: &str = "storageVersion";
-/// The entry of `meta` with Raft's voters and learners, as JSON. etcd writes it from 3.5 on.
+/// The key in the bucket `meta` that holds Raft's voters and learners, as JSON. etcd writes it from
+/// 3.5 on.
 pub(crate) const ROLES_IN_RAFT: &str = "confState";
-/// The entry of `cluster` with the lowest release among the members.
+/// The key in the bucket `cluster` that holds the lowest etcd version among the members.
 pub(crate) const CLUSTER_VERSION: &[u8] = b"clusterVersion";
-/// The entry of `auth` whose value is 1 while authentication is on.
+/// The key in the bucket `auth` whose value is 1 while authentication is on.
 pub(super) const AUTH_ENABLED: &[u8] = b"authEnabled";
-/// The entry of `auth` with the auth revision, in big-endian.
+/// The key in the bucket `auth` that holds the auth revision, in big-endian.
 pub(super) const AUTH_REVISION: &[u8] = b"authRevision";
 
 /// The suffix of a revision key that marks a deletion.
@@ -174,7 +175,8 @@ pub(super) fn parse_role(value: Bytes) -> Result<(String, Vec<Permission>), Erro
     Ok((text(&role.name)?, kinds.into_iter().map(permission).collect()))
 }
 
-/// Whether an encoded role lists a range twice. [`parse_role`] merges such duplicates.
+/// Whether an encoded role has two permissions for the same key range. [`parse_role`] merges such
+/// duplicates.
 pub(crate) fn repeats_a_range(role: Bytes) -> bool {
     let listed = authpb::Role::decode(role.clone()).map_or(0, |role| role.key_permission.len());
     parse_role(role).is_ok_and(|(_, merged)| merged.len() < listed)

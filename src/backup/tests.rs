@@ -243,7 +243,7 @@ fn permissions_on_one_range_are_merged() {
 }
 
 #[test]
-fn bump_raises_and_compacts_the_revision_and_keeps_the_keys() {
+fn revision_bump_keeps_the_keys_and_compacts_at_the_new_revision() {
     let read = || Backup::read(OF_ETCD).expect("a sound file");
     let mut store = SnapshotLoader::new();
     read().bump(1000).expect("room").write(|chunk| store.chunk(&chunk)).expect("a store");
@@ -313,8 +313,8 @@ fn corrupt_file_with_valid_hash_does_not_panic() {
             }
             let file = saved(changed);
             let sound = Content::check(&file[..]).is_ok();
-            // Every importable file must pass the check. The import may still reject a file that
-            // passes, because only the import has all keys in memory.
+            // `Content::check` must accept every file that can be imported. The reverse need not
+            // hold: the import has all keys in memory, and so finds more errors.
             assert!(sound || imported(&file).is_err(), "the check rejected an importable file");
         }
     }
@@ -350,8 +350,8 @@ fn watch_after_restore_gets_exactly_the_deletions_of_the_last_revision() {
 
         let bumped = restored(10);
         assert_eq!(watched(bumped.store(), last + 10), Ok(Vec::new()));
-        // The last row of this export is only a revision marker. Earlier releases also wrote such a
-        // row if the last change was a deletion.
+        // The last row of this export only records the revision, and changes no key. Earlier
+        // releases also wrote such a row if the last change was a deletion.
         let marked = imported(&exported(&bumped, 1)).expect("a store");
         assert_eq!(watched(&marked, last + 10), Err(last + 11));
         assert_eq!(watched(&marked, last + 11), Ok(Vec::new()));
@@ -367,7 +367,7 @@ fn remaining_time_of_a_lease_is_not_exported() {
 }
 
 #[test]
-fn cluster_record_is_read_only_from_backups_written_by_raft_node() {
+fn only_backups_written_by_raft_node_yield_a_cluster_record() {
     let text = r#"{"id":9,"peers":[{"id":4,"name":"a","address":"a:1","is_learner":false}]}"#;
     let cluster: Cluster = serde_json::from_str(text).expect("is the first format");
     assert_eq!(cluster.entry_of_backup(), ("raftNodeCluster1", text.into()));

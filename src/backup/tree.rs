@@ -286,8 +286,8 @@ mod tests {
         }
     }
 
-    /// The leaf counts cover the points at which a branch fills up. A branch holds 123 keys of 17
-    /// bytes (the length of a revision key), or 4 keys of 1000 bytes.
+    /// Tests the numbers of leaves at which a branch page becomes full. A branch holds 123 keys of
+    /// 17 bytes (the length of a revision key), or 4 keys of 1000 bytes.
     #[test]
     fn tree_is_valid_for_every_number_of_leaves() {
         for leaves in (0..260).chain([15_006, 15_007, 15_008, 15_130]) {
