@@ -2,8 +2,9 @@
 //!
 //! The cluster imports the copy of the voter with the most up-to-date log. As in a Raft election,
 //! that log has every acknowledged write, even beyond the recorded commit indexes (§5.4.1). A
-//! member imports only after it has an offer from every voter. This guarantees, without an
-//! election, that at most one member imports, and that etcd can no longer commit.
+//! member imports only after every voter has sent it an [`Offer`], which describes that voter's
+//! copy. This guarantees, without an election, that at most one member imports, and that etcd can
+//! no longer commit.
 
 use std::cmp::Reverse;
 use std::num::NonZeroU64;
@@ -21,9 +22,9 @@ pub struct Offer {
     /// etcd's id of the member.
     pub member_id: u64,
     pub last: Position,
-    /// Whether this copy may be imported. That requires the member to be a voter both at its commit
-    /// index and at the end of its log. The other member with the most up-to-date log then knows
-    /// this voter too, and waits for its offer.
+    /// Whether this member's data may be imported. The member must be a voter both at its commit
+    /// index and at the end of its log. This ensures that the most up-to-date of its peers also
+    /// knows it as a voter, and waits for its [`Offer`].
     pub is_candidate: bool,
 }
 
@@ -39,8 +40,8 @@ pub(crate) enum Turn<'a> {
 }
 
 impl Offer {
-    /// Decides whether the member with this offer imports its copy, given the offers of the
-    /// `others`.
+    /// Decides whether this member is the one that imports its etcd data, by comparing its
+    /// [`Offer`] with those of the `others`.
     pub(crate) fn turn<'a>(&self, voters: &'a [Member], others: &[Self]) -> Turn<'a> {
         let offers =
             || others.iter().chain([self]).filter(|offer| offer.cluster_id == self.cluster_id);
@@ -51,9 +52,10 @@ impl Offer {
         }
         let candidates = offers().filter(|offer| offer.is_candidate);
         let best = candidates.max_by_key(|offer| (offer.last, Reverse(offer.member_id)));
-        // Do not import if two or more voters have a newer log. One voter may be ahead without
-        // being a candidate, through an uncommitted change of its own role. Membership changes one
-        // member at a time, so a second such voter proves that this log lacks a committed entry.
+        // Do not import if two or more voters have a newer log than this member. A single voter may
+        // be ahead yet unable to import, because an uncommitted entry changes its role. Membership
+        // changes one member at a time, so two such voters prove that this member lacks a committed
+        // entry.
         let is_ahead = |voter: &&Member| {
             offers().any(|offer| offer.member_id == voter.id && offer.last > self.last)
         };
@@ -62,9 +64,9 @@ impl Offer {
     }
 }
 
-/// Whether a majority of the `voters` lacks an entry that one copy records as `committed`. Raft
-/// never produces this state. It means that those voters were restored or rolled back, so their
-/// logs are not comparable with that copy.
+/// Whether a majority of the `voters` lacks an entry that one member's etcd data record as
+/// `committed`. Raft never produces this state. It means that those voters were restored or rolled
+/// back, so their logs are not comparable with that member's log.
 pub(crate) fn is_outvoted(committed: Position, voters: &[Member], others: &[Offer]) -> bool {
     let lacks = |voter: &&Member| {
         others.iter().any(|offer| offer.member_id == voter.id && offer.last < committed)
@@ -80,7 +82,7 @@ pub struct Outcome {
     /// The end of the log that was imported.
     pub last: Position,
     pub members: Vec<Successor>,
-    /// Identifies the imported store. Earlier releases do not record it.
+    /// A checksum that identifies the imported store. Earlier releases do not record it.
     pub store_checksum: Option<u32>,
 }
 
@@ -106,7 +108,8 @@ mod tests {
         ids.iter().map(member).collect()
     }
 
-    /// The members that import, if each sees all offers.
+    /// The ids of the members that decide to import their data, when every member knows all
+    /// `offers`.
     fn importers(voter_ids: &[u64], offers: &[Offer]) -> Vec<u64> {
         let voters = voters(voter_ids);
         let imports = |offer: &&Offer| offer.turn(&voters, offers) == Turn::Own;
@@ -114,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn importer_has_the_highest_term_then_highest_index_then_lowest_id() {
+    fn importing_member_is_chosen_by_highest_term_then_index_then_lowest_id() {
         let all = [1, 2, 3];
         assert_eq!(importers(&all, &[offer(1, 2, 9), offer(2, 2, 10), offer(3, 2, 8)]), [2]);
         assert_eq!(importers(&all, &[offer(1, 2, 99), offer(2, 3, 9), offer(3, 3, 10)]), [3]);
@@ -122,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn import_needs_offers_from_all_voters() {
+    fn import_waits_until_all_voters_have_described_their_data() {
         let voters = voters(&[1, 2, 3]);
         let of_another_cluster = Offer { cluster_id: 8, ..offer(3, 2, 1) };
         let turn = offer(1, 2, 9).turn(&voters, &[offer(2, 2, 8), of_another_cluster]);
@@ -130,21 +133,21 @@ mod tests {
     }
 
     #[test]
-    fn voter_that_missed_the_replacement_of_the_others_does_not_import() {
+    fn stale_voter_does_not_import_after_the_other_voters_were_replaced() {
         let removed = |id| Offer { is_candidate: false, ..offer(id, 2, 20) };
         assert_eq!(importers(&[1, 2, 3], &[offer(1, 2, 9), removed(2), removed(3)]), [0; 0]);
         assert_eq!(importers(&[1, 2, 3], &[offer(1, 2, 19), offer(2, 2, 19), removed(3)]), [1]);
     }
 
     #[test]
-    fn copy_is_outvoted_if_a_majority_lacks_its_committed_entry() {
+    fn members_data_are_outvoted_if_a_majority_lacks_their_last_committed_entry() {
         let committed = Position { term: 3, index: 10 };
         for (ids, others, expected) in [
             (&[1, 2, 3][..], [offer(2, 1, 3), offer(3, 1, 3)], true),
             (&[1, 2, 3], [offer(2, 2, 50), offer(3, 2, 50)], true),
             (&[1, 2, 3], [offer(2, 1, 3), offer(3, 3, 10)], false),
-            // One of two voters is not a majority. The entry removed member 3, and was committed by
-            // members 1 and 3.
+            // Not outvoted: only one of the two voters lacks the committed entry. That is possible
+            // if the entry removed member 3, and members 1 and 3 committed it.
             (&[1, 2], [offer(2, 1, 3), offer(4, 1, 3)], false),
         ] {
             assert_eq!(is_outvoted(committed, &voters(ids), &others), expected, "{others:?}");
@@ -152,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn learner_neither_imports_nor_is_awaited() {
+    fn learner_takes_no_part_in_choosing_the_data_to_import() {
         let learner = Offer { is_candidate: false, ..offer(2, 2, 10) };
         assert_eq!(importers(&[1], &[offer(1, 2, 9), learner]), [1]);
         assert_eq!(importers(&[1], &[offer(1, 2, 9)]), [1]);

@@ -15,9 +15,9 @@ use crate::backup::{check, restore, schema};
 
 /// The revision of a store before its first change.
 const EMPTY_REVISION: i64 = 1;
-/// The first release that takes its members from the database.
+/// The first etcd release that takes its members from the database.
 const MEMBERS_IN_DATABASE: (u32, u32) = (3, 6);
-/// The first release that also derives Raft's voters and learners from the database's member list.
+/// The first etcd release that derives Raft's voters and learners from the database's member list.
 const ROLES_FROM_MEMBERS: (u32, u32) = (3, 7);
 
 /// The metadata of a database.
@@ -33,7 +33,7 @@ pub(super) struct Summary {
     pub(super) roles: Option<ConfState>,
     /// The active alarms, by member and kind.
     pub(super) alarms: BTreeSet<(u64, i32)>,
-    /// Whether some role lists a range twice.
+    /// Whether some role has two permissions for the same key range.
     pub(super) repeats_a_range: bool,
 }
 
@@ -51,7 +51,8 @@ pub(super) fn summary(source: &impl Source) -> Result<Summary, Error> {
     summary.list_decides_roles = version >= Some(ROLES_FROM_MEMBERS);
     if let Some(json) = rows(schema::META)?.get(schema::ROLES_IN_RAFT.as_bytes()) {
         let roles = serde_json::from_slice(json);
-        summary.roles = Some(roles.map_err(|_| Error::Content("its voters cannot be decoded"))?);
+        summary.roles =
+            Some(roles.map_err(|_| Error::Content("the voter list cannot be decoded"))?);
     }
     if version >= Some(MEMBERS_IN_DATABASE) {
         let membership = summary.membership.insert(Membership::default());
@@ -117,7 +118,7 @@ pub(super) fn store(source: &impl Source, history: History) -> Result<LiveSnapsh
 struct Versions {
     keys: ForeignVersions,
     revision: i64,
-    /// The revision at which the result is compacted.
+    /// The revision at which the imported store is compacted.
     horizon: i64,
 }
 
@@ -126,15 +127,15 @@ impl Versions {
     fn push(&mut self, at: &[u8], value: Bytes) -> Result<(), Error> {
         let (main, sub, is_deletion) = schema::parse_revision(at)?;
         let change = schema::parse_change(value)?;
-        // Compact up to any gap in the revisions. Restoring a backup leaves such gaps, but the
-        // store's history must be contiguous.
+        // If the revisions have a gap, treat the history before it as compacted. Restoring a backup
+        // leaves such gaps, but the store's history must be contiguous.
         if change.is_none() || main - 1 > self.revision {
             self.horizon = self.horizon.max(main);
         }
         self.revision = self.revision.max(main);
         let Some(kv) = change else { return Ok(()) };
         if kv.key.is_empty() || (!is_deletion && kv.mod_revision != main) {
-            return Err(Error::Content("a key's mod_revision differs from its revision"));
+            return Err(Error::Content("a key's mod_revision differs from its row's revision"));
         }
         if main <= self.horizon {
             self.keys.remove(&kv.key);

@@ -20,7 +20,7 @@ const GAP: &str = "entries are missing between the snapshot and the end of the l
 pub(super) struct Log {
     pub(super) owner: Owner,
     pub(super) state: HardState,
-    /// The membership changes that were read and are at or below the snapshot's index.
+    /// The membership changes in the log that the snapshot already covers.
     pub(super) earlier_changes: Vec<Entry>,
     snapshot: Position,
     applied: u64,
@@ -50,7 +50,8 @@ impl Log {
         }
     }
 
-    /// The index at or before which the caller must start reading records.
+    /// The log index from which entries are needed. The caller must start reading records at this
+    /// index or earlier.
     pub(super) fn base(&self) -> u64 {
         self.base
     }
@@ -133,8 +134,8 @@ impl Log {
         self.entries.last().map_or(self.snapshot, Entry::position)
     }
 
-    /// The highest index that is known to be committed. The applied index can exceed the recorded
-    /// commit index, which etcd does not sync.
+    /// The highest index that is known to be committed. etcd does not sync its commit index, so the
+    /// applied index is used if it is higher.
     pub(super) fn committed(&self) -> u64 {
         self.state.commit.max(self.applied)
     }
@@ -204,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn own_snapshot_keeps_later_entries() {
+    fn locally_taken_snapshot_does_not_discard_later_entries() {
         for applied in [3, 4] {
             let log = read((2, 4), applied, &[entries(2, 1..=5), commit(4), mark(2, 4)]);
             assert_eq!(unapplied(&log), [(2, 4), (2, 5)][applied as usize - 3..]);

@@ -11,7 +11,7 @@ use super::messages::{ConfChange, ConfState, Entry, Payload};
 #[serde(default, rename_all = "camelCase")]
 pub struct Member {
     pub id: u64,
-    /// Empty if the member was added but has never run.
+    /// The member's name. Empty if the member was added but has never run.
     pub name: String,
     pub is_learner: bool,
     #[serde(rename = "peerURLs")]
@@ -61,14 +61,15 @@ impl Member {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LearnerLimit {
     One,
-    /// The limit is unknown. From etcd 3.6 on it is set by `--max-learners`, which no file records.
+    /// The maximum number of learners is unknown. From etcd 3.6 on it is set by `--max-learners`,
+    /// which no file records.
     Configured,
 }
 
-/// The evidence for whether etcd accepted a promotion or a new learner. It is needed only after a
-/// learner was updated.
+/// The evidence from which the import decides whether etcd accepted a promotion or a new learner.
+/// It is needed only after a `MemberUpdate` of a learner.
 ///
-/// The outcome depends on the release. Before 3.5.31 and 3.6.12, an update made etcd list the
+/// etcd's releases differ in that case. Before 3.5.31 and 3.6.12, the update made etcd list the
 /// learner as a voter. Later releases still list it as a learner.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Evidence<'a> {
@@ -84,7 +85,8 @@ pub(super) enum Evidence<'a> {
 pub(super) struct Membership {
     pub(super) members: BTreeMap<u64, Member>,
     pub(super) removed: BTreeSet<u64>,
-    /// Whether a learner was updated. If so, later changes are decided by [`Evidence`].
+    /// Whether a `MemberUpdate` has changed a learner. If so, [`Evidence`] is needed to decide
+    /// whether etcd accepted later membership changes.
     has_updated_a_learner: bool,
 }
 
@@ -198,8 +200,8 @@ impl Membership {
         Ok(())
     }
 
-    /// Promotes or adds `new` if `roles`, which were recorded later, show that etcd accepted the
-    /// change.
+    /// Promotes or adds the member `new`, but only if etcd accepted that change. `roles` shows
+    /// whether it did: these are the voters and learners that etcd recorded afterwards.
     fn apply_if_accepted(&mut self, roles: &ConfState, new: Member) {
         let votes = roles.voters.contains(&new.id);
         match self.members.get_mut(&new.id) {
@@ -215,7 +217,7 @@ impl Membership {
     }
 }
 
-const UNDECODABLE: &str = "it is a change of members that cannot be decoded";
+const UNDECODABLE: &str = "the entry's membership change cannot be decoded";
 
 #[cfg(test)]
 mod tests {
@@ -244,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn change_after_a_learner_update_follows_recorded_roles_or_is_refused() {
+    fn membership_change_after_a_learner_update_needs_evidence_from_the_database() {
         let changes = [LEARNER, UPDATE, SECOND_LEARNER, PROMOTE];
         let older = ConfState { voters: vec![], learners: vec![2, 3], auto_leave: false };
         assert_eq!(judged(&changes, Evidence::Applied(&older)), Ok(vec![(2, true), (3, true)]));

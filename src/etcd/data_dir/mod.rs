@@ -162,7 +162,8 @@ impl Paths {
         }
     }
 
-    /// The last entry in the log. It changes if etcd runs with a quorum, however briefly.
+    /// The position of the last entry in etcd's log. Even a brief run of etcd with a quorum changes
+    /// this position.
     pub(crate) fn last_entry(&self) -> Result<Position, Error> {
         Segments::list(&self.wal)?.last_entry()
     }
@@ -173,7 +174,7 @@ impl Paths {
             || matches!(lock(&self.snap.join("db")), Err(Error::InUse))
     }
 
-    /// Measures the database, ignoring the log.
+    /// Estimates the memory that etcd's database would need once loaded, ignoring the log.
     pub(crate) fn footprint(&self, keys_max: usize) -> Result<Footprint, Error> {
         let path = self.snap.join("db");
         let file = OnDisk::open(&path).map_err(Error::of_database(&path))?;
@@ -266,7 +267,8 @@ impl DataDir {
         self.v2_keys
     }
 
-    /// Measures the database, and counts each unapplied log entry as one more key version.
+    /// Estimates the memory that the imported data would need. Counts each unapplied log entry as
+    /// one more key version.
     pub(crate) fn footprint(&self, keys_max: usize) -> Result<Footprint, Error> {
         let mut footprint = Footprint::of(&self.database, keys_max)
             .map_err(|source| Error::Database { path: self.path.clone(), source })?;

@@ -30,7 +30,8 @@ pub(super) struct Replay {
     /// The active alarms by member and kind. They are not imported, so `machine` does not hold
     /// them.
     pub(super) alarms: BTreeSet<(u64, i32)>,
-    /// Whether some role in etcd may list a range twice. In `machine`, such duplicates are merged.
+    /// Whether some role in etcd may have two permissions for the same key range. In `machine`,
+    /// such duplicates are merged.
     pub(super) repeats_a_range: bool,
     pub(super) history: History,
     pub(super) convert: ConvertTxn,
@@ -43,7 +44,8 @@ impl Replay {
 
     /// Applies the next entry. Fails with the reason if the entry's outcome in etcd is uncertain.
     pub(super) fn apply(&mut self, entry: &Entry) -> Result<(), &'static str> {
-        let Payload::Request(request) = entry.payload().ok_or("it cannot be decoded")? else {
+        let Payload::Request(request) = entry.payload().ok_or("the entry cannot be decoded")?
+        else {
             return Ok(());
         };
         let header = request.header.unwrap_or_default();
@@ -52,7 +54,10 @@ impl Replay {
         let Some(command) = self.admit(body, &identity)? else { return Ok(()) };
         match (self.execute(command.clone())?, command) {
             (Some(kv::Error::Compacted | kv::Error::FutureRevision), Command::Txn(txn)) => self
-                .expect_no_change(txn, "etcd's members differ on whether a failed read aborts it"),
+                .expect_no_change(
+                    txn,
+                    "etcd's members differ on whether a failed read aborts this transaction",
+                ),
             (
                 Some(kv::Error::InvalidAuthManagement),
                 Command::Auth(AuthRequest::RoleGrantPermission { .. }),
@@ -71,10 +76,10 @@ impl Replay {
         match self.machine.apply(at, Envelope { origin: Principal::Member, command }) {
             // etcd validates a request before logging it, so etcd has accepted this transaction.
             Err(kv::Error::TooManyOps | kv::Error::DuplicateKey) => {
-                Err("it is a transaction that only etcd accepts")
+                Err("the entry is a transaction that etcd accepts but raft-node rejects")
             }
             Err(kv::Error::Compacted) if is_txn && self.history == History::Compacted => {
-                Err("it reads history that is not imported")
+                Err("the request reads history that is not imported")
             }
             outcome => Ok(outcome.err()),
         }
@@ -83,8 +88,8 @@ impl Replay {
     /// Handles a transaction that etcd may have either applied or rejected. Fails with `why` if it
     /// changes the store, because the two outcomes then differ.
     ///
-    /// The transaction's top-level reads are dropped first. An etcd member does the same before all
-    /// checks, unless a client is waiting there for the response.
+    /// The transaction's top-level reads are dropped first. etcd also drops them before its checks,
+    /// on every member except the one that answers the client.
     fn expect_no_change(
         &mut self,
         mut txn: kv::TxnRequest,
@@ -123,7 +128,9 @@ impl Replay {
                 let auth = store.auth();
                 let is_outdated = auth.is_enabled() && identity.revision < auth.revision();
                 if has_keys && is_permitted && is_outdated {
-                    return Err("only some releases of etcd accept its outdated token");
+                    return Err(
+                        "only some releases of etcd accept this request's outdated auth token",
+                    );
                 }
                 let revoke = kv::LeaseRevokeRequest { id, expired_in: None };
                 is_permitted.then_some(Command::LeaseRevoke(revoke))
@@ -140,12 +147,12 @@ impl Replay {
             Body::UserChangePassword(change)
                 if change.password.is_empty() && change.hashed_password.is_empty() =>
             {
-                return Err("only some releases of etcd let a user log in with its empty password");
+                return Err("only some releases of etcd accept the empty password that it sets");
             }
             body if permits(Access::Administration) => match administration(body) {
                 Some(request) if may_list_twice(store.auth(), &request, self.repeats_a_range) => {
                     return Err(
-                        "etcd may either replace an earlier permission with it or keep both",
+                        "it is unknown whether etcd replaces or keeps the role's old permission",
                     );
                 }
                 request => {
@@ -171,7 +178,8 @@ impl Replay {
                 pb::TxnRequest { success, ..pb::TxnRequest::default() }
             }
         };
-        let txn = (self.convert)(txn).ok_or("it is a transaction that only etcd accepts")?;
+        let txn = (self.convert)(txn)
+            .ok_or("the entry is a transaction that etcd accepts but raft-node rejects")?;
         let is_full = self.has_alarm(pb::AlarmType::Nospace);
         if is_full && operations(&txn).any(|op| matches!(op, RequestOp::Put(_))) {
             return Ok(None);
@@ -181,13 +189,16 @@ impl Replay {
         if permits(&txn) {
             // Since 3.5.33, 3.6.14 and 3.7.1, etcd's quota also counts nested transactions.
             if is_full && has_put(&txn) {
-                let why = "only some releases of etcd apply its nested put under the alarm NOSPACE";
+                let why = "only some releases of etcd apply a nested put under the alarm NOSPACE";
                 return self.expect_no_change(txn, why).map(|()| None);
             }
             return Ok(Some(Command::Txn(txn)));
         }
         if is_txn && permits(&always_checked(&txn)) {
-            self.expect_no_change(txn, "it lacks a permission that etcd does not always check")?;
+            self.expect_no_change(
+                txn,
+                "the request's user lacks a permission that etcd does not always check",
+            )?;
         }
         Ok(None)
     }
@@ -225,9 +236,9 @@ fn always_checked(txn: &kv::TxnRequest) -> kv::TxnRequest {
     }
 }
 
-/// Whether `request` replaces a permission in this store while etcd may keep both the old and the
-/// new permission. etcd compares a grant only with the role's first permission for the same key,
-/// and this store does not know which permission is first.
+/// Whether the grant `request` may have different results here and in etcd. This store replaces the
+/// old permission, but etcd may keep both. etcd compares a grant only with the role's first
+/// permission for the same key, and this store does not know which permission is first.
 pub(super) fn may_list_twice(
     auth: &kv::Auth,
     request: &AuthRequest,
@@ -238,7 +249,8 @@ pub(super) fn may_list_twice(
     (held.len() > 1 || repeats_a_range) && changes_kind && new.kind != kv::PermissionKind::ReadWrite
 }
 
-/// Whether etcd may list a range twice after `request`, even if the duplicate has no effect yet.
+/// Whether `request` may leave a role in etcd with two permissions for the same key range, even if
+/// the duplicate has no effect yet.
 fn may_repeat_a_range(auth: &kv::Auth, request: &AuthRequest) -> bool {
     same_key(auth, request).is_some_and(|(new, held)| {
         held.len() > 1 && held.iter().any(|old| old.range_end == new.range_end)

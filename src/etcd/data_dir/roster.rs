@@ -55,7 +55,8 @@ impl Roster {
         };
         // Promote the snapshot's voters: a database upgraded from 3.5 to 3.6 can lack a promotion.
         snapshot.ids.voters.iter().for_each(|id| membership.promote(*id));
-        // Take missing member names from the log, the only place to which a restore writes them.
+        // Take missing member names from the log. etcd's restore from a backup writes the names
+        // nowhere else.
         log.earlier_changes.iter().for_each(|entry| membership.take_first_name(entry));
 
         let mut committed = None;
@@ -89,9 +90,9 @@ impl Roster {
     }
 }
 
-/// The ids of Raft's learners as of the applied index. A learner that the database records counts
-/// only if the snapshot or the log confirms it, because the record can be left over from a restored
-/// backup.
+/// The ids of Raft's learners as of the applied index. The database's list of learners can be left
+/// over from a restored backup. So a listed learner counts only if the snapshot or the log confirms
+/// it.
 fn learners_in_raft(database: &Summary, snapshot: &Snapshot, log: &Log) -> BTreeSet<u64> {
     let mut added: BTreeSet<u64> = snapshot.ids.learners.iter().copied().collect();
     for entry in log.after_snapshot().iter().filter(|entry| entry.is_change()) {

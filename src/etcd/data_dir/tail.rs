@@ -54,7 +54,7 @@ impl Tail {
         let store = machine.store();
         let body = match command {
             _ if outcome.is_err() => None,
-            _ if is_doubtful => return Err("narrows a permission that etcd would keep"),
+            _ if is_doubtful => return Err("narrows a permission, which etcd might not do"),
             Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) => {
                 (store.revision() > revision).then(|| Body::Txn(last_revision(store)))
             }
@@ -142,8 +142,8 @@ impl Tail {
                 let options = Some(authpb::UserAddOptions { no_password: true });
                 Body::UserAdd(pb::AuthUserAddRequest { name, options, ..<_>::default() })
             }
-            // Refuse passwords: only the hash is known, and the reader may be etcd 3.4, which needs
-            // the plain password.
+            // Refuse a request that sets a password. Only the password's hash is known, but the
+            // rollback may be to etcd 3.4, which needs the plain password.
             AuthRequest::UserAdd { .. } | AuthRequest::UserChangePassword { .. } => {
                 return Err("sets a password, and etcd 3.4 cannot apply a password hash");
             }

@@ -17,7 +17,7 @@ struct Store {
 #[serde(rename_all = "PascalCase")]
 struct Node {
     path: String,
-    /// `None` if this node is a key rather than a folder.
+    /// The folder's children. `None` if this node is a key rather than a folder.
     children: Option<BTreeMap<String, Node>>,
 }
 

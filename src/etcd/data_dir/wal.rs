@@ -203,7 +203,8 @@ impl<'a> Frame<'a> {
     /// Whether the frame was only partly written: the file ends within it, or its bytes in some
     /// sector are all zero. Such a record was never synced, so no acknowledged write depends on it.
     fn is_torn(&self) -> bool {
-        // No request exceeds this size, so a longer frame is not torn but has a damaged length.
+        // No request exceeds this size. A frame that claims to be longer has a damaged length
+        // field, and must not count as a torn write.
         const RECORD_BYTES_MAX: usize = 1 << 30;
         let Some(bytes) = self.segment.get(self.begin..self.end) else {
             return self.end - self.begin <= RECORD_BYTES_MAX;

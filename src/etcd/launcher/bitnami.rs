@@ -13,7 +13,7 @@ const PASSWORD_FILE: &str = "ETCD_ROOT_PASSWORD_FILE";
 const FROM_SNAPSHOT: &str = "ETCD_START_FROM_SNAPSHOT";
 const ALLOW_NONE: &str = "ALLOW_NONE_AUTHENTICATION";
 const DATA_DIR: &str = "ETCD_DATA_DIR";
-/// The image writes the variables with this prefix to its configuration file.
+/// Bitnami's image writes the variables with this prefix to its configuration file.
 const FOR_FILE: &str = "ETCD_CFG_";
 const LABEL: &str = "Bitnami's default";
 

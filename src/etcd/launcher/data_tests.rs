@@ -10,7 +10,7 @@ use super::*;
 
 const BITNAMI: &str = "ALLOW_NONE_AUTHENTICATION=yes";
 
-/// A file system with these directories.
+/// Creates a temporary root directory that contains these directories.
 fn root(directories: &[&str]) -> TempDir {
     let root = tempfile::tempdir().expect("a directory");
     for directory in directories {
@@ -72,7 +72,7 @@ fn all_peer_urls_of_one_scheme_are_served() {
 }
 
 #[test]
-fn start_from_snapshot_needs_raft_restore_unless_the_member_has_data() {
+fn etcd_start_from_snapshot_variable_needs_raft_restore_on_an_empty_member() {
     let root = root(&["used/member"]);
     let start = |rest: &str| launched(&root, &format!("ETCD_START_FROM_SNAPSHOT=yes {rest}"));
     start("--data-dir=~/new").unwrap_err();
@@ -122,7 +122,7 @@ fn unix_peer_url_of_a_single_member_becomes_a_private_loopback_port() {
 }
 
 #[test]
-fn revert_takes_an_optional_backup_and_no_other_command() {
+fn revert_flag_takes_an_optional_backup_path_and_excludes_other_actions() {
     let action = |line: &str| {
         let arguments: Vec<OsString> = line.split(' ').map(OsString::from).collect();
         match launch_in(Path::new("/no"), &arguments, Environment::new()).ok()? {

@@ -66,7 +66,7 @@ impl Treatment {
     }
 }
 
-/// Describes the treatment in Markdown.
+/// Describes how the launcher treats a flag, in Markdown.
 impl fmt::Display for Treatment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

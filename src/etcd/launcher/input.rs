@@ -77,9 +77,11 @@ pub(super) fn parse_arguments(arguments: &[OsString]) -> Result<(Command, Settin
 
 fn positional(word: &str) -> String {
     match word {
-        "gateway" | "grpc-proxy" => format!("there is no `etcd {word}`: keep etcd's binary for it"),
+        "gateway" | "grpc-proxy" => {
+            format!("there is no `etcd {word}`: use etcd's own binary for that command")
+        }
         "true" | "false" => format!("{word:?} is not a flag: a switch is set as --flag={word}"),
-        _ => format!("{word:?} is not a flag; --help lists them"),
+        _ => format!("{word:?} is not a flag; --help lists the flags"),
     }
 }
 

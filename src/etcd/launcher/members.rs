@@ -18,10 +18,11 @@ const OWN_DIRECTORY: &str = "raft-node";
 const INITIAL_CLUSTER: &str = "initial-cluster";
 const FORCE_NEW_CLUSTER: &str = "RAFT_FORCE_NEW_CLUSTER";
 
-/// Translates the member flags. Returns whether the peers use TLS, or `None` if no flag shows it.
+/// Translates the member flags. Returns whether the peers use TLS, or `None` if the flags do not
+/// say.
 ///
-/// A rollback (`is_revert`) is treated as having data even if the directory is empty, because it
-/// takes the members from the data or from a backup.
+/// During a rollback to etcd (`is_revert`), the member counts as having data even if the directory
+/// is empty, because the rollback takes the members from the data or from a backup.
 pub(super) fn translate(
     translation: &mut Translation,
     environment: &Environment,
@@ -75,7 +76,8 @@ pub(super) fn translate(
             translation.refuse("initial-cluster-state", reason);
         }
     }
-    // Do not overwrite the variable if it is set: it holds the operator's confirmation code.
+    // Do not overwrite `RAFT_FORCE_NEW_CLUSTER` if it is set: it holds the operator's confirmation
+    // code.
     if translation.is_on("force-new-cluster") && !environment.contains_key(FORCE_NEW_CLUSTER) {
         translation.set(FORCE_NEW_CLUSTER, "true");
     }
@@ -132,8 +134,8 @@ fn replace_peer_socket(translation: &mut Translation, name: &str) {
     translation.set("RAFT_PEER_SECRET_FILE", RANDOM);
 }
 
-/// Returns whether a discovery flag is set. Discovery is refused without data, and ignored with
-/// data, because etcd uses it only to form a cluster.
+/// Returns whether a discovery flag is set. Such a flag is refused if the member has no data.
+/// Otherwise it is ignored, because etcd uses discovery only to form a cluster.
 fn discovery(translation: &mut Translation, has_data: bool) -> bool {
     let mut is_asked = false;
     for flag in ["discovery", "discovery-srv", "discovery-endpoints"] {
@@ -186,8 +188,8 @@ fn own_url(
     let advertised = translation.urls(ADVERTISE).unwrap_or_default();
     let advertised: Vec<Url> = advertised.into_iter().map(Url::dialable).collect();
     let entry = entry.filter(|url| !has_data || advertised.is_empty() || advertised.contains(url));
-    // Fall back to a listen URL. etcd's default is always port 2380, which may belong to another
-    // member.
+    // If no peer URL is advertised, use a listen URL. etcd would default to port 2380, but that
+    // port may belong to another member.
     let served = listen.iter().find(|url| !url.is_loopback()).unwrap_or(&listen[0]);
     let own = entry.or(advertised.first().cloned()).unwrap_or_else(|| served.clone().dialable());
     if advertised.iter().any(|url| *url != own) {

@@ -70,8 +70,8 @@ fn client_tls(translation: &mut Translation) {
         let reason = "it needs --trusted-ca-file; the system's CAs are not used for clients";
         translation.refuse("client-cert-auth", reason);
     }
-    // Copy these restrictions even without a CA, so that the node rejects the configuration instead
-    // of silently dropping them.
+    // Copy these restrictions on client certificates even without a CA, so that the node rejects
+    // the configuration instead of silently dropping them.
     translation.copy("client-crl-file", "RAFT_TLS_CRL_FILE");
     translation.copy("client-cert-allowed-cn", "RAFT_TLS_ALLOWED_CN");
     translation.copy("client-cert-allowed-hostname", "RAFT_TLS_ALLOWED_HOSTNAMES");
@@ -92,8 +92,10 @@ pub(super) fn translate_peers(
     let (served, others): (Vec<&Url>, Vec<&Url>) =
         listen.iter().filter(|url| *url != chosen).partition(|url| url.is_https == chosen.is_https);
     for url in others {
-        translation
-            .warn("listen-peer-urls", &format!(": {url} is not served: peers use one scheme"));
+        translation.warn(
+            "listen-peer-urls",
+            &format!(": {url} is not served: peers use either http or https, not both"),
+        );
     }
     translation.set_list("RAFT_PEER_LISTEN", [chosen].into_iter().chain(served));
     if chosen.is_https {
@@ -115,8 +117,8 @@ fn peer_tls(translation: &mut Translation) {
     translation.copy("peer-client-key-file", "RAFT_PEER_TLS_CLIENT_KEY_FILE");
     if let Some(file) = translation.text("peer-client-cert-file") {
         translation.set("RAFT_PEER_TLS_CLIENT_CERT_FILE", file);
-        // Names are optional by default, because etcd checks the hosts in a caller's certificate
-        // only if the certificate lists any.
+        // Host names in peer certificates are optional by default, because etcd checks the hosts in
+        // a caller's certificate only if the certificate lists any.
         let is_skipped = translation.is_on("peer-skip-client-san-verification");
         translation
             .set("RAFT_PEER_TLS_CALLER_NAMES", if is_skipped { "ignored" } else { "optional" });

@@ -353,7 +353,7 @@ fn no_flag_is_dropped_silently() {
 }
 
 #[test]
-fn table_names_each_flag_once_and_only_known_variables() {
+fn flag_table_has_no_duplicate_flags_or_unknown_variables() {
     for flag in flags::all() {
         assert_eq!(
             flags::all().filter(|other| other.name == flag.name).count(),

@@ -203,8 +203,9 @@ impl Translation {
         }
         let heartbeat = heartbeat.unwrap_or(HEARTBEAT_MS);
         let shortest = election.unwrap_or(ELECTION_TIMEOUT_MS);
-        // Keep the longest election timeout close to the shortest, because it determines the
-        // minimum lease TTL. With etcd's default timeout of 1 s, that TTL is 2 s, as in etcd.
+        // Keep the maximum election timeout close to the minimum, because the maximum determines
+        // the shortest lease TTL. etcd's default timeout of 1 s then gives a shortest TTL of 2 s,
+        // as in etcd.
         let longest = shortest.saturating_add(heartbeat.max(shortest / 3));
         self.set("RAFT_HEARTBEAT_INTERVAL_MS", heartbeat.to_string());
         self.set("RAFT_ELECTION_TIMEOUT_MIN_MS", shortest.to_string());

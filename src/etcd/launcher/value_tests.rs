@@ -90,7 +90,7 @@ fn yaml_that_is_not_understood_is_refused() {
 }
 
 #[test]
-fn only_an_explicitly_empty_token_turns_logins_off() {
+fn logins_are_disabled_only_if_the_auth_token_flag_is_explicitly_empty() {
     assert!(!of_flags("--auth-token=").has_tokens);
     assert!(!of_file("auth-token: ''").has_tokens);
     assert!(of_flags("ETCD_AUTH_TOKEN=").has_tokens);

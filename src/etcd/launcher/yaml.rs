@@ -25,7 +25,7 @@ pub(super) type Entries = BTreeMap<String, Rc<Node>>;
 
 /// The first document in `bytes`.
 pub(super) fn load(bytes: &[u8]) -> Result<Rc<Node>, String> {
-    let text = decode(bytes).ok_or("it is neither UTF-8 nor UTF-16")?;
+    let text = decode(bytes).ok_or("the file is neither UTF-8 nor UTF-16")?;
     // Replace a tab after a colon: YAML allows it, but the parser rejects it.
     let text = text.trim_start_matches('\u{feff}').replace(":\t", ": ");
     let mut loader = Loader { parser: Parser::new(text.chars()), anchors: BTreeMap::new() };
@@ -54,7 +54,7 @@ impl Loader<'_> {
     /// The next node. None at the end of a list, a mapping or a document.
     fn node(&mut self, depth: usize) -> Result<Option<Rc<Node>>, String> {
         if depth > DEPTH_MAX {
-            return Err(format!("it has more than {DEPTH_MAX} levels"));
+            return Err(format!("the file is nested more than {DEPTH_MAX} levels deep"));
         }
         let (event, _) = self.parser.next_token().map_err(|why| why.to_string())?;
         let (node, anchor) = match event {

@@ -57,7 +57,8 @@ fn crashed_after_snapshot(records: usize) -> Fixture {
         Ok(())
     };
     wal::read_segment(&bytes, &mut None, true, &mut visit).expect("is whole");
-    // The first record is the seed of the checksum, which is not visited.
+    // `marks` counts from 1 but is a valid index here: the visitor skips the segment's first
+    // record, which only seeds the checksum.
     let end = wal::record_ends(&bytes)[marks.last().expect("a snapshot") + records];
     fs::write(fixture.path(SEGMENT), &bytes[..end]).expect("writes");
     fixture
@@ -107,10 +108,11 @@ fn restored_directory_is_imported_with_its_new_members() {
 }
 
 #[test]
-fn cluster_of_3_6_takes_its_members_from_the_database() {
+fn import_from_etcd_3_6_takes_the_members_from_the_database() {
     let fixture = Fixture::of("3.5.16/promoted");
     fixture.replace_in_database(b"3.5.0", b"3.6.0");
-    // The first promotion is still seen, because the snapshot's list of voters includes it.
+    // The database lacks the first learner's promotion, but the import finds it in the snapshot's
+    // list of voters.
     let expected = ["=127.0.0.1:23802", "=127.0.0.1:23803?", "m1=127.0.0.1:23801"];
     assert_eq!(fixture.members(), expected);
 }

@@ -84,7 +84,7 @@ fn any_split_between_database_and_log_gives_the_same_store() {
 }
 
 #[test]
-fn single_change_of_members_is_translated_and_any_other_refused() {
+fn rollback_translates_only_membership_changes_that_etcd_can_express() {
     let (voter, learner) = ((1, 1, false), (2, 1, true));
     let (at, next) = (Position { term: 1, index: 4 }, Position { term: 1, index: 5 });
     let (machine, before) = (Machine::new(), cluster(&[voter, learner]));
