@@ -61,8 +61,9 @@ pub fn open<D: Disk>(
     let lock = Arc::new(lock(disk)?);
     let found = identity_file::read(disk)?;
     if let Some(found) = found {
-        // Report an interrupted `begin_again` as damage, but only in this member's own directory:
-        // another member's directory may be healthy.
+        // A mismatched identity after a rejoin means that `begin_again` was interrupted, so report
+        // damage. Do so only if the node id is this member's: another member's directory may be
+        // healthy.
         let is_own = found.node_id == identity.node_id;
         if is_own && found != identity && peer_directories::rejoined(disk)?.is_some() {
             let what = "an interrupted rejoin did not finish emptying the directory";
@@ -267,8 +268,8 @@ fn initialise<D: Disk>(
             return Err(Error::corrupt(disk.path(identity_file::FILE), 0, what));
         }
     }
-    // Remove a leftover directory id, unless `begin_again` wrote it. The old data are gone, and
-    // peers detect that loss only if the id changes.
+    // Remove a leftover directory id: the old data are gone, and peers detect that loss only if the
+    // id changes. Keep an id that `begin_again` wrote for a rejoin, because that id is already new.
     let is_directory_id = |name: &str| name == peer_directories::FILE;
     let begins_again = peer_directories::rejoined(disk)?.is_some();
     let is_leftover = |name: &&String| {
@@ -295,7 +296,7 @@ fn initialise<D: Disk>(
 }
 
 /// Whether segment `number` could be left from an interrupted first start: it is segment 1 and
-/// holds at most one group.
+/// holds at most one record group.
 fn is_unformed<D: Disk>(disk: &D, number: u64) -> Result<bool, Error> {
     let mut reader = GroupReader::open(disk, number)?;
     let begun = matches!(reader.next()?, Next::Group(_));

@@ -61,7 +61,7 @@ impl DescriptorReserve {
         }
     }
 
-    /// Refills the reserve, as far as descriptors are free.
+    /// Refills the reserve of file descriptors, as far as the process has any free.
     fn refill(&self) {
         let mut held = self.held.locked();
         while held.len() < RESERVED_MAX {
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn other_open_errors_are_not_retried() {
+    fn open_is_not_retried_unless_descriptors_are_exhausted() {
         let mut tries = 0;
         let opened = reserve(WAIT_MAX).open(|| {
             tries += 1;

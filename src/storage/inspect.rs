@@ -61,7 +61,7 @@ pub struct SegmentReport {
     lowest: Option<Index>,
     /// The state of the log at the end of the segment.
     state: Option<LogState>,
-    /// The checksum by which the first group links to the previous segment.
+    /// The checksum by which the first record group links to the previous segment.
     first_link: u32,
     /// The checksum by which the next segment must link to this one.
     last_link: u32,

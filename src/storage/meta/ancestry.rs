@@ -23,8 +23,8 @@ const FILE_BYTES_MAX: usize = 8 << 10;
 /// never changes, because each such event creates a new cluster id.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ancestry {
-    /// The restore with which the cluster began, recorded only if its revision bump was `auto`.
-    /// With any other bump, the cluster id is enough to detect a repeated restore.
+    /// The restore from backup that created this cluster. It is recorded only if the revision bump
+    /// was `auto`. With any other bump, the cluster id is enough to detect a repeated restore.
     pub restore: Option<RestorePoint>,
     /// The uses of `RAFT_FORCE_NEW_CLUSTER`, oldest first.
     pub forces: Vec<Force>,
@@ -54,10 +54,12 @@ pub struct Force {
 }
 
 impl Ancestry {
-    /// How many of the latest `forces` are kept. They must fit into the headers of a survey report.
+    /// The maximum number of recorded uses of `RAFT_FORCE_NEW_CLUSTER`. Only the latest are kept,
+    /// because the list must fit into the headers of a report to a peer.
     pub(crate) const FORCES_MAX: usize = 32;
 
-    /// The [`Force`] by which a member left cluster `cluster_id`, if that cluster is a predecessor.
+    /// The use of `RAFT_FORCE_NEW_CLUSTER` that replaced cluster `cluster_id`. `None` if that
+    /// cluster is not a predecessor of this cluster.
     pub fn force_from(&self, cluster_id: u64) -> Option<&Force> {
         self.forces.iter().find(|force| force.left == cluster_id)
     }
@@ -70,8 +72,9 @@ impl Ancestry {
         Ok(Self::parse(&text).filter(|found| text == found.render(cluster_id)).unwrap_or_default())
     }
 
-    /// The ancestry of the cluster `new`, which member `by` has forced in this directory. If it is
-    /// not recorded yet, it is derived from `new` and the ancestry of the previous cluster.
+    /// Returns the ancestry of the cluster `new`, which member `by` created with
+    /// `RAFT_FORCE_NEW_CLUSTER`. If this directory does not record that ancestry yet, extends the
+    /// previous cluster's ancestry.
     pub(crate) fn of_forced<D: Disk>(
         disk: &D,
         new: &NewCluster,

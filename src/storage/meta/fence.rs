@@ -15,7 +15,7 @@ pub(crate) const FILE: &str = "fence";
 /// The file that stores the [`Reporter`]. It is separate, so that earlier releases can still parse
 /// the fence file.
 pub(crate) const REPORTER_FILE: &str = "witness";
-/// The size limit, which leaves room for the peer addresses of the largest cluster.
+/// The fence file's size limit, which leaves room for the peer addresses of the largest cluster.
 const FILE_BYTES_MAX: usize = 64 << 10;
 
 /// Why a data directory must not be served.
@@ -25,11 +25,11 @@ pub enum FenceReason {
     Emptied,
     /// The directory lacks entries that its member acknowledged.
     RolledBack,
-    /// A conflicting history contains the same member with a different directory.
+    /// Peers with a conflicting history know this member by a different data directory.
     Superseded,
     /// A leader's log contradicts the directory's committed entries.
     Contradicted,
-    /// The directory is a copy of one that another process serves.
+    /// The data directory is a copy, and another process is serving the original.
     Cloned,
     /// A member of the directory's cluster has forced a new cluster.
     ClusterLeft,
@@ -63,14 +63,14 @@ impl FenceReason {
     }
 }
 
-/// Whether the fenced directory or the reporting member has the newer data.
+/// Which side has the newer data: this fenced directory, or the peer whose report caused the fence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Newer {
     /// The fenced directory.
     Here,
     /// The reporting member.
     There,
-    /// The reports do not show which side is newer.
+    /// It is unknown whether this directory or the reporting peer has the newer data.
     Unknown,
 }
 
@@ -79,7 +79,7 @@ impl Newer {
         [(Self::Here, "here"), (Self::There, "there"), (Self::Unknown, "unknown")];
 }
 
-/// The member whose report caused a fence.
+/// The peer whose report caused this data directory to be fenced (barred from serving).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reporter {
     /// The reporting member's id.
@@ -116,8 +116,8 @@ impl Reporter {
 pub struct Fence {
     /// Why the directory must not be served.
     pub reason: FenceReason,
-    /// Peer addresses of the cluster that revealed the fault. They are stored because this member's
-    /// configuration might not contain any of them.
+    /// Peer addresses of the cluster that caused this directory to be fenced. They are stored
+    /// because this member's configuration might not contain any of them.
     pub contacts: Vec<String>,
     /// The member whose report caused the fence. Earlier releases did not record it.
     pub reporter: Option<Reporter>,
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn fence_stays_valid_if_the_reporter_file_is_damaged_or_missing() {
+    fn fence_file_stays_valid_without_a_readable_record_of_the_reporting_member() {
         let disk = SimDisk::new(1);
         let reason = FenceReason::Superseded;
         let fence = Fence { reason, contacts: Vec::new(), reporter: reporter() };

@@ -38,12 +38,12 @@ impl Identity {
 pub fn read<D: Disk>(disk: &D) -> Result<Option<Identity>, Error> {
     let Some(bytes) = small_file::read(disk, FILE, FILE_BYTES_MAX)? else { return Ok(None) };
     let damaged = |what| Error::corrupt(disk.path(FILE), 0, what);
-    let text = std::str::from_utf8(&bytes).map_err(|_| damaged("the identity is not text"))?;
+    let text = std::str::from_utf8(&bytes).map_err(|_| damaged("the identity file is not text"))?;
     let body_bytes =
-        text.rfind("crc32c ").ok_or_else(|| damaged("the identity has no checksum"))?;
+        text.rfind("crc32c ").ok_or_else(|| damaged("the identity file has no checksum"))?;
     let body = &text[..body_bytes];
     if text != small_file::with_checksum(body) {
-        return Err(damaged("the identity's checksum is wrong"));
+        return Err(damaged("the identity file's checksum is wrong"));
     }
     let unknown = || Error::unknown_layout(disk.path(FILE), VERSION);
     let mut lines = body.lines();

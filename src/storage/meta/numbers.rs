@@ -19,19 +19,19 @@ pub struct NumberFile {
 /// recorded time.
 pub const FOUNDED: NumberFile = NumberFile { name: "origin", if_damaged: 0 };
 
-/// The cluster family: the id that the cluster would have if it had begun empty. Zero means
-/// unknown.
+/// The cluster family: the cluster id that the initial settings produce, ignoring any restore from
+/// a backup. Zero means unknown.
 pub const FAMILY: NumberFile = NumberFile { name: "family", if_damaged: 0 };
 
 /// How many confirmed `RAFT_FORCE_NEW_CLUSTER` attempts were refused since the last successful one.
 pub const FORCE_REFUSALS: NumberFile = NumberFile { name: "force-refusals", if_damaged: 1 };
 
 /// When the confirmation code for `RAFT_FORCE_NEW_CLUSTER` was printed, in milliseconds since 1970.
-/// The code depends on this number, so it is not valid for an earlier copy of the directory.
+/// The code depends on this number, so the code is not valid for an earlier copy of the directory.
 pub(crate) const FORCE_NONCE: NumberFile = NumberFile { name: "force-nonce", if_damaged: 0 };
 
-/// How often this preferred leader has lost leadership through a fault. The stored count assumes
-/// that the current process will end in a fault too.
+/// How often this preferred leader has lost leadership through a fault. The stored count includes
+/// one fault in advance, in case the current process crashes.
 pub(crate) const LEADER_FAULTS: NumberFile = NumberFile { name: "leader-faults", if_damaged: 0 };
 
 /// The member's id, written when the member learns that it was removed. Used only in a pod.
@@ -65,7 +65,7 @@ mod tests {
     use crate::storage::testing::SimDisk;
 
     #[test]
-    fn damaged_number_reads_as_the_conservative_value() {
+    fn damaged_number_file_reads_as_its_safe_default() {
         let disk = SimDisk::new(1);
         for (file, cautious) in [(FOUNDED, 0), (FORCE_REFUSALS, 1)] {
             assert_eq!(file.read(&disk).expect("reads"), 0);

@@ -23,7 +23,7 @@ use super::small_file;
 
 /// The file's name, which must stay the same across releases.
 pub(crate) const FILE: &str = "instances";
-/// The size limit, which leaves room for thousands of members.
+/// The file's size limit, which leaves room for thousands of members.
 const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// The directory of each peer.
@@ -43,13 +43,15 @@ pub struct Rejoined {
 pub struct DirectoriesFile {
     /// The id of this directory.
     pub own: DirectoryId,
-    /// How the member rejoined, if it lost an earlier directory.
+    /// The cluster and term with which the member rejoined after losing its previous data
+    /// directory, if that happened.
     pub rejoined: Option<Rejoined>,
-    /// The directory of each peer as of the first contact.
+    /// The id of each peer's data directory, as recorded at first contact.
     pub recorded: DirectoryIds,
 }
 
-/// The directory ids, in memory and on disk.
+/// The ids of this member's data directory and of its peers' data directories. They are kept in
+/// memory and in a file.
 #[derive(Debug)]
 pub struct PeerDirectories<D: Disk> {
     disk: D,
@@ -98,12 +100,13 @@ impl<D: Disk> PeerDirectories<D> {
         self.content.own
     }
 
-    /// How the member rejoined, if it lost an earlier directory.
+    /// The cluster and term with which the member rejoined after losing its previous data
+    /// directory, if that happened.
     pub fn rejoined(&self) -> Option<Rejoined> {
         self.content.rejoined
     }
 
-    /// The first recorded directory of each peer.
+    /// The id of each peer's data directory, as recorded at first contact.
     pub fn met(&self) -> &DirectoryIds {
         &self.content.recorded
     }
@@ -161,9 +164,9 @@ impl<D: Disk> PeerDirectories<D> {
         Ok(ClaimCheck::Current)
     }
 
-    /// Deletes the recorded directory id of `peer`, so that its next id is accepted. Only a member
-    /// without a history may call this, because it has not relied on any vote or entry of the old
-    /// directory.
+    /// Deletes the recorded directory id of `peer`, so that its next id is accepted. Call this only
+    /// while the local member has no history. Only then has it not relied on any vote or entry from
+    /// the peer's old directory.
     pub fn forget(&mut self, peer: NodeId) -> Result<(), Error> {
         self.forget_all(|id| id == peer)
     }
@@ -204,7 +207,8 @@ pub fn recorded_directories<D: Disk>(disk: &D) -> DirectoryIds {
     read(disk).ok().flatten().map(|content| content.recorded).unwrap_or_default()
 }
 
-/// How the member rejoined with this directory, if it lost an earlier one.
+/// The cluster and term with which the member rejoined after losing its previous data directory, if
+/// that happened.
 pub fn rejoined<D: Disk>(disk: &D) -> Result<Option<Rejoined>, Error> {
     Ok(read(disk)?.and_then(|content| content.rejoined))
 }
@@ -277,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn first_recorded_directory_stays_across_restarts() {
+    fn first_recorded_directory_id_of_a_peer_survives_restarts() {
         let directory = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(directory.path()).expect("a disk");
         let mut directories = PeerDirectories::open(&disk, DirectoryId(7)).expect("opens");
@@ -300,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn unproven_claim_is_not_recorded() {
+    fn directory_id_of_an_unauthenticated_caller_is_not_recorded() {
         let directory = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(directory.path()).expect("a disk");
         let mut directories = PeerDirectories::open(&disk, DirectoryId(7)).expect("opens");
@@ -352,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn non_member_is_not_recorded() {
+    fn directory_id_of_a_non_member_is_not_recorded() {
         let directory = tempfile::tempdir().expect("a directory");
         let disk = RealDisk::open(directory.path()).expect("a disk");
         let mut directories = PeerDirectories::open(&disk, DirectoryId(7)).expect("opens");

@@ -27,9 +27,9 @@ pub struct ReplicaProgress {
 }
 
 impl ReplicaProgress {
-    /// Reads the record. Returns `None` if it is unreadable, or ahead of the log's `last` index. A
-    /// power failure can leave the record ahead, because entries are applied before they are
-    /// durable locally.
+    /// Reads the replica's progress record. Returns `None` if it is unreadable, or ahead of the
+    /// log's `last` index. A power failure can leave the record ahead, because entries are applied
+    /// before they are durable locally.
     pub(crate) fn read<D: Disk>(disk: &D, last: Index) -> Option<Self> {
         let text = String::from_utf8(small_file::read(disk, FILE, FILE_BYTES_MAX).ok()??).ok()?;
         let mut words = text.split_whitespace();
@@ -45,7 +45,8 @@ impl ReplicaProgress {
         small_file::replace(disk, FILE, &self.render())
     }
 
-    /// Removes the record, and ignores errors: a leftover record is unneeded but still correct.
+    /// Removes the replica's progress record, and ignores errors: a leftover record is unneeded but
+    /// still correct.
     pub(crate) fn remove<D: Disk>(disk: &D) {
         drop(disk.remove(FILE));
     }

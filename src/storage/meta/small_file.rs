@@ -1,8 +1,8 @@
 //! Small text files, which are read and replaced as a whole. After a crash, a file has its old
 //! content or the new one.
 //!
-//! Future formats will begin with the line `version N`. The current format has no such line. The
-//! first release would treat the line as damage, which would prevent a downgrade
+//! Future formats will begin with the line `version N`. The current format omits that line to allow
+//! downgrades, because raft-node's first release would treat it as damage
 //! (`docs/adr/0024-the-version-of-a-cluster.md`).
 
 use std::io::ErrorKind;

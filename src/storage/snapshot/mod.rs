@@ -175,8 +175,9 @@ impl<D: Disk> SnapshotStore<D> {
         self.finished(meta)
     }
 
-    /// Removes a received snapshot that ends at `last`, after the Raft core has ignored it. If
-    /// there are several such files, only one is removed, because the core may accept the next.
+    /// Removes a received snapshot that ends at `last`, after the Raft core has ignored it. If the
+    /// same snapshot was received several times, only one copy is removed, because the core may
+    /// still accept another copy.
     pub fn remove_received(&self, last: EntryId) -> Result<(), Error> {
         let disk = &self.shared.disk;
         let _current = self.current();
@@ -192,8 +193,8 @@ impl<D: Disk> SnapshotStore<D> {
         Ok(names.find(|name| name.starts_with(&start)))
     }
 
-    /// Removes unclaimed received snapshots that end at or before `index`. The state machine has
-    /// already reached `index`, so the log will never refer to them.
+    /// Removes received snapshots that the log has not accepted, if they end at or before `index`.
+    /// The state machine has already reached `index`, so they will never be needed.
     pub fn remove_ignored(&self, index: Index) -> Result<(), Error> {
         let disk = &self.shared.disk;
         let _current = self.current();
@@ -285,9 +286,9 @@ impl<D: Disk> SnapshotStore<D> {
 
 const PREFIX: &str = "snapshot-";
 const TEMPORARY: &str = ".tmp-";
-/// Replaces [`TEMPORARY`] in the name of a snapshot that was received but not yet claimed. The name
-/// keeps its unique number, so each transfer has its own file. Every release removes such files at
-/// startup.
+/// Replaces [`TEMPORARY`] in the name of a snapshot that was received but not yet accepted by Raft.
+/// The name keeps its unique number, so each transfer has its own file. Every release removes such
+/// files at startup.
 const RECEIVED: &str = ".tmp-received-";
 
 /// The file name of the snapshot that ends at `last`.
@@ -300,7 +301,8 @@ pub(super) fn is_snapshot(name: &str) -> bool {
     is_provisional(name) || parse_file_name(name).is_some()
 }
 
-/// Whether `name` belongs to a snapshot that is being written, or was received but not yet claimed.
+/// Whether `name` belongs to a snapshot that is being written, or was received but not yet accepted
+/// by Raft.
 fn is_provisional(name: &str) -> bool {
     name.split_once(TEMPORARY).is_some_and(|(last, _)| parse_file_name(last).is_some())
 }

@@ -117,7 +117,7 @@ impl Life {
         self.append_entries(count, 1200)
     }
 
-    /// Appends a group that is usually larger than a preallocated segment.
+    /// Appends a record group that is usually larger than a preallocated segment.
     fn append_much(&mut self) -> Result<(), Error> {
         self.append_entries(6, 6000)
     }

@@ -38,13 +38,13 @@ fn example_meta() -> SnapshotMeta {
 }
 
 #[test]
-fn segment_matches_its_dump() {
+fn log_segment_matches_the_hex_dump() {
     let (disk, _dir) = example();
     compare("wal-0000000001", &disk);
 }
 
 #[test]
-fn release_and_received_snapshot_match_their_dump() {
+fn log_records_of_local_and_received_snapshots_match_the_hex_dump() {
     let (disk, mut dir) = example();
     let end = used(&disk.content("wal-0000000001").unwrap());
     let info = write_snapshot(&dir.snapshots, &example_meta()).unwrap();
@@ -62,7 +62,7 @@ fn release_and_received_snapshot_match_their_dump() {
 }
 
 #[test]
-fn masked_group_matches_its_dump() {
+fn masked_log_records_match_the_hex_dump() {
     let disk = SimDisk::new(0);
     let options = Options { urgent_segment_bytes: 4096, ..Options::default() };
     let (mut dir, _) = reopen(&disk, options).unwrap();
@@ -75,7 +75,7 @@ fn masked_group_matches_its_dump() {
 }
 
 #[test]
-fn seal_matches_its_dump() {
+fn seal_of_a_full_segment_matches_the_hex_dump() {
     let (disk, mut dir) = example();
     dir.wal.append(hard_state(2, 3, 3), None, &[command(4, 2, vec![7; 1500])]).unwrap();
     dir.wal.sync().unwrap();
@@ -83,7 +83,7 @@ fn seal_matches_its_dump() {
 }
 
 #[test]
-fn identity_matches_its_dump() {
+fn identity_file_matches_the_hex_dump() {
     let (disk, _dir) = example();
     for name in ["identity", "restarts"] {
         let text = String::from_utf8(disk.content(name).unwrap()).unwrap();
@@ -92,7 +92,7 @@ fn identity_matches_its_dump() {
 }
 
 #[test]
-fn snapshot_matches_its_dump() {
+fn snapshot_file_matches_the_hex_dump() {
     let (disk, dir) = example();
     let mut writer = dir.snapshots.create(&example_meta()).unwrap();
     writer.write(b"the state of ").unwrap();
@@ -104,7 +104,7 @@ fn snapshot_matches_its_dump() {
 /// The fields in each table must be contiguous, and must have the same offset, size and name as in
 /// the dump.
 #[test]
-fn the_tables_of_the_docs_agree_with_their_dumps() {
+fn format_tables_in_the_docs_match_the_hex_dumps() {
     let header = table(WAL, "The header of a group");
     assert_eq!(header.iter().map(|field| field.1).sum::<usize>(), frame::HEADER_BYTES);
     let fixed = table(SNAPSHOT, "The header");
@@ -130,8 +130,8 @@ fn compare(name: &str, disk: &SimDisk) {
     assert_bytes(&shown, &content);
 }
 
-/// Asserts that the dump `shown` equals all written bytes of `content` from the dump's first offset
-/// on.
+/// Asserts that the hex dump `shown` matches `content`, from the dump's first offset to the last
+/// written byte.
 fn assert_bytes(shown: &[(usize, Vec<u8>, String)], content: &[u8]) {
     let from = shown[0].0;
     let bytes: Vec<u8> = shown.iter().flat_map(|line| line.1.clone()).collect();

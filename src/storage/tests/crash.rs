@@ -3,8 +3,8 @@
 use super::model::*;
 use crate::storage::testing::{Fault, Life, SimDisk};
 
-/// Data that a kill leaves in the page cache is replayed. It must then survive a power cut, even
-/// if the sync before the kill had failed and the pages look clean.
+/// After a kill, the restart replays data that may exist only in the page cache. That data must
+/// survive a later power cut, even if an earlier failed sync has left its pages marked clean.
 #[test]
 fn replay_makes_data_durable_after_a_failed_sync() {
     for seed in 0..30 {

@@ -12,7 +12,7 @@ use super::model::*;
 
 const LAST_GROUPS: [usize; 3] = [3, 300, 1100];
 
-/// Writes a log with several segments, a snapshot, and a synced last group with values of
+/// Writes a log with several segments, a snapshot, and a synced last record group with values of
 /// `last_bytes`. If `marked`, a durability marker follows. Returns the disk, and the log's content
 /// before and after the last group.
 fn small_log(last_bytes: usize, marked: bool) -> (SimDisk, Model, Model) {
@@ -51,7 +51,7 @@ fn is_damage(error: &Error) -> bool {
 }
 
 #[test]
-fn flipped_bit_is_detected_or_harmless() {
+fn flipped_bit_never_silently_changes_the_replayed_log() {
     // The stride is odd, so that the sample covers every bit position within a byte.
     let stride = if sweep::is_whole() { 1 } else { 61 };
     for last_bytes in LAST_GROUPS {
@@ -61,19 +61,21 @@ fn flipped_bit_is_detected_or_harmless() {
             let segments = names.iter().filter(|name| name.starts_with("wal-")).count();
             assert!(segments >= 2 && names.len() == segments + 3, "{names:?}");
             for name in names {
-                // Test the older files in one variant only: the variants differ only in the last
-                // group.
+                // Test the older files only once. The outer loops vary only the last write, which
+                // is in the newest segment.
                 if name != newest(&disk) && (last_bytes, marked) != (300, true) {
                     continue;
                 }
                 let content = disk.content(&name).unwrap();
-                // Damage to a seal need not be reported, because a start rewrites the seal.
+                // Damage to a seal (the trailer of a full segment) need not be reported, because a
+                // start rewrites the seal.
                 let is_sealed = name.starts_with("wal-") && name != newest(&disk);
                 let data = &content[..content.len() - if is_sealed { 64 } else { 0 }];
                 let used = data.iter().rposition(|byte| *byte != 0).unwrap() + 1;
                 let mut found = 0;
                 for bit in (0..content.len() * 8).step_by(stride) {
-                    // Sample only some bits far into the blank part, where all bits are equivalent.
+                    // Far into the zeroed part of the file all bits are equivalent, so flip only a
+                    // sample of them.
                     if bit > (used + 1024) * 8 && bit % 37 != 0 {
                         continue;
                     }
@@ -97,10 +99,11 @@ fn flipped_bit_is_detected_or_harmless() {
     }
 }
 
-/// A zeroed sector looks like a torn write. It is reported as damage if a durability marker
-/// follows, and otherwise its group is discarded (`docs/internals/wal.md`).
+/// A zeroed sector looks like a torn write, so its records are normally discarded. But if a later
+/// marker shows that the sector was synced, it must be reported as damage
+/// (`docs/internals/wal.md`).
 #[test]
-fn marker_distinguishes_a_zeroed_sector_from_a_torn_write() {
+fn zeroed_sector_is_damage_only_if_a_durability_marker_follows() {
     for (marked, found) in [(true, true), (false, false)] {
         let (disk, before, _) = small_log(1100, marked);
         let name = newest(&disk);
@@ -124,7 +127,8 @@ fn lost_acknowledged_write_is_detected() {
         (Fault::LoseWrite, true),
         (Fault::MisdirectWrite { sectors: 4 }, true),
         (Fault::MisdirectWrite { sectors: 1 }, true),
-        // Even without a marker, a group at the wrong position must not be replayed.
+        // Even without a durability marker, a record group at the wrong position must not be
+        // replayed.
         (Fault::MisdirectWrite { sectors: 2 }, false),
     ] {
         let disk = SimDisk::new(3);
@@ -157,8 +161,9 @@ fn lost_acknowledged_write_is_detected() {
 }
 
 #[test]
-fn discarded_groups_are_not_replayed_after_new_appends() {
-    // Write three groups without a sync, and lose the first. The restart must discard all three.
+fn discarded_log_records_are_not_replayed_after_new_appends() {
+    // Write three record groups without a sync, and lose the first. The restart must discard all
+    // three.
     let disk = SimDisk::new(4);
     let (mut dir, _) = reopen(&disk, small()).unwrap();
     dir.wal.append(hard_state(1, 1, 0), None, &[]).unwrap();
@@ -179,13 +184,14 @@ fn discarded_groups_are_not_replayed_after_new_appends() {
     let rest = &disk.content(&name).unwrap()[end..];
     assert!(frame::is_blank(&rest[128..]), "everything after the marker must be zeroed");
 
-    // Append a new group of the same length as the lost group.
+    // Append a new record group of the same length as the lost group.
     dir.wal.append(hard_state(2, 2, 0), None, &[command(1, 2, vec![6; 150])]).unwrap();
     dir.wal.sync().unwrap();
     drop(dir);
     let (_, model) = reopen(&disk, small()).unwrap();
     assert_eq!(model.last(), id(1, 2));
-    // Undo the zeroing. The old groups must still not be accepted after the new group.
+    // Put back the discarded records, which the restart has zeroed. They must not be replayed as a
+    // continuation of the new records.
     disk.rot(&name, |content| {
         let now = content.iter().rposition(|byte| *byte != 0).unwrap() + 1;
         let now = now.next_multiple_of(64);
@@ -197,10 +203,10 @@ fn discarded_groups_are_not_replayed_after_new_appends() {
     }
 }
 
-/// Mixes two diverged logs. Every group is valid and at its original position, so only the checksum
-/// chain reveals the mix.
+/// Mixes two diverged logs. Every record group is valid and at its original position, so only the
+/// checksum chain reveals the mix.
 #[test]
-fn groups_of_another_history_are_detected() {
+fn records_copied_from_a_diverged_log_are_detected_as_damage() {
     let base = SimDisk::new(2);
     let (mut dir, _) = reopen(&base, small()).unwrap();
     dir.wal.append(hard_state(1, 1, 0), None, &[]).unwrap();
@@ -291,7 +297,8 @@ fn zeroed_start_of_the_newest_segment_is_detected() {
     let last = newest(&disk);
     let blank = disk.fork();
     blank.rot(&last, |content| content[..512].fill(0));
-    // The rest of the segment proves that its beginning was durable.
+    // Expect damage rather than a torn write: later records show that the zeroed bytes had been
+    // synced.
     assert_corrupt(&blank, &last, "more was durable");
 }
 
@@ -356,7 +363,7 @@ fn invalid_record_with_a_valid_checksum_is_an_error() {
     assert!(refused > sweep::size(1000), "only {refused} forgeries of {model:?} were refused");
 }
 
-/// The offsets and headers of a segment's unmasked groups.
+/// The offsets and headers of a segment's unmasked record groups.
 fn groups(content: &[u8]) -> impl Iterator<Item = (usize, frame::Header)> + Clone + '_ {
     (0..content.len()).step_by(64).filter_map(|at| {
         match frame::Header::decode(content[at..at + 64].try_into().unwrap()) {

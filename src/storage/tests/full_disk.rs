@@ -73,14 +73,15 @@ fn spare_segment_never_takes_the_last_free_space() {
         "the job must not write to the disk"
     );
     dir.wal.spare_failed();
-    // After the spare segment has failed, the next job creates the reserve file.
+    // After the preallocation of a segment has failed, the next job creates the file that is
+    // reserved for a full disk.
     let reserve = dir.wal.spare_job().unwrap().run().unwrap();
     dir.wal.add_spare(reserve);
     assert!(dir.wal.has_reserve() && !dir.wal.has_spare());
 }
 
 #[test]
-fn reserve_is_reused_after_a_restart() {
+fn disk_space_reserve_is_reused_after_a_restart() {
     let disk = SimDisk::new(7);
     drop(ready(&disk));
     disk.kill();

@@ -72,7 +72,7 @@ fn spare_segment_that_is_too_short_for_an_append_is_extended() {
 }
 
 #[test]
-fn reserve_grows_to_its_full_size_after_a_received_snapshot() {
+fn disk_space_reserve_grows_to_its_maximum_after_a_received_snapshot() {
     let disk = SimDisk::new(1);
     let mut dir = started(&disk, Options::default());
     dir.wal.append(hard_state(1, 1, 9), Some(&meta(9, 1)), &[]).unwrap();
@@ -81,7 +81,7 @@ fn reserve_grows_to_its_full_size_after_a_received_snapshot() {
 }
 
 #[test]
-fn reserve_without_room_to_grow_is_kept_and_used() {
+fn disk_space_reserve_stays_usable_when_it_cannot_grow() {
     let disk = SimDisk::new(1);
     let mut dir = started(&disk, Options::default());
     disk.set_capacity(Some(disk.used_bytes()));
@@ -94,8 +94,8 @@ fn reserve_without_room_to_grow_is_kept_and_used() {
     assert_eq!((lengths(&disk, "wal-"), lengths(&disk, "reserve")), (vec![1, 2, 2], vec![]));
 }
 
-/// Earlier releases create the spare and the reserve at their maximum length. A segment must record
-/// the actual length of its file, or the next start reports it as damaged.
+/// Earlier releases create the preallocated log files at their maximum length. A segment must
+/// record the actual length of its file, or the next start reports it as damaged.
 #[test]
 fn oversized_spare_file_is_used_at_its_full_length() {
     let (disk, options) = (SimDisk::new(1), Options::for_disk(64 * MIB));

@@ -32,10 +32,10 @@ fn short(removed: &[u64], addresses: &[u64], sequence: u64) -> (Configuration, V
     (config, bytes)
 }
 
-/// Varies the bytes after a configuration, because they determine whether it also parses in the
-/// wrong layout.
+/// Some trailing bytes make an encoded configuration parse in the wrong layout too, so the test
+/// tries many different trailing bytes.
 #[test]
-fn old_and_new_configuration_layouts_decode_whatever_bytes_follow() {
+fn both_configuration_layouts_decode_regardless_of_the_following_bytes() {
     let shapes: [(&[u64], &[u64]); 4] = [(&[3], &[]), (&[], &[4]), (&[3], &[1, 4]), (&[], &[])];
     let sequences = [0, 1, 2, 3, 4, 5].map(|low| if low == 0 { 0 } else { (1 << 40) + low });
     for ((removed, addresses), sequence) in shapes.iter().flat_map(|s| sequences.map(|q| (*s, q))) {
@@ -64,7 +64,7 @@ fn old_and_new_configuration_layouts_decode_whatever_bytes_follow() {
 }
 
 #[test]
-fn unknown_layout_is_not_damage() {
+fn unknown_record_layout_is_not_reported_as_damage() {
     fn segment(content: &mut Vec<u8>) {
         let frame::HeaderBytes::Valid(header) =
             frame::Header::decode(content[..64].try_into().unwrap())
@@ -109,8 +109,8 @@ fn unknown_layout_is_not_damage() {
     }
 }
 
-/// The count must not reset: request ids contain it, and must not repeat the ids already in the
-/// log.
+/// The restart count must not reset: request ids contain it, and must not repeat the ids already in
+/// the log.
 #[test]
 fn restart_count_continues_from_the_legacy_file() {
     let disk = SimDisk::new(1);

@@ -152,7 +152,7 @@ fn segments_are_recycled_and_bounded_in_number() {
 }
 
 #[test]
-fn zeros_are_written_for_small_syncs_and_allocated_for_large_ones() {
+fn zeroing_method_of_spare_segments_depends_on_the_sync_size() {
     let (mut dir, _) = reopen(&SimDisk::new(1), small()).unwrap();
     let mut indexes = 1..;
     for (value_bytes, expected) in [(700, Zeros::Allocated), (1, Zeros::Written)] {

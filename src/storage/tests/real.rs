@@ -49,9 +49,10 @@ fn log_survives_a_restart() {
     }
 }
 
-/// `/dev/shm` tests the fallback to written zeros, because Linux cannot allocate zeros there.
+/// On `/dev/shm`, Linux cannot mark blocks as zeroed. That directory therefore tests the fallback,
+/// which writes the zeros.
 #[test]
-fn a_spare_with_allocated_zeros_is_blank_on_every_file_system() {
+fn preallocated_segment_reads_as_zeros_on_every_file_system() {
     for parent in [std::env::temp_dir(), "/dev/shm".into()] {
         let dir = tempfile::tempdir_in(parent).unwrap();
         let disk = RealDisk::open(dir.path()).unwrap();
@@ -99,10 +100,10 @@ fn directory_of_another_member_is_refused() {
     reopen(&disk, small()).unwrap();
 }
 
-/// The directory must be reported as foreign. If it were reported as damaged, its data would be
-/// removed.
+/// The directory must be reported as belonging to another member. If it were reported as damaged,
+/// its data would be removed.
 #[test]
-fn replacement_directory_of_another_member_is_refused() {
+fn rebuilt_directory_of_another_member_is_refused_as_foreign() {
     let dir = tempfile::tempdir().unwrap();
     let disk = RealDisk::open(dir.path()).unwrap();
     let rejoined = Rejoined { cluster_id: identity().cluster_id, term: Term(7) };
@@ -174,7 +175,7 @@ fn resetting_a_directory_keeps_unrelated_files() {
 }
 
 #[test]
-fn removed_file_is_unlinked_at_once_and_freed_by_the_receiver() {
+fn removed_file_is_unlinked_at_once_but_its_blocks_are_freed_later() {
     let dir = tempfile::tempdir().unwrap();
     let (removed, files) = std::sync::mpsc::sync_channel(1);
     let disk = RealDisk::open(dir.path()).unwrap().with_deferred_freeing(removed);

@@ -1,5 +1,5 @@
-//! Tests of segment seals. A lost newest segment must be reported as damage, but a crash during a
-//! segment switch must not.
+//! Tests of seals, the trailers which record that a next segment exists. A lost newest segment must
+//! be reported as damage, but a crash during a segment switch must not.
 
 use super::model::*;
 use crate::storage::testing::{Fault, SimDisk};

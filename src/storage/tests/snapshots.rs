@@ -102,7 +102,7 @@ fn replaced_snapshot_stays_readable_while_open() {
 }
 
 #[test]
-fn received_snapshot_is_kept_if_claimed_and_removed_if_ignored() {
+fn received_snapshot_file_is_kept_only_if_raft_accepts_it() {
     let disk = SimDisk::new(1);
     let files = || disk.names().iter().filter(|name| name.starts_with("snapshot")).count();
     let (mut dir, _) = reopen(&disk.for_process(), small()).unwrap();

@@ -19,13 +19,14 @@ use crate::testpoints::{Mark, mark, mutate};
 
 /// The unit that the disk writes atomically.
 pub(crate) const SECTOR_BYTES: usize = 512;
-/// The alignment of groups. It divides a sector, and is the size of a header.
+/// The alignment of record groups. The sector size is a multiple of it, and it equals the size of a
+/// header.
 pub(crate) const ALIGN_BYTES: usize = 64;
 /// The size of a group's header.
 pub(crate) const HEADER_BYTES: usize = 64;
 /// The log format version that this release reads and writes.
 pub(crate) const VERSION: u16 = 1;
-/// The maximum size of a group's body that may be written. It is far above any real batch.
+/// The maximum size of a record group's body that may be written. It is far above any real batch.
 pub(super) const BODY_BYTES_MAX: usize = 1 << 30;
 
 const MAGIC: [u8; 4] = *b"RWAL";
@@ -35,32 +36,32 @@ const SECTOR_BITS_MIN: u32 = 8;
 
 const _: () = assert!(SECTOR_BYTES.is_multiple_of(ALIGN_BYTES) && ALIGN_BYTES == HEADER_BYTES);
 
-/// The position of the next group, and its link to the previous one.
+/// The position of the next record group, and its link to the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
     /// The number of the segment.
     pub segment: u64,
     /// The offset within the segment.
     pub offset_bytes: u64,
-    /// The checksum of the previous group's header.
+    /// The checksum of the previous record group's header.
     pub previous: u32,
 }
 
 /// The header of a group, decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
-    /// The checksum of this header. The next group stores it as `place.previous`.
+    /// The checksum of this header. The next record group stores it as `place.previous`.
     pub link: u32,
     pub place: Place,
-    /// The offset up to which the segment was durable when this group was written. All earlier
-    /// segments were durable too.
+    /// The offset up to which the segment was durable when this record group was written. All
+    /// earlier segments were durable too.
     pub durable_bytes: u64,
     pub body_bytes: u32,
     pub body_crc: u32,
     pub mask: u32,
 }
 
-/// The result of decoding 64 bytes as a group header.
+/// The result of decoding 64 bytes as a record group header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HeaderBytes {
     /// Nothing was written, or the write is incomplete.
@@ -121,13 +122,13 @@ impl Header {
         (self.body_bytes as usize).next_multiple_of(ALIGN_BYTES) as u64
     }
 
-    /// Where the group ends and the next one starts.
+    /// Where the record group ends and the next one starts.
     pub(crate) fn end_bytes(&self) -> u64 {
         self.place.offset_bytes + HEADER_BYTES as u64 + self.stored_bytes()
     }
 }
 
-/// The result of verifying a group's body.
+/// The result of verifying a record group's body.
 #[derive(Debug)]
 pub(crate) enum Body {
     /// The checksum matches. Contains the unmasked body.
@@ -154,9 +155,9 @@ pub(super) fn open_body(header: &Header, stored: &[u8]) -> Body {
     if torn { Body::Torn } else { Body::Damaged }
 }
 
-/// Completes the group in `buffer`, which holds space for the header followed by the body. Pads the
-/// body, masks it if a sector would be blank, and fills in the header. Returns the header's
-/// checksum, to which the next group links.
+/// Completes the record group in `buffer`, which holds space for the header followed by the body.
+/// Pads the body, masks it if a sector would be blank, and fills in the header. Returns the
+/// header's checksum, to which the next group links.
 pub(crate) fn seal(buffer: &mut Vec<u8>, place: Place, durable_bytes: u64) -> u32 {
     let body_bytes = buffer.len() - HEADER_BYTES;
     assert!(body_bytes <= BODY_BYTES_MAX, "batches are bounded far below a gigabyte");
@@ -176,7 +177,7 @@ pub(crate) fn seal(buffer: &mut Vec<u8>, place: Place, durable_bytes: u64) -> u3
     header.link
 }
 
-/// The size of a group on disk, including its header and padding.
+/// The size of a record group on disk, including its header and padding.
 pub(super) fn group_bytes(body_bytes: usize) -> u64 {
     (HEADER_BYTES + body_bytes.next_multiple_of(ALIGN_BYTES)) as u64
 }
@@ -185,8 +186,8 @@ pub(crate) fn is_blank(bytes: &[u8]) -> bool {
     bytes.iter().fold(0, |sum, byte| sum | byte) == 0
 }
 
-/// Masks the body if any of its sectors would be blank or nearly blank. Returns the mask, or 0 if
-/// none was needed.
+/// XORs the body with a pseudo-random mask if any of its sectors would be blank or nearly blank,
+/// and so could be mistaken for a torn write. Returns the mask, or 0 if none was needed.
 fn unblank(offset_bytes: u64, stored: &mut [u8]) -> u32 {
     if !later_sectors(offset_bytes, stored).any(is_nearly_blank) {
         return 0;

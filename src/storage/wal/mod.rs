@@ -41,7 +41,8 @@ use segment::{SEAL_BYTES, Unsealed};
 use spare::{RecentSyncs, SpareJob, SpareSegment};
 use state::{LogState, Volume};
 
-/// The size of a durability marker, which is a group with only a hard state.
+/// The size of a durability marker: a small write, with only a hard state, that records the last
+/// successful sync.
 const MARKER_BYTES: u64 = 128;
 
 /// The log, open for appending. It shares the directory's lock with the snapshot store.
@@ -69,11 +70,12 @@ pub(super) struct Active<D: Disk> {
     pub place: Place,
     /// The offset up to which the segment has been synced.
     pub durable_bytes: u64,
-    /// The highest offset that a written group header records as durable.
+    /// The highest synced offset that has been recorded on disk, in the header of a record group.
     pub marked_bytes: u64,
-    /// The end of the last group that is not just a durability marker.
+    /// The offset at which the records end, not counting later markers that only record a sync.
     pub content_bytes: u64,
-    /// The previous segment, which is sealed after the first sync of this segment.
+    /// The previous segment, which is sealed (marked as having a successor) after the first sync of
+    /// this segment.
     pub predecessor: Option<Unsealed<D>>,
 }
 
@@ -98,13 +100,14 @@ pub(super) struct SpareSegments<D: Disk> {
     pub ready: Option<SpareSegment<D>>,
     /// The file that becomes the next segment if the disk has no room for another.
     pub reserve: Option<SpareSegment<D>>,
-    /// Whether the reserve file exists on disk.
+    /// Whether the reserve file, which is kept for a full disk, exists.
     pub reserve_exists: bool,
-    /// Whether the reserve should be longer. It stays usable until a job extends it.
+    /// Whether the reserve file, which is kept for a full disk, needs to grow. It stays usable
+    /// until a job extends it.
     pub reserve_is_short: bool,
     /// The kind of file that the running [`SpareJob`] creates, if there is such a job.
     pub awaited: Option<SpareKind>,
-    /// The kind of file to create first if both the next segment and the reserve are missing.
+    /// The file to create first if the next segment and the reserve file are both missing.
     pub preferred: SpareKind,
     /// The average size of recent syncs, which decides how the next segment is zeroed.
     pub recent_syncs: RecentSyncs,
@@ -217,13 +220,15 @@ impl<D: Disk> Wal<D> {
         })
     }
 
-    /// Writes a 128-byte marker that records the last successful sync, unless a group already does.
-    /// With the marker, damage to the last acknowledged group is not mistaken for a torn write
-    /// (`docs/internals/wal.md`). Does not sync. Call this when no append is waiting.
+    /// Writes a 128-byte marker that records the last successful sync, unless a later write has
+    /// recorded that sync already. With the marker, damage to the last acknowledged record group is
+    /// not mistaken for a torn write (`docs/internals/wal.md`). Does not sync. Call this when no
+    /// append is waiting.
     pub fn write_durability_marker(&mut self) -> Result<(), Error> {
         let active = &self.active;
         let marked = active.marked_bytes >= active.content_bytes;
-        // A full segment needs no marker: the next segment marks all of it as durable.
+        // A full segment needs no durability marker: the next segment's existence shows that this
+        // segment was synced.
         let room = MARKER_BYTES <= active.room_bytes();
         if marked || !room || active.durable_bytes < active.content_bytes {
             return Ok(());
@@ -237,8 +242,8 @@ impl<D: Disk> Wal<D> {
 
     /// Returns a job that creates the next segment or the reserve, if either is needed and no job
     /// is running. Run it on another thread, and then call [`add_spare`](Self::add_spare) or
-    /// [`spare_failed`](Self::spare_failed). If no spare is ready in time, an append creates a
-    /// small segment itself.
+    /// [`spare_failed`](Self::spare_failed). If no preallocated segment is ready in time, an append
+    /// creates a small segment itself.
     pub fn spare_job(&mut self) -> Option<SpareJob<D>> {
         let spares = &self.spares;
         if spares.awaited.is_some() || self.poisoned {
@@ -288,7 +293,8 @@ impl<D: Disk> Wal<D> {
 
     /// Records that a [`SpareJob`] failed, so that [`spare_job`](Self::spare_job) can retry it.
     pub fn spare_failed(&mut self) {
-        // Try the other kind of file next, since it may still fit on the disk.
+        // Switch between creating the next segment and creating the reserve file, since the other
+        // file may still fit on the disk.
         self.spares.preferred = match self.spares.awaited.take() {
             Some(SpareKind::Next) => SpareKind::Reserve,
             Some(SpareKind::Reserve) => {
@@ -305,7 +311,7 @@ impl<D: Disk> Wal<D> {
         self.spares.ready.is_some()
     }
 
-    /// Whether there is a reserve for when the disk is full.
+    /// Whether a preallocated file is ready in which the log can continue when the disk is full.
     pub fn has_reserve(&self) -> bool {
         self.spares.reserve.is_some()
     }
@@ -409,7 +415,7 @@ impl<D: Disk> Wal<D> {
         self.buffer.resize(HEADER_BYTES, 0);
     }
 
-    /// Writes the group in the buffer, in a new segment if this one is too full.
+    /// Writes the record group in the buffer, in a new segment if this one is too full.
     fn write_group(&mut self) -> Result<u64, Error> {
         let group_bytes = frame::group_bytes(self.buffer.len() - HEADER_BYTES);
         if group_bytes > self.active.room_bytes() {
@@ -458,8 +464,9 @@ impl<D: Disk> Wal<D> {
         self.options.reserve_bytes_at(self.active.place.segment, has_snapshot)
     }
 
-    /// Schedules the spare and the reserve to be extended if they are now too short. Otherwise a
-    /// spare that is too short for typical groups would never be used or replaced.
+    /// Schedules the preallocated files (the next segment and the reserve) to be extended if they
+    /// are now too short. Otherwise a file that is too short for typical appends would never be
+    /// used or replaced.
     fn renew_short_spares(&mut self) {
         let spare_bytes = self.options.spare_bytes(self.active.place.segment);
         let short = self.spares.ready.take_if(|spare| spare.bytes < spare_bytes);
@@ -530,7 +537,7 @@ impl<D: Disk> Wal<D> {
     }
 }
 
-/// Keeps some of `files` for reuse as spares and removes the others, durably.
+/// Keeps some of `files` for reuse as future segments and removes the others, durably.
 pub(super) fn recycle_files<D: Disk>(
     disk: &D,
     options: &Options,
@@ -548,12 +555,12 @@ pub(super) fn recycle_files<D: Disk>(
             disk.remove(&name).context("remove", || disk.path(&name))?;
         }
     }
-    // The new name of a recycled file must be durable before it is zeroed, so that a crash never
-    // leaves a segment's name on other content.
+    // Make the rename of a recycled segment durable before the file is zeroed. Otherwise a crash
+    // could leave a zeroed file under the old segment's name.
     disk.sync_dir().context("sync the directory", || disk.path(""))
 }
 
-/// Turns `spare` into the segment at `place`, and writes its first group without syncing it.
+/// Turns `spare` into the segment at `place`, and writes its first record group without syncing it.
 pub(super) fn begin_segment<D: Disk>(
     disk: &D,
     spare: SpareSegment<D>,
@@ -585,7 +592,7 @@ fn rename_durably<D: Disk>(disk: &D, from: &str, to: &str) -> Result<(), Error> 
     disk.sync_dir().context("sync the directory", || disk.path(""))
 }
 
-/// Encodes the first group of a segment, with a blank header for `frame::seal` to fill in.
+/// Encodes the first record group of a segment, with a blank header for `frame::seal` to fill in.
 fn start_group(start: &Start) -> Vec<u8> {
     let mut group = vec![0; HEADER_BYTES];
     record::put_start(&mut group, start);

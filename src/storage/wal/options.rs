@@ -6,7 +6,8 @@
 
 use super::frame::SECTOR_BYTES;
 
-/// The maximum length of the reserve, as a multiple of `urgent_segment_bytes`.
+/// The maximum length of the file reserved for a full disk, as a multiple of
+/// `urgent_segment_bytes`.
 const RESERVE_URGENT_SEGMENTS: u64 = 4;
 
 /// The length of the first segment, unless `urgent_segment_bytes` is smaller.
@@ -17,13 +18,14 @@ const FIRST_SEGMENT_BYTES: u64 = 1 << 20;
 pub struct Options {
     /// The length to which preallocated segments grow. A multiple of 512.
     pub segment_bytes: u64,
-    /// The minimum length of a segment that an append creates itself because no spare is ready. It
-    /// is small, since the append waits for it. A multiple of 512.
+    /// The minimum length of a segment that an append creates itself because no preallocated
+    /// segment is ready. The length is small, since the append waits while the segment is created.
+    /// A multiple of 512.
     pub urgent_segment_bytes: u64,
-    /// The maximum number of released segments that are kept for reuse.
+    /// The maximum number of obsolete segments that are kept for reuse.
     pub recycled_max: usize,
-    /// If the average sync is at least this large, a spare segment is zeroed by allocating blank
-    /// blocks instead of writing zeros.
+    /// The average sync size from which preallocated segments are no longer filled by writing
+    /// zeros. The file system marks their blocks as blank instead.
     pub large_sync_bytes: u64,
 }
 
@@ -48,7 +50,7 @@ impl Options {
         Self { segment_bytes, ..sizes }
     }
 
-    /// The length to which the reserve grows.
+    /// The maximum length of the file that is reserved for a full disk.
     pub fn reserve_bytes(&self) -> u64 {
         RESERVE_URGENT_SEGMENTS * self.urgent_segment_bytes
     }
@@ -58,14 +60,14 @@ impl Options {
         self.urgent_segment_bytes.min(FIRST_SEGMENT_BYTES)
     }
 
-    /// The length of the spare that follows segment `active`.
+    /// The length of the preallocated segment that follows segment number `active`.
     pub(super) fn spare_bytes(&self, active: u64) -> u64 {
         self.doubled_bytes(active).min(self.segment_bytes)
     }
 
-    /// The length of the reserve while segment `active` is written. The reserve grows with the log,
-    /// because deleting more data needs more log space. If there is a snapshot, the reserve has its
-    /// maximum length, because a snapshot may hold any amount of data.
+    /// The length of the file reserved for a full disk, while segment `active` is written. This
+    /// reserve grows with the log, because deleting more data needs more log space. Once there is a
+    /// snapshot, which may hold any amount of data, the reserve has its maximum length.
     pub(super) fn reserve_bytes_at(&self, active: u64, has_snapshot: bool) -> u64 {
         let needed_bytes = if has_snapshot { u64::MAX } else { self.doubled_bytes(active) };
         needed_bytes.min(self.reserve_bytes())

@@ -52,7 +52,7 @@ pub struct WalReader<D: Disk> {
     torn: bool,
     marked_bytes: u64,
     content_bytes: u64,
-    /// The numbers of unneeded segments, which were released or never got a start record.
+    /// The numbers of unneeded segments, which a snapshot covers or which never got a start record.
     leftovers: Vec<u64>,
     spare_names: Vec<String>,
     reserve_exists: bool,
@@ -148,8 +148,8 @@ impl<D: Disk> WalReader<D> {
                 let file_bytes = start.segment_bytes;
                 let full = Sealed { number, last: replay.state.last.index, file_bytes };
                 sealed.push_back(full);
-                // Remember to add a missing seal. A crash or an older release can leave a full
-                // segment without one.
+                // Remember to add a missing seal (the segment's trailer). A crash or an older
+                // release can leave a full segment without one.
                 if !reader.is_sealed() && expected_end_bytes + SEAL_BYTES <= file_bytes {
                     unsealed.push(full);
                 }
@@ -164,7 +164,8 @@ impl<D: Disk> WalReader<D> {
         let Replay { mut volume, .. } = replay;
         volume.release(self.state.base.last.index);
         let wal = self.finish(sealed, volume)?;
-        // Write the missing seals only now that the start of the newest segment is durable.
+        // Write the missing seals. A seal records that the next segment exists, so this had to wait
+        // until the start of the newest segment was durable.
         for Sealed { number, file_bytes, .. } in unsealed {
             let name = segment::name(number);
             let file =
@@ -187,7 +188,7 @@ impl<D: Disk> WalReader<D> {
         }
         mutate!(TailNotBlanked => let torn = false);
         if torn {
-            // Zero the rest of the segment, so that no stale group is read after new groups.
+            // Zero the rest of the segment, so that no stale record group is read after new groups.
             spare::blank(&file, end_bytes, file_bytes).context("zero", path)?;
         }
         let unsynced_from = self.marked_bytes;
@@ -336,7 +337,7 @@ fn read_start<D: Disk>(disk: &D, number: u64, identity: Identity) -> Result<Star
     };
     identity.check(disk, &segment::name(number), start.identity)?;
     if start.keep_from > number {
-        return Err(reader.corrupt(0, "the segment's start record releases the segment itself"));
+        return Err(reader.corrupt(0, "the segment's start record marks this segment as obsolete"));
     }
     if start.segment_bytes != reader.file_bytes() {
         let what =
@@ -349,7 +350,7 @@ fn read_start<D: Disk>(disk: &D, number: u64, identity: Identity) -> Result<Star
 /// The state of the replay, which passes the records of each segment to `visit`.
 struct Replay<V> {
     base: Index,
-    /// The last index of the log that has been passed to `visit` so far.
+    /// The index of the last entry that has been passed to `visit`.
     handed_out: Index,
     state: LogState,
     volume: Volume,
@@ -376,8 +377,8 @@ impl<V> Replay<V> {
         if previous.is_some_and(|previous| previous.previous != first.header.place.previous) {
             return Err(reader.corrupt(0, "the segment does not continue the one before").into());
         }
-        // Allow a higher commit index in the start record: a change of only that index is not
-        // logged.
+        // A segment's start record may have a higher commit index than the previous segment ended
+        // with. The reason is that a change of the commit index alone is not written to the log.
         let commit = start.hard_state.commit;
         let goes_back = commit < self.state.hard_state.commit;
         self.state.hard_state.commit = commit;
@@ -390,7 +391,7 @@ impl<V> Replay<V> {
         while reader.place().offset_bytes < expected_end_bytes {
             let at = reader.place().offset_bytes;
             let Next::Group(group) = reader.next()? else {
-                return Err(reader.corrupt(at, "a group is missing").into());
+                return Err(reader.corrupt(at, "a record group is missing").into());
             };
             let group_bytes = reader.place().offset_bytes - at;
             let mut first = None;
@@ -406,7 +407,7 @@ impl<V> Replay<V> {
             }
         }
         if reader.place().offset_bytes != expected_end_bytes {
-            let what = "a group extends past the recorded end of the segment";
+            let what = "a record group extends past the recorded end of the segment";
             return Err(reader.corrupt(expected_end_bytes, what).into());
         }
         Ok(())
@@ -418,8 +419,9 @@ impl<V> Replay<V> {
     {
         match record {
             LogRecord::HardState(hard_state) => (self.visit)(Record::HardState(hard_state)),
-            // Skip an entry that follows a gap. The gap is left by a segment that was removed after
-            // a snapshot was received. That snapshot's record comes later, and replaces the log.
+            // Skip an entry that follows a gap in the indexes. Such a gap appears when a received
+            // snapshot has caused a segment's removal. The replay reaches that snapshot later, and
+            // then discards all earlier entries anyway.
             LogRecord::Entry(entry) if entry.id.index.prev() > self.handed_out => Ok(()),
             LogRecord::Entry(entry) if entry.id.index > self.base => {
                 self.handed_out = entry.id.index;

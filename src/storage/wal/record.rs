@@ -237,7 +237,8 @@ pub(crate) fn decode_meta(body: &Bytes) -> Option<SnapshotMeta> {
     in_either_layout(read, |meta| is_plausible(&meta.config))
 }
 
-/// The two encodings of a full configuration. Neither the version nor the tag distinguishes them.
+/// The two encodings of a cluster configuration. Both have the same format version and tag, so the
+/// decoder has to try them in turn.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Layout {
     Current,
@@ -245,8 +246,8 @@ enum Layout {
     Short,
 }
 
-/// Decodes with the current layout, and tries the short layout if the result is invalid or
-/// implausible. One process wrote all the bytes, so they never mix layouts.
+/// Decodes with the current configuration layout. If the result is invalid or implausible, tries
+/// the old, short layout. The input never mixes layouts, because one process wrote all of it.
 fn in_either_layout<T>(
     read: impl Fn(Layout) -> Option<T>,
     is_plausible: impl Fn(&T) -> bool,
@@ -257,9 +258,9 @@ fn in_either_layout<T>(
     }
 }
 
-/// Whether `config` looks correctly decoded, which decides the layout if both layouts parse. A real
-/// `removed_upto` is zero or below the ids in `removed`. Misreading the short layout as the current
-/// one sets it to a member's id times 65536.
+/// Whether `config` appears to have been decoded with the right layout. In a real configuration,
+/// `removed_upto` is zero or below all ids in `removed`. If the old, short layout is misread as the
+/// current layout, `removed_upto` becomes a member's id times 65536.
 fn is_plausible(config: &Configuration) -> bool {
     config.removed_upto == 0
         || config.removed.first().is_some_and(|id| id.get() > config.removed_upto)

@@ -21,10 +21,11 @@ const NAME_PREFIX: &str = "wal-";
 const SPARE_PREFIX: &str = "spare-";
 /// The file that becomes a segment when the disk has no space for another.
 pub(crate) const RESERVE: &str = "reserve";
-/// The size of one read. A replay needs no more memory, unless a group is larger.
+/// The size of one read. A replay needs no more memory, unless a record group is larger.
 const BLOCK_BYTES: usize = 256 << 10;
 
-/// The number of bytes at the end of a segment that are reserved for its seal.
+/// The number of bytes at the end of a segment that are reserved for its seal, the trailer which
+/// records that a next segment exists.
 pub(crate) const SEAL_BYTES: u64 = 64;
 const SEAL_MAGIC: [u8; 8] = *b"RWALSEAL";
 
@@ -35,7 +36,7 @@ fn seal_of(number: u64) -> [u8; SEAL_BYTES as usize] {
     seal
 }
 
-/// A full segment that has no seal yet.
+/// A full segment that still lacks its seal, the trailer which records that a next segment exists.
 pub(crate) struct Unsealed<D: Disk> {
     pub number: u64,
     pub file: D::File,
@@ -43,7 +44,8 @@ pub(crate) struct Unsealed<D: Disk> {
 }
 
 impl<D: Disk> Unsealed<D> {
-    /// Writes the seal, durably. The start of the next segment must be durable.
+    /// Durably writes the seal, the trailer which records that a next segment exists. The start of
+    /// that next segment must already be durable.
     pub(crate) fn seal(self, disk: &D) -> Result<(), Error> {
         let written = self.file.write_at(&seal_of(self.number), self.file_bytes - SEAL_BYTES);
         let synced = written.and_then(|()| self.file.sync_data());
@@ -51,10 +53,10 @@ impl<D: Disk> Unsealed<D> {
     }
 }
 
-/// The error for a log whose last segment `number` is sealed, which proves that its successor was
-/// lost.
+/// The error for a missing newest segment. The last segment found, `number`, has a seal, which is
+/// written only after a next segment exists.
 pub(crate) fn successor_lost<D: Disk>(disk: &D, number: u64) -> Error {
-    let what = "the segment is missing or blank, but its predecessor's seal proves that it existed";
+    let what = "the segment is missing or blank, but the previous segment records that it existed";
     Error::corrupt(disk.path(&name(number.saturating_add(1))), 0, what)
 }
 
@@ -97,11 +99,11 @@ pub(crate) struct Group {
 #[derive(Debug)]
 pub(crate) enum Next {
     Group(Group),
-    /// No group: nothing was written here, or the write is incomplete.
+    /// No record group: nothing was written here, or the write is incomplete.
     End,
 }
 
-/// Reads a segment's groups in order.
+/// Reads a segment's record groups in order.
 pub(crate) struct GroupReader<D: Disk> {
     disk: D,
     name: String,
@@ -109,15 +111,15 @@ pub(crate) struct GroupReader<D: Disk> {
     file_bytes: u64,
     is_sealed: bool,
     place: Place,
-    /// The highest offset that a group marks as durable.
+    /// The highest synced offset recorded in any record group that has been read so far.
     durable_bytes: u64,
     block: Vec<u8>,
     block_at_bytes: u64,
 }
 
 impl<D: Disk> GroupReader<D> {
-    /// Opens segment `number`, at its first group. That group's link to its predecessor is not
-    /// checked.
+    /// Opens segment `number`, at its first record group. Does not check that the segment continues
+    /// the previous segment's checksum chain.
     pub(crate) fn open(disk: &D, number: u64) -> Result<Self, Error> {
         let name = name(number);
         let path = || disk.path(&name);
@@ -138,12 +140,12 @@ impl<D: Disk> GroupReader<D> {
         })
     }
 
-    /// Where the next group is expected.
+    /// Where the next record group is expected.
     pub(crate) fn place(&self) -> Place {
         self.place
     }
 
-    /// The highest offset that a group so far marks as durable.
+    /// The highest synced offset recorded in any record group that has been read so far.
     pub(crate) fn durable_bytes(&self) -> u64 {
         self.durable_bytes
     }
@@ -165,7 +167,7 @@ impl<D: Disk> GroupReader<D> {
         self.disk.path(&self.name)
     }
 
-    /// Returns the next group, and advances past it. At the end it does not advance.
+    /// Returns the next record group, and advances past it. At the end it does not advance.
     pub(crate) fn next(&mut self) -> Result<Next, Error> {
         let at = self.place.offset_bytes;
         if at + HEADER_BYTES as u64 > self.limit_bytes() {
@@ -178,7 +180,8 @@ impl<D: Disk> GroupReader<D> {
             HeaderBytes::Damaged => return Err(self.corrupt(at, "a header's checksum is wrong")),
         };
         let mut expected = self.place;
-        // The first group's link is checked by the caller, which knows the segment before.
+        // Accept any previous checksum in the segment's first record group. The caller verifies it,
+        // because only the caller knows the previous segment.
         if at == 0 {
             expected.previous = header.place.previous;
         }
@@ -187,7 +190,9 @@ impl<D: Disk> GroupReader<D> {
             return Err(self.corrupt(at, displaced(header.place, expected)));
         }
         if header.durable_bytes > at || header.end_bytes() > self.file_bytes {
-            return Err(self.corrupt(at, "a group header has an impossible length or offset"));
+            return Err(
+                self.corrupt(at, "a record group's header has an impossible length or offset")
+            );
         }
         let stored_bytes = header.stored_bytes() as usize;
         match frame::open_body(&header, self.bytes_at(at + HEADER_BYTES as u64, stored_bytes)?) {
@@ -200,12 +205,12 @@ impl<D: Disk> GroupReader<D> {
                 Ok(Next::Group(Group { header, records }))
             }
             Body::Torn => Ok(Next::End),
-            Body::Damaged => Err(self.corrupt(at, "a group's checksum is wrong")),
+            Body::Damaged => Err(self.corrupt(at, "a record group's checksum is wrong")),
         }
     }
 
-    /// Checks the rest of the segment after the last group. Returns `false` if it is blank, and
-    /// `true` if it holds remains of unacknowledged writes. Fails if a header there records a
+    /// Checks the rest of the segment after the last record group. Returns `false` if it is blank,
+    /// and `true` if it holds remains of unacknowledged writes. Fails if a header there records a
     /// durable offset past the last group, because acknowledged data is then lost.
     pub(crate) fn examine_rest(&mut self) -> Result<bool, Error> {
         let end = self.place.offset_bytes;
@@ -231,7 +236,7 @@ impl<D: Disk> GroupReader<D> {
                 mutate!(MarkerIgnored => let proves_more = false);
                 if proves_more {
                     let what = format!(
-                        "synced data is lost: the group at byte {at} proves that more was durable"
+                        "synced data is lost: the record at byte {at} proves that more was durable"
                     );
                     return Err(self.corrupt(end, what));
                 }
@@ -278,7 +283,7 @@ impl<D: Disk> GroupReader<D> {
 
 fn displaced(found: Place, expected: Place) -> String {
     if (found.segment, found.offset_bytes) == (expected.segment, expected.offset_bytes) {
-        return "a group does not continue the one before it".to_owned();
+        return "a record group does not continue the one before it".to_owned();
     }
     format!("found a misplaced group of segment {} byte {}", found.segment, found.offset_bytes)
 }

@@ -15,8 +15,8 @@ use super::frame::SECTOR_BYTES;
 use super::options::Options;
 
 /// The size of one write of zeros. Linux caches a file in pieces as large as the writes that
-/// created them. Every later write and sync visits all blocks of its piece, so small pieces are
-/// faster.
+/// created them. A later write or sync processes the whole piece that it touches, so small pieces
+/// are faster.
 const STEP_BYTES: u64 = 32 << 10;
 /// How many zero bytes are written between two syncs. This limits how long zeroing can delay a sync
 /// of the log.
@@ -50,7 +50,8 @@ impl RecentSyncs {
     const WINDOW: u64 = 4;
 
     /// Adds a sync of `bytes` to the average. The size is capped at twice `large_sync_bytes`, so
-    /// that one outlier cannot select allocated zeros and slow down a whole segment of small syncs.
+    /// that one outlier cannot switch the next segment to [`Zeros::Allocated`], which makes small
+    /// syncs slower.
     pub(super) fn add(&mut self, bytes: u64, options: &Options) {
         let bytes = bytes.min(options.large_sync_bytes.saturating_mul(2));
         self.average_bytes = (self.average_bytes * (Self::WINDOW - 1) + bytes) / Self::WINDOW;
@@ -170,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zeros_are_allocated_only_while_most_syncs_are_large() {
+    fn spare_segments_skip_writing_zeros_only_while_most_syncs_are_large() {
         let (options, mut recent) = (Options::default(), RecentSyncs::default());
         for (count, bytes, expected) in [
             (1000, 500, Zeros::Written),

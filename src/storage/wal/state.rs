@@ -82,7 +82,7 @@ impl LogState {
                     return Err("a snapshot covers entries that the log lacks");
                 }
                 if !(self.keep_from..=segment).contains(keep_from) {
-                    return Err("a snapshot releases segments that are still needed");
+                    return Err("a snapshot record discards log segments that are still needed");
                 }
                 self.base = base.clone();
                 self.keep_from = *keep_from;
@@ -97,14 +97,16 @@ impl LogState {
 #[derive(Debug, Default)]
 pub(crate) struct Volume {
     total_bytes: u64,
-    /// Sampled groups in ascending order, each as its first index and the `total_bytes` before it.
+    /// Samples of the log's size, in ascending order. Each is an entry's index and the value of
+    /// `total_bytes` before that entry was written.
     points: VecDeque<(Index, u64)>,
 }
 
 impl Volume {
     const STEP_BYTES: u64 = 1 << 20;
 
-    /// Counts a written group of `bytes`. `first` is the index of its first entry, if it has one.
+    /// Counts a written record group of `bytes`. `first` is the index of its first entry, if it has
+    /// one.
     pub(super) fn add(&mut self, first: Option<Index>, bytes: u64) {
         if let Some(first) = first {
             while self.points.back().is_some_and(|(index, _)| *index >= first) {
