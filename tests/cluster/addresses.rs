@@ -28,7 +28,7 @@ async fn peer_urls(client: &Client, id: u64) -> Vec<String> {
 
 /// A second wrong address would cost the quorum, so it is refused until the first is corrected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn second_address_change_is_refused_while_first_is_unreachable() {
+async fn address_change_is_refused_while_the_previous_new_address_is_unreachable() {
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     let (first, second) = (cluster.others(lead.id)[0], cluster.others(lead.id)[1]);
@@ -158,7 +158,7 @@ async fn joiner_with_bad_files_is_not_added() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_member_gets_an_id_after_the_highest_id_is_used() {
+async fn new_member_gets_a_low_free_id_when_the_maximum_id_is_taken() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.join(u64::MAX, &[1], &[]);
     cluster.voters(&[1, u64::MAX], 1).await;

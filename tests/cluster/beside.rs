@@ -45,7 +45,7 @@ async fn commands_find_the_flags_of_the_only_matching_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn relative_archive_path_is_resolved_in_the_process_that_sets_it() {
+async fn relative_archive_path_uses_the_working_directory_of_the_process_that_set_it() {
     const URL: (&str, &str) = ("RAFT_ARCHIVE_URL", "./archive");
     let options = Options::single().env(URL.0, URL.1).env(MARK.0, "56058");
     let mut cluster = Cluster::prepare(options).await;

@@ -76,7 +76,7 @@ async fn connection_error_names_the_missing_flag() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn load_goes_to_the_cluster_that_etcdctl_would_use() {
+async fn load_generator_uses_the_endpoints_variable_of_etcdctl() {
     let mut cluster = Cluster::start(Options::single()).await;
     let url = format!("http://{}", cluster.member(1).client_addr);
     let (code, text) = run(drill(), "fill --keys 3", &[("ETCDCTL_ENDPOINTS", &url)]);

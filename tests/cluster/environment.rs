@@ -9,7 +9,7 @@ use harness::{Cluster, Member, Options, free_port};
 pub const PORT_UNAVAILABLE: i32 = 69;
 
 #[tokio::test]
-async fn unknown_variable_alone_prevents_start() {
+async fn misspelt_variable_prevents_the_start() {
     let mut cluster = lone().await;
     cluster.member(1).set("RAFT_PEER", "1=127.0.0.1:5001");
     let output = refused(cluster.member(1), &[]);
@@ -74,7 +74,7 @@ async fn root_password_with_a_trailing_blank_causes_a_warning() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_directory_is_unquoted_unless_its_literal_name_exists() {
+async fn quotes_are_stripped_from_the_data_directory_unless_the_quoted_path_exists() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.client(1).surely_put("key", "kept").await;
     let (root, plain) = (cluster.root().to_owned(), cluster.member(1).data_dir.clone());
@@ -97,7 +97,7 @@ async fn data_directory_is_unquoted_unless_its_literal_name_exists() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wrong_peer_port_names_its_variable_on_both_sides() {
+async fn wrong_peer_port_makes_both_members_log_the_variable_to_fix() {
     let mut cluster = Cluster::prepare(Options::default()).await;
     cluster.member(3).set("RAFT_PEER_LISTEN", &format!("localhost:{}", free_port()));
     for id in [1, 2, 3] {
@@ -192,7 +192,7 @@ async fn bash_completes_the_words_after_a_command() {
 
 /// The port may be held by the previous process, still shutting down, so a supervisor must retry.
 #[tokio::test]
-async fn port_in_use_is_named_and_exit_code_allows_retry() {
+async fn occupied_port_is_reported_with_a_retryable_exit_code() {
     for variable in ["RAFT_PEER_LISTEN", "RAFT_CLIENT_LISTEN"] {
         let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
         let addr = taken.local_addr().expect("an address").to_string();

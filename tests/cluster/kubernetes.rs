@@ -30,9 +30,9 @@ const COMPACT_KEY: &str = "compact_rev_key";
 const OBJECTS: usize = 24;
 const PAGE: i64 = 5;
 const WRITERS_PER_MEMBER: usize = 2;
-/// Acknowledged changes between two compactions by one API server.
+/// The number of acknowledged changes between two compactions by one API server.
 const COMPACT_EVERY: usize = 40;
-/// Acknowledged changes in each part of the test.
+/// The number of acknowledged changes in each part of the test.
 const CHANGES: usize = 300;
 /// The pause between two requests of one client, which leaves CPU time for other tests.
 const PAUSE: Duration = Duration::from_millis(4);
@@ -232,8 +232,8 @@ impl ApiServer {
         }
     }
 
-    /// Compacts until the test stops. In each round, the server that writes [`COMPACT_KEY`] first
-    /// compacts to the revision of its previous round.
+    /// Compacts until the test stops. In each round, the API servers race to write [`COMPACT_KEY`].
+    /// The winner compacts to the revision of its previous round.
     async fn keep_compacting(self) {
         let (mut version, mut last, mut goal) = (0, 0, 0);
         while !self.shared.stopped() {
@@ -344,7 +344,7 @@ struct Segment {
     base: i64,
     listed: Objects,
     events: BTreeMap<i64, Event>,
-    /// The revision up to which the segment is complete.
+    /// The revision up to which this list-and-watch cycle has received all events.
     end: i64,
 }
 
@@ -413,7 +413,7 @@ impl Cache {
         self.segments.last_mut().expect("a list comes first").events.insert(at, event);
     }
 
-    /// The segment that covers `revision`.
+    /// The results of the list-and-watch cycle that covers `revision`.
     fn segment(&self, revision: i64) -> Option<&Segment> {
         self.segments.iter().find(|segment| segment.base <= revision && revision <= segment.end)
     }

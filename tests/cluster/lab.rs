@@ -13,8 +13,8 @@ use tokio::time::timeout;
 
 const KEY: &str = r#"{"key":"YQ=="}"#;
 const LONG: &str = "--duration-ms=600000";
-/// A lab flag that tolerates the findings which a busy host can cause, given these tests' short
-/// recovery timeout of one second.
+/// A lab flag that ignores the failures which a busy host can cause. It is needed because these
+/// tests allow only one second for recovery.
 pub const LENIENT: &str = "--tolerate=stalled,work-stopped,never-recovered";
 
 async fn post(endpoint: &str, path: &str, body: &str) -> Result<String, String> {
@@ -226,7 +226,7 @@ fn failed_command_is_restarted_on_request() {
 }
 
 #[test]
-fn application_with_tls_and_a_login_is_judged_and_its_password_is_hidden() {
+fn lab_tests_an_application_with_tls_and_a_login_without_showing_its_password() {
     let options = ["--tls", "--login", "--scenario=expire-tokens,forget-tokens", LENIENT];
     let script =
         "echo $ETCDCTL_USER:$ETCDCTL_PASSWORD $ETCDCTL_ENDPOINTS; while :; do put; sleep 0.2; done";
@@ -246,7 +246,7 @@ fn lab_refuses_cacert_and_suggests_its_tls_flag() {
 }
 
 #[test]
-fn short_command_is_repeated_and_verify_decides_the_outcome() {
+fn lab_repeats_a_short_command_and_judges_it_by_the_verify_script() {
     let script = "put; echo >> runs; sleep 0.2";
     let options = [LENIENT, "--verify=test $(wc -l < runs) -gt 1"];
     judged(&options, script, 0, "Passed (faults: 1,");
@@ -262,7 +262,7 @@ fn faults_start_only_after_the_ready_probe_passes() {
 }
 
 #[test]
-fn unready_application_fails_and_its_scenario_is_reduced_to_one_fault() {
+fn lab_reduces_a_scenario_that_fails_the_ready_probe_to_one_fault() {
     // The probe passes only once after each start of the application.
     let ready = "--ready=test -e started && rm started";
     let options = [LENIENT, ready, "--reduce", "--scenario=reset,reset"];

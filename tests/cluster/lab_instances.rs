@@ -67,7 +67,7 @@ async fn probe_reaches_the_cluster_despite_the_faults_of_clients() {
 }
 
 #[test]
-fn lab_refuses_faults_of_missing_instances_and_names_a_failed_instance() {
+fn lab_rejects_unknown_instances_and_reports_which_instance_failed() {
     judged(&["--scenario=cut-off"], "put", 75, "need --instances");
     judged(&["--instances=2", "--scenario=cut-off:3"], "put", 75, "and no instance 3");
     judged(&["--instances=2"], "put; test $LAB_INSTANCE = 1", 1, "instance 2 ended with exit");
@@ -83,7 +83,7 @@ fn lab_refuses_a_leader_probe_url_that_is_the_same_for_all_instances() {
 }
 
 #[test]
-fn command_may_inject_faults_only_with_scenario_none() {
+fn command_under_test_may_inject_faults_only_if_the_lab_runs_no_scenario() {
     let fault = format!("put; '{}' lab fault reset && put", env!("CARGO_BIN_EXE_raft-drill"));
     judged(&["--scenario=none", LENIENT], &fault, 0, "Passed (faults: 1,");
     let printed = judged(&[], &format!("({fault}) 2>&1"), 1, "ended with exit status: 1");

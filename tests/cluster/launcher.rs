@@ -226,7 +226,7 @@ async fn self_signed_port_offers_only_the_listed_version_and_suite() {
 }
 
 #[tokio::test]
-async fn certificate_names_a_user_only_with_client_cert_auth() {
+async fn client_certificate_identifies_a_user_only_with_client_cert_auth() {
     let (root, files) = (directory(), Files::new());
     let mut launched = Launched::with_certificates(1, &root, &files);
     launched.member.set("RAFT_ROOT_PASSWORD", "secret");

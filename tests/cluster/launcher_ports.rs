@@ -222,7 +222,7 @@ async fn cors_allows_exactly_the_listed_origin() {
 }
 
 #[tokio::test]
-async fn empty_auth_token_admits_certificates_but_no_password_or_token() {
+async fn only_certificates_authenticate_when_the_auth_token_flag_is_empty() {
     let (root, files, plain) = (directory(), Files::new(), free_address());
     files.authority.issue("root", &[]).write(files.folder.path(), "alice");
     let mut launched = Launched::with_certificates(1, &root, &files);

@@ -28,7 +28,7 @@ async fn all_initial_members_are_replaced_by_new_machines() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_joined_member_is_removed_while_its_vote_is_needed() {
+async fn member_can_be_removed_when_the_removal_needs_its_own_vote() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.join(4, &[1], &[]);
     cluster.voters(&[1, 2, 3, 4], 1).await;
@@ -72,7 +72,8 @@ async fn removed_members_with_empty_directories_form_no_cluster_of_their_own() {
     .await;
     for old in [2, 3] {
         std::fs::remove_dir_all(&cluster.member(old).data_dir).expect("remove the data");
-        // Use long election timeouts, so that the refusal precedes any election on a busy machine.
+        // Use long election timeouts, so that even on a busy machine the removed members learn of
+        // their removal before they can hold an election.
         cluster.member(old).set("RAFT_ELECTION_TIMEOUT_MIN_MS", "8000");
         cluster.member(old).set("RAFT_ELECTION_TIMEOUT_MAX_MS", "9000");
         cluster.restart(old);
@@ -82,8 +83,8 @@ async fn removed_members_with_empty_directories_form_no_cluster_of_their_own() {
     }
 }
 
-/// The learner is removed while it is down. It must still find out after its restart, although it
-/// requests no votes and so gets no vote response that reports the removal.
+/// The learner is removed while it is down. It must still learn of its removal after its restart,
+/// although it requests no votes and so gets no vote response that reports the removal.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn learner_is_not_promoted_and_exits_when_removed() {
     let mut cluster = Cluster::start(Options::default()).await;
@@ -235,7 +236,7 @@ async fn join_with_removed_id_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replacement_at_the_old_address_is_advised_to_use_the_old_id() {
+async fn new_node_at_a_dead_members_address_is_advised_to_reuse_that_members_id() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.client(1).surely_put("key", "value").await;
     cluster.kill(3);
@@ -263,7 +264,7 @@ async fn replacement_at_the_old_address_is_advised_to_use_the_old_id() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn shared_bootstrap_policy_stops_a_new_node_but_only_warns_a_member() {
+async fn unsafe_bootstrap_setting_is_fatal_only_before_the_node_has_joined() {
     const REMEDY: &str = "Set RAFT_BOOTSTRAP=never";
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.join(2, &[1], &[("RAFT_BOOTSTRAP_SHARED", "true"), ("RAFT_BOOTSTRAP", "all")]);

@@ -36,7 +36,7 @@ async fn preference_settled(cluster: &mut Cluster) -> Lead {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn preferred_member_leads_after_its_start_and_respects_move_leader() {
+async fn preferred_leader_takes_over_at_start_but_not_after_a_manual_transfer() {
     let (mut cluster, before) = start(Options::default().long_timeouts()).await;
     assert_eq!(preference_settled(&mut cluster).await, Lead { id: 1, term: before.term + 1 });
     assert!(!cluster.client(2).serves(SERVICE).await, "only a preferred leader knows the service");
@@ -86,7 +86,7 @@ async fn until_led_by(cluster: &Cluster, id: u64, term_min: u64) -> Lead {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn highest_priority_voter_leads_and_priority_zero_transfers_leadership() {
+async fn leadership_moves_to_the_voter_with_the_highest_priority() {
     let mut cluster = Cluster::prepare(Options::default()).await;
     for (id, priority) in [(1, "0"), (2, "5"), (3, "9")] {
         cluster.member(id).set("RAFT_LEADER_PRIORITY", priority);
@@ -100,7 +100,8 @@ async fn highest_priority_voter_leads_and_priority_zero_transfers_leadership() {
     cluster.kill(3);
     until_led_by(&cluster, 2, second.term).await;
 
-    // Member 2 does not reclaim leadership after `MoveLeader`, so member 1 must give it up itself.
+    // Move leadership to member 1, which has priority 0. Member 2 does not reclaim leadership after
+    // a manual transfer, so member 1 must transfer it back unasked.
     let client = cluster.client(2).clone();
     let before = eventually("member 1 to take over", async || {
         let lead = until_led_by(&cluster, 2, 0).await;

@@ -67,7 +67,7 @@ async fn token_issued_by_a_replica_is_valid_at_every_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn promoted_replica_stays_a_voter_despite_raft_role() {
+async fn promoted_replica_stays_a_voter_although_configured_as_a_replica() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.join_replica(2, &[]).await;
     let client = cluster.client(1).clone();
@@ -84,7 +84,7 @@ async fn promoted_replica_stays_a_voter_despite_raft_role() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn seventeenth_replica_is_refused_and_a_learner_is_not() {
+async fn limit_of_sixteen_replicas_does_not_apply_to_learners() {
     let mut cluster = Cluster::start(Options::single()).await;
     let client = cluster.client(1).clone();
     let address = || format!("127.0.0.1:{}", free_port());
@@ -190,7 +190,7 @@ async fn restarted_replica_does_not_serve_a_stale_store_as_current() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn learner_becomes_a_replica_only_with_raft_role() {
+async fn learner_becomes_a_replica_only_if_its_role_variable_says_so() {
     let mut cluster = Cluster::start(Options::single()).await;
     let client = cluster.client(1).clone();
     let address = format!("127.0.0.1:{}", free_port());

@@ -8,8 +8,8 @@ use harness::{Cluster, Options, TIMEOUT};
 use raft_node::proto::etcdserverpb::AuthenticateRequest;
 use raft_node::proto::etcdserverpb::auth_client::AuthClient;
 
-/// Even a member that has not yet applied the user's deletion must report an invalid token. A
-/// member catches up to a read index before it refuses a request, which applies the deletion.
+/// Even a member that has not yet applied the user's deletion must report an invalid token. Before
+/// a member refuses a request, it catches up to a read index, and so applies the deletion.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_token_of_a_deleted_user_is_invalid_at_every_member() {
     let (mut cluster, lead) = with_users(Options::default().long_timeouts()).await;

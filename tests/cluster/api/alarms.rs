@@ -133,7 +133,8 @@ async fn lagging_follower_accepts_writes_after_disarm() {
         cluster.member(lagging).freeze();
         let cleared = alarm(&leader, AlarmAction::Deactivate, lead.id, AlarmType::Nospace).await;
         cleared.expect("cleared");
-        // The follower finds both the put and the entry that clears the alarm when it thaws.
+        // When the follower thaws, both the client's put and the entry that clears the alarm are
+        // waiting for it.
         let thaw = async {
             leader.get("k").await.expect("a read");
             cluster.member(lagging).thaw();
@@ -145,7 +146,7 @@ async fn lagging_follower_accepts_writes_after_disarm() {
 /// Checks that the leader knows each member's quota and which members are down. The tests of
 /// `node::space` cover the detailed rules.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn smallest_quota_limits_writes_and_its_alarm_clears_while_the_member_is_down() {
+async fn member_with_the_smallest_quota_limits_the_writes_of_the_cluster() {
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     cluster.kill(3);
     cluster.member(3).set("RAFT_QUOTA_BYTES", "4MiB");

@@ -232,7 +232,7 @@ async fn answered(connection: &mut TcpStream, stream: u32) -> Vec<u8> {
 /// An invalid `:authority` header must be accepted, because real clients send one: Go clients up to
 /// 3.5.0, and gRPC's C core if it is given a list of addresses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn any_authority_is_served_on_both_ports() {
+async fn both_ports_accept_any_http2_authority_header() {
     const HEADERS: u8 = 1;
     const DATA: u8 = 0;
     let mut cluster = Cluster::start(Options::single()).await;

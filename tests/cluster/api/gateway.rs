@@ -111,12 +111,12 @@ async fn gateway_calls_count_in_grpc_metrics() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hasleader_header_fails_without_leader() {
+async fn gateway_request_that_requires_a_leader_fails_without_one() {
     let (_cluster, addr) = without_leader().await;
     let wants = "Grpc-Metadata-hasleader: true\r\n";
     let answer = Exchange::begin(&addr, "/v3/watch", wants, Some("{}")).await.whole().await;
-    // The error is not "no leader": a starting member cannot know whether there is a leader (ADR
-    // 51).
+    // Expect "not ready" rather than "no leader", because a starting member cannot know whether
+    // there is a leader (ADR 51).
     let expected = json!({"code": 14, "message": "etcdserver: member is not ready"});
     assert_eq!((answer.status, value(&answer)), (503, expected));
 }
@@ -152,7 +152,7 @@ async fn each_message_of_a_stream_is_one_chunk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hash_of_empty_store_is_present() {
+async fn gateway_returns_a_hash_for_an_empty_store() {
     let mut cluster = Cluster::start(Options::single()).await;
     for path in ["/v3/maintenance/hash", "/v3/maintenance/hashkv"] {
         let answer = called(&cluster.member(1).client_addr, path, &json!({})).await;

@@ -80,7 +80,7 @@ async fn members_are_listed_with_their_addresses() {
 
 /// Registration is idempotent across members, but an existing id with a new address is refused.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_registration_adds_nodes_but_changes_no_address() {
+async fn registration_service_adds_nodes_but_refuses_address_changes() {
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     for (id, addr) in [(1, "node7:5001"), (2, "node7:5001")] {
         let client = cluster.client(id).clone();
@@ -188,7 +188,8 @@ async fn members_are_added_and_removed_as_in_etcd() {
 }
 
 /// A voter may be removed only if the remaining reachable voters are a quorum. The test transfers
-/// leadership first, because a new leader has had no contact with the dead member.
+/// leadership first, so that the dead member counts as unreachable at once: the new leader has
+/// never had contact with it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_that_would_cost_the_quorum_is_refused() {
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
@@ -223,7 +224,7 @@ async fn the_last_voter_cannot_be_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_registration_refuses_votes_while_there_is_a_leader() {
+async fn registration_service_refuses_vote_requests_while_there_is_a_leader() {
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let lead = cluster.settled().await;
     for id in cluster.ids() {
@@ -240,7 +241,7 @@ async fn node_registration_refuses_votes_while_there_is_a_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_registration_refuses_votes_if_bootstrap_is_forbidden() {
+async fn registration_service_refuses_vote_requests_with_bootstrap_never() {
     for (bootstrap, is_granted) in [("never", false), ("majority", true)] {
         let mut cluster =
             Cluster::prepare(Options::default().env("RAFT_BOOTSTRAP", bootstrap)).await;
@@ -263,7 +264,7 @@ async fn node_registration_refuses_votes_if_bootstrap_is_forbidden() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_registration_heartbeat_reports_lost_leader() {
+async fn registration_service_reports_a_lost_leader_in_its_heartbeat() {
     let mut cluster = Cluster::start(Options::default()).await;
     let lead = cluster.settled().await;
     let follower = cluster.others(lead.id)[0];

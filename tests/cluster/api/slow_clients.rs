@@ -73,13 +73,13 @@ async fn only_the_client_that_stops_reading_is_closed(mut cluster: Cluster, tls:
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn slow_watcher_stays_connected_and_stalled_watcher_is_closed() {
+async fn plain_port_disconnects_a_stalled_watcher_but_not_a_slow_watcher() {
     let cluster = Cluster::prepare(Options::single()).await;
     only_the_client_that_stops_reading_is_closed(cluster, None).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn slow_watcher_stays_connected_and_stalled_watcher_is_closed_with_tls() {
+async fn tls_port_disconnects_a_stalled_watcher_but_not_a_slow_watcher() {
     let files = Files::new();
     let cluster = files.cluster(Options::single()).await;
     only_the_client_that_stops_reading_is_closed(cluster, Some(&files)).await;

@@ -67,7 +67,7 @@ async fn new_cluster_restores_saved_snapshot() {
     let written = cluster.client(2).put("kept", "three").await.expect("a write");
     let before = old.client(1).put("kept", "other").await.expect("a write");
     assert_eq!(written, before, "revisions must continue from the snapshot");
-    // Only the first start needs the file.
+    // Only the first start needs the snapshot file.
     std::fs::remove_file(&file).expect("it is there");
     cluster.kill(1);
     cluster.member(1).unset("RAFT_RESTORE");

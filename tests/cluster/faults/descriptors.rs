@@ -72,7 +72,7 @@ async fn port_enforces_configured_connection_limit() {
 
 /// Every connection carries a watch, so the member cannot make room by evicting an idle connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn probes_and_metrics_are_served_at_a_port_full_of_watches() {
+async fn probes_and_metrics_are_served_when_watches_occupy_all_connections() {
     let options = Options::single().env("RAFT_CLIENT_CONNECTIONS_MAX", "20");
     let mut cluster = Cluster::start(options).await;
     let addr = cluster.member(1).client_addr.clone();
@@ -103,7 +103,8 @@ async fn is_served_elsewhere(addr: &str) -> bool {
     HealthClient::new(channel).check(HealthCheckRequest::default()).await.is_ok()
 }
 
-/// The limit is so low that even the reserved descriptors run out, and `accept` fails.
+/// The file descriptor limit is so low that even the reserved descriptors run out, and `accept`
+/// fails.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_recovers_from_descriptor_exhaustion() {
     take_descriptors();

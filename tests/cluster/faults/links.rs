@@ -27,7 +27,7 @@ async fn rejoined(cluster: &mut Cluster, id: u64) {
 
 /// Packets are dropped but no connection is reset, as with `docker network disconnect`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leader_behind_black_hole_steps_down_and_rejoins() {
+async fn leader_steps_down_and_later_rejoins_when_its_packets_are_dropped() {
     let mut cluster = Cluster::start(Options::default().linked()).await;
     let traffic = Load::start(cluster.clients());
     for _ in 0..2 {
@@ -61,7 +61,7 @@ async fn a_cut_off_leader_is_replaced_and_rejoins() {
     traffic.stop().await.judge(&mut cluster).await;
 }
 
-/// An isolated follower does not raise its term, so the leader stays when it returns.
+/// An isolated follower does not raise its term, so its return does not depose the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cut_off_follower_rejoins_without_an_election() {
     let mut cluster = Cluster::start(Options::default().long_timeouts().linked()).await;
@@ -106,7 +106,7 @@ async fn leader_that_cannot_receive_steps_down() {
 
 /// Writes continue while two members cannot reach each other but both reach the third.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cluster_serves_through_a_bridge_member() {
+async fn cluster_serves_when_two_members_reach_only_the_third() {
     let mut cluster = Cluster::start(Options::default().linked()).await;
     let traffic = Load::start(cluster.clients());
     traffic.acknowledged(80).await;

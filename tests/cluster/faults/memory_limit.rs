@@ -31,8 +31,8 @@ async fn fill(client: &Client, writer: usize) {
     panic!("no write was refused for lack of space");
 }
 
-/// Deletes and compacts the keys, and waits until writes succeed again. An unread backup keeps the
-/// deleted keys in memory meanwhile, which must not keep the store full.
+/// Deletes and compacts the keys, and waits until writes succeed again. Meanwhile, a stalled backup
+/// stream keeps the deleted keys in memory. Writes must resume despite that.
 async fn delete_and_compact(client: &Client) {
     let mut maintenance = client.maintenance();
     let mut backup = client.timely(maintenance.snapshot(pb::SnapshotRequest {})).await;
@@ -120,7 +120,7 @@ async fn slow_backup_is_aborted_only_when_its_old_versions_fill_the_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_beyond_a_lowered_limit_are_reported_with_their_sizes() {
+async fn member_warns_when_its_data_hardly_fit_a_lowered_memory_limit() {
     const WARNING: &str = "hardly fit into the memory limit of 64.0 MiB";
     let mut cluster = Cluster::start(Options::single()).await;
     for key in 0..128 {
@@ -141,7 +141,7 @@ async fn data_beyond_a_lowered_limit_are_reported_with_their_sizes() {
 /// Memory must grow by less than 16 MiB. Copying the role's permissions for each user would take 48
 /// MB.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn users_of_one_role_share_its_permissions() {
+async fn permissions_of_a_role_are_not_copied_in_memory_for_each_user() {
     let (mut cluster, _) = with_users(Options::single()).await;
     let root = login(&mut cluster, 1, "root").await;
     done(&mut cluster, 1, "auth/role/add", &root, r#"{"name":"large"}"#).await;

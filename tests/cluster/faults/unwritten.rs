@@ -86,7 +86,7 @@ async fn members_survive_logging_to_blocked_pipe() {
 }
 
 #[tokio::test]
-async fn exit_does_not_wait_for_blocked_log() {
+async fn process_exits_although_its_log_output_is_blocked() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
     let addr = taken.local_addr().expect("an address").to_string();
     let (pipe, _reader) = full_pipe();

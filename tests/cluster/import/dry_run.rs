@@ -59,7 +59,7 @@ async fn check_prints_a_complete_report_and_writes_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn running_etcd_is_read_and_its_v2_keys_are_found() {
+async fn dry_run_finds_the_v2_keys_of_a_running_etcd() {
     let mut deployment = Deployment::of_etcd(1, &["--enable-v2", "--snapshot-count=5"]).await;
     let host = &mut deployment.hosts[0];
     host.client().surely_put("key", "value").await;

@@ -43,7 +43,8 @@ async fn empty_majority_serves_nothing_and_the_survivor_can_continue_alone() {
     let (_, value) = refusal.rsplit_once("RAFT_FORCE_NEW_CLUSTER=").expect("a confirmation");
     let value = value.split('.').next().expect("it ends a sentence");
     assert!(!survivor.own_dir().exists());
-    // Start with the confirmation, restart with it still set, then restart with only the flag.
+    // Start twice with the confirmation code in `RAFT_FORCE_NEW_CLUSTER`, and then once with only
+    // `--force-new-cluster`.
     for is_confirmed in [true, true, false] {
         let confirmation = is_confirmed.then(|| ("RAFT_FORCE_NEW_CLUSTER", value.to_owned()));
         survivor.variables = confirmation.into_iter().collect();
@@ -109,14 +110,15 @@ async fn emptied_member_that_lists_only_itself_is_rebuilt_unless_it_has_writes()
     first.logged("begins again with an empty directory").await;
     assert_eq!(first.client().sure_value("key").await, Some(b"of etcd".to_vec()));
 
-    // etcd must fail to start on a rebuilt member, where it has no files and would start empty.
+    // etcd must fail to start in a rebuilt member's directory. That directory has no etcd files, so
+    // etcd would otherwise serve an empty store.
     first.logged("etcd can no longer start here").await;
     first.stop(Signal::TERM).await;
     first.start_etcd();
     assert!(!first.exit().await.success());
 
-    // A new single-member cluster that has accepted writes counts as intended. It keeps its data
-    // and treats the old members as non-members.
+    // If the emptied member forms its own cluster and accepts writes, that cluster is assumed to be
+    // intentional. The member keeps its new data, and treats its former peers as non-members.
     let (first, others) = deployment.hosts.split_first_mut().expect("three");
     for host in others.iter_mut() {
         host.stop(Signal::KILL).await;

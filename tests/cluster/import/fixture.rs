@@ -8,10 +8,10 @@ use harness::steps::import::{content, copy_fixture};
 use rustix::process::Signal;
 use serde_json::json;
 
-/// Recreates the files of commit fb6fc0d, whose import record had fewer fields and which wrote no
-/// `members` file.
+/// Imitates an import made by raft-node at commit fb6fc0d. That version wrote fewer fields in the
+/// import record, and no `members` file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn import_by_an_earlier_release_opens_and_etcd_files_are_retired() {
+async fn member_starts_on_data_imported_by_an_earlier_release() {
     let root = tempfile::tempdir().expect("a directory");
     let mut host = Host::new(root.path(), "one");
     copy_fixture(&host.data_dir);

@@ -152,7 +152,7 @@ async fn set_up(host: &Host) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn stopped_cluster_continues_with_history_leases_and_users() {
+async fn migration_of_a_stopped_cluster_keeps_history_leases_and_users() {
     let mut deployment = Deployment::of_etcd(3, &["--snapshot-count=10"]).await;
     set_up(&deployment.hosts[0]).await;
     let app = User::login(&deployment.hosts[0], "app").await;

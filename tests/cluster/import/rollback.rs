@@ -127,7 +127,7 @@ async fn rollback_after_a_crash_under_load_loses_no_acknowledged_write() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn refused_rollback_changes_nothing_and_rollback_from_a_backup_needs_no_data_dir() {
+async fn rollback_to_etcd_checks_its_preconditions_before_changing_files() {
     let mut deployment = Deployment::of_etcd(1, &[]).await;
     let host = &mut deployment.hosts[0];
     let of_etcd = format!("--revert={}", save(host, "etcd.db"));
@@ -162,13 +162,15 @@ async fn refused_rollback_changes_nothing_and_rollback_from_a_backup_needs_no_da
     assert!(code == 78 && report.contains("--initial-advertise-peer-urls=https://"), "{report}");
     let wrong = format!("--initial-advertise-peer-urls=https://{}", host.peer_addr);
     assert_eq!(host.run_bare(&[&of_backup, &wrong]).0, 0);
-    // etcd has not written yet, so a second rollback with the right flags replaces the files.
+    // etcd has not run since the first rollback, so a second rollback with the right flags replaces
+    // the files.
     let (code, report) = host.run(&of_backup);
     assert!(code == 0 && report.contains("at http://") && !report.contains("already"), "{report}");
     assert!(host.run(&of_backup).1.contains("reverted already"));
     host.start_etcd();
     assert_eq!(host.client().sure_value("key").await, Some(b"saved".to_vec()));
-    // The rollback raises the term above any term that a later backup of the cluster could have.
+    // A rollback from a backup raises the Raft term, so that it exceeds the term in any later
+    // backup of the cluster.
     assert!(host.client().status().await.expect("status").raft_term > 1_000_000);
     host.stop(Signal::TERM).await;
     assert_refused(host, &of_backup, "may be newer than the backup");
@@ -209,12 +211,13 @@ async fn rollback_uses_the_recorded_wal_dir_or_requires_the_flag() {
     let [record, marker] = ["way-back", "etcd-wal-dir"].map(|name| host.own_dir().join(name));
     fs::rename(record, &marker).expect("rename");
     assert_refused(host, "--revert", "this member ran with --wal-dir");
-    // Imitate release 0.2.0, which records nothing. etcd's retired files still reveal `--wal-dir`.
+    // Imitate release 0.2.0, which does not record `--wal-dir`. The rollback can still infer from
+    // etcd's old files in `member.imported` that the flag was set.
     fs::remove_file(&marker).expect("remove");
     assert_refused(host, "--revert", "etcd ran with --wal-dir");
     fs::remove_dir_all(host.data_dir.join("member.imported")).expect("remove");
-    // Without a record or retired files, the rollback cannot detect that the flag is missing. A
-    // second rollback with the flag corrects the log's location.
+    // Once etcd's old files are gone too, the rollback cannot detect that `--wal-dir` is missing. A
+    // second rollback with that flag corrects the log's location.
     assert_reverted(host, "--revert");
     host.flags.push(flag);
     assert_reverted(host, "--revert");
@@ -230,7 +233,7 @@ async fn rollback_uses_the_recorded_wal_dir_or_requires_the_flag() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn natively_configured_cluster_rolls_back_without_its_replica() {
+async fn rollback_to_etcd_omits_the_replica_of_a_natively_configured_cluster() {
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     cluster.join_replica(4, &[]).await;
     let mut hosts = [1, 2, 3, 4].map(|id| Host::new(cluster.root(), &format!("node{id}")));
@@ -280,7 +283,7 @@ async fn assert_is_root(host: &Host, name: &str) {
 /// commit index reaches the disk only with the next entry. etcd gets that change as a log entry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn last_change_of_users_or_members_reaches_etcd() {
+async fn rollback_to_etcd_keeps_the_last_change_of_users_or_members() {
     async fn roll_back(deployment: &mut Deployment) {
         deployment.stop(Signal::KILL).await;
         deployment.hosts.iter().for_each(|host| assert_reverted(host, "--revert"));
@@ -345,7 +348,7 @@ async fn rollback_of_one_member_leaves_the_cluster_running_and_the_member_can_re
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn etcd_does_not_start_empty_after_the_first_write() {
+async fn etcd_fails_to_start_on_a_directory_that_has_raft_node_writes() {
     let mut deployment = Deployment::of_hosts(1, &[]);
     deployment.start_migrated().await;
     let host = &mut deployment.hosts[0];
@@ -356,7 +359,8 @@ async fn etcd_does_not_start_empty_after_the_first_write() {
     host.start_etcd();
     assert!(!host.exit().await.success());
 
-    // The file that keeps etcd from starting must not block raft-node after it has lost its data.
+    // raft-node has left a file that keeps etcd from starting. That file must not keep raft-node
+    // itself from starting after a loss of its data.
     fs::remove_dir_all(host.own_dir()).expect("removed");
     deployment.start_migrated().await;
 }

@@ -49,13 +49,14 @@ fn forget_import(host: &Host) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn first_change_retires_etcd_files_and_no_empty_store_is_served() {
+async fn first_change_after_an_import_makes_the_old_etcd_files_unusable() {
     let mut deployment = Deployment::of_etcd(1, &[]).await;
     deployment.stop(Signal::TERM).await;
     let files = deployment.hosts[0].etcd_files();
     deployment.start_migrated().await;
     let host = &mut deployment.hosts[0];
-    // Adding a role creates no revision, but must still count as a change.
+    // Adding a role creates no revision, but must still count as a change that makes etcd's old
+    // files stale.
     let role = pb::AuthRoleAddRequest { name: "role".into() };
     AuthClient::new(host.client().channel()).role_add(role).await.expect("add a role");
     assert_eq!(host.retired_files().await, files);
@@ -93,8 +94,8 @@ async fn etcd_restore_after_the_import_is_refused_until_the_import_is_deleted() 
     host.start_migrated();
     assert_eq!(host.client().sure_value("key").await, Some(b"first".to_vec()));
 
-    // Round 1 restores a different backup before any write. Round 2 restores it again after a
-    // write.
+    // Restore the second backup over the imported data twice: first before raft-node has accepted
+    // any write, and then after a write.
     for _ in 0..2 {
         host.stop(Signal::TERM).await;
         put_back(host, &backups[1]);
@@ -149,7 +150,7 @@ async fn stale_member_does_not_override_a_restored_majority() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unreadable_etcd_files_are_refused_and_member_add_retires_etcd_files() {
+async fn start_needs_readable_etcd_files_until_a_member_add_makes_them_stale() {
     let root = tempfile::tempdir().expect("a directory");
     let mut host = Host::new(root.path(), "one");
     copy_fixture(&host.data_dir);

@@ -30,7 +30,8 @@ fn start_empty(cluster: &mut Cluster, settings: &[(&str, &str)]) {
     }
 }
 
-/// Starts a cluster with an encrypted archive, at a revision just below those in the examples.
+/// Starts a cluster with an encrypted archive. Its revision is just below the revisions that the
+/// manual's examples use.
 async fn start(shell: &mut Shell, files: &Files) -> Cluster {
     std::fs::create_dir(shell.root.path().join("etc")).expect("a folder");
     shell.type_example("openssl rand");
@@ -63,7 +64,7 @@ async fn start(shell: &mut Shell, files: &Files) -> Cluster {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn examples_work_as_typed() {
+async fn archive_examples_in_the_manual_run_successfully() {
     let files = Files::new();
     let mut shell = Shell::new(include_str!("../../../docs/archive.md"), &files);
     let mut cluster = start(&mut shell, &files).await;

@@ -48,7 +48,7 @@ fn type_everywhere(shell: &mut Shell, part: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs etcd"]
-async fn examples_work_as_typed() {
+async fn migration_examples_in_the_manual_run_successfully() {
     const VALUE: &str = "etcdctl get key --print-value-only";
     let files = Files::new();
     let mut shell = Shell::new(include_str!("../../../docs/from-etcd.md"), &files);

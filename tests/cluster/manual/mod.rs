@@ -51,8 +51,8 @@ impl Shell {
         found[0]
     }
 
-    /// Runs the example that contains `part`, and returns its output. Asserts that the output has
-    /// the words of the last output line on the page.
+    /// Runs the example that contains `part`, and returns its output. Asserts that the output
+    /// contains the words of the last output line that the manual shows for this example.
     fn type_example(&mut self, part: &str) -> String {
         let example = self.example(part);
         let printed = self.run(example).unwrap_or_else(|text| panic!("{example}\n{text}"));

@@ -10,7 +10,7 @@ use super::{call, enable_users};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn console_offers_every_action_without_authentication() {
+async fn console_actions_work_when_authentication_is_disabled() {
     let browser = Browser::start().await;
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let first = cluster.settled().await;

@@ -17,7 +17,7 @@ use crate::storage::versions::{Directory, killed};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn full_store_is_traced_to_its_prefix_and_alarms_are_cleared() {
+async fn console_finds_the_prefix_that_fills_the_store_and_clears_alarms() {
     let (browser, mut cluster, addr) =
         start(Options::single().env("RAFT_QUOTA_BYTES", "1MiB")).await;
     let client = cluster.client(1).clone();
@@ -138,7 +138,7 @@ async fn advice_covers_certificate_backups_and_slow_disk_of_another_member() {
 /// The small disk keeps member 3 from catching up, so the test has time to observe each state.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver, and root to mount a tmpfs"]
-async fn advice_reports_a_filling_disk_then_the_members_lag_and_rebuild() {
+async fn console_advice_reports_a_members_full_disk_lag_and_rebuild() {
     let browser = Browser::start().await;
     let mut cluster = Cluster::prepare(Options::default()).await;
     let mount = Mount::tmpfs(cluster.root().join("disk"), "24m");
@@ -163,7 +163,7 @@ async fn advice_reports_a_filling_disk_then_the_members_lag_and_rebuild() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn damaged_halted_and_waiting_members_each_get_an_advice_card() {
+async fn console_shows_advice_for_damaged_halted_and_waiting_members() {
     let (browser, mut cluster, _) =
         start(Options::single().env("RAFT_SCRUB_INTERVAL_MS", "500")).await;
     for file in fs::read_dir(&cluster.member(1).data_dir).expect("a directory").flatten() {

@@ -1,4 +1,4 @@
-//! The view of the cluster while members fail.
+//! The console's cluster page while members fail.
 
 use std::time::{Duration, Instant};
 
@@ -81,7 +81,7 @@ async fn lost_quorum_is_shown_and_keys_stay_readable() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn frozen_member_is_shown_lagging_and_unsaved_edit_delays_failover() {
+async fn console_shows_a_frozen_member_and_delays_failover_during_an_edit() {
     let browser = Browser::start().await;
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     let first = cluster.settled().await;
@@ -92,7 +92,8 @@ async fn frozen_member_is_shown_lagging_and_unsaved_edit_delays_failover() {
     cluster.member(frozen).freeze();
     cluster.client(first.id).surely_put("key", "value").await;
     browser.shows(".member.bad", "entr").await;
-    // Wait for two seconds of unreachability: a shorter gap may be only a late report.
+    // Wait until the console shows the member as unreachable for two seconds. A shorter time may
+    // only mean that the member's status report is late.
     let is_outage = r"return /unreachable for ([2-9]|\d\d)/.test(document.body.innerText)";
     browser.until(is_outage, &[]).await;
     cluster.member(frozen).thaw();
@@ -139,7 +140,7 @@ async fn partitioned_member_shows_its_own_view_and_keeps_the_login() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn write_pause_of_a_leadership_transfer_excludes_idle_time() {
+async fn console_excludes_idle_time_from_the_write_pause_of_a_leadership_transfer() {
     let (browser, mut cluster, addr) =
         start(Options { timing_ms: (1000, 3000, 4000), ..Options::default() }).await;
     browser.open(&addr, "cluster").await;
@@ -179,7 +180,8 @@ async fn empty_plots_say_how_to_start_a_load() {
 async fn timeline_shows_no_overlapping_leaders_after_restarts() {
     let (browser, _cluster, addr) = start(Options::single()).await;
     browser.open(&addr, "cluster").await;
-    // Only member 3 has recorded that members 1, 2 and 1 led in turn.
+    // Leadership went from member 1 to member 2 and back, but only member 3 has recorded these
+    // events.
     let script = r#"
         const event = (at_ms, term, text) => ({ at_ms, term, text });
         const member = (id, events) =>

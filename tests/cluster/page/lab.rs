@@ -30,7 +30,7 @@ async fn kill_button_kills_the_leader_and_the_page_shows_the_election() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn page_shows_an_applications_watch_and_then_its_finding() {
+async fn lab_page_shows_an_applications_watch_and_the_resulting_finding() {
     let (browser, lab) = tokio::join!(Browser::start(), Lab::start(&[]));
     browser.open(&lab.addr, "").await;
     browser.shows("#application", "No client is connected").await;

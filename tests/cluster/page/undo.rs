@@ -112,7 +112,7 @@ async fn undo_works_by_key_and_by_time_but_not_past_a_compaction() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs chromedriver"]
-async fn undo_uses_the_edited_revision_and_does_not_restore_a_released_lock() {
+async fn console_undo_to_a_typed_revision_skips_a_released_lock() {
     let (browser, cluster, addr) = single().await;
     let client = cluster.client(1);
     call(&addr, "lease/grant", json!({"ID": 26, "TTL": 600})).await;

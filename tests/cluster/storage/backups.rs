@@ -101,7 +101,7 @@ async fn members_keep_latest_backups_and_a_cluster_restores_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn empty_start_keeps_earlier_backups_and_warns() {
+async fn member_that_restarts_empty_keeps_its_earlier_backups_and_warns() {
     let (mut cluster, dir) = prepared(Options::single(), "backups").await;
     let mut revision = 0;
     for _ in 0..10 {

@@ -74,7 +74,8 @@ async fn diverged_member_exits_and_majority_continues() {
     .await;
 }
 
-/// The hash check must not count the learner: two matching members out of four are no majority.
+/// The hash check must not count the learner: otherwise the two matching members would not be a
+/// majority of the four.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn divergence_is_detected_while_a_learner_is_down() {
     let mut cluster = diverged().await;

@@ -133,8 +133,8 @@ async fn directory_of_etcd_is_refused_and_not_changed() {
         assert!(log.contains("RAFT_RESTORE") && log.contains(&named), "{log}");
         assert_eq!(fingerprint(&volume), before);
     }
-    // A restore from etcd's database may use the same volume. The second start needs no
-    // `RAFT_RESTORE`.
+    // Restoring from etcd's database must work although that file is on the member's own volume.
+    // The second start needs no `RAFT_RESTORE`.
     member.set("RAFT_RESTORE", &database.display().to_string());
     for _ in 0..2 {
         cluster.restart(1);
@@ -235,7 +235,7 @@ async fn full_disk_pauses_one_member_and_loses_nothing() {
 /// The data that fills the disk can be deleted, which frees space without a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root, to mount a tmpfs"]
-async fn full_disk_accepts_deletions_and_compactions_then_writes_again() {
+async fn member_with_a_full_disk_accepts_writes_again_after_deletion_and_compaction() {
     let mut cluster = Cluster::prepare(Options::single()).await;
     let mount = Mount::tmpfs(cluster.root().join("disk"), "256m");
     cluster.member(1).set("RAFT_DATA_DIR", &mount.path.display().to_string());
@@ -311,8 +311,8 @@ fn fingerprint(directory: &Path) -> Vec<(PathBuf, u32)> {
 }
 
 /// Returns the first file that contains `bytes`, and their offset. Choose bytes that occur in
-/// several values, because the log masks a few values (docs/internals/wal.md), which hides them
-/// from this search.
+/// several values, because the log stores a few values scrambled (docs/internals/wal.md), which
+/// hides them from this search.
 pub fn place_of(directory: &Path, bytes: &[u8]) -> (PathBuf, u64) {
     let found = files(directory).into_iter().find_map(|(path, content)| {
         let offset = content.windows(bytes.len()).position(|window| window == bytes)?;

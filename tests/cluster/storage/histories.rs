@@ -117,7 +117,7 @@ async fn an_emptied_initial_member_of_a_grown_cluster_is_rebuilt() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_emptied_majority_stops_until_the_operator_chooses() {
+async fn emptied_majority_with_new_writes_is_fenced_when_the_old_data_return() {
     let mut cluster = emptied_without_the_third(Options::default()).await;
     cluster.settled_among(&[1, 2]).await;
     for id in [1, 2] {
@@ -149,9 +149,9 @@ async fn an_emptied_majority_stops_until_the_operator_chooses() {
 }
 
 /// Two emptied members form a cluster before the member with the data starts. In Kubernetes, this
-/// happens if DNS resolves the pod with the data last.
+/// happens if that member's pod is the last to appear in DNS.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unused_cluster_waits_for_the_member_with_the_data_even_after_restarts() {
+async fn accidental_cluster_of_emptied_members_stays_blocked_across_restarts() {
     let mut cluster = emptied_without_the_third(Options::default()).await;
     cluster.settled_among(&[1, 2]).await;
     cluster.restart(3);
@@ -185,7 +185,7 @@ async fn accidental_second_restore_is_fenced_when_a_member_with_newer_data_retur
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_bootstrap_all_an_emptied_majority_forms_nothing_and_serves_no_data() {
+async fn emptied_majority_forms_no_cluster_when_bootstrap_requires_all_members() {
     let options = Options::default().env("RAFT_BOOTSTRAP", "all");
     let mut cluster = emptied_without_the_third(options).await;
     for id in [1, 2] {
@@ -207,7 +207,7 @@ async fn with_bootstrap_all_an_emptied_majority_forms_nothing_and_serves_no_data
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_bootstrap_never_a_member_is_rebuilt_and_forms_nothing() {
+async fn member_with_bootstrap_never_can_be_rebuilt_but_forms_no_cluster() {
     let mut cluster = Cluster::prepare(Options::default().env("RAFT_BOOTSTRAP", "never")).await;
     for id in cluster.ids() {
         cluster.restart(id);
@@ -250,7 +250,7 @@ async fn a_rolled_back_follower_is_reported_and_rebuilt() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rolled_back_member_of_two_serves_after_a_restart() {
+async fn follower_with_a_rolled_back_disk_serves_after_a_restart_in_a_two_member_cluster() {
     let mut cluster =
         Cluster::start(Options { members: 2, ..Options::default().long_timeouts() }).await;
     let lead = cluster.settled().await;

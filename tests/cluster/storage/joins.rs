@@ -21,8 +21,8 @@ async fn cluster_with_token(token: &str) -> Cluster {
 async fn cluster_with_another_token_gets_no_join_request() {
     let (mut blue, mut green) =
         tokio::join!(cluster_with_token("blue"), cluster_with_token("green"));
-    // Add a member with the default token to the green cluster, which is allowed. A blue member
-    // must not join through it, although its settings do not contain green's token.
+    // Add member 2 to the green cluster, configured with the default cluster token, which is
+    // allowed. Member 2 must still count as green, so a blue node must not join through it.
     green.join(2, &[1], &[("RAFT_CLUSTER_TOKEN", "raft")]);
     green.voters(&[1, 2], 1).await;
     let mistyped = green.member(2).peer_addr.clone();
@@ -83,8 +83,9 @@ async fn emptied_member_answers_probes_while_it_waits_for_a_quorum() {
     doctor_says(cluster.member(3), 0, "sees nothing that needs attention").await;
 }
 
-/// Waits until all members have the same `origin` file, which shows that they share a history. Each
-/// new directory has its own origin until it adopts the earliest origin from a survey.
+/// Waits until all members have the same `origin` file, which shows that they share a history. The
+/// file holds the time at which the history began. A new directory starts with its own time, and
+/// later adopts the earliest time that a peer reports.
 async fn origins_agree(cluster: &mut Cluster) {
     eventually("one origin", async || {
         let origins = [1, 2, 3].map(|id| fs::read(cluster.member(id).data_dir.join("origin")).ok());
@@ -95,7 +96,7 @@ async fn origins_agree(cluster: &mut Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn directory_from_before_all_disks_were_replaced_is_fenced_as_outdated() {
+async fn old_directory_is_fenced_when_it_returns_after_all_disks_were_replaced() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.client(1).surely_put("early", "v").await;
     origins_agree(&mut cluster).await;

@@ -51,9 +51,9 @@ async fn emptied_member_restarts_without_waiting_for_open_connections() {
 /// A member that joined later must rejoin without a member list. It had that list only in its log,
 /// which was lost with its disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn joined_member_rejoins_despite_restart_during_rejoin() {
-    // Long timeouts leave time for the restart: the peers refuse the emptied member for some
-    // seconds after their last contact with its old directory.
+async fn added_member_rejoins_after_disk_loss_even_if_restarted_midway() {
+    // The peers refuse an emptied member for a while after their last contact with it. Long
+    // timeouts extend that period, so that the test can restart the member within it.
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     cluster.join(4, &[1, 2, 3], &[]);
     cluster.voters(&[1, 2, 3, 4], 1).await;
@@ -158,10 +158,10 @@ async fn a_directory_damaged_at_any_byte_is_rebuilt() {
     traffic.stop().await.judge(&mut cluster).await;
 }
 
-/// The scrub finds the damage, and the member takes a snapshot, so that the next start does not
-/// need the damaged segment.
+/// The periodic disk check finds the damage, and the member takes a snapshot, so that the next
+/// start does not need the damaged segment.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_old_segment_is_covered_by_snapshot_while_running() {
+async fn running_member_takes_a_snapshot_to_supersede_a_damaged_segment() {
     let options = Options::single().env("RAFT_SCRUB_INTERVAL_MS", "500");
     let mut cluster = Cluster::start(options).await;
     let client = cluster.client(1).clone();
@@ -208,7 +208,7 @@ pub async fn wait_until_readmission_refused(cluster: &mut Cluster, ids: &[u64]) 
 
 /// A rebuild from the one remaining disk is unsafe, because that disk may lack committed writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_majority_of_lost_disks_is_not_rebuilt() {
+async fn members_are_not_rebuilt_when_a_majority_has_lost_its_disks() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.settled().await;
     cluster.client(1).surely_put("k", "v").await;

@@ -47,7 +47,7 @@ async fn sole_survivor_keeps_acknowledged_writes_and_regrows() {
     }
     let confirmed = confirmation(&mut cluster, 1).await;
     cluster.member(1).set(VARIABLE, &confirmed);
-    // The variable takes effect only once, even if it stays set for later starts.
+    // `RAFT_FORCE_NEW_CLUSTER` takes effect only once, even if it stays set for later starts.
     for _ in 0..2 {
         cluster.restart(1);
         cluster.settled_among(&[1]).await;
@@ -59,7 +59,7 @@ async fn sole_survivor_keeps_acknowledged_writes_and_regrows() {
     cluster.settled_among(&[1]).await;
     cluster.member(1).logged("RAFT_FORCE_NEW_CLUSTER has no effect").await;
 
-    // New members replace the lost members, even if they have the variable set too.
+    // New members replace the lost members, even if they have `RAFT_FORCE_NEW_CLUSTER` set too.
     for (id, lost) in [(4, "2"), (5, "3")] {
         cluster.join(id, &[1], &[(VARIABLE, &confirmed), ("RAFT_REPLACES", lost)]);
     }
@@ -94,7 +94,7 @@ async fn sole_survivor_keeps_acknowledged_writes_and_regrows() {
     cluster.settled_among(&[1, 4, 5]).await;
     assert_all_there(&cluster, 1, 200).await;
 
-    // A second recovery needs a new confirmation value.
+    // Forcing a new cluster a second time needs a new confirmation code.
     for id in [5, 1, 4] {
         cluster.kill(id);
     }
@@ -105,10 +105,11 @@ async fn sole_survivor_keeps_acknowledged_writes_and_regrows() {
     assert_all_there(&cluster, 4, 200).await;
 }
 
-/// The damaged member has the only copy of the forced cluster's data. Its former peers restart
-/// without knowing of that cluster, and must not rebuild the member.
+/// A member forces a new cluster, and then its disk is damaged. It has the only copy of that
+/// cluster's data. Its former peers restart without knowing of that cluster, and must not rebuild
+/// the member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn abandoned_cluster_does_not_readmit_damaged_member() {
+async fn old_cluster_does_not_rebuild_a_damaged_member_that_forced_a_new_cluster() {
     let mut cluster = Cluster::start(Options::default()).await;
     for id in [3, 2, 1] {
         cluster.kill(id);
@@ -151,18 +152,19 @@ async fn forced_new_cluster_is_refused_while_quorum_exists() {
     assert_eq!(status.code(), Some(CONFIGURATION), "{log}");
     assert!(log.contains("the majority is not lost"), "{log}");
 
-    // With an empty directory, the member is readmitted and the variable still has no effect.
+    // With an empty directory, the member is readmitted and `RAFT_FORCE_NEW_CLUSTER` still has no
+    // effect.
     fs::remove_dir_all(&cluster.member(1).data_dir).expect("remove the data");
     cluster.restart(1);
     cluster.settled().await;
     assert_eq!(cluster.client(1).sure_value("k").await, Some(b"v".to_vec()));
 }
 
-/// A refused confirmation must stay invalid, or a supervisor's restart could force a new cluster
-/// while the peers are briefly down. `short` is the format of release 0.1.0, without the state
-/// suffix.
+/// Once refused, a confirmation code for `RAFT_FORCE_NEW_CLUSTER` must stay invalid. Otherwise a
+/// supervisor's restart could force a new cluster while the peers are briefly down. `short` is the
+/// code in the shorter format of release 0.1.0.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn refused_confirmation_expires_and_a_new_one_works() {
+async fn force_new_cluster_needs_a_new_confirmation_code_after_a_refusal() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.stop(1).await;
     let confirmed = confirmation(&mut cluster, 1).await;
@@ -228,8 +230,8 @@ async fn emptied_members_wait_for_survivor_and_keep_their_ids() {
         assert_eq!(cluster.client(id).sure_value("k").await, Some(b"v".to_vec()));
     }
 
-    // Next, member 1 loses its disk with the variable still set, and its peers rebuild it. First
-    // wait for the end of the joint configuration, whose quorum may need member 1.
+    // Next, member 1 loses its disk with `RAFT_FORCE_NEW_CLUSTER` still set, and its peers rebuild
+    // it. First wait for the end of the joint configuration, whose quorum may need member 1.
     for id in [2, 3] {
         eventually("the joint configuration to be left", async || {
             let log = cluster.member(id).log();
@@ -255,7 +257,8 @@ async fn one_of_two() -> Cluster {
         cluster.kill(id);
     }
     let confirmed = confirmation(&mut cluster, 1).await;
-    // Use the confirmation format of release 0.1.0, which has no state suffix.
+    // Use the confirmation code in the format of release 0.1.0, which lacks the part after the
+    // dash.
     cluster.member(1).set(VARIABLE, confirmed.split_once('-').expect("a state").0);
     cluster.restart(1);
     cluster.settled_among(&[1]).await;
@@ -291,7 +294,7 @@ async fn old_member_rejoins_with_join_setting() {
 
 /// Simulates a crash after the `new-cluster` file was written, but before the log was changed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn interrupted_recovery_finishes_at_next_start() {
+async fn interrupted_force_new_cluster_finishes_at_the_next_start() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.client(1).surely_put("k", "v").await;
     for id in [3, 2, 1] {

@@ -1,6 +1,6 @@
-//! A non-member never stops a healthy cluster, and a cluster whose data are complete keeps serving.
-//! The simulator tests the rules (`tests/sim/starts`); these tests check the binary and the
-//! manual's procedures.
+//! Tests that a healthy cluster keeps serving when a non-member contacts it, or when old volumes
+//! return but no data are lost. The simulator tests the rules (`tests/sim/starts`); these tests
+//! check the binary and the manual's procedures.
 
 use std::fs;
 
@@ -33,7 +33,8 @@ async fn both_clusters_keep_serving_when_one_reuses_an_address_of_the_other() {
         member.logged("a member of another cluster was met").await;
     }
     blue.settled_among(&[1, 2, 4]).await;
-    // Blue's damaged member asks green for readmission first. After that refusal it must try blue.
+    // A damaged member of the blue cluster first asks the green cluster to readmit it. When green
+    // refuses, the member must try its own cluster.
     let others = [green.member(1), blue.member(2)].map(|member| member.peer_addr.clone());
     blue.kill(4);
     fs::write(blue.member(4).data_dir.join("identity"), "nonsense").expect("damage it");
@@ -114,7 +115,7 @@ async fn forced_copy_of_a_member_is_fenced_when_it_reaches_the_original_cluster(
     cluster.settled().await;
     cluster.client(2).surely_put("still", "serving").await;
 
-    // The copy is usable as long as it cannot reach the original cluster.
+    // The copied member is usable as long as it cannot reach the original cluster.
     for id in cluster.ids() {
         cluster.kill(id);
     }
@@ -152,7 +153,7 @@ async fn two_rolled_back_followers_are_rebuilt() {
 /// Member 3 has the newest volume snapshot and starts first. Its data must survive, although its
 /// long election timeout lets the other members campaign earlier.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn volume_snapshots_of_all_members_keep_the_newest_data() {
+async fn restoring_all_volumes_keeps_the_writes_of_the_newest_volume() {
     let mut cluster = Cluster::start(Options::default()).await;
     let mut volumes = Vec::new();
     for id in cluster.ids() {
@@ -190,10 +191,10 @@ async fn recreated_empty_member_does_not_block_the_formation() {
     cluster.settled().await;
 }
 
-/// The snapshots of members 1 to 3 predate the join, so they learn of member 4 only when it
-/// contacts them.
+/// The volume snapshots of members 1 to 3 were taken before member 4 joined. So the restored
+/// members learn of member 4 only when it contacts them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn volume_snapshot_of_a_member_that_joined_later_keeps_its_data() {
+async fn restoring_all_volumes_keeps_writes_that_only_the_newest_member_has() {
     let mut cluster = Cluster::start(Options::default()).await;
     write(&cluster, 1, "before").await;
     let mut volumes = Vec::from([1, 2, 3].map(|id| (id, snapshot(&mut cluster, id))));
@@ -215,7 +216,7 @@ async fn volume_snapshot_of_a_member_that_joined_later_keeps_its_data() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn volume_snapshot_of_a_learner_keeps_its_data() {
+async fn restoring_the_voters_volumes_keeps_writes_that_only_a_learner_has() {
     let mut cluster = Cluster::start(Options::default()).await;
     let address = format!("127.0.0.1:{}", free_port());
     let client = cluster.client(1).clone();
@@ -271,7 +272,7 @@ async fn new_cluster_forms_after_a_mistyped_address_is_corrected() {
 
 /// The initial member's `RAFT_PEERS` lists no other member, so it needs `RAFT_JOIN`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn emptied_initial_member_rejoins_a_cluster_forced_by_a_later_member() {
+async fn emptied_initial_member_rejoins_after_another_member_forces_a_new_cluster() {
     let mut cluster = Cluster::start(Options::single()).await;
     cluster.join(2, &[1], &[]);
     cluster.voters(&[1, 2], 1).await;

@@ -32,10 +32,10 @@ async fn next_revision(cluster: &Cluster) -> i64 {
     eventually("a write", put).await
 }
 
-/// The old volume lists only dead peers, so member 1 learns of the forced cluster only when member
-/// 4 contacts it.
+/// Member 1's old volume lists only dead peers. So member 1 learns that it has already forced a new
+/// cluster only when member 4 contacts it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn old_volume_cannot_be_forced_again_while_the_forced_cluster_exists() {
+async fn forcing_a_second_new_cluster_from_an_old_volume_copy_is_refused() {
     let mut cluster = Cluster::start(Options::default()).await;
     write(&cluster, 1, "before").await;
     confirm_force(&mut cluster).await;
@@ -62,7 +62,7 @@ async fn old_volume_cannot_be_forced_again_while_the_forced_cluster_exists() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn auto_bump_exceeds_the_revisions_of_a_forced_cluster_and_an_earlier_restore() {
+async fn automatic_revision_bump_exceeds_the_revisions_of_earlier_recoveries() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.client(1).surely_put("saved", "value").await;
     let file = backup(&cluster).await;
@@ -115,7 +115,7 @@ async fn doctor_reports_a_second_cluster_after_only_one_member_is_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn raft_replaces_does_not_remove_a_reachable_member() {
+async fn request_to_replace_a_reachable_member_does_not_remove_it() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.join(4, &[1], &[("RAFT_REPLACES", "2")]);
     cluster.voters(&[1, 2, 3, 4], 1).await;
@@ -123,7 +123,7 @@ async fn raft_replaces_does_not_remove_a_reachable_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rolled_back_member_of_two_is_reported_until_a_third_joins() {
+async fn doctor_reports_a_rolled_back_volume_in_a_two_member_cluster() {
     let mut cluster = Cluster::start(Options::default().long_timeouts()).await;
     cluster.lead_with(1, &[1, 2, 3]).await;
     cluster.remove(3, 1).await;

@@ -17,8 +17,8 @@ const RESERVE_BYTES: u64 = 16 << 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_far_behind_gets_a_snapshot() {
-    // Keep the short default timeouts: a leader retains more log while a follower counts as
-    // reachable.
+    // Keep the short default timeouts, so that the killed follower soon counts as unreachable.
+    // Until then, the leader retains extra log entries for it.
     let mut cluster = Cluster::start(Options::default()).await;
     let lead = cluster.settled().await;
     let straggler = cluster.others(lead.id)[0];
@@ -42,7 +42,7 @@ async fn a_member_far_behind_gets_a_snapshot() {
 
 /// The member must discard its old data to load the snapshot: together they exceed its quota.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_without_room_for_two_states_loads_the_snapshot_in_place() {
+async fn member_discards_its_old_state_first_if_a_snapshot_would_not_fit_beside_it() {
     let options = Options::default().long_timeouts().env("RAFT_QUOTA_BYTES", "16777216");
     let mut cluster = Cluster::start(options.env("RAFT_LOG_CACHE_BYTES", "1048576")).await;
     let lead = cluster.settled().await;

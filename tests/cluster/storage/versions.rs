@@ -191,7 +191,7 @@ async fn assert_halted(cluster: &mut Cluster, id: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn outdated_member_stays_in_quorum_and_resumes_after_snapshot() {
+async fn member_halted_by_an_unknown_command_stays_in_the_quorum_and_can_resume() {
     let (mut cluster, cluster_id) = killed(Options::default()).await;
     let old = 1;
     for id in cluster.ids() {
@@ -230,7 +230,7 @@ async fn outdated_member_stays_in_quorum_and_resumes_after_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn outdated_cluster_stays_up_and_reports_it() {
+async fn members_stay_live_but_halted_when_none_understands_a_logged_command() {
     let (mut cluster, cluster_id) = killed(Options::default()).await;
     for id in cluster.ids() {
         let directory = Directory::open(&cluster.member(id).data_dir, cluster_id, id);

@@ -182,7 +182,7 @@ fn alerting_metrics() -> BTreeSet<&'static str> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs prometheus"]
-async fn every_panel_has_data_and_every_alert_its_metrics() {
+async fn all_dashboard_queries_and_alert_metrics_return_data() {
     let mut cluster = cluster().await;
     // Scrape only the voters, which also report the replica's lag.
     let ids = [1, 2, 3];

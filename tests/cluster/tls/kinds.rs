@@ -32,7 +32,7 @@ enum Verdict {
     Accepted,
     /// Refused, with this text in the error.
     Refused(&'static str),
-    /// Refused with this text, although etcd accepts it.
+    /// raft-node refuses the case with this error text, although etcd accepts it.
     OnlyEtcd(&'static str),
 }
 use Verdict::{Accepted, OnlyEtcd, Refused};
@@ -169,7 +169,8 @@ async fn handshake(port: &Port, client: &Dialling) -> [Result<(), String>; 2] {
 #[tokio::test]
 async fn both_ports_and_dialler_verify_certificates_alike() {
     let lists = LISTS.iter().map(|(list, cases)| (Some(*list), *cases));
-    // Also test lists in PEM and base64. They are not in `LISTS`, because etcd cannot read them.
+    // Also test revocation lists in PEM and base64. They are not in `LISTS`, because etcd cannot
+    // read them.
     let other_forms = ["two.crl", "cfssl-base64.crl"].map(|list| (Some(list), LISTS[0].1));
     for (list, cases) in lists.chain(other_forms).chain([(None, CERTIFICATES)]) {
         let [clients, peers] =
@@ -324,7 +325,7 @@ async fn etcd_accepts_the_expected_client_certificates() {
 }
 
 #[tokio::test]
-async fn member_accepts_the_expected_keys() {
+async fn member_accepts_only_supported_tls_server_keys() {
     for (cert, key, verdict) in SERVERS {
         verdict.assert(key, Server::member(&tls(cert, key, None)).started().await);
     }
@@ -332,7 +333,7 @@ async fn member_accepts_the_expected_keys() {
 
 #[tokio::test]
 #[ignore = "needs etcd"]
-async fn etcd_accepts_the_expected_keys() {
+async fn etcd_accepts_only_the_expected_tls_server_keys() {
     // Skip the weak keys that only etcd accepts: the test's client cannot verify their signatures.
     for (cert, key, verdict) in SERVERS.iter().filter(|case| !matches!(case.2, OnlyEtcd(_))) {
         let started = Server::etcd(&tls(cert, key, None)).started().await;
@@ -384,13 +385,13 @@ async fn json_web_tokens_work_with_each_signing_method() {
 }
 
 #[tokio::test]
-async fn member_accepts_the_expected_claims() {
+async fn member_accepts_only_the_expected_jwt_claims() {
     check_claims(Server::member).await;
 }
 
 #[tokio::test]
 #[ignore = "needs etcd"]
-async fn etcd_accepts_the_expected_claims() {
+async fn etcd_accepts_only_the_expected_jwt_claims() {
     check_claims(Server::etcd).await;
 }
 

@@ -128,7 +128,7 @@ async fn wrong_key_file_prevents_a_start_but_an_unusable_directory_does_not() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn printed_url_restores_the_same_state_after_later_writes() {
+async fn url_printed_by_archive_restore_yields_the_same_state_after_later_writes() {
     let folder = tempfile::tempdir().expect("a folder");
     let options = Options::single().env("RAFT_ARCHIVE_URL", folder.path().display().to_string());
     let mut cluster = Cluster::start(options.env(INTERVAL, "200")).await;
@@ -149,7 +149,7 @@ async fn printed_url_restores_the_same_state_after_later_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn encryption_is_disabled_by_key_rotation_but_not_by_a_missing_key_file() {
+async fn archive_encryption_is_turned_off_only_by_an_explicit_none_key() {
     let folder = tempfile::tempdir().expect("a folder");
     let [url, key] = ["archive", "key"].map(|name| folder.path().join(name).display().to_string());
     fs::write(&key, "1".repeat(64)).expect("a key");
@@ -206,7 +206,7 @@ async fn start_without_the_archives_mount_writes_nothing_locally() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn verify_reports_a_missing_hash_and_fails_for_a_stale_archive() {
+async fn archive_verify_reports_a_missing_hash_and_a_stale_archive() {
     let folder = tempfile::tempdir().expect("a folder");
     let options = Options::single().env("RAFT_ARCHIVE_URL", folder.path().display().to_string());
     let mut cluster = Cluster::start(options).await;

@@ -32,7 +32,7 @@ pub(super) fn assert_has(text: &str, parts: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn log_names_the_end_of_a_lease_and_shows_values_only_on_request() {
+async fn archive_log_reports_ended_leases_and_hides_values_by_default() {
     let (_folder, options) = archiving();
     let mut cluster = Cluster::start(options).await;
     archived(&mut cluster, 1).await;
@@ -163,7 +163,8 @@ async fn undo_has_only_the_rights_of_its_user() {
     let denied = ["ab: etcdserver: permission denied", "Returned 1 key", "is the right cluster"];
     assert_has(&run(&mut cluster, undo, 1), &denied);
     assert_has(&run(&mut cluster, &format!("{undo} --user root:root"), 0), &["Returned 1 key"]);
-    // Without a filter, the user needs permission only for the keys that the revision changed.
+    // If the undo has no key filter, the user needs permission only for the keys that the undone
+    // revision changed.
     assert_has(&run(&mut cluster, "undo --since 4 --until 4 --yes", 0), &["done already"]);
 }
 
@@ -195,13 +196,14 @@ async fn undo_uses_tls_and_refuses_the_archive_of_another_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn undo_recognises_another_cluster_by_keys_outside_the_prefix() {
+async fn undo_detects_a_wrong_cluster_even_if_only_keys_outside_its_prefix_differ() {
     let (_folder, options) = archiving();
     let mut cluster = Cluster::start(options).await;
     archived(&mut cluster, 1).await;
     let mut other = Cluster::start(Options::single()).await;
     for (client, value) in [(cluster.client(1), "own"), (other.client(1), "other")] {
-        // Give both clusters more identical old keys than the undo samples to identify a cluster.
+        // The undo identifies a cluster by a sample of its keys. Give both clusters enough
+        // identical old keys to fill such a sample.
         for number in 0..10 {
             client.surely_put(&format!("/common/{number}"), "same").await;
         }
@@ -225,7 +227,7 @@ async fn undo_recognises_another_cluster_by_keys_outside_the_prefix() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn undo_that_restores_nothing_fails_unless_it_is_a_repetition() {
+async fn undo_without_effect_fails_unless_the_keys_were_already_restored() {
     let (_folder, options) = archiving();
     let mut cluster = Cluster::start(options).await;
     archived(&mut cluster, 1).await;

@@ -80,7 +80,7 @@ struct Trial {
     overwrites: bool,
     /// The revision at the command's start.
     began: i64,
-    /// The revisions that the undo did not write.
+    /// The revisions written by other clients, rather than by the undo command.
     foreign: BTreeSet<i64>,
 }
 
@@ -131,7 +131,7 @@ impl Trial {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn undo_of_a_range_agrees_with_the_model() {
+async fn undo_of_a_revision_range_matches_a_reference_model() {
     let (_folder, options) = archiving();
     let mut cluster = Cluster::start(options).await;
     archived(&mut cluster, 1).await;
