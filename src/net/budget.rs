@@ -20,7 +20,7 @@ pub(crate) struct FairBudget {
     shared_bytes: usize,
     used_bytes: Gauge,
     refused: Counter,
-    /// The number of connections whose share is not empty.
+    /// The number of connections that currently hold memory from this budget.
     connections: AtomicUsize,
 }
 
@@ -135,7 +135,7 @@ mod tests {
 
     const COMMON_BYTES: usize = 1 << 20;
 
-    /// Takes kilobytes for one connection until it is refused.
+    /// Reserves 1 KiB at a time for one connection, until the budget refuses.
     fn fill(budget: &Arc<FairBudget>) -> Vec<Held> {
         let share = Arc::default();
         let take = || {

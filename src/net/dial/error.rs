@@ -13,7 +13,7 @@ use crate::telemetry::causes::describe;
 #[error("{}", describe(.0))]
 pub struct DialError(pub(super) tonic::transport::Error);
 
-/// The kinds of connection failure that have their own advice.
+/// Classifies a connection failure, so that callers can give the operator specific advice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FailureKind {
     /// Nothing listens on the port.

@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn dial_after_settle_uses_the_finished_lookup() {
+    async fn dial_uses_the_result_of_a_slow_lookup_awaited_beforehand() {
         let names = names(&[(30_000, Some(1)), (30_000, Some(2))]);
         names.settle("peer").await;
         assert_eq!(names.reach("peer", TIMEOUT, connect).await.unwrap(), address(1));

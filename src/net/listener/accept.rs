@@ -79,14 +79,16 @@ pub fn remote_addr(stream: &TcpStream) -> Option<SocketAddr> {
 pub struct IntakeLimits {
     /// The limit for new connections.
     rate: Rate,
-    /// The credit that `frame_filter` charges for each request.
+    /// How much each request deducts from a connection's allowance of HTTP/2 frames. A connection
+    /// that exceeds its allowance is throttled (see `frame_filter`).
     request_price: i64,
     timeouts: Timeouts,
 }
 
 impl IntakeLimits {
-    /// The limits of the client port. It accepts a burst of one listen backlog, and then
-    /// `connections_per_s`. A request costs less credit than the smallest response earns.
+    /// The limits of the client port. It accepts up to `BACKLOG` connections at once, and then
+    /// `connections_per_s`. `request_price` is so low that requests which get a response are never
+    /// throttled as a flood.
     pub fn of_clients(connections_per_s: u32, opening: Duration, unread: Duration) -> Self {
         let ping = PingLimit { sent_after: PINGED_AFTER, reply: unread.max(PING_TIMEOUT_MIN) };
         let timeouts = Timeouts { opening, unread, ping };
@@ -345,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn only_system_errors_pause_the_listener() {
+    fn accept_error_pauses_the_listener_only_if_resources_are_exhausted() {
         let of_connection = |errno: Errno| is_connection_error(&errno.into());
         for errno in [Errno::CONNABORTED, Errno::INTR, Errno::PERM] {
             assert!(of_connection(errno), "{errno}");

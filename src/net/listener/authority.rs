@@ -41,9 +41,10 @@ const CODE_BITS_MIN: usize = 5;
 /// bits suffice: the table has 4096 bytes, and an entry takes at least 32.
 #[derive(Debug, Default)]
 pub(super) struct AuthorityFilter {
-    /// The entries whose name is `:authority`.
+    /// A bit set of the entries in the client's HPACK dynamic table whose name is `:authority`.
     authorities: u128,
-    /// The entries that h2 has not seen.
+    /// A bit set of the entries in the client's HPACK dynamic table that were filtered out, and so
+    /// are missing from h2's table.
     removed: u128,
 }
 
@@ -100,14 +101,16 @@ impl AuthorityFilter {
         Some(rest)
     }
 
-    /// Maps an index in the client's table to the index in h2's.
+    /// Converts an index in the client's HPACK table to the index in h2's table, which lacks the
+    /// removed entries.
     fn library_index(&self, index: usize) -> usize {
         let newer = bit(index).saturating_sub(1);
         index - (self.removed & newer).count_ones() as usize
     }
 }
 
-/// The bit of the entry at `index`; 0 if that is not in the dynamic table.
+/// The mask for the HPACK table entry `index` in the bit sets of `AuthorityFilter`. Zero if `index`
+/// is outside the dynamic table.
 fn bit(index: usize) -> u128 {
     let age = index.checked_sub(NEWEST_INDEX).and_then(|age| u32::try_from(age).ok());
     age.and_then(|age| 1_u128.checked_shl(age)).unwrap_or(0)
@@ -250,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn indexes_skip_removed_entries() {
+    fn hpack_indexes_are_renumbered_after_a_header_is_removed() {
         let filter = &mut AuthorityFilter::default();
         let (path, kind) = (&b"\x44\x02/p"[..], &b"\x5f\x01t"[..]);
         assert_eq!(filtered(filter, &[path, b"\x41\x01#", kind].concat()), [path, kind].concat());
@@ -268,7 +271,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn filtering_never_grows_a_block(block: Vec<u8>, removed: u128) {
+        fn filtering_never_lengthens_a_header_block(block: Vec<u8>, removed: u128) {
             let filter = &mut AuthorityFilter { authorities: removed, removed };
             prop_assert!(filtered(filter, &block).len() <= block.len());
         }

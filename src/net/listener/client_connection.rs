@@ -137,15 +137,15 @@ impl ClientConnection {
         self.calls.bytes() + self.streams.bytes() + self.traffic.unread_bytes(unread_bytes_max)
     }
 
-    /// Whether a request was refused for lack of memory since the last call.
+    /// Returns and clears the flag that a request was refused for lack of memory.
     pub fn take_refusal(&self) -> bool {
         let take = |share: &Share| share.was_refused.swap(false, Ordering::Relaxed);
         take(&self.calls) | take(&self.streams)
     }
 
-    /// Whether the newest request may be a watch stream: at most three quarters of the request
-    /// limit may be in use. Otherwise long-lived watch streams could block the client's other
-    /// calls.
+    /// Whether this connection may open another watch stream. That is allowed while at most three
+    /// quarters of its request limit are in use, so that long-lived watches cannot block the
+    /// client's other calls.
     pub(crate) fn has_room_for_watches(&self) -> bool {
         self.requests() <= self.requests_max as usize / 4 * 3
     }

@@ -14,15 +14,15 @@ use crate::telemetry::log_detail::detail;
 
 /// The number of descriptors that client connections may not use. etcd reserves the same number.
 const RESERVE: u64 = 150;
-/// The part of the reserve for incoming connections of peers.
+/// How many of the reserved file descriptors (`RESERVE`) are for incoming peer connections.
 const PEERS: u64 = 64;
-/// The descriptor limit from which the reserve is multiplied by [`AMPLE_FACTOR`]. Large clusters
-/// need a larger reserve: each member opens four connections to every other member, and with
-/// replicas there can be more than twenty members.
+/// If the file descriptor limit is at least this high, [`AMPLE_FACTOR`] times as many descriptors
+/// are withheld from clients. Large clusters need them: each member opens four connections to every
+/// other member, and with replicas there can be more than twenty members.
 const AMPLE_LIMIT: u64 = 4096;
 const AMPLE_FACTOR: u64 = 3;
 
-/// The highest descriptor up to which the table is grown in advance.
+/// The maximum size to which the kernel's file descriptor table is grown in advance.
 const PREPARED_MAX: i32 = 65_535;
 
 /// How many connections each port may have.

@@ -16,16 +16,17 @@ use super::connections::UnfinishedHeaders;
 /// The maximum time from the first frame of a header block to its end.
 pub(super) const HEADERS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a flooding connection may be paused in total before it is closed. The client may be
-/// gone by then, but its EOF would be seen only after all unread bytes.
+/// How long a flooding connection may be paused in total before it is closed. Without this limit, a
+/// dead client's connection would stay open until all its buffered bytes had been read.
 const FLOOD_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct FloodControl {
     pause: Option<Pin<Box<Sleep>>>,
     paused_for: Duration,
-    /// Whether anything was written since the last pause. An empty socket ends a flood only if this
-    /// is true, because a dead client's kernel keeps sending until it gets a response.
+    /// Whether the server has written to the client since the last pause. Until it has, an empty
+    /// socket does not prove that the flood is over: a dead client's kernel keeps sending until it
+    /// gets a response.
     is_answered: bool,
     unfinished: Option<Unfinished>,
 }

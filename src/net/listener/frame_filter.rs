@@ -28,7 +28,8 @@ const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 const CONTINUATION: u8 = 9;
 
-/// The maximum credit of a connection: 500 pings or 60 cancelled requests.
+/// The maximum credit of a connection: its allowance for sending frames without being throttled. It
+/// covers 500 pings or 60 cancelled requests.
 const CREDIT: i64 = 16 << 10;
 
 /// The maximum size of request trailers. Longer trailers close the connection. Trailers grow up to
@@ -72,18 +73,19 @@ impl Head {
         u32::from_be_bytes(self.stream) & (u32::MAX >> 1)
     }
 
-    /// The credit that this frame costs on a connection with `requests` in progress. For
-    /// comparison, a response earns at least 60.
+    /// How much this frame deducts from the client's credit (its allowance of frames), with
+    /// `requests` in progress. For comparison, each response adds at least 60 to the credit.
     fn price(self, request_price: i64, requests: usize) -> i64 {
         match self.kind {
             DATA if self.length > 0 || self.flags != 0 => 0,
             HEADERS => request_price,
-            // A non-final CONTINUATION is expensive, because only headers above 32 KiB need one.
+            // Charge much for a non-final CONTINUATION frame, because only headers above 32 KiB
+            // need such a frame.
             CONTINUATION if self.flags & END_HEADERS == 0 => CREDIT / 2,
             RESET => (4 * request_price).max(256),
             // SETTINGS cost more with more open streams, because h2 adjusts each stream's window.
             SETTINGS => 1024 + 16 * requests.cast_signed() as i64,
-            // A ping costs 16 net, because its acknowledgement earns 17 back.
+            // A ping's net cost is 16, because the 17 bytes of its acknowledgement are refunded.
             PING => 33,
             _ => 16,
         }
@@ -124,12 +126,14 @@ impl FrameFilter {
         }
     }
 
-    /// Credits the connection with `bytes` that were written to it.
+    /// Adds the `bytes` written to the client to its credit: its allowance for sending frames
+    /// without being throttled.
     pub(super) fn on_write(&mut self, bytes: usize) {
         self.credit = (self.credit + bytes.cast_signed() as i64).min(CREDIT);
     }
 
-    /// Refills the credit if it is overdrawn, and returns the amount that was added.
+    /// If the client has overdrawn its credit (its allowance of frames), refills the credit and
+    /// returns the amount added. The caller charges that amount to the port's rate limit.
     pub(super) fn take_debt(&mut self) -> Option<u32> {
         let debt = (self.credit < 0).then(|| CREDIT - mem::replace(&mut self.credit, CREDIT))?;
         Some(debt.try_into().unwrap_or(u32::MAX))
@@ -140,8 +144,8 @@ impl FrameFilter {
         self.headers.map(|(first, _)| first.stream_id())
     }
 
-    /// Lets the next `bytes` bypass the filter if they lie within one payload that needs no
-    /// rewriting, which saves a copy. Returns whether they do.
+    /// Skips the next `bytes` and returns true, if they all lie within one frame payload that needs
+    /// no rewriting. The caller can then pass them on without a copy.
     pub(super) fn skip(&mut self, bytes: usize) -> bool {
         let skips = self.headers.is_none() && bytes <= self.payload_bytes;
         if skips {
@@ -150,8 +154,8 @@ impl FrameFilter {
         skips
     }
 
-    /// Consumes `bytes` until the credit runs out, and returns the output for h2. An error means
-    /// that the connection must close.
+    /// Filters `bytes`, and returns the output for h2. Stops early if the client has used up its
+    /// credit (its allowance of frames). An error means that the connection must close.
     pub(super) fn filter(&mut self, bytes: &mut &[u8], requests: usize) -> io::Result<Vec<u8>> {
         let mut out = Vec::with_capacity(bytes.len());
         // The last frame in `out` and its position, if more data may be added to it.
@@ -182,7 +186,8 @@ impl FrameFilter {
         }
     }
 
-    /// Handles the head of a frame. Returns the frame in `out` to which data may be added next.
+    /// Handles the header of an HTTP/2 frame. Returns the DATA frame in `out` that the next frame
+    /// may be merged into, if any, with its position.
     fn begin_frame(
         &mut self,
         head: Head,
@@ -195,7 +200,7 @@ impl FrameFilter {
             None if head.kind == HEADERS => {
                 let is_short = head.flags & END_HEADERS != 0 && head.length <= TRAILER_BYTES_MAX;
                 if head.stream_id() <= self.newest_stream && !is_short {
-                    return Err(invalid("a request has long trailers"));
+                    return Err(invalid("the trailers of a request are too long"));
                 }
                 self.newest_stream = self.newest_stream.max(head.stream_id());
                 head
@@ -209,7 +214,7 @@ impl FrameFilter {
         Ok(None)
     }
 
-    /// Handles the end of the `latest` frame of a header block. Doing so twice has no effect.
+    /// Processes the `latest` frame of a header block once its payload is complete. Idempotent.
     fn end_headers_frame(
         &mut self,
         first: Head,
@@ -305,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn header_block_is_filtered_wherever_it_is_cut() {
+    fn header_block_is_filtered_regardless_of_how_it_is_split() {
         let others = [frame(PING, 0, 0, &[7; 8]), frame(DATA, END_STREAM, 1, b"")].concat();
         let sent = [
             frame(HEADERS, END_STREAM | PADDED | PRIORITY, 3, b"\x02prior\x83\x41\x07a:1,\0\0"),
@@ -359,7 +364,7 @@ mod tests {
         }
     }
 
-    /// Filters all of `bytes`, refilling the credit as needed.
+    /// Filters all of `bytes`, ignoring the flood limit.
     fn unlimited(filter: &mut FrameFilter, mut bytes: &[u8]) -> io::Result<Vec<u8>> {
         let mut out = Vec::new();
         while !bytes.is_empty() {
@@ -376,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn ping_flood_exhausts_the_credit_but_calls_do_not() {
+    fn ping_flood_is_throttled_but_ordinary_calls_are_not() {
         let mut filter = after_preface();
         let ping = frame(PING, 0, 0, &[0; 8]);
         // Go's gRPC sends a ping for each response, to measure the round trip.
@@ -395,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn filtering_stops_when_the_credit_ends() {
+    fn filter_stops_consuming_frames_when_the_flood_allowance_is_used_up() {
         let settings = frame(SETTINGS, 0, 0, &[0; 6]);
         let taken = |requests| {
             let out = after_preface().filter(&mut &settings.repeat(1000)[..], requests);

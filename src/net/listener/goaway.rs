@@ -22,11 +22,12 @@ const NO_ERROR: u32 = 0;
 /// `fetch_max` cannot change the value.
 const FINAL: u32 = 1 << 31;
 
-/// An upper bound of a call's stream id, which hyper does not reveal.
+/// The connection's newest HTTP/2 stream id when a call arrived. It is an upper bound for the
+/// call's own stream id, which hyper does not reveal.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Arrival(u32);
 
-/// The state that a connection shares with its calls.
+/// The state of a connection's `GOAWAY` frame, shared between the connection and its calls.
 #[derive(Debug, Default)]
 pub(crate) struct GoAway {
     newest_stream: AtomicU32,
@@ -56,7 +57,8 @@ impl GoAway {
         Arrival(self.newest_stream.load(Ordering::Acquire))
     }
 
-    /// Whether the call may run. False if the `GOAWAY` may cause the client to retry the call.
+    /// Whether the call may run. False if a `GOAWAY` may have declared its stream unprocessed: the
+    /// client would retry the call, so it could run twice.
     pub(crate) fn accept(&self, Arrival(stream): Arrival) -> bool {
         let last = self.last_accepted.fetch_max(stream, Ordering::AcqRel);
         last < FINAL || stream <= last - FINAL
@@ -75,7 +77,7 @@ impl GoAway {
         drop(written.wait_for(|bytes| *bytes == frame.bytes.len()).await);
     }
 
-    /// Wakes the task of `cx` when there is a frame to write.
+    /// Registers the task of `cx` to be woken when a `GOAWAY` frame must be written.
     pub(super) fn register_writer(&self, cx: &Context<'_>) {
         self.writer.register(cx.waker());
     }

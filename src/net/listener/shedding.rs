@@ -21,8 +21,9 @@ pub(crate) struct Shortage {
 }
 
 impl Connections {
-    /// Closes connections to end the `shortage`, and returns whether any was closed. `more_bytes`
-    /// returns the memory of a connection that the port does not track itself.
+    /// Closes connections to end the memory `shortage`, and returns whether any was closed.
+    /// `more_bytes` returns how much a connection holds in addition to the memory that the port
+    /// tracks.
     pub(crate) fn shed(
         &self,
         shortage: Shortage,
@@ -43,7 +44,8 @@ impl Connections {
     }
 }
 
-/// Chooses the holders to close, largest first, until enough memory would be freed.
+/// Chooses enough connections to close to relieve the memory `shortage`, largest first. `holders`
+/// pairs each connection with the bytes that it holds.
 fn choose<T>(mut holders: Vec<(T, u64)>, shortage: Shortage) -> Vec<T> {
     let held_bytes: u64 = holders.iter().map(|(_, bytes)| bytes).sum();
     let mut due_bytes =

@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_abandoned_socket_is_replaced() {
+    fn binding_a_unix_socket_replaces_only_a_stale_socket_file() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("socket");
         let socket = Socket::unix(&path).expect("the path is free");

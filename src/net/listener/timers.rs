@@ -14,8 +14,8 @@ pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// The idle time after which hyper has certainly sent a ping.
 pub(super) const PINGED_AFTER: Duration = PING_INTERVAL.saturating_add(Duration::from_secs(5));
 
-/// The peer port's equivalents of `PING_INTERVAL` and `PINGED_AFTER`. Members call each other every
-/// 5 s, so the port pings only unused connections.
+/// The idle times after which the peer port sends a ping, and has certainly sent it. Members call
+/// each other every 5 s, so only unused connections are pinged.
 pub(crate) const PEER_PING_INTERVAL: Duration = Duration::from_secs(6);
 pub(super) const PEER_PINGED_AFTER: Duration = Duration::from_secs(7);
 
@@ -25,8 +25,8 @@ const STEPS: u32 = 10;
 /// A timer that expires once no bytes have been transferred for the length of its timeout. It
 /// checks in steps, so it may expire up to one step late.
 ///
-/// It counts steps instead of reading the clock, so a pause of this process uses up only one step
-/// of the client's timeout.
+/// Time is measured by counting these steps. So a long pause of this process counts as only one
+/// step, and does not make the client time out.
 #[derive(Debug)]
 pub(crate) struct StallTimer {
     progress: Progress,

@@ -248,7 +248,7 @@ impl AsyncWrite for LazyTlsStream {
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.get_mut().state {
             State::Open(stream) => Pin::new(stream).poll_shutdown(cx),
-            // Nothing was written, so there is nothing to deliver.
+            // Without a completed handshake there is no data to flush, so the shutdown is done.
             State::Silent(_) | State::Handshake(_) | State::Failed => Poll::Ready(Ok(())),
         }
     }

@@ -125,7 +125,8 @@ impl Traffic {
         shared.log.warn(shared.sender, "a connection is closed", Some(why.to_string()));
     }
 
-    /// Reports a connection that hyper or h2 has closed. A `Connection` reports its own errors.
+    /// Counts and logs the `error` with which hyper or h2 closed a connection. I/O errors are
+    /// skipped, because `Connection` reports those itself.
     pub(crate) fn report_end(&self, error: &(dyn Error + Send + Sync + 'static)) {
         debug!(%error, "a connection has failed");
         let Some(error) = error.downcast_ref::<hyper::Error>() else { return };

@@ -74,7 +74,8 @@ pub(super) struct Material {
     /// The crypto provider, limited to the port's cipher suites.
     pub(super) provider: Arc<CryptoProvider>,
     pub(super) trust: Option<Arc<Trust>>,
-    /// The period in which both certificates are valid, as inclusive Unix times in seconds.
+    /// The period in which the certificates for incoming and for outgoing connections are both
+    /// valid, as inclusive Unix times in seconds.
     pub(super) validity: (i64, i64),
     /// Warnings: faults that lock out some clients, but leave the port serving.
     pub(super) warnings: Vec<Fault>,
@@ -101,7 +102,7 @@ impl<'a> Reader<'a> {
         self.faults.push(self.describe(variable, file, what));
     }
 
-    /// The value of `result`. An error is recorded as a fault of `file`.
+    /// Returns the value in `result`. On an error, records it against `file` and returns `None`.
     fn take<T>(
         &mut self,
         variable: &str,
@@ -153,7 +154,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Pairs `chain` with its key. `prefix` precedes `KEY_FILE` and `CERT_FILE` in the variables.
+    /// Pairs the certificate `chain` with its private key. Error messages name the settings as
+    /// `<prefix>KEY_FILE` and `<prefix>CERT_FILE`.
     fn pair(
         &mut self,
         prefix: &str,

@@ -183,7 +183,7 @@ impl Future for Accepting {
 pub struct Watcher {
     port: Weak<Inner>,
     served: Contents,
-    /// The result of the last poll, if it differs from the files in use.
+    /// The result of the latest read of the TLS files, if it differs from the contents in use.
     found: Option<Result<Contents, Faults>>,
     /// The faults that were reported last, which are not reported again.
     reported: Option<Faults>,

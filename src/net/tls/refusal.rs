@@ -81,7 +81,8 @@ impl From<webpki::Error> for Flaw {
     }
 }
 
-/// The peer learns the reason from the TLS alert, if a matching one exists.
+/// Maps a refusal to the matching `rustls` error, if there is one, so that the TLS alert gives the
+/// peer the reason.
 impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Self {
         Self::InvalidCertificate(match refusal {

@@ -37,7 +37,8 @@ pub enum PeerIdentity {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CallerNames {
     Required,
-    /// The certificate must name the member only if it names any host at all.
+    /// A caller's certificate without host names is accepted. One with host names must name the
+    /// calling member.
     Optional,
     Ignored,
 }
@@ -64,7 +65,8 @@ impl Role {
 /// TLS on one port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// The prefix of the variables that set this, for error messages.
+    /// The prefix of the environment variables that these settings come from. Used in error
+    /// messages.
     pub variables: &'static str,
     /// The certificate and its intermediate certificates, in PEM.
     pub cert_file: PathBuf,
@@ -81,7 +83,7 @@ pub struct Settings {
     /// The allowed host names and IP addresses. A client's certificate must be valid for one of
     /// them, unless the list is empty.
     pub allowed_hostnames: Vec<String>,
-    /// The member whose certificate this is, on the peer port.
+    /// The id of the member that owns this port's certificate. Only used at the peer port.
     pub member: Option<u64>,
     /// How a certificate names a member, on the peer port.
     pub identity: PeerIdentity,
@@ -108,13 +110,13 @@ pub struct Options {
     /// Whether the port generates a self-signed certificate. If so, the peer port authenticates no
     /// caller by certificate.
     pub(crate) is_self_signed: bool,
-    /// Whether the common name of a client's certificate is its user.
+    /// Whether the common name in a client's certificate is taken as the client's user name.
     pub(crate) names_users: bool,
     /// The certificate and the key for outgoing connections, if not the port's own.
     pub(crate) client_files: Option<(PathBuf, PathBuf)>,
     pub(crate) caller_names: CallerNames,
-    /// The TLS settings for metrics and Unix sockets, if all TCP addresses of the client port use
-    /// plain text.
+    /// The TLS settings for the metrics listener and Unix sockets. Set only if the client port
+    /// itself uses plain text at all its TCP addresses.
     pub(crate) elsewhere: Option<Settings>,
 }
 

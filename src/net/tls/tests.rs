@@ -139,7 +139,7 @@ async fn only_valid_and_allowed_certificates_are_accepted() {
 }
 
 #[tokio::test]
-async fn health_probe_connects_without_a_certificate_only_to_the_client_port() {
+async fn only_the_client_port_accepts_a_health_probe_without_a_certificate() {
     let fixture = Fixture::new();
     let (port, _watcher) = fixture.open(Role::Clients);
     let (peers, _watcher) = fixture.open(Role::Peers);
@@ -151,7 +151,7 @@ async fn health_probe_connects_without_a_certificate_only_to_the_client_port() {
 }
 
 #[tokio::test]
-async fn own_certificate_identifies_a_user_only_if_valid_for_clients() {
+async fn server_certificate_identifies_a_user_only_if_it_passes_the_client_checks() {
     let mut fixture = Fixture::new();
     let pair = fixture.authority.issue("root", &["127.0.0.1"]);
     pair.write(fixture.path(), "own");
@@ -262,7 +262,8 @@ async fn caller_names_setting_decides_which_certificates_identify_a_member() {
     }
 }
 
-/// `rustls` sends only DNS names, so the client here is `openssl`.
+/// Uses `openssl` as the client, because `rustls` cannot send a server name (SNI) that is not a
+/// valid DNS name.
 #[tokio::test]
 #[ignore = "needs openssl"]
 async fn handshake_succeeds_with_any_server_name() {

@@ -85,7 +85,8 @@ pub struct Connection<I> {
     /// Output of the filter that hyper has not read yet.
     filtered: Bytes,
     flood_control: FloodControl,
-    /// Bytes read from the socket, but not filtered yet because the credit ran out.
+    /// Bytes that were read from the socket, but wait to be filtered because flood control has
+    /// paused the client.
     held: Bytes,
     /// The pause after the last read under backpressure.
     read_pause: Option<Pin<Box<Sleep>>>,
@@ -95,7 +96,7 @@ pub struct Connection<I> {
     is_flushing: bool,
     /// Whether a `GOAWAY` is partly written. Nothing else may be written until it is complete.
     is_within_goaway: bool,
-    /// Delays the first write of HTTP/2.
+    /// Delays the server's HTTP/2 handshake, so that gRPC clients send no calls yet.
     handshake_pause: Option<Pin<Box<Sleep>>>,
     ping: Option<PingTimer>,
     timeouts: Timeouts,
@@ -273,7 +274,8 @@ impl<I> Connection<I> {
         Poll::Ready(Ok(()))
     }
 
-    /// Passes `bytes` through the filter. Returns the bytes left when the credit runs out.
+    /// Passes `bytes` through the frame filter, until the client has used up its allowance of
+    /// frames. Returns the unprocessed bytes.
     fn filter<'b>(&mut self, mut bytes: &'b [u8]) -> io::Result<&'b [u8]> {
         let Some(filter) = &mut self.filter else { unreachable!("HTTP/1 is not filtered") };
         let filtered = filter.filter(&mut bytes, self.slot.client_connection().requests());
@@ -300,8 +302,8 @@ impl<I> Connection<I> {
         if error.kind() == io::ErrorKind::TimedOut { self.fail(error) } else { error }
     }
 
-    /// Returns an error if the connection must close. Otherwise registers the task to be woken when
-    /// it must. Called while the socket is pending.
+    /// Returns an error if the connection must close now. Otherwise registers a wake-up for a later
+    /// timeout or eviction. Called whenever the socket is not ready.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         self.slot.check_and_wait(cx)?;
         self.check_client(cx).map_err(|error| self.fail(error))
@@ -478,9 +480,9 @@ impl<I: Unpin> AsyncWrite for Connection<I> {
         self.written(polled, cx)
     }
 
-    /// For HTTP/2, returns false until the first write. h2 checks this only once, before that
-    /// write. If the result is false, h2 copies payloads of up to 1 KiB into its buffer, instead of
-    /// up to 256 bytes. Copying a payload saves two writes.
+    /// For HTTP/2, hides the support for vectored writes until the first write. h2 checks for it
+    /// only once, before that write. Without it, h2 buffers payloads of up to 1 KiB instead of 256
+    /// bytes, and each buffered payload saves two writes.
     ///
     /// HTTP/1 uses vectored writes from the start. Otherwise hyper would copy all payloads, and
     /// keep the buffer for the life of the connection.
@@ -489,8 +491,8 @@ impl<I: Unpin> AsyncWrite for Connection<I> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // Write a pending `GOAWAY` here, because h2 flushes whenever its task runs, and only
-        // between frames.
+        // Write any pending `GOAWAY` during the flush. This is prompt, because h2 flushes whenever
+        // its task runs. It is safe, because h2 never flushes in the middle of a frame.
         self.slot.client_connection().goaway.register_writer(cx);
         ready!(self.poll_goaway(cx))?;
         let polled = Pin::new(&mut self.stream).poll_flush(cx);

@@ -125,7 +125,8 @@ async fn connection_times_out_when_ping_replies_stop() {
     assert_timed_out(&connection, &error, start, PINGED_AFTER + PING_TIMEOUT);
 }
 
-/// The server writes nothing while the client reads, so only the kernel's counts show the progress.
+/// The client reads data that is already in the socket buffer. So the server can see this progress
+/// only in the kernel's byte counts.
 #[cfg(target_os = "linux")]
 #[tokio::test(start_paused = true)]
 async fn ping_does_not_time_out_while_the_client_reads_queued_data() {
@@ -150,7 +151,7 @@ async fn ping_does_not_time_out_while_the_client_reads_queued_data() {
 }
 
 #[tokio::test]
-async fn burst_of_resets_is_read_whole_and_a_flood_is_paused() {
+async fn stream_resets_are_throttled_only_after_the_first_burst() {
     const RESET: [u8; 13] = [0, 0, 4, 3, 0, 0, 0, 0, 1, 0, 0, 0, 8];
     let (mut connection, mut client) = connected().await;
     client.write_all(PREFACE).await.expect("written");

@@ -33,22 +33,24 @@ use super::descriptors::ConnectionLimits;
 use super::port_log::{LOG_INTERVAL, PortLog};
 use super::traffic::{Close, Traffic};
 
-/// The sample size for eviction: enough to find one of the idlest connections.
+/// How many connections a full port compares when it looks for the idlest one to evict. A sample of
+/// this size finds one of the idlest.
 const COMPARED_MAX: usize = 512;
 
-/// The spare slots of the client port. They use reserved file descriptors.
+/// How many extra connections a full client port admits, so that probes still get through. They use
+/// reserved file descriptors.
 const SPARE_SLOTS: usize = 8;
 
 /// Maximum number of connections with unfinished headers. Each may take 1 MiB.
 const UNFINISHED_HEADERS_MAX: usize = 64;
 
-/// The rate at which the peer port refills the `frame_filter` credit of its connections. It allows
-/// 60,000 pings or 4000 cancelled requests a second. The burst is small because this port's thread
-/// also runs consensus.
+/// The peer port's rate limit for floods of HTTP/2 frames, in the cost units of `frame_filter`. It
+/// allows 60,000 pings or 4000 cancelled requests a second. The burst is small because this port's
+/// thread also runs consensus.
 const PEER_FRAMES: Rate = Rate { burst: 1 << 18, per_s: 1 << 20 };
-/// The client port's rate has a larger burst, because a client may cancel thousands of requests at
-/// once. If its resets were read slowly, the client would get responses to cancelled requests,
-/// which makes some libraries close the connection.
+/// The client port's rate limit for floods of HTTP/2 frames. The burst is large, because a client
+/// may cancel thousands of requests at once. If those cancellations were read slowly, the client
+/// would get responses to cancelled requests, which makes some libraries close the connection.
 const CLIENT_FRAMES: Rate = Rate { burst: 4 << 20, ..PEER_FRAMES };
 
 /// How long the slot limit stays lowered after the system ran out of file descriptors.
@@ -82,7 +84,8 @@ pub struct Connections {
 struct Table {
     slots: Vec<Option<Arc<ConnectionState>>>,
     free: Vec<usize>,
-    /// How many slots are taken, without the spare ones.
+    /// How many regular slots are taken. The spare slots, which let probes into a full port, are
+    /// not counted.
     taken: usize,
     /// The indexes in `slots` of the connections in spare slots, oldest first.
     spare: VecDeque<usize>,
@@ -103,7 +106,7 @@ struct Table {
 pub(super) struct ConnectionState {
     /// The address under which the connection counts towards the per-address limit.
     address: Option<IpAddr>,
-    /// Whether the connection is in a spare slot.
+    /// Whether the connection occupies one of the spare slots, which let probes into a full port.
     is_spare: bool,
     pub(super) client: ClientConnection,
     member_streams: MemberStreams,
@@ -284,7 +287,8 @@ impl Connections {
         true
     }
 
-    /// Makes a connection in a spare slot close.
+    /// Closes a connection that was admitted beyond the port's limit (in a spare slot), and counts
+    /// it as refused.
     fn refuse(&self, state: &ConnectionState) {
         if !state.closing.load(Ordering::Relaxed) {
             self.log.counts.refused.inc();
@@ -292,7 +296,8 @@ impl Connections {
         state.close();
     }
 
-    /// Evicts the idlest connection of the current sample. Returns false if none is idle.
+    /// Evicts the longest-idle connection among those that `Table::window` samples. Returns false
+    /// if none of them is idle.
     fn close_idlest(&self, table: &mut Table) -> bool {
         let is_idle = |state: &&Arc<ConnectionState>| {
             let used = state.client.requests() > 0 || state.member_streams.count() > 0;
@@ -352,7 +357,8 @@ impl Table {
         }
     }
 
-    /// The current sample of eviction candidates.
+    /// Returns the connections to consider for eviction: those in the next `COMPARED_MAX` slots
+    /// from the cursor.
     fn window(&self) -> impl Iterator<Item = &Arc<ConnectionState>> {
         let slots = self.slots.len();
         let places = (0..slots.min(COMPARED_MAX)).map(move |step| (self.cursor + step) % slots);
@@ -363,7 +369,8 @@ impl Table {
 impl ConnectionState {
     pub(super) fn shed(&self) {
         if !self.is_shed.swap(true, Ordering::Relaxed) {
-            let why = "the member is near its memory limit, and this connection holds the most";
+            let why =
+                "the member is near its memory limit, and this connection uses the most memory";
             self.client.traffic.report_close(Close::Shed, &why);
         }
         self.close();
@@ -387,7 +394,7 @@ pub struct ConnectionSlot {
 }
 
 impl ConnectionSlot {
-    /// The counts of the connection's requests, at the client port.
+    /// The state that tracks this connection's requests and their memory. Used at the client port.
     pub fn client_connection(&self) -> &ClientConnection {
         &self.state.client
     }
@@ -397,7 +404,7 @@ impl ConnectionSlot {
         &self.state.member_streams
     }
 
-    /// The counts of the port.
+    /// The metrics of the port that accepted this connection.
     pub(super) fn counts(&self) -> &PortMetrics {
         self.connections.counts()
     }
@@ -416,15 +423,17 @@ impl ConnectionSlot {
         self.state.protocol_known.store(true, Ordering::Relaxed);
     }
 
-    /// Records that the connection uses HTTP/2. If it is remote and in a spare slot, it is closed.
-    /// Local connections stay open, so that `raft-node health` works.
+    /// Called when the connection turns out to use HTTP/2. Closes it if it was admitted beyond the
+    /// port's limit (in a spare slot), so that the gRPC client fails over. Local connections stay
+    /// open, so that `raft-node health` works.
     pub(super) fn set_http2(&self, is_local: bool) {
         if self.state.is_spare && !is_local {
             self.connections.refuse(&self.state);
         }
     }
 
-    /// Takes `debt` from the port's token bucket. Returns how long to pause, if it is empty.
+    /// Charges `debt`, the cost of this connection's excess frames, to the port's token bucket. If
+    /// the bucket is empty, returns how long the connection must pause.
     pub(super) fn pay(&self, sender: Option<IpAddr>, debt: u32) -> Option<Duration> {
         let wait = self.connections.frames.locked().take(debt, Instant::now());
         (!wait.is_zero()).then(|| {

@@ -53,7 +53,7 @@ fn busy_connection_is_not_evicted() {
 }
 
 #[test]
-fn spare_slots_serve_probes_and_evict_the_oldest() {
+fn full_port_admits_probes_to_spare_slots_by_evicting_the_oldest_probe() {
     let all = Connections::new("clients", 1, PortMetrics::default());
     let port = Arc::new(Connections { spare_max: 2, ..all });
     let served = free_slot(&port);

@@ -21,7 +21,8 @@ enum Relation {
     /// The constraint applies to another type of name.
     Unrelated,
     Outside,
-    /// The name is a wildcard, and some of the hosts that it matches are inside.
+    /// The name is a wildcard, and only some of the hosts that it matches lie in the constraint's
+    /// subtree.
     Overlapping,
     Inside,
 }
@@ -124,7 +125,7 @@ mod tests {
     use super::relation;
 
     #[test]
-    fn names_are_inside_or_outside_of_a_constraint() {
+    fn name_constraints_match_dns_names_uris_emails_and_ip_addresses() {
         let network = Ip(&[10, 0, 0, 0, 255, 0, 0, 0]);
         for (name, base, expected) in [
             (Dns(b"A.test"), Dns(b"a.TEST"), Some(Inside)),

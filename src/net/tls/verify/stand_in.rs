@@ -22,8 +22,8 @@ const EXTENSIONS: u8 = 0xa3;
 /// The number of mandatory fields: serial number, algorithm, issuer, validity, subject and key.
 const REQUIRED_FIELDS: usize = 6;
 
-/// The extensions that are removed from every stand-in. `name_constraints` and `policies` enforce
-/// them on the original certificates.
+/// The extensions that are removed from the certificate copies given to `webpki`. The modules
+/// `name_constraints` and `policies` enforce them on the original certificates.
 const CHECKED_ELSEWHERE: [Extension; 5] = [
     Extension::NameConstraints,
     Extension::Policies,
@@ -36,15 +36,16 @@ const CHECKED_ELSEWHERE: [Extension; 5] = [
 #[derive(Debug)]
 pub(crate) struct StandIn<'a> {
     pub(crate) der: CertificateDer<'static>,
-    /// The `tbsCertificate` in `der`, which `webpki` takes for the signed bytes.
+    /// The re-encoded `tbsCertificate` in `der`. `webpki` assumes that the signature covers these
+    /// bytes, but it really covers `signed`.
     seemingly_signed: Vec<u8>,
     signed: &'a [u8],
     original: &'a [u8],
 }
 
 impl<'a> StandIn<'a> {
-    /// Creates the stand-in for a leaf. `basicConstraints` is removed, so the stand-in cannot act
-    /// as an intermediate certificate.
+    /// Creates the re-encoded copy of a leaf certificate. `basicConstraints` is removed, so the
+    /// copy cannot act as an intermediate certificate.
     pub(crate) fn of_leaf(certificate: &'a [u8]) -> Result<Self, Flaw> {
         Self::new(certificate, &[Extension::BasicConstraints])
     }
@@ -58,7 +59,7 @@ impl<'a> StandIn<'a> {
     }
 }
 
-/// The stand-ins for the certificate chain that the other side has sent, leaf first.
+/// The re-encoded copies of the certificates that the other side has sent, leaf first.
 #[derive(Debug)]
 pub(super) struct StandIns<'a>(Vec<StandIn<'a>>);
 
@@ -69,8 +70,8 @@ impl<'a> StandIns<'a> {
     ) -> Result<Self, Flaw> {
         let mut all = vec![StandIn::of_leaf(leaf)?];
         for stand_in in intermediates.iter().filter_map(|sent| StandIn::new(sent, &[]).ok()) {
-            // Skip duplicate stand-ins. Otherwise a forged copy of a certificate, with its
-            // constraints removed, could pass with the signature of the original.
+            // Skip a certificate whose re-encoded form equals that of an earlier one. Otherwise a
+            // forgery with its constraints removed could pass with the signature of the original.
             if all.iter().all(|known| known.seemingly_signed != stand_in.seemingly_signed) {
                 all.push(stand_in);
             }
@@ -90,7 +91,8 @@ impl<'a> StandIns<'a> {
         self.0.iter().find(|known| *known.der == *stand_in).map(|known| known.original)
     }
 
-    /// Returns the signature algorithms that `webpki` must use to verify these stand-ins.
+    /// Returns signature algorithms for `webpki` that check each signature against the original
+    /// certificate, instead of its re-encoded copy.
     pub(super) fn algorithms(&self) -> Vec<Restoring<'_>> {
         SIGNATURES.all.iter().map(|algorithm| Restoring(&self.0, *algorithm)).collect()
     }

@@ -23,7 +23,7 @@ use super::{name_constraints, policies};
 #[derive(Debug, Default)]
 pub(crate) struct Trust {
     certificates: Vec<CertificateDer<'static>>,
-    /// The certificates as trust anchors, in the same order.
+    /// Each of `certificates` as a `webpki` trust anchor, in the same order.
     anchors: Vec<TrustAnchor<'static>>,
     /// The certificates that are revoked, or are signed by a revoked one.
     withdrawn: Vec<CertificateDer<'static>>,
@@ -41,8 +41,8 @@ impl Trust {
         Ok(Self { certificates, anchors, ..Self::default() })
     }
 
-    /// Puts the revocation lists in `file` into effect. Their CAs are in the CA file, or among the
-    /// `intermediates` of the member's own certificate.
+    /// Applies the revocation lists in `file`. Each list must be signed by a CA from the CA file,
+    /// or by one of the `intermediates` of the member's own certificate.
     pub(crate) fn revoke(
         &mut self,
         file: &[u8],

@@ -18,7 +18,7 @@ use super::stand_in::StandIn;
 use super::trust::Trust;
 use super::x509::{self, Usage};
 
-/// Accepts the trusted certificates that satisfy the rules of the operator.
+/// Verifies client certificates: they must be trusted, and pass the configured allow lists.
 #[derive(Debug)]
 pub(crate) struct Clients {
     trust: Arc<Trust>,
@@ -76,7 +76,8 @@ fn check_allowed(settings: &Settings, leaf: &CertificateDer<'_>) -> Result<(), R
     if is_valid { Ok(()) } else { Err(excluded("ALLOWED_HOSTNAMES")) }
 }
 
-/// Signature checks that prove possession of the certificate's key, shared by both traits.
+/// Defines the methods that check handshake signatures, which prove possession of the certificate's
+/// key. The client and the server verifier share them.
 macro_rules! handshake_signatures {
     () => {
         fn verify_tls12_signature(
