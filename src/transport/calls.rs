@@ -35,10 +35,11 @@ use crate::proto::raft::tunnel_client::TunnelClient;
 use crate::proto::raft::{forward_reply, forward_request};
 use crate::raft::types::{NodeId, Term};
 
-/// The initial retry timeout; doubles with each retry.
+/// How long a lease request waits for its reply before the first retry. The wait doubles with each
+/// retry.
 const RETRY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long the connections stay open after a stop was announced.
+/// How long peer connections stay open after this member has announced that it is stopping.
 const STOP_NOTICE: Duration = Duration::from_millis(10);
 
 /// A handle for replying to a peer's lease request. If it is dropped unused, the peer retries.
@@ -68,12 +69,13 @@ impl LeaseReply {
         self.peer.id
     }
 
-    /// The term in which the request was sent, or zero.
+    /// The sender's Raft term when it sent the lease request. Zero if the request states no term.
     pub(crate) fn term(&self) -> Term {
         self.term
     }
 
-    /// Sends `times`, in the order of the request.
+    /// Replies with the leases' remaining `times`, which must be in the same order as the leases in
+    /// the request.
     pub fn send(self, times: Vec<wire::LeaseTime>) {
         let answer = wire::LeaseTimesAnswer { id: self.id, times };
         let body = Some(forward_reply::Body::LeaseTimes(answer));
@@ -210,8 +212,8 @@ impl PeerCalls {
         client.transfer(request).await.map(drop)
     }
 
-    /// Notifies `member` that it is about to be removed, and waits until it has drained its
-    /// clients' calls to other members.
+    /// Notifies `member` that it is about to be removed. Waits until it has moved its clients'
+    /// calls over to other members.
     pub(crate) async fn drain(&self, member: NodeId) -> Result<(), Status> {
         let peer = self.peer(member)?;
         if !peer.is_connected() {
@@ -258,7 +260,8 @@ impl PeerCalls {
     /// The connection for gRPC calls to `peer`, at the address that the lanes dial.
     fn channel(&self, peer: &Peer) -> Result<Channel, Status> {
         let config = &self.0.config;
-        let address = peer.addr().ok_or_else(|| Status::unavailable("no address is known"))?;
+        let address =
+            peer.addr().ok_or_else(|| Status::unavailable("no address is known for the peer"))?;
         let endpoint = dial::for_calls(config, address).map_err(Status::unavailable)?;
         let dialled = || config.dialer.to_member(peer.id.get()).connect_lazily(&endpoint);
         Ok(peer.pending_calls.channel(dialled))

@@ -95,8 +95,8 @@ impl Contact {
         self.silence_of(&self.frame_us, limit).await
     }
 
-    /// Like [`Self::silence`], but only frames that change `frames` count, such as those of one
-    /// connection.
+    /// Like [`Self::silence`], but detects incoming frames by changes of the counter `frames`. This
+    /// lets the caller watch a single connection.
     pub(super) async fn silence_of(&self, frames: &AtomicU64, limit: Duration) -> String {
         let Gauges { control, bulk, snapshot } = &self.gauges;
         let moved = || [control, bulk, snapshot].map(Gauge::moved_bytes).iter().sum();
@@ -104,14 +104,15 @@ impl Contact {
         format!("the peer has been silent for {limit:?}")
     }
 
-    /// Whether messages are frequent enough to make pings redundant.
+    /// Whether the peer has sent a message so recently that no ping is needed to check that it is
+    /// alive.
     pub fn has_recent_message(&self, now_us: u64) -> bool {
         age(&self.message_us, now_us).is_some_and(|age| age <= MESSAGE_AGE_MAX)
     }
 }
 
-/// Waits until neither `frames` nor `moved_bytes` has advanced for `limit`. It counts steps instead
-/// of reading the clock, so a pause of this process uses up only one step of the limit.
+/// Waits until neither `frames` nor `moved_bytes` has advanced for `limit`. Time is measured by
+/// counting short sleeps, so that a long pause of this process counts as only one sleep.
 async fn wait_for_stall(frames: impl Fn() -> u64, moved_bytes: impl Fn() -> u64, limit: Duration) {
     let mut seen = frames();
     let mut steps = 0;
@@ -158,7 +159,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn peer_is_silent_only_without_frames_and_without_a_transfer() {
+    async fn peer_counts_as_alive_while_frames_arrive_or_a_transfer_progresses() {
         for (frames_per_min, bytes_per_s, is_silent, case) in [
             (0, 0, true, "the host is gone"),
             (0, 2000, true, "the kernel of a frozen peer acknowledges heartbeats"),
@@ -176,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn only_messages_suppress_pings() {
+    fn received_ping_does_not_count_as_a_recent_message() {
         let contact = Contact::default();
         contact.ping_came(SECOND_US);
         assert!(!contact.has_recent_message(SECOND_US));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::raft::types::NodeId;
 
-/// Counts of events since the start.
+/// The transport's event counts since it was started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Messages put into a stream.

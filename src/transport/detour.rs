@@ -13,7 +13,7 @@ use crate::raft::types::Term;
 /// Maximum number of leases in one request. No member sends more.
 const LEASES_MAX: usize = 4096;
 
-/// Wraps `frame` in an `AppendRequest`. None if no stream can carry it.
+/// Wraps `frame` in an `AppendRequest`. `None` for a snapshot, which needs its own connection.
 pub fn on_append_requests(frame: Frame) -> Option<wire::AppendRequest> {
     match frame {
         Frame::Append(frame) | Frame::Heartbeat(frame) => Some(frame),
@@ -24,7 +24,7 @@ pub fn on_append_requests(frame: Frame) -> Option<wire::AppendRequest> {
     }
 }
 
-/// Wraps `frame` in an `AppendReply`. None if no stream can carry it.
+/// Wraps `frame` in an `AppendReply`. `None` for a snapshot, which needs its own connection.
 pub fn on_append_replies(frame: Frame) -> Option<wire::AppendReply> {
     match frame {
         Frame::AppendReply(frame) | Frame::HeartbeatReply(frame) => Some(frame),
@@ -35,7 +35,7 @@ pub fn on_append_replies(frame: Frame) -> Option<wire::AppendReply> {
     }
 }
 
-/// Wraps `frame` in a `ForwardRequest`. None if no stream can carry it.
+/// Wraps `frame` in a `ForwardRequest`. `None` for a snapshot, which needs its own connection.
 pub fn on_forward_requests(frame: Frame) -> Option<wire::ForwardRequest> {
     match frame {
         Frame::Forward(frame) => Some(frame),
@@ -46,7 +46,7 @@ pub fn on_forward_requests(frame: Frame) -> Option<wire::ForwardRequest> {
     }
 }
 
-/// Wraps `frame` in a `ForwardReply`. None if no stream can carry it.
+/// Wraps `frame` in a `ForwardReply`. `None` for a snapshot, which needs its own connection.
 pub fn on_forward_replies(frame: Frame) -> Option<wire::ForwardReply> {
     match frame {
         Frame::ForwardReply(frame) => Some(frame),
@@ -86,7 +86,8 @@ pub enum Received {
 
 /// A frame that a stream carries.
 pub trait Streamed: Send + 'static {
-    /// Decodes the frame's content, unwrapping it first if it is a detour.
+    /// Decodes the frame's content. If the frame only wraps a frame of another stream (a detour),
+    /// decodes that inner frame.
     fn read(self, decoder: &Decoder) -> Result<Received, Error>;
 
     /// The ping's number, if the frame is a ping. The receiver answers pings at once.
@@ -155,7 +156,7 @@ fn detoured(decoder: &Decoder, detour: wire::Detour) -> Result<Received, Error> 
         Detoured::VoteRequest(frame) => decoder.vote_request(&frame),
         Detoured::VoteReply(frame) => decoder.vote_reply(&frame),
         Detoured::TimeoutNow(frame) => decoder.timeout_now(&frame),
-        // These decoders refuse a nested detour.
+        // These decoders refuse a frame that wraps yet another frame, so wrapping cannot nest.
         Detoured::Append(frame) => decoder.append_request(*frame),
         Detoured::AppendReply(frame) => decoder.append_reply(&frame),
         Detoured::Forward(frame) => return forward_request(decoder, *frame),

@@ -25,7 +25,8 @@ pub(super) async fn connect(
     addr: Option<&str>,
     gauge: &Gauge,
 ) -> Result<RaftClient<PeerChannel>, ConnectionFailure> {
-    let endpoint = for_streams(config, addr.ok_or_else(|| "no address is known".to_owned())?)?;
+    let endpoint =
+        for_streams(config, addr.ok_or_else(|| "no address is known for the peer".to_owned())?)?;
     let dialer = config.dialer.to_member(id.get()).with_gauge(gauge.clone());
     let channel = dialer.connect(&endpoint, config.dial_timeout).await?;
     Ok(RaftClient::new(large_messages::from_channel(channel))
@@ -33,8 +34,8 @@ pub(super) async fn connect(
         .max_encoding_message_size(config.frame_bytes_max))
 }
 
-/// The endpoint for long-lived streams. Its keepalive is slow, because the control lane detects a
-/// dead peer.
+/// The endpoint for long-lived streams. Its HTTP/2 keepalive is only a slow fallback, because
+/// silence on the control connection already reveals a dead peer.
 pub(super) fn for_streams(config: &Config, addr: &str) -> Result<Endpoint, String> {
     Ok(endpoint(config, addr)?
         .http2_keep_alive_interval(LAST_RESORT_AFTER)

@@ -36,7 +36,7 @@ pub enum Frame {
     Forward(wire::ForwardRequest),
     /// The leader's reply to a forwarded request.
     ForwardReply(wire::ForwardReply),
-    /// The header of a snapshot. It travels only together with the content.
+    /// The header of a snapshot. It is never sent without the snapshot's content.
     Snapshot(wire::SnapshotFrame),
 }
 

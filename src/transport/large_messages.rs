@@ -21,7 +21,8 @@ use tower::util::{MapRequest, MapRequestLayer, MapResponse};
 /// The head of a message of gRPC: one byte for compression, and four for the length.
 const HEAD_BYTES: usize = 5;
 
-/// Only pieces above this size are split. A smaller message fits twice into tonic's 8 KiB buffer.
+/// Only body chunks above this size are split. For a smaller message, tonic's 8 KiB buffer need not
+/// grow, even though tonic reserves the message's size twice.
 const LARGE_BYTES: usize = 4 << 10;
 
 type OnRequest = fn(Request<Body>) -> Request<Body>;
@@ -33,14 +34,15 @@ pub type PeerServer<S> = Layered<MapRequest<S, OnRequest>, S>;
 /// An outgoing peer connection, wrapped so that large response messages are split.
 pub type PeerChannel = MapResponse<Channel, OnResponse>;
 
-/// Splits the heads off large messages in the requests to `server`.
+/// Wraps `server` so that tonic reads the length prefix of a large request before its payload. This
+/// avoids a copy.
 pub fn to_server<S>(server: S) -> PeerServer<S> {
     let on_request: OnRequest = |request| request.map(head_first);
     MapRequestLayer::new(on_request).named_layer(server)
 }
 
-/// Splits the heads off large messages in the responses of `channel`, which may contain forwarded
-/// proposals.
+/// Wraps `channel` so that tonic reads the length prefix of a large response before its payload.
+/// This avoids a copy. Responses can be large, because they may carry forwarded proposals.
 pub fn from_channel(channel: Channel) -> PeerChannel {
     let on_response: OnResponse = |response| response.map(head_first);
     MapResponse::new(channel, on_response)
@@ -50,8 +52,9 @@ fn head_first(body: Body) -> Body {
     Body::new(HeadFirst { body, rest: Bytes::new() })
 }
 
-/// A body that splits each large piece in two: the gRPC message head, then the rest. A large
-/// message starts at the beginning of a piece, unless small messages were queued just before it.
+/// An HTTP body that yields each large chunk in two parts: the 5-byte gRPC length prefix, then the
+/// rest. This relies on a large message starting its chunk, which holds unless small messages were
+/// queued just before it.
 struct HeadFirst {
     body: Body,
     rest: Bytes,

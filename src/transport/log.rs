@@ -19,7 +19,7 @@ const REFUSALS_PERIOD: Duration = Duration::from_mins(1);
 const CONNECTIONS_BURST: u32 = 3;
 const CONNECTIONS_PERIOD: Duration = Duration::from_secs(10);
 
-/// An event of a peer's connections.
+/// A kind of log line about the connections to a peer. Each kind has its own rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Line {
     /// This member connected to the peer.
@@ -83,9 +83,9 @@ pub const CLUSTER_HINT: &str = "a cluster id is made of RAFT_CLUSTER_TOKEN, the 
     away";
 
 /// A hint for when a peer cannot be dialled, although calls with its id arrive.
-pub const ADDRESS_HINT: &str = "calls from this peer are refused until it is reached: check the \
-    peer's RAFT_PEER_ADVERTISE, whether its RAFT_PEER_LISTEN covers that address, and whether this \
-    member can dial it";
+pub const ADDRESS_HINT: &str = "calls from this peer are refused until this member has connected \
+    to it: check the peer's RAFT_PEER_ADVERTISE, whether its RAFT_PEER_LISTEN covers that address, \
+    and whether this member can dial it";
 
 /// A hint for when nothing listens at a peer's address.
 pub const LISTEN_HINT: &str = "if that member runs, check its RAFT_PEER_LISTEN: the port must \

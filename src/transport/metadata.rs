@@ -70,8 +70,8 @@ pub fn answered<T>(message: T, config: &Config, names_directory: bool) -> Respon
     response
 }
 
-/// Announces that this member accepts lease requests on its streams. Release 0.1.0 sends them there
-/// only after this announcement.
+/// Announces that this member accepts lease requests on its Raft streams. Peers that run release
+/// 0.1.0 need this announcement before they use those streams for lease requests.
 fn announce_leases(metadata: &mut MetadataMap) {
     metadata.insert(ANSWERS_LEASES, MetadataValue::from_static("1"));
 }

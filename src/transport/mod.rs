@@ -170,10 +170,11 @@ pub enum Delivery {
         /// The address that was dialled.
         address: String,
     },
-    /// The last control connection with this peer broke, or a bulk connection that had carried
-    /// entries did. Each loss is reported once. Failed dials are not reported.
+    /// The connection to this peer is lost: either its last control connection broke, or a
+    /// connection that had carried log entries broke. Each loss is reported once. Failed dials are
+    /// not reported.
     PeerLost(NodeId),
-    /// A peer has connected and sent its attributes.
+    /// A peer has connected, and sent its name and client address.
     Introduced {
         /// The peer.
         from: NodeId,
@@ -193,7 +194,7 @@ pub enum Delivery {
         to: NodeId,
         /// The last index of the snapshot; zero if there was none to send.
         upto: Index,
-        /// Whether the receiver has stored it.
+        /// Whether the receiver has stored the snapshot.
         ok: bool,
     },
 }
@@ -304,8 +305,8 @@ pub struct Config {
     pub secret: Option<PeerSecret>,
     /// The limits of the queue of a control stream.
     pub control: Bounds,
-    /// The limits of the queue of a bulk or forwarding stream. They must exceed the core's
-    /// in-flight window.
+    /// The queue limits for streams that carry log entries or forwarded requests. They must exceed
+    /// what the Raft core may have in flight.
     pub bulk: Bounds,
     /// The largest frame, in both directions.
     pub frame_bytes_max: usize,
@@ -328,8 +329,8 @@ pub struct Config {
     pub vote_timeout: Duration,
     /// The size of the pieces of a snapshot.
     pub snapshot_chunk_bytes: usize,
-    /// A fixed limit on how fast a snapshot is sent to one peer. By default the source sets the
-    /// pace.
+    /// A fixed limit on how fast a snapshot is sent to one peer. By default it is sent as fast as
+    /// its [`SnapshotSource`] yields data.
     pub snapshot_bytes_per_second: Option<u64>,
     /// The transfer of a snapshot is aborted after this long without progress.
     pub snapshot_stall_timeout: Duration,
@@ -380,7 +381,8 @@ impl Config {
     }
 }
 
-/// Begins to dial an inbound-only peer (see `peers`) at this address.
+/// A function that starts the tasks which dial a peer at the given address. The peer must not have
+/// an address yet.
 type StartLanes = Arc<dyn Fn(&Arc<Peer>, String) + Send + Sync>;
 
 /// Sends messages to the peers. Clones share everything.
@@ -390,8 +392,8 @@ pub struct Transport {
     start_lanes: StartLanes,
 }
 
-/// Begins to dial `members`, except this one. Returns the handle to send messages, and the service
-/// for the peer port.
+/// Starts the transport, and dials all `members` other than the local one. Returns the handle for
+/// sending messages, and the service for the peer port.
 pub fn start<I: Inbox, S: Snapshots>(
     config: Config,
     members: impl IntoIterator<Item = (NodeId, String)>,
@@ -445,9 +447,10 @@ impl Transport {
         Ok(server::vote(&self.peers, inbox, &peer, request, false).await?.granted)
     }
 
-    /// Begins to send the newest snapshot to `to`, in the term in which this member last sent it
-    /// entries or heartbeats. The outcome is reported as [`Delivery::SnapshotSent`]. A request
-    /// during a transfer is merged with that transfer.
+    /// Begins to send the newest snapshot to the peer `to`. The snapshot carries the term of the
+    /// last entries or heartbeats sent to that peer. The outcome is reported as
+    /// [`Delivery::SnapshotSent`]. A request made while a transfer is running is merged with that
+    /// transfer.
     pub fn send_snapshot(&self, to: NodeId) {
         if let Some(peer) = self.peers.peer(to) {
             // Ignore a full queue: the request that is already waiting will send the snapshot.
@@ -519,7 +522,8 @@ impl Transport {
         PeerCalls::new(Arc::clone(&self.peers))
     }
 
-    /// The service that passes the tunnels of other members to `accepted`.
+    /// Creates the gRPC service through which other members tunnel to this member's client port.
+    /// Each new tunnel is sent to `accepted`.
     pub(crate) fn tunnel_server<I: Inbox>(
         &self,
         inbox: I,

@@ -51,11 +51,13 @@ pub struct Peer {
     pub append_replies: Slot<wire::AppendReply>,
     /// Our replies to the client requests that the peer has forwarded.
     pub forward_replies: Slot<wire::ForwardReply>,
-    /// The calls outside of Raft, in both directions.
+    /// The unanswered calls to and from the peer that are not Raft messages, such as lease
+    /// requests.
     pub pending_calls: PendingCalls,
-    /// Wakes the control lane, which then reports that the peer was lost.
+    /// Wakes the task of the control connection, which then reports that the peer was lost.
     pub lost: Notify,
-    /// Ends the redial backoff of the control or the bulk lane when the peer has just called us.
+    /// Signals that make the control or the bulk connection redial without waiting for its backoff.
+    /// Used when the peer has just called this member.
     pub redial: [Notify; 2],
     /// How many control connections we have opened to the peer so far.
     pub epoch: AtomicU64,
@@ -72,8 +74,8 @@ pub struct Peer {
     heard_there: AtomicBool,
     /// Whether we have ever accepted the peer as our leader.
     followed: AtomicBool,
-    /// Whether another loss of the peer may be reported. True if a control connection has been in
-    /// use, in either direction, since the last report.
+    /// Prevents duplicate reports that the peer is lost. Each report clears this flag, and the use
+    /// of a control connection in either direction sets it again.
     may_report_loss: AtomicBool,
     /// Whether a caller has claimed the peer's id without proof.
     unproven: AtomicBool,
@@ -93,7 +95,7 @@ pub(super) struct Traffic {
     losses: Counter,
 }
 
-/// The receiving ends of a peer's queues, which its lanes read.
+/// The receiving ends of a peer's queues. The tasks that send to the peer read from them.
 #[derive(Debug)]
 pub struct Inputs {
     pub calls: mpsc::Receiver<Call>,
@@ -169,8 +171,8 @@ impl Peer {
         self.addr.get().map(String::as_str)
     }
 
-    /// Gives an inbound-only peer the address to dial, and returns the inputs for its lanes. The
-    /// streams that the peer has opened stay open.
+    /// Sets the address of a peer that this member has not dialled so far. Returns the queue
+    /// receivers for the tasks that will dial it. Streams that the peer has opened stay open.
     pub fn begin_dialling(&self, addr: String) -> Inputs {
         let inputs = self.inputs.locked().take();
         self.addr.set(addr).expect("a peer gets an address once");
@@ -285,7 +287,7 @@ impl Peer {
         }
     }
 
-    /// Whether the peer has accepted a stream.
+    /// Whether the stream `path` is open, and the peer has accepted it.
     fn is_accepted(&self, path: Path) -> bool {
         let accepted = match (path.stream, path.dialled) {
             (Stream::Beats | Stream::Requests, Dialled::Here) => self.is_connected(),
@@ -327,9 +329,9 @@ impl Peer {
         receiver
     }
 
-    /// Passes our vote to the waiting request with the same term and `pre_vote` flag. A refusal
-    /// carries our own term, which may match no request. It then goes to the oldest request with
-    /// the same `pre_vote` flag.
+    /// Passes this member's vote `reply` to the waiting request with the same term and `pre_vote`
+    /// flag. A refusal carries this member's own term, which may match no request. Such a refusal
+    /// answers the oldest request with the same `pre_vote` flag.
     fn answer_vote(&self, term: Term, reply: wire::VoteReply) -> Result<(), Dropped> {
         let mut votes = self.votes.locked();
         votes.retain(|call| !call.answer.is_closed());

@@ -26,7 +26,8 @@ use crate::proto::raft as wire;
 use crate::raft::message::Message;
 use crate::raft::types::NodeId;
 
-/// Maximum number of inbound-only peers.
+/// Maximum number of inbound-only peers: nodes that call this member, but are not in its member
+/// list.
 const INBOUND_ONLY_MAX: usize = 32;
 
 /// All peers, and what their lanes and streams share.
@@ -87,7 +88,7 @@ impl Peers {
         self.closed.load(Ordering::Acquire)
     }
 
-    /// The counts of each peer that is dialled.
+    /// Returns the traffic counters of each peer in the member list.
     pub fn peer_counts(&self) -> Vec<PeerCounts> {
         let now_us = self.now_us();
         let peers = self.by_id.read_locked();
@@ -170,7 +171,8 @@ impl Peers {
     }
 }
 
-/// Adds an inbound-only peer, unless there are too many.
+/// Returns the peer `id`. An unknown peer is added as inbound-only, which means that it is never
+/// dialled. `None` if there are too many such peers.
 fn inbound_only(peers: &mut BTreeMap<NodeId, Arc<Peer>>, id: NodeId) -> Option<Arc<Peer>> {
     if let Some(peer) = peers.get(&id) {
         return Some(Arc::clone(peer));

@@ -38,7 +38,7 @@ pub struct Slot<T>(Mutex<Open<T>>);
 
 #[derive(Debug)]
 struct Open<T> {
-    /// How many queues were opened here so far.
+    /// Identifies the current queue. It is incremented whenever a new queue is opened.
     generation: u64,
     queue: Option<Queue<T>>,
 }
@@ -82,7 +82,8 @@ impl<T> Slot<T> {
         frames
     }
 
-    /// Closes the queue of this generation; false if a newer one has replaced it.
+    /// Closes the queue that was opened as number `generation`. Returns false, and closes nothing,
+    /// if a newer queue has replaced it.
     pub fn close(&self, generation: u64) -> bool {
         let mut open = self.0.locked();
         let current = open.generation == generation;
@@ -172,7 +173,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn replaced_stream_ends_without_closing_its_successor() {
+    async fn closing_a_replaced_stream_leaves_the_new_stream_open() {
         let slot = Slot::default();
         assert_eq!(slot.push(0, 1), Err(Dropped::Closed));
         let (first, mut old) = slot.open(BOUNDS);

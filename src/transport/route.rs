@@ -47,7 +47,7 @@ pub enum Stream {
 pub struct Path {
     /// The stream.
     pub stream: Stream,
-    /// The side that dialled its connection.
+    /// Which of the two members dialled the stream's connection.
     pub dialled: Dialled,
 }
 
@@ -101,8 +101,8 @@ impl Kind {
             Self::Call | Self::Heartbeat => ([Stream::Beats, Stream::Requests], Dialled::Here),
             Self::Vote | Self::HeartbeatReply => ([Stream::Beats, Stream::Requests], heard),
             Self::Entries => ([Stream::Entries, Stream::Requests], Dialled::Here),
-            // Fall back to the heartbeat stream, because no bulk stream may be open when a snapshot
-            // is acknowledged.
+            // Fall back to the heartbeat stream, because the acknowledgement of a snapshot may have
+            // to be sent while no stream for entries is open.
             Self::EntriesReply => ([Stream::Entries, Stream::Beats], heard),
             Self::Request | Self::Answer => ([Stream::Requests, Stream::Entries], heard),
         };
@@ -135,7 +135,7 @@ mod tests {
     ];
 
     #[test]
-    fn any_control_connection_carries_everything_but_a_snapshot() {
+    fn one_control_connection_suffices_for_all_messages_except_snapshots() {
         for kind in KINDS {
             for heard in [Dialled::Here, Dialled::There] {
                 for dialled in [Dialled::Here, Dialled::There] {
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_and_replies_prefer_the_connection_of_the_peers_last_frame() {
+    fn requests_and_replies_prefer_the_connection_that_the_peer_used_last() {
         let path = Kind::Request.choose(Dialled::There, |_| true);
         assert_eq!(path, Some(Path { stream: Stream::Requests, dialled: Dialled::There }));
         let path = Kind::HeartbeatReply.choose(Dialled::Here, |_| true);
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_do_not_delay_heartbeats_on_a_detour() {
+    fn entries_and_requests_never_fall_back_to_the_heartbeat_stream() {
         for kind in [Kind::Entries, Kind::Request, Kind::Answer] {
             let paths = kind.paths(Dialled::There);
             assert!(paths.iter().all(|path| path.stream != Stream::Beats), "{kind:?}: {paths:?}");

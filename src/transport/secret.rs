@@ -46,11 +46,11 @@ pub struct PeerSecret(Arc<Mutex<Secrets>>);
 struct Secrets {
     /// This member's secrets, with the current secret first.
     own: Vec<MetadataValue<Ascii>>,
-    /// Whether the secrets are derived from a pod's password. If so, earlier secrets are exchanged
-    /// with other members.
+    /// Whether the secrets are derived from a Kubernetes pod's passwords. If so, calls also carry
+    /// the earlier secrets, because pods see a password change at different times.
     is_derived: bool,
-    /// Earlier secrets adopted from another member. They are accepted but never sent, so that they
-    /// can be revoked.
+    /// Earlier secrets learnt from another member. This member accepts them, but never sends them.
+    /// Otherwise they would keep spreading, and could not be revoked.
     adopted: Vec<Vec<u8>>,
 }
 
@@ -95,7 +95,8 @@ impl PeerSecret {
         }
     }
 
-    /// Replaces the secrets with `derived`, which a pod has derived from its passwords.
+    /// Replaces this member's secrets with those in `derived`. A Kubernetes pod derives its secrets
+    /// from its passwords.
     pub(crate) fn follow(&self, derived: &Self) {
         let own = derived.0.locked().own.clone();
         *self.0.locked() = Secrets { own, is_derived: true, adopted: Vec::new() };
@@ -150,8 +151,8 @@ fn refusal(
     refusals: &Mutex<LogLimit<Option<IpAddr>>>,
 ) -> Response<axum::body::Body> {
     let why = match request.headers().get(HEADER) {
-        Some(_) => "another secret than in RAFT_PEER_SECRET_FILE here",
-        None => "no secret, and this member has RAFT_PEER_SECRET_FILE",
+        Some(_) => "the caller sent another secret than in RAFT_PEER_SECRET_FILE of this member",
+        None => "the caller sent no secret, but this member requires one (RAFT_PEER_SECRET_FILE)",
     };
     let connection = request.extensions().get::<PeerConnection>();
     let sender = connection.and_then(|connection| connection.address);
@@ -177,7 +178,7 @@ mod tests {
     const NEW: &str = "a-new-secret-of-the-cluster";
 
     #[test]
-    fn first_secret_is_sent_and_all_are_accepted() {
+    fn member_sends_its_first_secret_but_accepts_any_of_its_secrets() {
         let both = PeerSecret::parse(format!("{NEW}\n{OLD}\n").as_bytes()).unwrap();
         let old = PeerSecret::parse(OLD.as_bytes()).unwrap();
         let sent_by = |secret: &PeerSecret| {
@@ -192,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_reach_each_other_whichever_passwords_they_have_seen() {
+    fn pods_accept_each_other_during_a_password_rotation() {
         let pod = |text: &str| {
             let secret = PeerSecret::parse(text.as_bytes()).unwrap();
             secret.follow(&secret.clone());

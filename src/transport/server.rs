@@ -89,8 +89,8 @@ impl<I: Inbox, S> Service<I, S> {
         Ok(Caller { peer, decoder, check, reveals_directory })
     }
 
-    /// Like [`Self::identify`], but refuses an inbound-only peer. Use it for calls that bypass the
-    /// core's own check of the sender.
+    /// Like [`Self::identify`], but refuses a caller that is not in the member list. Use it for
+    /// calls that do not pass through the Raft core, which would check the sender itself.
     pub(super) fn proven_member(
         &self,
         connection: &PeerConnection,
@@ -290,7 +290,8 @@ impl<I: Inbox, S: Snapshots> Service<I, S> {
 /// Reads the first frame of a stream, which names the peer.
 pub(super) async fn first<F>(inbound: &mut Streaming<F>) -> Result<F, Status> {
     match tokio::time::timeout(HELLO_TIMEOUT, inbound.message()).await {
-        Ok(frame) => frame?.ok_or_else(|| Status::invalid_argument("stream without a first frame")),
+        Ok(frame) => frame?
+            .ok_or_else(|| Status::invalid_argument("the stream ended before its first frame")),
         Err(_) => Err(Status::deadline_exceeded("timed out waiting for the first frame")),
     }
 }
@@ -336,9 +337,9 @@ impl<I: Inbox> Reader<I> {
                 return Err(refused(&self.peers, self.sender, gone));
             }
             if let Some(number) = frame.ping() {
-                // Mark the connection as in use only once a ping arrives, so that an earlier break
-                // does not count as a lost peer. Until then, the peer may abandon this stream
-                // because its other stream was refused.
+                // Mark the connection as in use only once a ping arrives. Before its first ping,
+                // the peer may drop this stream because its second stream was refused. That must
+                // not be reported as the loss of the peer.
                 self.peer.set_in_use();
                 self.peer.contact.ping_came(self.peers.now_us());
                 let pong = encode::pong(number);

@@ -71,8 +71,8 @@ pub async fn lane<I: Inbox, S: Snapshots>(
                 }
             }
         }
-        // A request that arrived during the transfer shares its outcome. Only a request from a
-        // later term starts another transfer.
+        // If another snapshot was requested during this transfer, send it only if the request has a
+        // later term. Otherwise this transfer's result answers that request too.
         next = requests.try_recv().ok().filter(|later| *later > term);
         inbox.deliver(Delivery::SnapshotSent { to, upto, ok: sent.is_ok() }).await;
     }
@@ -173,7 +173,7 @@ impl Feed<'_> {
         match timeout(WINDOW_TIMEOUT, self.frames.send(frame)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err("the stream closed".to_owned()),
-            Err(_) => Err("timed out sending a piece".to_owned()),
+            Err(_) => Err("timed out sending a snapshot chunk".to_owned()),
         }
     }
 }
@@ -234,7 +234,7 @@ impl Incoming<'_> {
         loop {
             let frame = timeout(stall_max * STEP_STALLS, inbound.message())
                 .await
-                .map_err(|_| Status::deadline_exceeded("timed out waiting for a piece"))??
+                .map_err(|_| Status::deadline_exceeded("timed out waiting for a snapshot chunk"))??
                 .ok_or_else(|| Status::data_loss("the snapshot is truncated"))?;
             self.decoder.admit(frame.route.as_ref()).map_err(|error| self.refuse(error))?;
             match frame.body.ok_or_else(|| self.refuse(Error::Missing("body")))? {
@@ -245,7 +245,9 @@ impl Incoming<'_> {
                         return Err(self.refuse(Error::Disorder { what: "piece", before, found }));
                     }
                     if crc32fast::hash(&chunk.data) != chunk.crc {
-                        return Err(Status::data_loss(format!("piece at {stored} is damaged")));
+                        return Err(Status::data_loss(format!(
+                            "the snapshot chunk at offset {stored} is damaged"
+                        )));
                     }
                     stored += chunk.data.len() as u64;
                     stored_within(stall_max, sink.write(chunk.data)).await?;
@@ -253,7 +255,7 @@ impl Incoming<'_> {
                 }
                 Body::End(end) if end.bytes == stored => return Ok(stored),
                 Body::End(end) => {
-                    let text = format!("received {stored} of {} bytes", end.bytes);
+                    let text = format!("received {stored} of {} bytes of the snapshot", end.bytes);
                     return Err(Status::data_loss(text));
                 }
                 Body::Header(_) => return Err(self.refuse(Error::Missing("piece after header"))),

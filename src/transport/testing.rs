@@ -48,7 +48,8 @@ pub fn carry_to(
     .map_err(refused)
 }
 
-/// Opens a stream for entries, and then sends a second hello on it that names the control lane.
+/// Simulates a peer that opens a stream for log entries, and then tries to turn it into a control
+/// stream with a second opening frame. Returns the decoder's result.
 pub fn change_lane(decoder: &Decoder) -> Result<(), String> {
     let refused = |error: decode::Error| error.to_string();
     let hello = |lane| {

@@ -28,8 +28,8 @@ use super::{Inbox, dial, metadata};
 
 /// How often a tunnel checks that a control connection with its peer is still open.
 const CONTACT_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the peer may be silent before the tunnel ends. It exceeds the control lane's default
-/// timeout, because a tunnel's data can starve that lane.
+/// How long the peer may be silent before the tunnel is closed. This exceeds the control
+/// connection's default timeout, because heavy tunnel traffic can delay that connection's frames.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// Drains this member's clients before its removal.
@@ -65,7 +65,9 @@ impl<I: Inbox> tunnel_server::Tunnel for TunnelService<I> {
         let route = Some(self.peers.route(peer.id));
         let (writer, outbound) = tunnel::outbound();
         let end = tunnel::end(inbound(&self.peers, peer, frames), writer);
-        self.accepted.try_send(end).or(Err(Status::unavailable("no tunnel is accepted now")))?;
+        self.accepted.try_send(end).or(Err(Status::unavailable(
+            "this member cannot accept a tunnel to its client port now",
+        )))?;
         let member_stream = connection.member_streams.begin();
         Ok(Response::new(Box::pin(outbound.map(move |data| {
             let _protects_from_eviction = &member_stream;
@@ -74,8 +76,8 @@ impl<I: Inbox> tunnel_server::Tunnel for TunnelService<I> {
     }
 }
 
-/// Opens a tunnel to `member`. The control lane must be connected, because that lane has checked
-/// the data directory of the host at the member's address.
+/// Opens a tunnel to the client port of `member`. Fails unless the control connection to `member`
+/// is open, because only that connection verifies the member's data directory id.
 pub(super) async fn open(peers: &Peers, member: NodeId) -> io::Result<Tunnel> {
     let config = &peers.config;
     let peer = peers.peer(member).filter(|peer| peer.is_connected());
@@ -93,9 +95,9 @@ pub(super) async fn open(peers: &Peers, member: NodeId) -> io::Result<Tunnel> {
     Ok(tunnel::end(inbound(peers, peer, frames), writer))
 }
 
-/// Converts the `frames` from `peer` to a byte stream, which ends when the control lanes lose the
-/// peer. A ping on the tunnel's own connection would not work, because it would queue behind the
-/// data.
+/// Converts the `frames` from `peer` to a byte stream. The stream ends when the control connections
+/// to the peer close or fall silent. Pings on the tunnel's own connection could not detect a dead
+/// peer, because they would queue behind the data.
 fn inbound(
     peers: &Peers,
     peer: Arc<Peer>,

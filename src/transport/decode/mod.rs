@@ -42,12 +42,13 @@ pub enum Error {
     },
     /// The sender uses the id of a cluster that started without data, but this cluster started with
     /// data.
-    #[error("the cluster of node {me} has data, and therefore another cluster id")]
+    #[error("the cluster of node {me} started with existing data, so it has another cluster id")]
     ClusterHasData {
         /// This member.
         me: NodeId,
     },
-    /// The sender is a member of a cluster that this member has left with its data.
+    /// The sender belongs to this member's former cluster. This member has kept its data, and
+    /// continues as a new cluster.
     #[error("node {me} has left cluster {left:016x} and continues as a new cluster")]
     ClusterLeft {
         /// The frame's cluster.
@@ -62,7 +63,7 @@ pub enum Error {
         from: NodeId,
     },
     /// The sender's data directory differs from the one that is recorded for its id.
-    #[error("node {from} has lost the data directory by which node {me} knows it")]
+    #[error("node {from} has lost the data directory that node {me} has recorded for it")]
     OtherDirectory {
         /// The id of the sender.
         from: NodeId,
@@ -71,9 +72,9 @@ pub enum Error {
     },
     /// The sender calls for the first time, and has not proven its identity yet.
     #[error(
-        "node {me} has not reached node {from} at its address yet, and cannot tell whether this is \
-         it: if this lasts, check RAFT_PEER_ADVERTISE of node {from}, and whether node {me} can \
-         dial it"
+        "node {me} has not reached node {from} at its address yet, and cannot verify the caller's \
+         identity: if this lasts, check RAFT_PEER_ADVERTISE of node {from}, and whether node {me} \
+         can dial it"
     )]
     NotMet {
         /// The id of the sender.
@@ -110,7 +111,7 @@ pub enum Error {
         me: NodeId,
     },
     /// The frame's sender is not the node that opened the stream.
-    #[error("frame is from node {from} on a stream of node {opener}")]
+    #[error("frame is from node {from}, but node {opener} opened the stream")]
     Impostor {
         /// The frame's sender.
         from: u64,
@@ -129,7 +130,7 @@ pub enum Error {
         value: u64,
     },
     /// There are more items than a frame may have.
-    #[error("{count} {what}, at most {max} fit a frame")]
+    #[error("the frame has {count} {what}, but at most {max} are allowed")]
     TooMany {
         /// The name of the items.
         what: &'static str,
@@ -168,7 +169,7 @@ impl From<Error> for Status {
         let text = match error {
             // Unknown hosts must not learn the id of this cluster.
             Error::OtherCluster { theirs, .. } => {
-                format!("this member is not of cluster {theirs:016x}")
+                format!("this member does not belong to cluster {theirs:016x}")
             }
             ref other => other.to_string(),
         };
@@ -272,7 +273,7 @@ pub struct Decoder {
     pub cluster: u64,
     /// The id of this member.
     pub me: NodeId,
-    /// The peer. No other sender is valid.
+    /// The id of the peer. Frames from any other sender are refused.
     pub peer: NodeId,
 }
 

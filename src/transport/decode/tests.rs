@@ -192,9 +192,9 @@ proptest! {
         }
     }
 
-    /// A damaged frame that the decoder accepts is a valid message: it round-trips.
+    /// If the decoder accepts a damaged frame, the resulting message must be valid and round-trip.
     #[test]
-    fn damaged_frames_are_refused_or_valid(
+    fn damaged_frame_never_decodes_to_an_invalid_message(
         message in messages(),
         damage in vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
         cut in any::<prop::sample::Index>(),
@@ -271,7 +271,7 @@ fn foreign_and_misaddressed_frames_are_refused() {
 }
 
 #[test]
-fn only_the_origin_may_forward_a_request() {
+fn forwarded_proposal_is_refused_unless_it_originated_at_the_sender() {
     let read = |ids: &[(u64, u64)]| {
         let proposals = ids.iter().map(|&(origin, sequence)| wire::Proposal {
             id: Some(wire::RequestId { origin, sequence }),
@@ -293,7 +293,7 @@ fn only_the_origin_may_forward_a_request() {
 }
 
 #[test]
-fn configurations_without_voters_or_with_double_roles_are_refused() {
+fn configuration_with_an_invalid_voter_list_is_refused() {
     let read = |voters: &[u64], learners: &[u64]| {
         let header = wire::SnapshotHeader {
             term: 5,

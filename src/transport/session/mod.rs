@@ -157,8 +157,8 @@ impl<I: Inbox> Outbound<I> {
                 };
                 self.peer.contact.set_stopped(why == Disconnect::Closed);
                 self.peer.set_connected(false);
-                // Report a silent peer as lost now. The connection that the peer dialled takes
-                // longer to time out.
+                // If the peer has gone silent, report it as lost now. Do not wait for its incoming
+                // connection to close, because that connection has a longer timeout.
                 let age = self.peer.contact.age(self.peers.now_us());
                 if age.is_some_and(|age| age >= self.peers.config.keepalive_timeout) {
                     self.peer.report_loss();
@@ -248,13 +248,14 @@ impl<I: Inbox> Outbound<I> {
     ) -> Result<(), String> {
         self.peer.learn_token(metadata);
         let (from, me) = (self.peer.id, self.peers.config.me);
-        // Accept a response without a directory id only if the call sent no expected id. A peer
-        // that still has the expected directory repeats its id (see `metadata`).
+        // The response may omit the peer's directory id only if this member knows none for the
+        // peer. Otherwise the call carried that id, and the peer echoes it unless it has lost its
+        // data directory (see `metadata`).
         let directory = metadata::directory_id(metadata);
         if directory.is_none() && known.is_none() {
             return Ok(());
         }
-        // The claim counts as proven, because the response comes from the member's address.
+        // The peer's identity counts as proven, because this member dialled the peer's address.
         let claim = Claim { id: from, directory, is_member: true, is_proven: true };
         let check = self.inbox.verify_claim(&claim);
         Error::of_check(check, from, me).map_err(|error| {
@@ -424,7 +425,8 @@ fn root_cause(status: &Status) -> String {
     cause.split(": https://docs.rs/").next().unwrap_or_default().to_owned()
 }
 
-/// Keeps only the latest call for the next connection. Older calls belong to earlier elections.
+/// While the peer is not connected, keeps only the latest vote request or `TimeoutNow` in
+/// `waiting`. Older ones are dropped, because they belong to earlier elections.
 async fn keep_latest(calls: &mut mpsc::Receiver<Call>, waiting: &mut Waiting) -> Infallible {
     loop {
         match calls.recv().await {

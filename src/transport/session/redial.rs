@@ -1,4 +1,4 @@
-//! Waits between the sessions of a lane, and logs why the peer cannot be reached.
+//! Backs off between attempts to connect to a peer, and logs why the peer cannot be reached.
 
 use std::time::Duration;
 
@@ -14,11 +14,11 @@ use crate::transport::peers::Peers;
 
 /// A connection that lasted this long resets the backoff.
 const STABLE_CONNECTION: Duration = Duration::from_secs(1);
-/// The grace period before warning of a peer that has not reached this member yet.
+/// How long a peer may fail to dial this member back, on first contact, before a warning is logged.
 const FIRST_CONTACT: Duration = Duration::from_secs(5);
-/// The grace period before reporting failed dials, after the start and after a broken connection.
+/// How long failed dials are not logged after this member starts or a connection breaks.
 const BRIEF_ABSENCE: Duration = Duration::from_secs(3);
-/// The grace period before warning of an unreachable peer that stopped gracefully.
+/// How long a peer that stopped gracefully may stay unreachable before a warning is logged.
 const PLANNED_ABSENCE: Duration = Duration::from_mins(1);
 
 /// Why an established session ended.
@@ -54,7 +54,7 @@ impl From<ConnectionFailure> for End {
     }
 }
 
-/// The backoff between the sessions of one lane, and its logging.
+/// Waits with backoff between attempts to connect to a peer, and logs the failures.
 pub(super) struct Redial<'a> {
     peers: &'a Peers,
     peer: &'a Peer,
@@ -62,7 +62,8 @@ pub(super) struct Redial<'a> {
     backoff: Backoff,
     /// When the last session began.
     dialled: Instant,
-    /// Since when the peer has been refusing sessions with [`End::NotMet`].
+    /// Since when the peer has been refusing connections because it has not verified this member's
+    /// address yet ([`End::NotMet`]).
     unmet_since: Option<Instant>,
     /// The reason and the hint of the last logged dial failure. An identical failure is not logged
     /// again.

@@ -97,7 +97,7 @@ fn frames_of_other_clusters_and_of_removed_members_are_refused() {
 }
 
 #[test]
-fn loss_of_only_the_entries_connection_is_reported() {
+fn peer_is_reported_lost_when_the_stream_for_log_entries_breaks() {
     let (mut node1, node2) = pair([Store::default(), Store::default()]);
     // Open a second bulk stream as node 1, which replaces node 1's real bulk stream.
     let handle = node2.runtime.handle().clone();

@@ -69,7 +69,7 @@ fn impostor_is_refused_and_does_not_lock_out_the_real_member() {
 }
 
 #[test]
-fn an_inbound_only_peer_learns_no_directory_id() {
+fn directory_id_is_not_revealed_to_an_unknown_caller() {
     let ([node1, _], peers) = two_listeners();
     let node1 = Member::start(1, node1, &peers, Store::default());
     Runtime::new().unwrap().block_on(async {
@@ -79,10 +79,10 @@ fn an_inbound_only_peer_learns_no_directory_id() {
     });
 }
 
-/// A leader that joined while a member was down is an inbound-only peer of that member, until the
-/// member's log lists it.
+/// Models a leader (member 1) that joined while member 2 was down. Member 2 replies to the leader,
+/// but does not dial it until member 2 learns the new membership.
 #[test]
-fn an_inbound_only_peer_gets_replies_and_keeps_its_streams_when_it_becomes_a_member() {
+fn authenticated_caller_keeps_its_streams_when_it_becomes_a_member() {
     let ([node1, node2], peers) = two_listeners();
     let mut node1 = Member::start_with(trusting(1), node1, &peers, Store::default());
     let mut node2 = Member::start_with(trusting(2), node2, &[], Store::default());
@@ -99,7 +99,7 @@ fn an_inbound_only_peer_gets_replies_and_keeps_its_streams_when_it_becomes_a_mem
 /// Streams without proof of identity must end, because any host could have opened them in advance
 /// with the id of a future member.
 #[test]
-fn unproven_streams_end_when_their_peer_becomes_a_member() {
+fn unauthenticated_caller_loses_its_streams_when_it_becomes_a_member() {
     let ([node1, node2], peers) = two_listeners();
     let mut node1 = Member::start(1, node1, &peers, Store::default());
     let mut node2 = Member::start(2, node2, &[], Store::default());
@@ -111,13 +111,13 @@ fn unproven_streams_end_when_their_peer_becomes_a_member() {
     node2.transport.update_peers(peers);
     handle.block_on(waiting.end()).expect("the stream is closed");
     until("the member is connected", || node2.transport.connected(node(1)));
-    // Discard any reports to member 1 that its own streams have ended.
+    // Empty member 1's inbox, which may hold notifications about the closed streams.
     while node1.next_within(Duration::from_millis(100)).is_some() {}
     connect_lanes(&mut node1, &mut node2);
 }
 
 #[test]
-fn member_with_a_lost_directory_is_refused_by_peers_that_recorded_it() {
+fn peer_refuses_a_known_member_that_returns_with_a_new_data_directory() {
     let (mut node1, addr) = survivor();
     let peers = [(node(1), node1.addr.to_string()), (node(2), addr.to_string())];
     let emptied = Config { directory_id: 21, ..config(2) };
@@ -134,7 +134,7 @@ fn member_with_a_lost_directory_is_refused_by_peers_that_recorded_it() {
 /// A node that restarts without a log knows no peers, and so accepts every caller. If it was a
 /// member before, the calling leader must detect the lost directory itself.
 #[test]
-fn wiped_member_is_refused_even_if_it_knows_no_peers() {
+fn restarted_member_without_a_peer_list_is_refused_if_it_lost_its_data() {
     let (mut node1, addr) = survivor();
     let before = node1.transport.counters().refused;
     let emptied = Config { directory_id: 21, ..config(2) };
@@ -147,7 +147,7 @@ fn wiped_member_is_refused_even_if_it_knows_no_peers() {
 
 /// Member 2 knows no peers, as if it had been down while member 1 joined.
 #[test]
-fn member_with_its_directory_is_accepted_even_if_it_knows_no_peers() {
+fn restarted_member_without_a_peer_list_is_accepted_if_it_kept_its_data() {
     let (node1, addr) = survivor();
     let mut node2 = Member::start(2, listen_again(addr), &[], Store::default());
     until("member 2 is recognised", || node1.transport.connected(node(2)));
@@ -178,7 +178,7 @@ fn directory_id_is_checked_for_members_but_not_for_non_members() {
 }
 
 #[test]
-fn caller_from_a_former_cluster_is_rejected_with_cluster_left() {
+fn member_rejects_callers_from_a_cluster_that_it_has_left() {
     let ([node1, node2], peers) = two_listeners();
     let alone = Config { left_clusters: vec![3, CLUSTER], ..Config::new(7, node(1)) };
     let mut alone = Member::start_with(alone, node1, &[], Store::default());

@@ -110,7 +110,7 @@ fn undiallable_leader_still_serves_lease_requests() {
 }
 
 #[test]
-fn peer_is_lost_only_with_its_last_connection() {
+fn peer_is_reported_lost_only_when_its_last_connection_breaks() {
     let (node1, mut node2, relay) = relayed_pair();
     relay.cut();
     until("the breakage is noticed", || !node2.transport.connected(node(1)));

@@ -402,7 +402,7 @@ fn killed_peer_is_reported_once_and_reconnected() {
 }
 
 #[test]
-fn graceful_close_is_reported_and_drains_the_port() {
+fn closing_the_transport_notifies_peers_and_lets_the_port_shut_down() {
     let (mut node1, node2) = pair([Store::default(), Store::default()]);
     node2.transport.close();
     assert_eq!(node1.next(), Delivery::PeerLost(node(2)));
@@ -499,7 +499,7 @@ fn a_snapshot_that_cannot_be_sent_is_reported_and_not_installed() {
 }
 
 #[test]
-fn receiver_with_a_hung_disk_ends_the_transfer() {
+fn snapshot_transfer_fails_when_the_receiving_disk_hangs() {
     let store = Store { bytes: 1 << 20, hangs: true, ..Store::default() };
     let (mut node1, mut node2) = pair([store.clone(), store]);
     node1.send(2, beat(1));
@@ -517,9 +517,10 @@ fn sending_a_missing_snapshot_fails() {
     assert_eq!(node1.transport.counters().snapshots_failed, 1);
 }
 
-/// The metrics hold a `PeerCalls`, and may outlive the node.
+/// A `PeerCalls` handle must not keep the snapshot store alive, because the metrics hold such a
+/// handle and may outlive the node.
 #[test]
-fn peer_calls_do_not_keep_snapshots_alive() {
+fn stopped_member_frees_its_snapshot_store_while_a_call_handle_exists() {
     let [node1, node2] = <[_; 2]>::try_from(listeners(2)).unwrap();
     let peers = table(&[node1.try_clone().unwrap(), node2]);
     let store = Store::default();

@@ -14,7 +14,7 @@ fn vote_replies_reach_the_matching_calls() {
         ask(&node1, term, pre_vote);
         node2.next_message();
     }
-    // The vote of term 5 stays unanswered: it must not consume the reply for term 6.
+    // Leave the vote request of term 5 unanswered. It must not receive the reply for term 6.
     for (term, granted, pre_vote) in [(6, true, false), (8, false, true)] {
         let body = Body::Vote { granted, pre_vote };
         let vote = Message { from: node(2), to: node(1), term: Term(term), body };
@@ -48,7 +48,8 @@ fn proxied_vote_reply_matches_the_requested_term() {
             let body = Body::Vote { granted, pre_vote: false };
             Message { from: node(2), to: node(1), term: Term(term), body }
         };
-        // A vote for another term goes to member 1 itself, and does not answer the proxied request.
+        // A vote for term 5 must not answer the pending request for term 6. It is sent to member 1
+        // as an ordinary message.
         node2.transport.send(vote(5, true));
         assert_eq!(node1.next_message(), vote(5, true));
         node2.transport.send(vote(6, granted));
