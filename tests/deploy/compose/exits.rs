@@ -22,7 +22,7 @@ pub async fn docker_gives_up(containers: &mut Containers) {
         let log = docker(&["logs", &name(id)]).unwrap_or_else(|error| panic!("{error}"));
         assert!(log.contains(message), "{log}");
     }
-    // Correct the cause: recreate the containers with the compose file's default ids.
+    // Undo the wrong ids: recreate the containers with the compose file's default ids.
     compose(&["up", "-d", "--no-build"]).unwrap_or_else(|error| panic!("{error}"));
     containers.settled().await;
 }

@@ -82,8 +82,8 @@ async fn day(containers: &mut Containers) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether a step's result is acceptable. Two faults need root, so a step may be skipped, unless
-/// all tests are required.
+/// Whether the result of a game-day step is acceptable. Two of the steps need root, so `skipped` is
+/// acceptable too, unless this run requires all tests.
 fn is_acceptable(result: &str) -> bool {
     result == "passed" || (result == "skipped" && !all_are_required())
 }

@@ -24,7 +24,7 @@ const VOTERS: [(&str, &[u64]); 4] = [
 
 const ENDPOINTS: &str = "127.0.0.1:2379,127.0.0.1:32379,127.0.0.1:42379";
 
-/// The commands that the section gives.
+/// Returns the shell commands in the manual's section `SECTION`.
 fn commands() -> Vec<&'static str> {
     let section = MANUAL.split(SECTION).nth(1).expect("the section is there");
     let section = section.split("\n## ").next().expect("a part");

@@ -19,8 +19,9 @@ const REVISION_FIELD: &str = "\"Revision\" : ";
 /// A restore with the revision bump `auto` exceeds this revision at any time after April 2026.
 const BUMPED_REVISION_MIN: u64 = 1_000_000_000_000;
 
-/// Pairs of a text that identifies a block, and a text that the block must print. Exit codes are
-/// not enough, because a pipeline can succeed although its `grep` finds nothing.
+/// The expected output of the manual's command blocks, as pairs of (text in the commands, text in
+/// their output). Exit codes are not enough, because a pipeline can succeed although its `grep`
+/// finds nothing.
 const PRINTED: [(&str, &str); 8] = [
     ("grep -E 'leader", "node1 is the leader"),
     ("grep 'writes resumed'", "gap_ms="),
@@ -32,9 +33,10 @@ const PRINTED: [(&str, &str); 8] = [
     ("RAFT_FORCE_NEW_CLUSTER=true", "FORCE_NEW_CLUSTER=1@"),
 ];
 
-/// Shell code that runs before each block. It adds the folder of `ETCD` to `PATH` for `etcdutl`,
-/// defines `sudo` for root, who may lack it, and defines `healthy`, which replaces `--wait` for
-/// docker-compose 1.29.
+/// Shell code that runs before each command block of the manual. It:
+/// - adds the folder of `ETCD` to `PATH`, so that `etcdutl` is found;
+/// - defines `sudo` when running as root, because it may not be installed;
+/// - defines `healthy`, which replaces `--wait` for docker-compose 1.29.
 const PRELUDE: &str = r#"
 [[ -z $ETCD ]] || PATH=${ETCD%/*}:$PATH
 ((UID)) || sudo() { "$@"; }
@@ -48,8 +50,8 @@ healthy() {
 
 pub async fn as_written(containers: &mut Containers) {
     containers.clear().expect("the old containers are removed");
-    // The folder is not named after the project, so a command that derives a volume's name from the
-    // folder fails.
+    // Use a folder whose name differs from the compose project's. This exposes documented commands
+    // that wrongly derive a volume's name from the folder.
     let root = tempfile::tempdir().expect("a directory");
     let directory = root.path();
     write_compose_file(directory);

@@ -13,8 +13,8 @@ use crate::procedures::{BACKUP, RECOVERY, TUTORIAL, blocks, run, write_compose_f
 const MANUAL: &str = include_str!("../../../docs/security.md");
 const START_REPLICA: &str = "$ docker compose up --wait replica";
 
-/// A command that copies the scripts. A link would not do: they write certificates into their own
-/// folder.
+/// A shell command that copies the deployment scripts to the test's folder. They are not symlinked,
+/// because they write certificates next to themselves.
 const SCRIPTS: &str = concat!(
     "mkdir -p deploy/tls && from='",
     env!("CARGO_MANIFEST_DIR"),

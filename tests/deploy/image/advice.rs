@@ -45,7 +45,8 @@ pub async fn advised_commands_work(containers: &mut Containers) {
     }
 }
 
-/// Runs all advised commands, each after the prefix `place`, which selects where it runs.
+/// Runs every command that the web console suggests. `place` is a command prefix that selects where
+/// they run.
 async fn type_all(containers: &Containers, place: &str, tools: &Path) {
     // Check only the output, not the exit code: a command that contacts a stopped member may fail.
     let run = |command: &str| {

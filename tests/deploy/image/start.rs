@@ -93,7 +93,8 @@ pub async fn node_registration(containers: &Containers) {
     despite_stalls(async || check_responses(containers).await).await;
 }
 
-/// Returns an error if there was an election meanwhile, which none of these calls may cause.
+/// Checks each member's responses to the `NodeRegistration` calls. Returns an error if an election
+/// happened meanwhile, because these calls must not cause one.
 async fn check_responses(containers: &Containers) -> Result<(), String> {
     let lead = containers.settled().await;
     let members: Vec<NodeInfo> = containers

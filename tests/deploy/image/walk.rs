@@ -12,9 +12,9 @@ const IGNORE_FILE: &str = include_str!("../../../.dockerignore");
 
 const SHELL: [(&str, &str); 1] = [("COMPOSE_PROJECT_NAME", PROJECT)];
 
-/// Runs the quick start twice. The second run begins with node1 stopped, and with the data of the
-/// first. Then checks that the README's teardown removes the member ids and the compose override of
-/// an earlier cluster.
+/// Runs the README's quick start twice. The second run begins with node1 stopped, and with the
+/// first run's data. Then checks that the README's teardown removes leftover settings: the member
+/// ids in `.env`, and the compose override file.
 pub async fn twice(containers: &mut Containers) {
     containers.clear().expect("the old containers are removed");
     let root = tempfile::tempdir().expect("a directory");
