@@ -9,9 +9,9 @@ use serde_json::Value;
 pub struct Difference {
     /// The part that differs.
     pub what: &'static str,
-    /// That part in etcd's response.
+    /// The differing part of etcd's response.
     pub theirs: String,
-    /// That part in raft-node's response.
+    /// The differing part of raft-node's response.
     pub ours: String,
 }
 

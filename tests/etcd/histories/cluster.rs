@@ -1,4 +1,4 @@
-//! The hosts of one history, and the network between them.
+//! The cluster on which one test plan runs: its hosts, and the network between them.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -134,7 +134,8 @@ impl Cluster {
         self.hosts[at].start(command);
     }
 
-    /// Rolls a member back with `--revert` and the flags of `start_grown`. Returns the report.
+    /// Rolls the member `at` back to etcd with `--revert`, and returns the command's output. As in
+    /// `start_grown`, `--initial-cluster` lists only the members up to `at`.
     pub fn revert(&self, at: usize, backup: Option<&Path>) -> String {
         let mut command = self.command(at, true, at + 1);
         self.hosts[at].add_flags(&mut command);

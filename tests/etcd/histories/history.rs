@@ -230,7 +230,8 @@ impl History {
         )
     }
 
-    /// Ends the isolation of a member, which must have missed a write.
+    /// Checks that a new write does not reach the isolated member `at`, and then ends its
+    /// isolation.
     async fn heal(&self, at: usize) -> Fallible<()> {
         self.cluster.surely(plain_put("a/0", 100)).await?;
         let (hosts, leader) = (&self.cluster.hosts, self.cluster.leader().await?);
@@ -253,8 +254,8 @@ impl History {
 
     async fn snapshot(&mut self) -> Fallible<()> {
         self.cluster.grow().await?;
-        // Let the lowest id receive the snapshot: if the logs are equal, the import uses that
-        // member.
+        // Send the snapshot to the voter with the lowest id, because the import reads that member's
+        // data if all logs are equal.
         let lowest = self.cluster.voters().into_iter().min_by_key(|at| self.cluster.hosts[*at].id);
         let at = lowest.expect("there are three voters");
         let received =
@@ -267,8 +268,8 @@ impl History {
         for number in 0..6 {
             self.cluster.surely(plain_put("b/0", number)).await?;
         }
-        // Restart the others, so that they must send a snapshot. Until a restart, etcd 3.4 keeps
-        // the 5,000 entries before its snapshot.
+        // Restart the other members, so that the isolated member can catch up only by snapshot.
+        // Until it restarts, etcd 3.4 keeps 5,000 older entries, and would send those instead.
         self.cluster.settle().await?;
         self.cluster.restart(&others, &[]).await?;
         self.heal(at).await?;

@@ -32,11 +32,12 @@ use std::time::{Duration, Instant};
 use history::History;
 use plan::{Plan, STEPS};
 
-/// The number of attempts for one history. It is retried if etcd itself fails or times out, but
-/// never if the states differ.
+/// How often one test plan is attempted. It is retried if etcd itself fails or times out, but never
+/// if raft-node's state differs from etcd's.
 const ATTEMPTS: usize = 3;
 
-/// The events that must occur, in addition to every step, in a run that includes a complete plan.
+/// The kinds of requests and outcomes that a test run must cover. Checked only if one of the run's
+/// plans contains every step.
 const EVENTS: [&str; 8] =
     ["put", "delete", "txn", "compact", "lease", "auth", "rejected", "by a user"];
 

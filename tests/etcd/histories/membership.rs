@@ -45,7 +45,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The learner, which is added if there is none.
+    /// Returns the index of the learner's host. Adds a learner first if the cluster has none.
     pub async fn learner(&mut self) -> Fallible<usize> {
         match self.hosts.iter().position(|host| host.role == Role::Learner) {
             Some(at) => Ok(at),

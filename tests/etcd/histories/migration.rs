@@ -29,7 +29,7 @@ pub async fn compare(cluster: &mut Cluster, plan: &Plan, tally: &mut Tally) -> F
             check_refusal(cluster, at, plan);
             tally.add("refused at first", 1);
             is_replay_due = false;
-            // Do what the refusal advises: start etcd again, and stop it cleanly.
+            // Follow the advice in the import's error message: restart etcd, and stop it cleanly.
             cluster.restart(&cluster.with_data(), &[]).await?;
             cluster.stop_all().await?;
             let Verdict::ImportedBy(at) = migrate(cluster).await else { panic!("refused again") };
@@ -106,8 +106,8 @@ async fn migrate(cluster: &mut Cluster) -> Verdict {
     verdict.await.expect("the import reaches a verdict")
 }
 
-/// Asserts that the plan provoked the refusal, with a request on which etcd's members or releases
-/// differ, and that etcd's files are unchanged.
+/// Checks a refused import. The plan must justify the refusal: it must allow a request whose
+/// outcome differs between etcd's members or releases. Also, etcd's files must be unchanged.
 fn check_refusal(cluster: &mut Cluster, at: usize, plan: &Plan) {
     let host = &mut cluster.hosts[at];
     assert_eq!(host.exit_status().and_then(|status| status.code()), Some(EXIT_REFUSED));
@@ -131,7 +131,8 @@ fn replayed_entries(log: &str) -> usize {
     numbers.find_map(|number| number.parse().ok()).expect("a number follows")
 }
 
-/// The state at `importer`, once all other members have the same keys.
+/// Returns the state of `importer`, the member that imported etcd's data. Waits until all other
+/// members have the same keys.
 async fn imported_state(cluster: &Cluster, importer: usize) -> Fallible<Vec<String>> {
     let mut lines = state::read(&cluster.hosts[importer]).await?;
     let members = until("all members to have the data and their names", async || {
@@ -147,15 +148,16 @@ async fn imported_state(cluster: &Cluster, importer: usize) -> Fallible<Vec<Stri
     Ok(lines)
 }
 
-/// Starts etcd on the copies, and reads its state. It reads at `importer`, because etcd's members
-/// can differ from each other.
+/// Starts etcd on the copied data directories, and reads its state. etcd's members can differ, so
+/// the state is read from `importer`, the member whose data was imported.
 async fn etcds_state(cluster: &mut Cluster, importer: usize, plan: &Plan) -> Fallible<Vec<String>> {
     let members = cluster.with_data();
     for at in members {
         cluster.hosts[at].data_dir = copy_of(&cluster.hosts[at]);
-        // Give the other members a long election timeout, so that the importer campaigns first: the
-        // next leader's log decides which unacknowledged writes survive. If the importer lacks a
-        // committed entry, it still loses the election, and the comparison fails.
+        // Make the member whose data was imported campaign first, by giving the others a long
+        // election timeout. This matters because the next leader's log decides which unacknowledged
+        // writes survive. If that member lacks a committed entry, it still loses the election, and
+        // the comparison fails.
         let long_timeout = ["--election-timeout=12000", "--initial-election-tick-advance=false"];
         let timing = if plan.ending.is_open() && at != importer { &long_timeout[..] } else { &[] };
         cluster.start_member(at, &[&["--pre-vote"][..], timing].concat());

@@ -4,7 +4,8 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
-/// An event in the life of a cluster. Random requests follow each.
+/// One step of a test plan, such as a fault or a membership change. Random requests are sent after
+/// each step.
 #[derive(Clone, Copy, Debug)]
 pub enum Step {
     /// Adds a learner, which may never start, and tries to add a second one.
@@ -116,7 +117,7 @@ pub struct Plan {
     /// Whether the history has doubtful requests: requests whose outcome differs between etcd's
     /// members or releases.
     pub has_doubts: bool,
-    /// Whether the last request before the ending has different outcomes at etcd's members.
+    /// Whether the last request before etcd is stopped has different outcomes on different members.
     pub ends_in_doubt: bool,
     pub snapshot_count: u64,
     /// How long etcd's database may stay behind its log.
@@ -131,8 +132,9 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// The plan for `seed`. Every fifth seed has all steps, every fourth sets `has_doubts`, and
-    /// consecutive seeds cycle through the endings.
+    /// Builds the plan for `seed`. Every fifth seed has all steps, and every fourth allows requests
+    /// with an uncertain outcome (`has_doubts`). Consecutive seeds cycle through the ways of
+    /// stopping etcd.
     pub fn of(seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let is_complete = seed.is_multiple_of(5);
@@ -168,7 +170,8 @@ impl Plan {
         matches!(self.ending, Ending::UnderLoad) && self.snapshot_count == NO_SNAPSHOTS
     }
 
-    /// Whether the log may have a change of members on which etcd's releases differ.
+    /// Whether the plan may run `member update` on a learner. etcd's releases apply that change
+    /// differently.
     pub fn may_update_a_learner(&self) -> bool {
         let updates = self.steps.iter().any(|step| matches!(step, Step::Update));
         updates || matches!(self.ending, Ending::Lagging)

@@ -17,8 +17,8 @@ const ROLES: [&str; 2] = ["left", "right"];
 
 const KEYS: [&str; 8] = ["a/0", "a/1", "a/2", "a/3", "b/0", "b/1", "b/2", "b/3"];
 const RANGES: [(&str, &str); 4] = [("a/", "a0"), ("b/", "b0"), ("b/1", ""), ("a/2", "b/2")];
-/// Permission ranges that only plans with `has_doubts` use. The first has the same start key as a
-/// range in `RANGES`, and the second is empty.
+/// Permission ranges for plans that allow requests with an uncertain outcome (`has_doubts`). The
+/// first has the same start key as a range in `RANGES`, and the second is empty.
 const DOUBTFUL_RANGES: [(&str, &str); 2] = [("a/", "a/2"), ("b/", "a/")];
 const LEASES: i64 = 3;
 
@@ -106,7 +106,7 @@ pub struct Generator<'a> {
     /// A recent revision of the store.
     pub revision: i64,
     pub is_root: bool,
-    /// Whether to include requests on whose outcome etcd's members or releases differ.
+    /// Whether to generate requests whose outcome can differ between etcd's members or releases.
     pub has_doubts: bool,
 }
 
@@ -193,14 +193,16 @@ impl Generator<'_> {
     }
 
     fn op(&mut self, depth: usize) -> pb::RequestOp {
-        // Generate reads, nested transactions, leases and `prev_kv` only for root or with
-        // `has_doubts`, because etcd does not always check the permissions for them.
+        // etcd does not always check permissions for reads, nested transactions, leases and
+        // `prev_kv`. So generate these only for root, or if requests with an uncertain outcome are
+        // wanted (`has_doubts`).
         let is_unrestricted = self.is_root || self.has_doubts;
         let op = match self.rng.random_range(0..8) {
             0 if is_unrestricted && depth > 1 => Op::RequestTxn(self.txn(depth - 1)),
             1 if is_unrestricted => {
                 let (key, range_end) = self.key_or_range();
-                // Generate failing reads only with `has_doubts`: etcd does not always detect them.
+                // etcd does not always detect a failing read. So generate such reads only if
+                // requests with an uncertain outcome are wanted (`has_doubts`).
                 let revision = if self.has_doubts { self.pick(&[0, 1, 1 << 20]) } else { 0 };
                 Op::RequestRange(pb::RangeRequest { key, range_end, revision, ..<_>::default() })
             }

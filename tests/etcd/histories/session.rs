@@ -67,7 +67,7 @@ impl Session {
         Ok(Self { token: Token(token), ..anonymous })
     }
 
-    /// The same token at another member.
+    /// Creates a session at `host` that reuses this session's auth token.
     pub fn at(&self, host: &Host) -> Self {
         Self { client: client(host), token: self.token.clone() }
     }

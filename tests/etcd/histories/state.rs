@@ -22,7 +22,7 @@ pub async fn read(host: &Host) -> Fallible<Vec<String>> {
     read_with(host, true).await
 }
 
-/// Like `read`, without the history.
+/// Reads a member's current state, like `read`, but omits past revisions.
 pub async fn read_present(host: &Host) -> Fallible<Vec<String>> {
     read_with(host, false).await
 }
