@@ -54,7 +54,8 @@ const CASES: [Case; 8] = [
 /// The leader's CPU time for a put, and the writers' p99, in microseconds.
 type Figures = [f64; 2];
 
-/// Measures the first case and the `named` ones; all of them, if none is named.
+/// Measures the baseline (the first case) and the cases in `named`. Measures all cases if `named`
+/// is empty.
 pub async fn run(rounds: usize, named: &[String]) {
     let is_wanted =
         |case: &Case| named.is_empty() || *case == CASES[0] || named.contains(&format!("{case:?}"));

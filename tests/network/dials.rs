@@ -48,7 +48,8 @@ async fn followers_serve(name: &str, cut: Cut) -> Result<(), String> {
     let clients = LatencyProbe::start_all(&followers).await;
     namespaces.wire.change_to(lead.id, |way| way.cut = cut);
     tokio::time::sleep(FAULT_DURATION).await;
-    // Stop the probes before the network heals, so that a request that the fault blocks fails.
+    // Stop the probing clients before the network heals. Otherwise a blocked request could still
+    // succeed, and hide the outage.
     let mut wrong = Vec::from_iter(latency::all_served(clients, name).await.err());
     namespaces.wire.heal();
     for (client, lease) in leases {

@@ -14,7 +14,8 @@ use harness::{Cluster, Options};
 
 use crate::wire::{Port, Wire};
 
-/// The peer port: packets to it belong to connections that their sender dialled.
+/// The members' peer port. A packet with this destination port comes from the member that dialled
+/// the connection.
 pub const PEER_PORT: u16 = 2380;
 const CLIENT_PORT: u16 = 2379;
 
@@ -62,7 +63,7 @@ impl Namespaces {
         ip(site.namespace.as_ref(), &["link", "set", "dev", "peers0", "mtu", "1500"]);
     }
 
-    /// `options` for a cluster in these namespaces.
+    /// Extends `options` so that the cluster's members run in these namespaces.
     pub fn options(&self, options: Options) -> Options {
         Options { sites: self.sites.clone(), ..options }
     }
@@ -129,7 +130,8 @@ fn mac(id: u8) -> String {
     format!("02:00:00:00:00:{id:02x}")
 }
 
-/// Starts a process in a namespace of its own, and waits until it is there.
+/// Starts a sleeping process that keeps a new network namespace alive. Waits until the namespace
+/// exists.
 fn hold() -> Process {
     let mut command = Command::new("unshare");
     command.args(["--net", "sleep", "infinity"]);

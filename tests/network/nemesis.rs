@@ -203,7 +203,8 @@ impl Nemesis {
         }
     }
 
-    /// One machine at a time joins, becomes a voter, and is removed.
+    /// Advances the extra member by one stage: it joins, becomes a voter, and is removed. Then the
+    /// next one joins.
     async fn move_joiner(&mut self) {
         let by = self.cluster.client(Self::any()).clone();
         let nobody = Joiner::Nobody { last: 0 };

@@ -17,7 +17,7 @@ const REPLICAS: [u64; 2] = [4, 5];
 /// The one-way delay between the sites.
 const DISTANCE: Duration = Duration::from_millis(100);
 
-/// The key whose event ends a watcher.
+/// The end marker: the test's watchers stop when they receive an event for this key.
 const LAST_KEY: &str = "last";
 
 fn link_sites(namespaces: &Namespaces, cut: Cut) {

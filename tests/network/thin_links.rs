@@ -35,7 +35,7 @@ async fn busy_cluster(namespaces: &Namespaces, values: usize) -> (Cluster, JoinH
     (cluster, writer)
 }
 
-/// Waits until the new member is ready. Returns how many snapshots were begun.
+/// Waits until the new member is ready. Returns how many snapshot transfers were started.
 async fn arrives(cluster: &mut Cluster) -> usize {
     within(TRANSFER_MAX, "the new member to be ready", async || {
         cluster.member(NEW).assert_runs();

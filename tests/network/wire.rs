@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use crate::namespaces::PEER_PORT;
 use crate::packet::Packet;
 
-/// The faults of one direction between two members.
+/// The conditions of the one-way link from one member to another: delay, loss and bandwidth.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Way {
     /// The delay of each packet.
@@ -40,11 +40,11 @@ pub enum Cut {
     /// Packets to the receiver's peer port are silently dropped. This blocks only the connections
     /// that the sender dialled.
     Dialled,
-    /// Like `Dialled`, but the sender gets a reset.
+    /// Packets to the receiver's peer port are answered with a TCP reset.
     Rejected,
 }
 
-/// Where a member's packets come from and go to.
+/// A member's attachment point to the simulated network.
 #[derive(Clone, Debug)]
 pub struct Port {
     /// The member's id.
@@ -131,20 +131,21 @@ impl Wire {
         Self { shared, members: members.iter().map(|member| member.id).collect(), threads }
     }
 
-    /// Applies `way` to packets from `from` to `to`.
+    /// Sets the link conditions (`way`), such as delay and loss, for packets that member `from`
+    /// sends to member `to`.
     pub fn set(&self, from: u64, to: u64, way: Way) {
         let key = (from as u8, to as u8);
         self.shared.state.lock().expect("no thread panics").ways.insert(key, way);
     }
 
-    /// Applies `way` to all packets.
+    /// Sets the link conditions (`way`), such as delay and loss, between all members.
     pub fn set_all(&self, way: Way) {
         for (from, to) in self.pairs() {
             self.set(from, to, way);
         }
     }
 
-    /// Changes the directions from all other members to `to`.
+    /// Applies `change` to the conditions of every link that leads to member `to`.
     pub fn change_to(&self, to: u64, change: impl Fn(&mut Way)) {
         for (from, _) in self.pairs().filter(|(_, other)| *other == to) {
             let mut state = self.shared.state.lock().expect("no thread panics");
@@ -152,7 +153,7 @@ impl Wire {
         }
     }
 
-    /// Changes the directions from `from` to all other members.
+    /// Applies `change` to the conditions of every link that starts at member `from`.
     pub fn change_from(&self, from: u64, change: impl Fn(&mut Way)) {
         for (_, to) in self.pairs().filter(|(other, _)| *other == from) {
             let mut state = self.shared.state.lock().expect("no thread panics");
