@@ -22,7 +22,7 @@ use raft_node::proto::raft as wire;
 use raft_node::raft::types::Entry;
 use rustix::process::{Resource, Rlimit, setrlimit};
 
-/// The number of inputs for each parser in a whole sweep.
+/// The number of inputs for each parser when the suite runs in full, rather than as a sample.
 const CASES: u64 = 6000;
 const ADDRESSES_BYTES_MAX: u64 = 1 << 30;
 
@@ -134,7 +134,7 @@ fn content_of(name: &str) -> Vec<u8> {
 }
 
 #[test]
-fn damaged_segment_is_refused_or_yields_a_prefix() {
+fn damaged_wal_segment_never_yields_altered_entries() {
     let name = targets::last_segment();
     fuzz(&[content_of(&name)], |bytes| assert_prefix(targets::replayed(&name, bytes)));
 }
@@ -295,7 +295,7 @@ fn arbitrary_etcd_log_is_refused_or_replayed_in_order() {
 }
 
 #[test]
-fn no_changed_certificate_is_accepted() {
+fn tampered_certificate_is_refused() {
     let elaborate = include_bytes!("../fixtures/pki/files/elaborate.der").to_vec();
     let as_intermediate = [&targets::CHAINS[0][..], &elaborate].concat();
     let others = [elaborate, as_intermediate];

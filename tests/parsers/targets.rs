@@ -128,7 +128,8 @@ pub fn replayed(name: &str, content: &[u8]) -> Option<Vec<Entry>> {
     let hard_state = dir.wal.hard_state();
     let index = dir.wal.last().index.next();
     let term = hard_state.term.max(dir.wal.last().term);
-    // Skip this check for huge indices. The storage trusts its log, so it accepts them.
+    // Skip the append if the index is huge. The storage does not bound the indexes in its log, so
+    // arbitrary input can produce such an index.
     if index.0 < u64::MAX / 2 {
         let entry = Entry { id: EntryId { index, term }, payload: Payload::Noop };
         let same_term = term == hard_state.term;
@@ -335,7 +336,8 @@ pub fn frame(bytes: &[u8]) {
             );
             None
         }),
-        // Keep the frame's own route, so that the route check is tested too.
+        // Leave the frame's cluster, sender and receiver ids as they are, so that their validation
+        // is tested too.
         _ => wire::AppendRequest::decode(bytes)
             .ok()
             .and_then(|frame| decoder.append_request(frame).ok()),
@@ -450,8 +452,8 @@ pub static CHAINS: LazyLock<[Vec<u8>; 4]> = LazyLock::new(|| {
     })
 });
 
-/// Uses arbitrary bytes as a client's certificate chain. It may be accepted only if it has the
-/// whole CA-signed part of a known certificate.
+/// Uses arbitrary bytes as a client's certificate chain. Asserts that they are refused unless they
+/// contain the unmodified signed part of a certificate in [`CHAINS`].
 pub fn certificate(bytes: &[u8]) {
     let is_accepted = tls::accepts(CA, None, bytes, PKI_NOW_S).is_ok();
     assert!(is_accepted || !CHAINS.iter().any(|chain| chain == bytes), "a valid chain is refused");
