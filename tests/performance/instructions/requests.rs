@@ -1,5 +1,5 @@
-//! Whole requests in one thread: from the frames of HTTP/2 at the client port, through service and
-//! handle, to the response. The member has no log and no peers; a proposal is applied at once.
+//! Workloads that run whole client requests in one thread, from the incoming HTTP/2 frames to the
+//! response. The member has no log and no peers, so a proposal is applied at once.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -49,7 +49,8 @@ pub fn txn(operations: u64) {
         let key = Bytes::from(format!("key-{:08}", number % 1000));
         let op = |request| vec![pb::RequestOp { request: Some(request) }];
         let value = vec![7; 500].into();
-        // The keys were put in order from revision 2 on, and are updated in the same order.
+        // The key's mod revision is `number + 2`, because the keys were put in order from revision
+        // 2 on, and are updated in the same order.
         let unchanged = pb::Compare {
             key: key.clone(),
             target: pb::compare::CompareTarget::Mod.into(),
@@ -98,7 +99,7 @@ fn member(machine: Arc<RwLock<Machine>>) -> ClientService {
     api::client_service(server, pages, Arc::clone(&metrics.rpcs), names, schemes, logs)
 }
 
-/// Takes the place of the event loop.
+/// Answers the requests in `inbox` directly, as a stub for the node's event loop.
 async fn answer(
     mut inbox: mpsc::Receiver<Event<ReplyChannels>>,
     machine: Arc<RwLock<Machine>>,

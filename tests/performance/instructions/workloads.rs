@@ -35,7 +35,7 @@ pub const WORKLOADS: [Workload; 11] = [
 
 const KEYS: u64 = 1000;
 const VALUE_BYTES: usize = 256;
-/// Entries that are written or sent together.
+/// The number of log entries that are written or sent in one batch.
 const BATCH: u64 = 4;
 
 fn proposal(sequence: u64) -> Proposal {
@@ -61,7 +61,7 @@ fn raft_write(operations: u64) {
     assert!(cluster.applied >= operations * 3 && cluster.messages > 0);
 }
 
-/// A read index, confirmed by a quorum.
+/// Measures a `ReadIndex` request, until a quorum has confirmed it.
 fn raft_read(operations: u64) {
     let mut cluster = Cluster::new();
     for sequence in 0..operations {

@@ -20,7 +20,8 @@ use crate::loads::{cluster_that_ships, started_as_it_ships};
 /// How long a flood continues after all its connections are open and it has hit the member's limit.
 const ATTACKED_FOR: Duration = Duration::from_secs(2);
 
-/// Maximum memory growth of a member in a flood. The unread responses alone ask for 5 GiB.
+/// How much a member's memory may grow during a flood. For comparison, one flood requests 5 GiB of
+/// responses that it never reads.
 const GROWTH_BYTES_MAX: u64 = 1 << 30;
 
 /// Maximum memory that a member keeps after a flood: buffers, and pages that the allocator holds.
@@ -108,7 +109,8 @@ async fn withstands(attack: Attack, cluster: &mut Cluster) -> Result<(), String>
     if wrong.is_empty() { Ok(()) } else { Err(wrong.join("; ")) }
 }
 
-/// Sends the flood once, and returns the member's resources near its end.
+/// Sends the flood once. Returns the member's resource usage, measured shortly before the flood
+/// ends.
 async fn run_attack(
     attack: Attack,
     newcomer: &Client,

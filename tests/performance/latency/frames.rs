@@ -97,7 +97,7 @@ pub fn data(stream: u32, flags: u8, message: &impl Message) -> Vec<u8> {
     frame(DATA, flags, stream, &[&[0][..], &length, &message].concat())
 }
 
-/// The stream id of a client's stream `number`.
+/// The HTTP/2 id of a client's `number`-th stream, counting from zero. Clients use odd ids.
 pub fn stream(number: u32) -> u32 {
     2 * number + 1
 }
@@ -119,17 +119,19 @@ async fn skip_to_window_update(from: &mut (impl AsyncRead + Unpin)) -> std::io::
 #[derive(Clone, Copy)]
 pub struct Attack {
     pub name: &'static str,
-    /// Whether it targets the peer port rather than the client port.
+    /// Whether the flood targets the peer port rather than the client port.
     pub at_peer_port: bool,
     pub connections: usize,
     /// The preface of the protocol.
     pub greeting: fn() -> Vec<u8>,
-    /// Whether to wait after the greeting until the server widens the connection's window. A flood
-    /// that exceeds the initial window needs that, or a busy server closes it for the violation.
+    /// Whether to wait after the protocol preface until the server widens the connection's
+    /// flow-control window. Otherwise a large flood could overrun the initial window, and a busy
+    /// server would close the connection.
     pub awaits_window: bool,
-    /// Written once, after the greeting.
+    /// Builds the bytes that are sent once per connection, after the protocol preface.
     pub opening: fn() -> Vec<u8>,
-    /// Written again and again, given the number of the round. An empty burst ends the writing.
+    /// Builds the bytes for each round of the flood, from the round's number. An empty result stops
+    /// the sending.
     pub burst: fn(u32) -> Vec<u8>,
     /// Whether the client reads what the server writes.
     pub reads: bool,
@@ -138,8 +140,8 @@ pub struct Attack {
 }
 
 impl Attack {
-    /// Floods `addr` from a thread of its own until the sender of `ended` is dropped. `begun`
-    /// counts the connections on which the opening is written.
+    /// Floods `addr` from a separate thread until the sender of `ended` is dropped. `begun` counts
+    /// the connections that have sent their `opening` bytes.
     pub async fn flood(self, addr: String, begun: Arc<AtomicUsize>, ended: oneshot::Receiver<()>) {
         run_load(move || async move {
             let mut connections = JoinSet::new();

@@ -38,7 +38,8 @@ const FLOODED_FOR: Duration = Duration::from_secs(5);
 pub struct Shape {
     key_bytes: usize,
     value_bytes: usize,
-    /// Whether such data take much more memory than their size, so that the quota must shrink.
+    /// Whether keys and values of these sizes have so much memory overhead that the store's quota
+    /// must shrink.
     is_costly: bool,
 }
 
@@ -165,8 +166,9 @@ pub async fn save(client: &Client, path: &Path) {
     }
 }
 
-/// Runs `work` during all floods that consume memory. The `OF_BUFFERS` floods start first, because
-/// they need streams, and the other floods use up the member's budget for streams.
+/// Runs `work` while all memory-consuming floods hit the member. The floods that fill buffers
+/// (`OF_BUFFERS`) start first: they must open streams before the other floods exhaust the member's
+/// stream budget.
 async fn beside_floods(shape: Shape, addr: &str, log: &Path, work: impl Future<Output = ()>) {
     let of_budgets = AT_CLIENT_PORT.iter().filter(|attack| attack.reaches.is_some());
     let (filled, is_filled) = oneshot::channel();

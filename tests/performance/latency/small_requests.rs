@@ -60,8 +60,8 @@ pub async fn kept_values_and_tombstones() {
     for prev_kv in [false, true] {
         let clients = clients(&mut cluster);
         clients[0].surely_put("k", "small").await;
-        // The first put makes the value large while the other puts, which keep the current value
-        // (`ignore_value`), are in flight.
+        // Put number 0 writes a large value. The concurrent puts are small requests, but they store
+        // that large value again (`ignore_value`).
         let keep = async |client: &Client, number| {
             let value = vec![7; if number == 0 { 1_000_000 } else { 0 }].into();
             let put = pb::PutRequest {
