@@ -34,7 +34,7 @@ mod tests {
     }
 
     #[test]
-    fn old_paths_are_found() {
+    fn use_of_a_compatibility_alias_is_reported() {
         for (path, text) in [
             ("src/node/a.rs", "use super::recovery::load;"),
             ("src/a.rs", "#[cfg(test)] mod tests { use crate::node::{Error, recovery}; }"),

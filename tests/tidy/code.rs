@@ -14,12 +14,12 @@ use crate::tree::{File, Tree};
 pub struct Code {
     /// Every path, with `use` trees expanded. A method call is the path `["", name]`.
     pub paths: Vec<Path>,
-    /// The names of its items that are not private.
+    /// The names of the file's non-private items.
     pub exported: Vec<String>,
     /// The names that the file re-exports with `#[doc(hidden)]`, to keep old paths working.
     pub aliases: Vec<String>,
     has_tests: bool,
-    /// The modules that it declares as `#[cfg(test)] mod name;`.
+    /// The modules that the file declares as `#[cfg(test)] mod name;`.
     test_modules: Vec<String>,
     /// The inline modules around the item that is being visited.
     inside: Vec<String>,
@@ -29,7 +29,7 @@ pub struct Code {
 #[derive(Clone)]
 pub struct Path {
     pub segments: Vec<String>,
-    /// The name under which a `use` imports it.
+    /// The name under which a `use` statement imports this path.
     pub imported_as: Option<String>,
     pub line: usize,
     inside: Vec<String>,
@@ -61,13 +61,14 @@ impl Code {
         by_text.entry(file.text.clone()).or_insert_with(|| Self::parse(file, false)).clone()
     }
 
-    /// The whole file, including its tests.
+    /// Parses the whole file, including its tests.
     pub fn with_tests(file: &File) -> Self {
         Self::parse(file, true)
     }
 
-    /// The library paths that this file uses, as pairs of a line and a path from the crate's root.
-    /// `absolute` resolves each path, or else the import that its first segment names.
+    /// Returns each library path that this file uses, with its line number. `absolute` converts a
+    /// path to one from the crate's root. If that fails, the path is resolved through the file's
+    /// `use` statements.
     pub fn targets(
         &self,
         absolute: impl Fn(&Path) -> Option<Vec<String>>,

@@ -76,7 +76,8 @@ fn reaches<'a>(from: &'a str, to: &str, imports: &Imports<'a>) -> bool {
 mod tests {
     use super::*;
 
-    /// The findings if `a` uses `b`, `b` uses `c`, and `c` has this text.
+    /// Counts the cycle findings for three files: `a` imports `b`, `b` imports `c`, and `c`
+    /// contains `text`.
     fn count(text: &str) -> usize {
         let files = [
             ("src/m/mod.rs", "mod a; mod b; mod c; pub use a::A; pub struct Root(A);"),

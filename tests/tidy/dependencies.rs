@@ -144,7 +144,7 @@ pub fn check(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-/// Whether the permission for the path `allowed` includes `target`.
+/// Whether a module that may use the path `allowed` may therefore also use `target`.
 fn includes(allowed: &str, target: &[String], library: &[(&File, Code)]) -> bool {
     let allowed: Vec<String> = allowed.split("::").map(str::to_owned).collect();
     let shared = allowed.iter().zip(target).take_while(|(a, b)| a == b).count();
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn partial_dependency_excludes_the_rest_of_the_module() {
+    fn import_outside_the_allowed_part_of_a_module_is_reported() {
         for text in [
             "use crate::raft::RaftNode;",
             "use crate::raft::node::RaftNode;",

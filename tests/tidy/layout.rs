@@ -1,5 +1,5 @@
-//! The sizes of lines, files and folders, the module heads, and some rules for tests, `Cargo.toml`
-//! and scripts.
+//! Checks the sizes of lines, files and folders, and that each module has a doc comment. Also
+//! checks some conventions for tests, `Cargo.toml` and scripts.
 
 use std::collections::BTreeMap;
 
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_files_and_module_file_beside_its_folder_are_reported() {
+    fn oversized_folders_and_misplaced_module_files_are_reported() {
         let count = |paths: &[String]| {
             let files: Vec<(&str, &str)> = paths.iter().map(|path| (path.as_str(), "")).collect();
             folders(&Tree::of(&files)).len()
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn ignore_reason_that_names_no_needed_tool_is_reported() {
+    fn ignored_test_is_reported_unless_it_names_a_required_tool() {
         assert_eq!(count(ignored_tests, "  #[ignore = \"needs etcd\"]"), 0);
         assert_eq!(count(ignored_tests, "#[ignore]\n  #[ignore = \"slow\"]"), 2);
     }
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn targets_without_path_are_found() {
+    fn cargo_target_without_a_path_is_reported() {
         assert_eq!(count(targets, "[[bench]]\nname = \"a\"\npath = \"b\"\n[lib]\nname = \"c\""), 0);
         assert_eq!(count(targets, "[[bench]]\nname = \"a\"\n[lib]\npath = \"b\""), 1);
         assert_eq!(count(targets, "[lib]\n[[test]]\nname = \"a\""), 1);

@@ -66,7 +66,7 @@ fn pure_modules_use_no_clock_randomness_or_disk() {
 }
 
 #[test]
-fn tasks_and_threads_start_in_app() {
+fn tasks_and_threads_are_spawned_only_in_the_allowed_files() {
     let tree = Tree::read();
     report("tasks and threads that are spawned outside the allowed files", &spawns::check(&tree));
 }

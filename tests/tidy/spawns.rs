@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn comments_arguments_and_tests_may_name_spawn() {
+    fn word_spawn_is_allowed_in_comments_arguments_and_tests() {
         for text in [
             "//! never calls tokio::spawn(x)\nfn spawn(a: u8) {}",
             "fn f(spawn: Spawn) { spawn(name, work) }",

@@ -20,7 +20,7 @@ const STAGES: &str = ".ci/stages/";
 /// A test target of the package.
 struct Suite<'a> {
     name: &'a str,
-    /// The folder of its root, with a final `/`.
+    /// The folder that contains the suite's `main.rs`, with a final `/`.
     folder: &'a str,
     runs_by_default: bool,
     has_own_harness: bool,
@@ -144,7 +144,7 @@ mod tests {
         ("Cargo.toml", "\n[[test]]\nname = \"slow\"\npath = \"tests/slow/main.rs\"\ntest = false");
 
     #[test]
-    fn suite_needs_exactly_one_stage() {
+    fn test_suite_must_belong_to_exactly_one_ci_stage() {
         let count = |first, second| {
             let files = [SLOW, (".ci/stages/a", first), (".ci/stages/b", second)];
             suites_have_one_stage(&Tree::of(&files)).len()
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn process_tests_of_the_quick_tier_are_capped() {
+    fn quick_tier_limits_the_number_of_tests_that_start_processes() {
         let count = |path, text: &str| quick_tier_is_small(&Tree::of(&[(path, text)])).len();
         let tests = |count| "#[tokio::test]\n".repeat(count);
         assert_eq!(count("tests/smoke/main.rs", &tests(PROCESS_TESTS_MAX)), 0);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn timed_test_in_a_parallel_suite_is_found() {
+    fn timing_sensitive_test_in_a_parallel_suite_is_reported() {
         let count = |manifest: &str| {
             let files = [("Cargo.toml", manifest), ("tests/slow/a.rs", "despite_stalls(test)")];
             timed_tests_are_serial(&Tree::of(&files)).len()

@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_table_is_a_finding() {
+    fn missing_file_of_variable_definitions_is_reported() {
         assert_eq!(check(&Tree::of(&[("README.md", "")])).len(), 1);
     }
 }
