@@ -58,7 +58,7 @@ impl Ticker {
     pub fn due(&mut self) -> u32 {
         let ticks = self.due_of(self.burst_max);
         let now = Instant::now();
-        // Ticks beyond the burst are dropped.
+        // If more than `burst_max` ticks were due, drop the rest.
         if self.next <= now {
             self.next = now + self.tick;
         }
@@ -84,7 +84,8 @@ impl Watchdog {
         self.beat_ms.store(self.elapsed_ms(), Ordering::Relaxed);
     }
 
-    /// Disables the timeout until the next beat, so that tests do not fail on a slow machine.
+    /// Disables the watchdog until the next call of `beat`, so that tests do not fail on a slow
+    /// machine.
     #[cfg(test)]
     pub(super) fn suspend(&self) {
         self.beat_ms.store(u64::MAX, Ordering::Relaxed);
@@ -123,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn member_counts_as_hung_when_the_beats_stop() {
+    fn member_counts_as_hung_when_its_watchdog_times_out() {
         let (handle, ends) = crate::node::Handle::for_tests(Arc::default(), vec![]);
         let verdicts = || {
             let status = handle.status();
@@ -131,13 +132,13 @@ mod tests {
         };
         assert_eq!(verdicts(), [true; 3]);
         ends.watchdog.beat();
-        // Oversleeping on a slow machine is harmless: the last beat only gets older.
+        // A slow machine may sleep longer. That is harmless: the watchdog has then timed out too.
         std::thread::sleep(WATCHDOG_TIMEOUT);
         assert_eq!(verdicts(), [false; 3]);
     }
 
-    /// The sleep must be capped: with a heartbeat interval of seconds, nothing else would wake an
-    /// idle leader before the watchdog times out.
+    /// An idle driver must wake up before the watchdog times out. Heartbeats alone do not ensure
+    /// that, because their interval may be several seconds.
     #[test]
     fn idle_driver_still_feeds_the_watchdog() {
         let ticker = Ticker::new(Duration::from_millis(5), 1);

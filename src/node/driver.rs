@@ -111,7 +111,7 @@ pub struct DriverParts<D: Disk> {
     pub applier: applier::ApplierHandle<D>,
     /// The source of ticks.
     pub ticker: Ticker,
-    /// Shows that the loop makes progress.
+    /// Lets other threads detect that the event loop hangs.
     pub watchdog: Watchdog,
     /// The channel on which the loop publishes the member's status.
     pub status: watch::Sender<Arc<Status>>,
@@ -123,7 +123,7 @@ pub struct DriverParts<D: Disk> {
     pub timeline: Timeline,
     /// Records when entries are written and applied.
     pub entry_times: EntryTimes,
-    /// Records small writes, for the pacing of large ones.
+    /// Records small writes, so that large writes can be slowed down in their favour.
     pub large_writes: LargeWrites,
     /// A leader counts as confirmed while its last contact with a quorum is at most this many ticks
     /// old.
@@ -155,7 +155,7 @@ pub struct Driver<S, D: Disk> {
 }
 
 impl<S: PeerSender, D: Disk> Driver<S, D> {
-    /// A loop whose messages leave through `peer_sender`.
+    /// Creates an event loop that sends its messages through `peer_sender`.
     pub fn new(parts: DriverParts<D>, peer_sender: S) -> Self {
         let DriverParts { identity, replica: engine, inboxes, persister, applier, ticker, .. } =
             parts;
@@ -257,8 +257,9 @@ impl<S: PeerSender, D: Disk> Driver<S, D> {
         }
     }
 
-    /// Polls the state that no event reports. This also runs for ticks that passed during a sleep,
-    /// because a follower that constantly receives entries may have no other ticks.
+    /// Polls the state that no event reports, such as election timeouts and disk space. This must
+    /// also run for ticks that the loop slept through: on a follower that constantly receives
+    /// entries, all ticks may pass that way.
     fn check_periodically(&mut self) {
         let (least, longest) = self.engine.election_ticks();
         let seconds = self.timeouts.report(least, longest);

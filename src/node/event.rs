@@ -41,14 +41,16 @@ pub enum Event<T: Replies> {
     Propose {
         /// The encoded command.
         data: Bytes,
-        /// Returned by [`Effect::Apply`] or [`Effect::Fail`].
+        /// The caller's reply channel. The engine hands it back in [`Effect::Apply`] or
+        /// [`Effect::Fail`].
         reply: T::Proposal,
     },
     /// A client proposes several commands, in order.
     ProposeAll(Vec<(Bytes, T::Proposal)>),
     /// A client begins a linearizable read.
     Read {
-        /// Returned by [`Effect::ReadReady`] or [`Effect::Fail`].
+        /// The caller's reply channel. The engine hands it back in [`Effect::ReadReady`] or
+        /// [`Effect::Fail`].
         reply: T::Done,
     },
     /// Every batch up to `seq` is durable.
@@ -69,7 +71,8 @@ pub enum Event<T: Replies> {
     LeaseTimes {
         /// The leases to query or renew.
         requests: Vec<LeaseRequest>,
-        /// Returned by [`Effect::LeaseTimes`] or [`Effect::Fail`].
+        /// The caller's reply channel. The engine hands it back in [`Effect::LeaseTimes`] or
+        /// [`Effect::Fail`].
         reply: T::LeaseTimes,
     },
     /// A `LeaseTimes` request that a follower forwarded. Like a heartbeat response, it counts
@@ -77,7 +80,8 @@ pub enum Event<T: Replies> {
     ForwardedLeaseTimes {
         /// The leases to query or renew.
         requests: Vec<LeaseRequest>,
-        /// Returned by [`Effect::LeaseTimes`] or [`Effect::Fail`].
+        /// The caller's reply channel. The engine hands it back in [`Effect::LeaseTimes`] or
+        /// [`Effect::Fail`].
         reply: T::LeaseTimes,
         /// The sender.
         follower: NodeId,
@@ -125,14 +129,16 @@ pub enum Event<T: Replies> {
     Transfer {
         /// The next leader.
         to: Option<NodeId>,
-        /// Returned by [`Effect::TransferDone`] or [`Effect::Fail`].
+        /// The caller's reply channel. The engine hands it back in [`Effect::TransferDone`] or
+        /// [`Effect::Fail`].
         reply: T::Done,
     },
     /// An operator changes the membership, in one step.
     Change {
         /// The changes.
         changes: Vec<Change>,
-        /// Returned by [`Effect::ChangeDone`] or [`Effect::Fail`].
+        /// The caller's reply channel. The engine hands it back in [`Effect::ChangeDone`] or
+        /// [`Effect::Fail`].
         reply: T::Done,
     },
     /// The member is about to stop: it transfers leadership.
@@ -148,16 +154,17 @@ pub enum Event<T: Replies> {
         /// leaders.
         newcomers: Vec<NodeId>,
     },
-    /// Requests [`Engine::view`](super::Engine::view).
+    /// Requests a summary of the log and the membership: see [`Engine::view`](super::Engine::view).
     View {
         /// The index of the entry that the survey compares with another member's log.
         probe: Index,
-        /// Receives the view as soon as the event is handled.
+        /// The callback that receives the engine's summary of its log and membership. It is called
+        /// as soon as this event is handled.
         reply: ViewReply,
     },
 }
 
-/// A callback that passes an engine's view to another task.
+/// A callback that passes an engine's summary of its log and membership to another task.
 pub struct ViewReply(pub Box<dyn FnOnce(LogView) + Send + Sync>);
 
 // Calling the callback consumes it, so its state cannot be observed after a panic.

@@ -18,7 +18,7 @@ pub struct TestEnds {
     pub requests: mpsc::Receiver<Event<ReplyChannels>>,
     /// Publishes the member's status. The handle keeps the last status if this sender is dropped.
     pub status: watch::Sender<Arc<Status>>,
-    /// Needs a regular beat, or the member counts as hung.
+    /// The member counts as hung unless `beat` is called regularly on this watchdog.
     pub watchdog: Watchdog,
 }
 

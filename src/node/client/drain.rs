@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use crate::os::sync::MutexExt;
 
-/// How long a drain lasts. It has to expire, because the leader may refuse the removal.
+/// How long a member sends clients elsewhere after its removal is announced. This must end by
+/// itself, because the leader may refuse the removal.
 const DURATION: Duration = Duration::from_secs(5);
 
 /// When the latest drain began. Unset until the first drain, so that ordinary calls take no lock.

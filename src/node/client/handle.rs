@@ -165,7 +165,7 @@ impl Handle {
         Self { leadership: Arc::new(Leadership::new(priority)), ..self }
     }
 
-    /// Sets how old the data of this member may be while it is a replica.
+    /// Sets the maximum age of the data that this member may serve as a replica.
     pub(crate) fn with_lag_max(self, lag_max: Option<Duration>) -> Self {
         Self { freshness: Arc::new(Freshness::new(lag_max)), ..self }
     }
@@ -428,7 +428,7 @@ impl<S> Handle<S> {
         }
     }
 
-    /// The conditions that background tasks record for [`report`](Self::report).
+    /// The health details that background tasks record for [`report`](Self::report).
     pub(crate) fn conditions(&self) -> MutexGuard<'_, Conditions> {
         self.conditions.locked()
     }
@@ -545,7 +545,7 @@ impl<S> Handle<S> {
         while self.is_draining() && self.status().proposals_pending > 0 {
             sleep(DRAIN_INTERVAL).await;
         }
-        // Queue one more read to wait for the earlier reads. If it fails, they have failed too.
+        // Wait for the earlier reads by queueing one more. If that read fails, so have they.
         let _ = self.read_index().await;
     }
 
@@ -580,7 +580,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_does_not_wait_for_the_store() {
+    fn status_report_is_available_while_the_store_is_locked() {
         const TIMEOUT: Duration = Duration::from_mins(1);
         let machine = Arc::new(RwLock::new(kv::Machine::new()));
         let (handle, _ends) = Handle::for_tests(Arc::clone(&machine), vec![]);

@@ -73,7 +73,8 @@ impl Default for LargeWrites {
 }
 
 impl LargeWrites {
-    /// Records a small request, which turns pacing on for [`PACING_PERIOD`].
+    /// Records a small request. Large writes are then slowed down for [`PACING_PERIOD`], so that
+    /// they do not delay further small requests.
     pub(super) fn note_small_request(&self) {
         let until = self.0.created.elapsed() + PACING_PERIOD;
         self.0.until_ms.store(until.as_millis() as u64, Ordering::Relaxed);
@@ -106,7 +107,8 @@ impl LargeWrites {
         bytes >= LARGE_BYTES && now_ms() < self.0.until_ms.load(Ordering::Relaxed)
     }
 
-    /// Waits for the turn of a command of `bytes`, in order of arrival. `None` after a timeout.
+    /// Waits until a large command of `bytes` may proceed, in order of arrival. Returns its permit,
+    /// or `None` after a timeout.
     pub(crate) async fn turn(&self, bytes: usize) -> Option<Turn> {
         let permits = u32::try_from(bytes).unwrap_or(u32::MAX).min(TURN_BYTES);
         let free = || Arc::clone(&self.0.free);
@@ -129,7 +131,8 @@ impl Turns {
 }
 
 impl Drop for Turn {
-    /// Starts the pause. The permit is released only afterwards, so the next write sees the pause.
+    /// Starts the pause that follows a large write. The permit is released only afterwards, so the
+    /// next large write cannot miss the pause.
     fn drop(&mut self) {
         *self.turns.pause_ends() = Instant::now() + pause_after(self.began.elapsed());
     }
@@ -181,7 +184,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn throttle_stops_pausing_when_many_bytes_are_committed() {
+    async fn background_work_runs_unthrottled_when_clients_commit_many_bytes() {
         let pauses_after = |sizes: &[usize]| {
             let writes = LargeWrites::default();
             let mut throttle = Throttle::new(writes.demand());
@@ -201,13 +204,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn pauses_and_waits_are_bounded_on_a_slow_network() {
+    async fn delay_of_large_writes_is_bounded_on_a_slow_network() {
         let begins_ms = begins_ms(6, MEGABYTE, Duration::from_millis(580)).await;
         assert_eq!(begins_ms, [0, 600, 1200, 1800, 2000, 2000]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_write_at_a_time_never_waits() {
+    async fn sequential_large_writes_are_not_delayed() {
         let writes = LargeWrites::default();
         for _ in 0..3 {
             let arrived = Instant::now();

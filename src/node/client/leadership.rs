@@ -45,7 +45,7 @@ impl Leadership {
         pending
     }
 
-    /// The target of the transfer that this member is forwarding to the leader.
+    /// The target of the leadership transfer request that this member is forwarding to the leader.
     pub(crate) fn forwarded(&self) -> Option<NodeId> {
         self.forwarded.locked().upgrade().map(|target| *target)
     }
@@ -60,13 +60,14 @@ impl Leadership {
         self.is_awaited.store(is_awaited, Ordering::Relaxed);
     }
 
-    /// How many transfers away from this member were requested and have not failed.
+    /// How often this member was asked to transfer its leadership. Failed transfers do not count.
     pub(crate) fn transfers(&self) -> u64 {
         self.transfers.load(Ordering::SeqCst)
     }
 
-    /// Runs `transfer`, and counts it unless it fails. The counter is incremented first, so that an
-    /// observer of the leader change also sees the new count.
+    /// Runs the leadership `transfer`, and increments the count of transfers unless it fails. The
+    /// increment happens before the transfer, so that an observer of the leader change also sees
+    /// the new count.
     pub(crate) async fn count<E>(
         &self,
         is_outranked: bool,

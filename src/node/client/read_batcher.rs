@@ -24,7 +24,7 @@ pub async fn run(reads: mpsc::Receiver<Waiting>, driver: mpsc::Sender<Event<Repl
     run_counting(reads, driver, DelayMetrics::default()).await;
 }
 
-/// Like [`run`], and counts the batches that are slow or fail.
+/// Like [`run`], but also counts the batches of reads that are slow or fail.
 pub(crate) async fn run_counting(
     mut reads: mpsc::Receiver<Waiting>,
     driver: mpsc::Sender<Event<ReplyChannels>>,
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn reads_share_the_event_and_the_outcome_of_their_own_batch() {
+    async fn batched_reads_share_one_request_and_its_outcome() {
         let (reads, queued) = mpsc::channel(8);
         let (driver, mut events) = mpsc::channel(8);
         let metrics = DelayMetrics::default();

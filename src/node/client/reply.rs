@@ -42,9 +42,9 @@ pub trait Replies: Debug {
 pub enum Reply<T: Replies> {
     /// For a command.
     Proposal(T::Proposal),
-    /// For a read index, a leadership transfer or a membership change.
+    /// The reply channel of a read index request, a leadership transfer or a membership change.
     Done(T::Done),
-    /// For the remaining times of leases.
+    /// The reply channel of a request for the remaining times of leases.
     LeaseTimes(T::LeaseTimes),
 }
 
@@ -86,7 +86,7 @@ impl Replies for u32 {
 }
 
 impl<T: Replies<Proposal = T, Done = T, LeaseTimes = T>> Reply<T> {
-    /// The channel, if all kinds have the same type.
+    /// Unwraps the reply channel. Available if all kinds of request use the same channel type.
     pub fn into_inner(self) -> T {
         match self {
             Self::Proposal(reply) | Self::Done(reply) | Self::LeaseTimes(reply) => reply,

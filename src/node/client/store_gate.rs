@@ -33,19 +33,21 @@ pub(crate) struct Closed<'a> {
 }
 
 impl StoreGate {
-    /// Closes the gate. Blocks until no task is inside.
+    /// Closes the gate, so that no further task locks the store. Blocks until the tasks that have
+    /// passed the gate are done.
     pub(crate) fn close(&self) -> Closed<'_> {
         let guard = Some(self.0.lock.write_locked());
         *self.0.closed_at.locked() = Some(Instant::now());
         Closed { gate: &self.0, guard }
     }
 
-    /// How long the gate has been closed. Zero while it is open.
+    /// How long the current write has kept readers out of the store. Zero while the gate is open.
     pub(crate) fn closed_for(&self) -> Duration {
         self.0.closed_at.locked().map_or(Duration::ZERO, |at| at.elapsed())
     }
 
-    /// Runs `work` inside the gate, as soon as the gate is open. Cancel safe.
+    /// Waits until no long write holds the store, and runs `work` while long writes are kept out.
+    /// Cancel safe.
     pub(crate) async fn when_open<R>(&self, work: impl FnOnce() -> R) -> R {
         loop {
             if let Some(_inside) = self.enter() {
@@ -56,7 +58,8 @@ impl StoreGate {
         }
     }
 
-    /// Runs `work` inside the gate, unless the gate is closed.
+    /// Runs `work` while long writes are kept out of the store. Returns `None` if such a write is
+    /// in progress.
     pub(crate) fn if_open<R>(&self, work: impl FnOnce() -> R) -> Option<R> {
         self.enter().map(|_inside| run_inside(work))
     }
@@ -132,7 +135,7 @@ mod tests {
 
     #[test]
     #[cfg(testpoints)]
-    fn clients_thread_locks_the_store_only_inside_the_gate() {
+    fn client_thread_panics_when_it_bypasses_the_store_gate() {
         let passes = |work: fn()| {
             let thread = std::thread::Builder::new().name("clients".to_owned()).spawn(work);
             thread.expect("a thread").join().is_ok()

@@ -9,7 +9,7 @@ use crate::raft::{Change, ChangeError, Configuration, Refusal, RequestId, Term};
 use super::super::error::RequestError;
 use super::pending::{Pending, Tick};
 
-/// Maximum number of waiting changes. More are refused.
+/// Maximum number of waiting membership changes. More are refused.
 const WAITING_MAX: usize = 64;
 
 /// One caller's changes.
@@ -20,7 +20,7 @@ struct Request {
     submitted: Option<(RequestId, Term)>,
     /// The request is not resubmitted before this tick.
     retry_at: Tick,
-    /// The last refusal, if it may be temporary.
+    /// The leader's last refusal of this membership change, if a retry may succeed.
     postponed: Option<ChangeError>,
 }
 
@@ -30,7 +30,7 @@ impl Request {
     }
 }
 
-/// The changes that callers wait for.
+/// The membership changes that callers wait for.
 #[derive(Debug)]
 pub struct Changes<T>(Pending<Request, T>);
 

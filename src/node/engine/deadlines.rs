@@ -1,4 +1,4 @@
-//! Requests that have expired, and the errors that they get.
+//! Fails the requests whose deadline has passed, each with the appropriate error.
 
 use crate::node::client::reply::{Replies, Reply};
 use crate::testpoints::mutate;

@@ -1,4 +1,4 @@
-//! Requests while the state machine has halted before an entry that this version does not
+//! Fails requests while the state machine is halted at an entry that this version does not
 //! understand. Consensus continues: see `raft::halt`.
 
 use crate::node::client::reply::{Replies, Reply};
@@ -15,7 +15,7 @@ impl<T: Replies> Engine<T> {
     pub(super) fn apply_halted(&mut self, before: Index) {
         self.raft.apply_halted(before);
         if self.halted_before().is_none() {
-            // A snapshot has replaced the entry meanwhile.
+            // There is no halt after all: a snapshot has meanwhile replaced the unknown entry.
             return;
         }
         let proposals = self.pending_proposals.give_up().into_iter().map(Reply::Proposal);

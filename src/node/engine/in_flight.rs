@@ -14,22 +14,22 @@ use crate::node::workers::persister::GROUP_BYTES_MAX;
 use crate::raft::{Message, PersistSeq, SnapshotMeta};
 use crate::testpoints::mutate;
 
-/// The stall limit grows by its base value for every `STEP_BYTES` in flight. By default, this
-/// requires the disk to write 3.5 MB/s.
+/// Large writes get more time before the disk counts as stalled: one more base timeout for every
+/// `STEP_BYTES` in flight. By default, this requires the disk to write 3.5 MB/s.
 const STEP_BYTES: u64 = 2 << 20;
 
-/// A batch may take this many times as long as recent batches. It may have to wait for the previous
-/// sync, and then for its own sync, which may be slower.
+/// A log write may take this many times as long as recent writes before the disk counts as stalled.
+/// The margin covers a wait for the previous sync, plus a slower sync of its own.
 const RECENT_FACTOR: u64 = 3;
 
-/// Slow recent batches raise the stall limit at most by this factor: by default to 7 s, which is
-/// the request timeout.
+/// The timeout for detecting a disk stall grows if recent writes were slow, but at most by this
+/// factor. By default the maximum is 7 s, which is the request timeout.
 const SLOW_FACTOR_MAX: u64 = 12;
 
 /// The actions that wait until a batch is durable.
 #[derive(Debug, Default)]
 pub struct AfterSync {
-    /// The state machine restores this snapshot, at which the log restarts.
+    /// The received snapshot that has replaced the log, and that the state machine must now load.
     pub restore: Option<SnapshotMeta>,
     /// The messages to send.
     pub messages: Vec<Message>,
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn overdue_small_batch_is_a_stall_until_it_is_durable() {
+    fn disk_counts_as_stalled_until_an_overdue_write_is_durable() {
         let mut batches = InFlightBatches::default();
         assert!(!stalls_after(&mut batches, 1000), "an idle disk is not stalled");
         push(&mut batches, 1, 300);
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn stall_limit_is_bounded_and_follows_disk_speed() {
+    fn disk_stall_timeout_adapts_to_disk_speed_up_to_a_maximum() {
         let mut batches = InFlightBatches::default();
         push(&mut batches, 1, 300);
         assert!(stalls_after(&mut batches, 5000));

@@ -17,17 +17,19 @@ use crate::testpoints::mutate;
 use super::Engine;
 use super::pending::Tick;
 
-/// How much writers are slowed for a lagging follower, indexed by the number of snapshots that it
-/// has received in a row. `Some(n)` lets writers fill half of the log cache in `n` request
-/// timeouts. If both paces fail, the follower is too slow to wait for, so the next six attempts are
-/// unpaced.
+/// How much client writes are slowed while a follower catches up. The index is the number of
+/// snapshots that the follower has received in a row.
+///
+/// `Some(n)` limits writes to half of the log cache per `n` request timeouts. A follower that fails
+/// to catch up under both limits is too slow to wait for. So its next six attempts do not slow
+/// writes (`None`).
 const PACES: [Option<u32>; 8] = [Some(2), Some(8), None, None, None, None, None, None];
 
-/// A follower is stuck after this fraction of a request timeout without progress.
+/// A follower counts as stuck if it makes no progress for `request timeout / STUCK_PART`.
 const STUCK_PART: u32 = 2;
 
-/// Maximum number of doublings of the backoff between consecutive snapshots for a replica. The
-/// first backoff, after its second snapshot, is two election timeouts.
+/// How often the backoff between consecutive snapshots for one replica may double. The backoff
+/// starts after the second snapshot, at two election timeouts.
 const BACKOFF_DOUBLINGS_MAX: usize = 7;
 
 /// A follower that needed a snapshot, and has not caught up since.
@@ -38,10 +40,10 @@ pub(super) struct Laggard {
     transfer: Transfer,
     /// The number of snapshots that the follower has received.
     snapshots: usize,
-    /// The value of `snapshots` when the current attempt began.
+    /// How many snapshots the follower had received when its current attempt to catch up began.
     attempt: usize,
-    /// Whether a transfer failed or the follower was stuck. Writers are then not paced, because
-    /// this attempt may hang as well.
+    /// Whether a snapshot transfer failed, or the follower made no progress. Writes are then not
+    /// slowed for this follower, because its current attempt may hang as well.
     has_failed: bool,
     progressed_at: Tick,
     /// When the follower was last active. On a slow link, this advances far more often than
@@ -129,7 +131,7 @@ impl<T: Replies> Engine<T> {
         laggard.is_pacing_logged = false;
     }
 
-    /// The transfer of a snapshot to `peer` has ended.
+    /// Handles the end of a snapshot transfer to `peer`.
     pub(super) fn snapshot_sent(&mut self, peer: NodeId, upto: Index, ok: bool) {
         self.raft.snapshot_sent(peer, ok, upto);
         let Some(laggard) = self.laggards.get_mut(&peer) else { return };

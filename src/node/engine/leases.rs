@@ -51,7 +51,8 @@ enum Proposed {
 enum Clock {
     /// No entry of the leader's term is committed yet.
     Uncommitted,
-    /// The clock starts once this index, the first of the leader's term, is applied.
+    /// Leases start to count down once this index is applied. It is the first index of the leader's
+    /// term.
     Until(Index),
     /// The clock runs.
     Running,
@@ -85,7 +86,7 @@ impl<T: Replies> LeaseWork<T> {
         }
     }
 
-    /// The number of ticks until a lease needs work.
+    /// The number of ticks until the next lease expiry or checkpoint may be due.
     pub(super) fn idle_ticks(&self, now: Tick) -> u32 {
         match self.clock {
             Clock::Running => self.lessor.idle_ticks(now),
@@ -129,8 +130,8 @@ impl<T: Replies> Engine<T> {
         self.leases.lessor.renewed()
     }
 
-    /// Handles a request for the remaining time of leases. `read_index` is set if the request came
-    /// from a follower and has itself confirmed this leader.
+    /// Handles a request for the remaining time of leases. `read_index` is set if no heartbeat
+    /// round is needed, because a follower's request already proves that this member leads.
     pub(super) fn lease_times(
         &mut self,
         requests: Vec<LeaseRequest>,

@@ -21,11 +21,11 @@ pub(super) struct MembershipWork<T> {
     pub(super) changes: Changes<T>,
     /// Members just removed, their addresses, and until when they are still dialled.
     parting: BTreeMap<NodeId, (Option<String>, Tick)>,
-    /// The table that was last reported.
+    /// The peer table that the engine last emitted for the transport.
     table: PeerTable,
     /// Whether the configuration in `table` was committed when the table was built.
     settled: bool,
-    /// The removal of this member was reported.
+    /// Whether the engine has already reported that this member was removed from the cluster.
     removed: bool,
 }
 

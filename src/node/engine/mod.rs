@@ -55,8 +55,8 @@ use pending::{Pending, Tick};
 use pending_proposals::PendingProposals;
 use pending_reads::{Reads, Repeats};
 
-/// Overlapping read index requests are at least a heartbeat interval divided by this apart: 10 ms
-/// by default. On a local network the reply arrives much sooner.
+/// The minimum gap between overlapping read index requests is `heartbeat interval / this`: 10 ms by
+/// default. On a local network the reply arrives much sooner.
 const READ_SPACING_PART: u32 = 5;
 
 /// The settings of an engine.
@@ -94,7 +94,8 @@ pub struct EngineConfig {
 enum CatchUp {
     /// A read index must be requested, to learn the commit index.
     Wanted,
-    /// The read index was first requested at this tick.
+    /// A read index was requested. Holds the request's id, the tick of its first attempt, and its
+    /// retry schedule.
     Requested(RequestId, Tick, Repeats),
     /// The read index is known, but not applied yet.
     Until(Index),
@@ -121,7 +122,7 @@ pub struct Engine<T: Replies> {
     leases: LeaseWork<T>,
     catch_up: CatchUp,
     applied: Index,
-    /// The term of the last entry handed out for application.
+    /// The term of the last entry that was passed to the state machine.
     applying_term: Term,
     in_flight: InFlightBatches,
     transfers: Pending<(), T::Done>,
@@ -200,7 +201,7 @@ impl<T: Replies> Engine<T> {
         &self.raft
     }
 
-    /// Role, term and leader as last reported.
+    /// This member's role, term and leader, as the engine last reported them.
     pub fn seen(&self) -> SoftState {
         self.seen
     }

@@ -25,17 +25,17 @@ pub(super) enum Turn {
 pub(super) struct Pace {
     pub(super) bytes: u64,
     pub(super) ticks: u64,
-    /// The longest pause after one turn, however large its proposals are.
+    /// The longest pause after one batch of rate-limited proposals, however large the batch is.
     pub(super) pause_ticks_max: u64,
 }
 
-/// The queue of paced writes in order of arrival, and when the next may proceed.
+/// Rate-limits proposals while a follower catches up. Proposals wait in order of arrival.
 #[derive(Debug, Default)]
 pub(super) struct Pacer {
     turns: VecDeque<Turn>,
     has_own_turn: bool,
     held_bytes: usize,
-    /// When the next turn is due, in ticks multiplied by [`Pace::bytes`].
+    /// When the next proposals may proceed, in ticks multiplied by [`Pace::bytes`].
     due: u128,
 }
 
@@ -54,7 +54,8 @@ impl Pacer {
         self.turns.push_back(Turn::Forwarded(message));
     }
 
-    /// Queues a turn for this member's clients, unless they have one queued already.
+    /// Reserves a place in the queue for the proposals of this member's clients, unless they
+    /// already have one.
     pub(super) fn request_own_turn(&mut self) {
         if !std::mem::replace(&mut self.has_own_turn, true) {
             self.turns.push_back(Turn::Own);
@@ -74,7 +75,8 @@ impl Pacer {
         Some(turn)
     }
 
-    /// Delays the next turn by the time that `bytes` take at this pace.
+    /// Records that `bytes` were proposed. The next proposals then wait for as long as these bytes
+    /// take at the rate `pace`.
     pub(super) fn charge(&mut self, bytes: usize, now: u64, pace: Pace) {
         let at = |tick: u64| u128::from(tick) * u128::from(pace.bytes);
         let due = self.due.max(at(now)) + bytes as u128 * u128::from(pace.ticks);
@@ -82,7 +84,7 @@ impl Pacer {
     }
 }
 
-/// The size of the entries of these proposals.
+/// The total size of the log entries that `proposals` will become.
 pub(super) fn entry_bytes(proposals: &[Proposal]) -> usize {
     proposals.iter().map(|proposal| proposal.data.len() + OVERHEAD_BYTES).sum()
 }

@@ -10,7 +10,7 @@ use crate::testpoints::mutate;
 use super::super::survey::{LogView, Participation, Probe};
 use super::Engine;
 
-/// The engine's state for the surveys.
+/// The state that limits this member's part in Raft, and that its survey reports draw on.
 #[derive(Debug)]
 pub(super) struct Gate {
     participation: Participation,
@@ -161,8 +161,8 @@ impl<T: Replies> Engine<T> {
     /// Whether `message` may reach the core, or leave it.
     pub(super) fn passes(&self, message: &Message) -> bool {
         match (self.gate.participation, &message.body) {
-            // Pass a vote request only if the candidate's log is ahead, since only then can it have
-            // the cluster's data. This also blocks this member's own vote requests.
+            // This member is empty, but its cluster has data. So it votes only for a candidate with
+            // a newer log, which may have that data. The same check drops its own vote requests.
             (Participation::Following, Body::RequestVote { last, .. }) => {
                 mutate!(FollowingCampaigns => return true);
                 *last > self.raft.last_id()

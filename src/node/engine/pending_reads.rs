@@ -22,7 +22,7 @@ use super::pending::{Pending, Tick};
 const REQUESTS_MAX: usize = 32;
 /// The retry timeout, as a multiple of the usual reply time.
 const RETRY_REPLY_TIMES: Tick = 2;
-/// The retry timeout doubles, up to this multiple of the first.
+/// The retry timeout doubles with each retry, up to this multiple of its initial value.
 const RETRY_GROWTH_MAX: Tick = 8;
 
 /// The progress of a read.
@@ -77,7 +77,7 @@ pub struct Reads<T> {
     requests_max: usize,
     /// The minimum retry timeout.
     timeout_min: Tick,
-    /// The shortest time between two requests while the first has no reply.
+    /// The minimum gap between two read index requests while the first is unanswered.
     spacing: Tick,
     /// When the latest request was sent.
     latest: Tick,
@@ -164,7 +164,7 @@ impl<T> Reads<T> {
         Vec::new()
     }
 
-    /// Everything up to `index` is applied. Returns the reads that waited for it.
+    /// Records that every entry up to `index` is applied. Returns the reads that can now proceed.
     pub fn applied(&mut self, index: Index) -> Vec<T> {
         self.take(|stage| matches!(stage, Stage::Until(until) if until <= index))
     }
@@ -207,8 +207,8 @@ impl<T> Reads<T> {
         overdue
     }
 
-    /// Removes and returns the reads that have no read index request yet, for when there is no
-    /// leader.
+    /// Removes and returns the reads that have not requested a read index yet. Called when there is
+    /// no leader.
     pub fn give_up_queued(&mut self) -> Vec<T> {
         self.take(|stage| stage == Stage::Queued)
     }
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn later_request_may_overtake_a_slow_one() {
+    fn later_read_index_reply_also_serves_earlier_reads() {
         let mut reads = Reads::new(100, 15, 5);
         reads.add('a', 1000).unwrap();
         reads.requested(id(1), 10);

@@ -20,11 +20,11 @@ use super::pending_proposals::SubmitLimits;
 /// The maximum delay before retrying a proposal that a busy leader refused.
 const BUSY_TICKS: Tick = 2;
 
-/// While writes are paced, the next one waits for at most this fraction of a request timeout.
+/// While writes are rate-limited, the pause between two is at most `request timeout / PAUSE_PART`.
 const PAUSE_PART: u32 = 8;
 
-/// While writes are paced, this member's clients submit at most this fraction of the maximum
-/// message size at a time.
+/// While writes are rate-limited, this member's clients submit at most `maximum message size /
+/// TURN_PART` bytes at a time.
 const TURN_PART: usize = 16;
 
 impl<T: Replies> Engine<T> {
@@ -52,7 +52,8 @@ impl<T: Replies> Engine<T> {
         }
     }
 
-    /// Passes waiting proposals to the core if pacing has ended, or if too many of them wait.
+    /// Passes rate-limited proposals to the Raft core early, if the rate limit was lifted or too
+    /// many bytes are waiting.
     pub(super) fn release_forwarded(&mut self) {
         if self.pacer.is_empty() {
             return;
@@ -114,8 +115,8 @@ impl<T: Replies> Engine<T> {
         }
         let config = self.raft.membership();
         let members = config.voters.len() + config.outgoing.len() + config.learners.len();
-        // Voters divide the leader's limit without counting replicas. A replica gets a smaller
-        // share.
+        // Split the leader's limit on uncommitted bytes equally among the members that are not
+        // replicas. A replica gets a smaller share.
         let shares = match config.replicas().count() {
             _ if config.is_replica(self.raft.id()) => 2 * members,
             replicas => members - replicas,

@@ -1,4 +1,5 @@
-//! The users of read indexes: linearizable reads, lease requests, and the catch-up at startup.
+//! Obtains read indexes for linearizable reads, for lease requests, and for the catch-up at
+//! startup.
 
 use crate::node::client::reply::{Replies, Reply};
 use crate::raft::{ReadState, Term};

@@ -1,4 +1,5 @@
-//! When a snapshot is due, when a follower gets one, and which received ones are removed.
+//! Decides when to write a snapshot, when to send one to a follower, and when to delete a received
+//! one.
 
 use crate::node::client::reply::Replies;
 use crate::raft::{Body, EntryId, Index, LogCacheLimits, Message, NodeId, SnapshotMeta};
@@ -15,7 +16,7 @@ pub(super) struct SnapshotWork {
     pub(super) log_bytes: u64,
     /// The size of the data, as last reported.
     pub(super) data_bytes: Option<u64>,
-    /// `log_bytes` when the snapshot in progress began.
+    /// The value of `log_bytes` when the current snapshot began. `None` if none is being written.
     pub(super) saving: Option<u64>,
     /// The last index of the latest snapshot; 0 if there is no readable snapshot.
     pub(super) latest: Index,
@@ -33,8 +34,8 @@ pub(super) struct SnapshotWork {
 /// On an almost full disk, the minimum log size for a snapshot is divided by this.
 const SHORT_PART: u64 = 16;
 
-/// While no follower is known to need old entries, the log in memory is limited to about the data
-/// size divided by this. That remainder serves slightly lagging followers if this member becomes
+/// While no follower is known to need old entries, only about `data size / UNNEEDED_PART` bytes of
+/// log stay in memory. These entries serve slightly lagging followers if this member becomes
 /// leader.
 const UNNEEDED_PART: usize = 32;
 
@@ -42,7 +43,8 @@ const UNNEEDED_PART: usize = 32;
 const RETRY_DOUBLINGS_MAX: u32 = 6;
 
 impl SnapshotWork {
-    /// Whether a snapshot may become due by ticks alone.
+    /// Whether a snapshot may become due merely because time passes: after a failed snapshot, or
+    /// while disk space is short.
     pub(super) fn is_retrying(&self) -> bool {
         self.failures > 0 || self.disk_space_short
     }

@@ -45,7 +45,8 @@ impl Priority {
 pub struct Rank {
     /// The member's configured priority.
     pub priority: Priority,
-    /// The member will not request leadership soon, because of earlier faults or failed requests.
+    /// Whether the member delays its next leadership request for long, because it has lost
+    /// leadership often or its requests have failed.
     pub is_backing_off: bool,
     /// An operator has moved leadership away from the member.
     pub has_yielded: bool,

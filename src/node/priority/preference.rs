@@ -16,15 +16,15 @@ use crate::raft::Term;
 const STABLE: Duration = Duration::from_secs(2);
 const DOUBLINGS_MAX: u32 = 8;
 
-/// A wait of up to this many doublings counts as short.
+/// The backoff before a leadership request counts as short if it has doubled at most this often.
 const SOON_DOUBLINGS: u32 = 2;
 
-/// The number of leadership losses that cause no backoff, because a failover drill injects several
-/// in a row. Each further loss quadruples the wait, so a member on a flapping link soon stops
-/// asking.
+/// How often a member may lose leadership before its requests to lead again back off. A few losses
+/// are allowed because a failover drill causes several in a row. Each further loss quadruples the
+/// backoff, so a member on a flapping link soon stops asking.
 const FAULTS_FREE: u32 = 3;
 
-/// Leadership for this long clears the count of faults.
+/// Once a member has led for this long, its earlier leadership losses are forgotten.
 const PROVEN: Duration = Duration::from_mins(5);
 
 /// A member counts as absent after being unready or paused for this long, or for two election
@@ -42,7 +42,7 @@ pub struct Observation {
     pub leads: bool,
     /// Whether the member could serve as the leader.
     pub is_ready: bool,
-    /// How many transfers of its own leadership were requested and have not failed.
+    /// How often this member was asked to transfer its leadership. Failed transfers do not count.
     pub transfers: u64,
     /// Whether the last transfer was requested by a voter of a higher priority, not by an operator.
     pub was_outranked: bool,
@@ -74,12 +74,13 @@ pub struct Preference {
     led_in: Option<Term>,
     /// How often the member has lost leadership without being asked to transfer it.
     faults: u32,
-    /// The last request that was due was not sent.
+    /// Whether the member skipped its last leadership request, although that request was due.
     is_deferring: bool,
 }
 
 impl Preference {
-    /// The preference of a member that has just started, with the `faults` of its earlier runs.
+    /// The state of a member that has just started. `faults` is how often the member lost
+    /// leadership involuntarily in its earlier runs.
     pub fn new(election_timeout_max: Duration, faults: u32) -> Self {
         Self {
             absence_max: (2 * election_timeout_max).max(ABSENCE_MIN),
@@ -127,8 +128,8 @@ impl Preference {
         is_due
     }
 
-    /// Records that the due request was not sent, because of the other voters' priorities. It then
-    /// does not count towards the backoff.
+    /// Records that a due leadership request was skipped because of the other voters' priorities. A
+    /// skipped request does not lengthen the backoff.
     pub fn defer(&mut self) {
         if let State::Wanting { requests } = &mut self.state {
             *requests = requests.saturating_sub(1);
@@ -141,8 +142,9 @@ impl Preference {
         self.state == State::Yielded
     }
 
-    /// Whether the member is in a long backoff, after many faults or from its third request on.
-    /// Requests may keep failing because the leader's version does not support them.
+    /// Whether the member waits long before it requests leadership again. This is so after many
+    /// leadership losses, and from its third request on. Requests may keep failing because the
+    /// leader's version does not support them.
     pub fn is_backing_off(&self) -> bool {
         let State::Wanting { requests } = self.state else { return false };
         requests > SOON_DOUBLINGS || self.doublings(0) > SOON_DOUBLINGS
@@ -172,8 +174,9 @@ impl Preference {
         for_faults.saturating_add(requests).min(DOUBLINGS_MAX)
     }
 
-    /// The fault count for the next run, should this process crash now. The crash counts as a fault
-    /// if the member leads or has requested leadership, because leading may be what crashes it.
+    /// The number of leadership losses that the next run starts with if this process crashes now.
+    /// The crash adds one if the member leads or has requested leadership, because leading may be
+    /// what crashes it.
     pub fn faults_after_crash(&self) -> u32 {
         let has_asked = matches!(self.state, State::Wanting { requests: 1.. });
         self.faults.saturating_add(u32::from(has_asked || self.led_in.is_some()))
@@ -237,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn no_request_is_made_while_readiness_or_the_term_keeps_changing() {
+    fn unstable_member_does_not_request_leadership() {
         let mut preference = started();
         for term in 2..20 {
             assert_eq!(requests(&mut preference, FOLLOWS, 15), [0; 0]);
@@ -248,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn transfer_to_a_higher_priority_causes_no_backoff_and_is_no_fault() {
+    fn yielding_to_a_higher_priority_voter_causes_no_backoff() {
         let mut preference = leading();
         let outranked = Observation { was_outranked: true, ..MOVED };
         preference.observe(outranked);
@@ -266,8 +269,8 @@ mod tests {
         assert_eq!(requests(&mut preference, Observation { term: Term(2), ..FOLLOWS }, 30), [20]);
     }
 
-    /// Leads for `steps` in `term`, and is then cut off for 2 s. Returns the seconds of readiness
-    /// after which it asks again.
+    /// Lets the member lead for `steps` in `term`, and then cuts it off for 2 s. Returns how many
+    /// seconds it waits, once ready, before it requests leadership again.
     fn wait_after_fault(preference: &mut Preference, term: u64, steps: u32) -> u32 {
         requests(preference, Observation { term: Term(term), ..LEADS }, steps);
         requests(preference, Observation { term: Term(term), ..UNREADY }, 20);
@@ -275,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn backoff_grows_with_faults_and_resets_after_long_leadership() {
+    fn leadership_request_backoff_grows_until_the_member_leads_for_long() {
         let mut preference = started();
         let waits = [1, 3, 5, 7, 9, 11, 13, 15].map(|at| wait_after_fault(&mut preference, at, 20));
         assert_eq!(waits, [2, 2, 2, 8, 32, 128, 512, 512]);
@@ -284,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn backoff_is_not_reset_by_a_loss_of_contact() {
+    fn leadership_request_backoff_survives_a_loss_of_contact() {
         let mut preference = Preference::new(Duration::from_millis(300), FAULTS_FREE + 1);
         for _ in 0..20 {
             assert_eq!(requests(&mut preference, FOLLOWS, 70), [0; 0]);
@@ -294,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn backoff_is_not_reset_by_a_crash() {
+    fn leadership_request_backoff_survives_a_crash() {
         let mut faults = 0;
         let runs = [(); 6].map(|()| {
             let mut preference = Preference::new(Duration::from_millis(300), faults);
@@ -306,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn transfers_and_missed_confirmations_are_no_faults() {
+    fn transfer_or_brief_unreadiness_does_not_count_as_lost_leadership() {
         assert_eq!(yielded().faults_after_crash(), 0);
         let mut preference = leading();
         for _ in 0..10 {
@@ -317,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn long_wait_is_not_reported_as_an_expected_transfer() {
+    fn no_leadership_transfer_is_expected_during_a_long_backoff() {
         let waits = |faults| Preference::new(Duration::from_millis(300), faults).is_waiting();
         assert!(waits(FAULTS_FREE + 1) && !waits(FAULTS_FREE + 2));
     }
@@ -330,12 +333,12 @@ mod tests {
     }
 
     #[test]
-    fn operator_transfer_is_respected_even_if_leadership_was_never_observed() {
+    fn operator_transfer_is_not_undone_after_a_very_brief_leadership() {
         assert_eq!(requests(&mut started(), MOVED, 100), [0; 0]);
     }
 
     #[test]
-    fn yielded_member_requests_leadership_again_after_a_partition_or_pause() {
+    fn operator_transfer_is_forgotten_after_a_partition_or_pause() {
         let mut cut_off = yielded();
         requests(&mut cut_off, Observation { is_ready: false, ..MOVED }, 10);
         assert_eq!(requests(&mut cut_off, MOVED, 30), [19]);

@@ -16,7 +16,8 @@ use crate::storage::{self, Disk};
 use super::Replayed;
 
 impl<D: Disk> Replayed<D> {
-    /// The entry with which this member would continue alone: after its last index, in a new term.
+    /// The id of the first entry if this member continues as a cluster of one: the next index, in a
+    /// new term.
     pub fn next_alone(&self) -> EntryId {
         EntryId { index: self.wal.last().index.next(), term: self.wal.hard_state().term.next() }
     }

@@ -49,7 +49,7 @@ pub struct Replayed<D: Disk> {
     pub snapshots: SnapshotStore<D>,
     /// The last index of the newest snapshot.
     pub latest_snapshot: Index,
-    /// The size of the log since that snapshot, in bytes.
+    /// The size of the log since the newest snapshot, in bytes.
     pub log_bytes: u64,
     /// The restart counter of the directory.
     pub restarts: u64,
@@ -95,7 +95,8 @@ impl<D: Disk> Replayed<D> {
         self.restart_at(EntryId { term: Term(1), index: Index(1) }, produce)
     }
 
-    /// Replaces the log by a snapshot of `machine` that ends at `last`, which is after the log.
+    /// Replaces the log by a snapshot of `machine`. The snapshot ends at `last`, which must lie
+    /// beyond the end of the log.
     pub(crate) fn restart_with(
         &mut self,
         last: EntryId,

@@ -101,7 +101,7 @@ fn compacted_history_is_freed_during_the_replay() {
 /// A member of a restored cluster that loses its volume loads the backup again, and must still
 /// count as empty.
 #[test]
-fn initial_backup_does_not_count_as_data() {
+fn member_counts_as_empty_when_it_holds_only_the_initial_backup() {
     let disk = SimDisk::new(1);
     let mut found = open(&disk);
     let backup = RwLock::new(Machine::new());
@@ -147,7 +147,8 @@ fn replay_halts_before_an_unknown_command_and_keeps_the_rest() {
     }
 }
 
-/// An entry that was not known to be committed may have been acknowledged by the lost leader.
+/// Forcing a cluster of one must keep even entries that seem uncommitted, because the lost leader
+/// may have acknowledged them.
 #[test]
 fn forced_single_member_keeps_its_whole_log() {
     let disk = SimDisk::new(1);

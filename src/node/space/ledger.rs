@@ -21,7 +21,7 @@ type Outcome = Result<Applied, RequestError>;
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     state: Mutex<State>,
-    /// Wakes the first of the commands that wait.
+    /// Wakes the first command that waits for space, when a reservation is released.
     pub(super) released: Notify,
 }
 
@@ -31,8 +31,8 @@ struct State {
     /// The part of `in_flight_bytes` for commands that failed with an unknown outcome. It stays
     /// reserved until this member has caught up.
     doubtful_bytes: u64,
-    /// Commands whose callers have left, oldest first. They still count as in flight, so this queue
-    /// is bounded.
+    /// Commands that their callers have cancelled, oldest first. The limit on commands in flight
+    /// still counts them, and so bounds this queue.
     abandoned: VecDeque<(oneshot::Receiver<Outcome>, u64)>,
     /// The number of commands that wait for space. New commands queue behind them.
     waiting: usize,

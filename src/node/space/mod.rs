@@ -137,8 +137,8 @@ impl Space {
         self.shared.peers.locked().learn(id, quota);
     }
 
-    /// Checks that the data fit on a node that joins or is rebuilt. `votes` says whether it will be
-    /// a voter.
+    /// Checks that a joining or rebuilt node has the `capacity` for the cluster's data. `votes`
+    /// says whether the node will be a voter.
     pub(crate) fn check_node(&self, capacity: Capacity, votes: bool) -> Result<(), TooSmall> {
         let Level { sizes, limit, .. } = self.level();
         capacity.check(votes, &sizes, limit)
@@ -152,7 +152,7 @@ impl Space {
         capacity.is_some_and(|capacity| self.check_node(capacity, true).is_err())
     }
 
-    /// Notified when a command is refused.
+    /// Notified when a command is refused because the data have reached the quota.
     pub(crate) fn refused(&self) -> &Notify {
         &self.shared.refused
     }
@@ -173,8 +173,9 @@ impl Space {
         wait_max: Duration,
     ) -> Result<Charged<'_>, RequestError> {
         let ledger = &self.shared.ledger;
-        // Catch up before refusing a command or measuring stored values. This member may not yet
-        // have applied the entries that freed the space, cleared the alarm or enlarged a value.
+        // Decide whether this member must first apply all committed entries. It must do so before
+        // it refuses a command or measures stored values, because an unapplied entry may free
+        // space, clear the alarm or enlarge a value.
         let may_lag = match claim {
             Claim::Bytes(0) => return Ok(ledger.free_of_charge()),
             Claim::Bytes(bytes) => {

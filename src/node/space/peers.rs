@@ -1,4 +1,5 @@
-//! The quotas of the other members, and what follows from them for writes and for new voters.
+//! Tracks the other members' quotas. They limit this member's writes, and decide whether a new
+//! voter is large enough.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,8 +12,8 @@ use crate::raft::{Configuration, NodeId};
 use super::quota::Quota;
 use super::rules::Limit;
 
-/// Quotas that differ by less than this fraction count as equal: the memory of equal machines
-/// differs a little.
+/// Quotas that differ by less than `quota / EQUAL_PART` count as equal, because machines of the
+/// same type have slightly different amounts of memory.
 const EQUAL_PART: u64 = 32;
 
 /// The peers' quotas that this member has learned since its start. The quota of a peer that is down
@@ -134,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn node_is_too_small_only_if_the_data_exceed_it_and_the_voters_are_larger() {
+    fn undersized_node_is_refused_when_the_data_do_not_fit() {
         let by_memory = Quota { bytes_min: 10, ..Quota::fixed(100) };
         let capped = Quota { fitting_bytes: 5000, ..by_memory };
         // The voters' quota is 640.

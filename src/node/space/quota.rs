@@ -9,14 +9,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::kv::Sizes;
 
-/// Extra memory of up to this fraction of `fitting_bytes` does not shrink the quota.
+/// Data may take more memory than their counted size. This extra memory shrinks the quota only
+/// beyond `fitting_bytes / FREE_EXTRA_MEMORY_PART`.
 const FREE_EXTRA_MEMORY_PART: u64 = 8;
 
 /// Keys of any shape take less memory than this multiple of their size.
 const MEMORY_PER_KEY_BYTE: u64 = 3;
 
 /// The parameters from which a quota is computed. All fields are equal unless the quota is derived
-/// from the memory limit. Members exchange these as part of their conditions.
+/// from the memory limit. Members report these parameters to each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Quota {
     /// The lower bound of the quota, which ensures that an emptied store accepts writes.
@@ -33,7 +34,7 @@ impl Quota {
         Self { bytes_min: bytes, bytes_max: bytes, fitting_bytes: bytes, costly_bytes: bytes }
     }
 
-    /// The quota for a store with the extra memory and the overhead in `sizes`.
+    /// Computes the quota for a store with these `sizes`. A higher memory overhead can lower it.
     pub(crate) fn bytes(self, sizes: &Sizes) -> u64 {
         let excess = sizes.extra_memory.saturating_sub(self.fitting_bytes / FREE_EXTRA_MEMORY_PART);
         let ordinary = self.fitting_bytes.saturating_sub(excess);
@@ -47,7 +48,8 @@ impl Quota {
             && (self.fitting_bytes <= self.bytes_max || self.bytes(sizes) < self.bytes_max)
     }
 
-    /// How much the quota grows when the next compaction frees the previous one's tombstones.
+    /// How much the quota will grow at the next compaction, which frees the tombstones that the
+    /// previous compaction left.
     pub(super) fn returning_bytes(self, sizes: &Sizes) -> u64 {
         let Sizes { extra_memory, overhead, tombstones, .. } = *sizes;
         let later = Sizes {
@@ -64,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quota_shrinks_by_the_extra_memory_of_the_data() {
+    fn quota_shrinks_when_the_data_have_a_high_memory_overhead() {
         let default = Quota { bytes_min: 6, bytes_max: 256, fitting_bytes: 256, costly_bytes: 128 };
         let larger_limit = Quota { fitting_bytes: 512, ..default };
         for (quota, extra_memory, overhead, expected) in [

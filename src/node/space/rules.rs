@@ -1,4 +1,5 @@
-//! The decisions about space, without I/O.
+//! The rules of the storage quota: when to refuse a write, raise or clear the alarm, or abort a
+//! reader. This module does no I/O.
 
 use crate::kv::Sizes;
 use crate::raft::NodeId;
@@ -6,17 +7,18 @@ use crate::testpoints::mutate;
 
 use super::quota::Quota;
 
-/// A member's commands in flight may total this fraction of the quota; a single command may exceed
-/// it. Members do not know each other's commands in flight, so this bounds how far the cluster
-/// overshoots its quota.
+/// A member's commands in flight may total `quota / WINDOW_PART` bytes, but a single command may be
+/// larger. This bounds how far the cluster overshoots its quota, since members do not know each
+/// other's commands in flight.
 const WINDOW_PART: u64 = 16;
 
-/// The headroom is the quota divided by this. With less free space, a refused write raises the
-/// `NOSPACE` alarm, and the alarm is not cleared.
+/// The headroom is `quota / HEADROOM_PART`. While less than the headroom is free, a refused write
+/// raises the `NOSPACE` alarm, and an active alarm stays active.
 const HEADROOM_PART: u64 = 8;
 
-/// To clear the alarm, at least the quota divided by this must be free already. The rest of the
-/// headroom may come from the next compaction, which can run only after another write.
+/// The `NOSPACE` alarm is cleared only if `quota / FREE_NOW_PART` bytes are free right now. The
+/// rest of the required space may come from the next compaction. That compaction needs another
+/// write first, so the alarm cannot wait for it.
 const FREE_NOW_PART: u64 = 64;
 
 /// While memory is not short, readers may pin this much compacted history, or as much as the quota
@@ -57,7 +59,8 @@ impl Limit {
 pub(super) struct Charge {
     /// The bytes that the command adds if it is applied now.
     pub(super) expected_bytes: u64,
-    /// The bytes that it adds at worst, if other commands first enlarge the values that it reuses.
+    /// The bytes that the command adds at worst. It may reuse stored values, which other commands
+    /// may enlarge first.
     pub(super) worst_bytes: u64,
 }
 
@@ -76,13 +79,13 @@ pub(super) enum Decision {
     Refuse,
 }
 
-/// The member that has raised an automatic alarm, as the deciding member sees it.
+/// Who raised an automatic alarm, from the viewpoint of the member that may clear it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Raiser {
     Itself,
-    /// Another running member, which will clear its alarm itself.
+    /// Another running member raised the alarm, and will clear it itself.
     Present,
-    /// A member that is down, removed or without data.
+    /// The member that raised the alarm is down, removed or without data.
     Absent,
 }
 
@@ -153,14 +156,16 @@ mod tests {
     use super::Decision::{Propose, Refuse, Wait};
     use super::*;
 
-    /// A member with a quota of 1600: 100 bytes may be in flight, and the alarm's headroom is 200.
+    /// The space usage of a member with a quota of 1600 bytes. So 100 bytes may be in flight, and
+    /// 200 must be free to clear the alarm.
     fn level(used: u64) -> Level {
         let (sizes, limit) = (Sizes { used, ..Sizes::default() }, Limit::default());
         let limit = Limit { bytes: 1600, ..limit };
         Level { sizes, quota_bytes: 1600, limit, ..Level::default() }
     }
 
-    /// A member whose peer has a quota of 800: 50 bytes may be in flight, and the headroom is 100.
+    /// The space usage of a member that is limited by a peer's quota of 800 bytes. So 50 bytes may
+    /// be in flight, and 100 must be free to clear the alarm.
     fn beside_small_peer(used: u64) -> Level {
         Level { limit: Limit { bytes: 800, ..Limit::default() }, ..level(used) }
     }
@@ -204,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn alarm_is_raised_over_the_quota_or_after_a_refusal_near_it() {
+    fn nospace_alarm_is_raised_when_the_quota_is_exhausted() {
         for (level, expected) in [
             (level(1400), [false, false]),
             (level(1401), [false, true]),
@@ -226,8 +231,8 @@ mod tests {
     }
 
     #[test]
-    fn alarm_is_cleared_by_its_raiser_or_by_the_leader_if_the_raiser_is_absent() {
-        // `expected` is the result on a follower, then on the leader.
+    fn alarm_is_cleared_only_by_the_member_responsible_for_it() {
+        // `expected` says whether the alarm is cleared: `[on a follower, on the leader]`.
         for (level, raiser, expected) in [
             (level(1400), Raiser::Itself, [true, true]),
             (level(1401), Raiser::Itself, [false, false]),
@@ -248,7 +253,7 @@ mod tests {
 
     #[test]
     fn reader_is_aborted_only_if_it_pins_too_much_history() {
-        // `expected` is the result with enough memory, then with memory short.
+        // `expected` says whether the reader is aborted: `[with enough memory, with too little]`.
         for (used, held, expected) in [
             (600, 1000, [false, false]),
             (600, 1001, [false, true]),

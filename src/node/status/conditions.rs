@@ -68,8 +68,8 @@ impl Conditions {
 
     /// Forgets the members that have stopped asking to be rebuilt.
     pub(crate) fn expire(&mut self, now_ms: u64) {
-        /// How long a request is remembered. This exceeds one round of the peer's requests, even if
-        /// the cluster has no quorum.
+        /// How long a peer's request to be rebuilt is remembered. The peer repeats its request
+        /// sooner than this, even if the cluster has no quorum.
         const REJOIN_SILENCE_MS: u64 = 30_000;
         self.rejoining_peers.retain(|_, asked_ms| now_ms.abs_diff(*asked_ms) < REJOIN_SILENCE_MS);
     }

@@ -27,7 +27,7 @@ struct Recent {
 }
 
 impl EntryTimes {
-    /// Remembers times only if they are `wanted`.
+    /// Creates the record of write and apply times. It records nothing unless `wanted` is set.
     pub fn new(wanted: bool) -> Self {
         Self(wanted.then(Arc::default))
     }
@@ -81,7 +81,7 @@ impl EntryTimes {
     }
 }
 
-/// Consecutive entries, and how long they took together.
+/// Consecutive entries that were written or applied together, and how long that took.
 #[derive(Debug)]
 struct Batch {
     /// Identifies the batch. Later batches have higher numbers.
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_has_the_times_of_its_batch() {
+    fn entries_of_one_batch_share_their_write_and_apply_times() {
         let times = EntryTimes::new(true);
         times.writing(&batch(1, 1..=2));
         times.writing(&batch(2, 3..=3));

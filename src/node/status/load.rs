@@ -19,9 +19,9 @@ const SAMPLES_MAX: usize = 180;
 pub struct CallSample {
     /// The number of calls.
     pub calls: u64,
-    /// The median of their durations in microseconds; 0 without calls.
+    /// The median of the call durations in microseconds; 0 without calls.
     pub p50_us: u64,
-    /// The 99th percentile of their durations in microseconds; 0 without calls.
+    /// The 99th percentile of the call durations in microseconds; 0 without calls.
     pub p99_us: u64,
 }
 
@@ -45,7 +45,7 @@ pub struct LoadSample {
     pub leases: u64,
 }
 
-/// A [`LoadSample`], and how many further reads and writes failed.
+/// A [`LoadSample`], plus the number of failed reads and writes, which the sample does not count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CountedSample {
     pub(crate) load: LoadSample,

@@ -24,7 +24,7 @@ pub struct Member {
     pub client_addrs: Vec<String>,
     /// Whether it is a learner.
     pub learner: bool,
-    /// Whether it is a learner that serves clients.
+    /// Whether the member is a replica: a learner that serves clients.
     pub replica: bool,
 }
 

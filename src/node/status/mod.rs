@@ -57,15 +57,15 @@ pub struct Status {
     pub leader_confirmed: bool,
     /// The member has applied all entries committed before it started.
     pub applied_at_start: bool,
-    /// The member must not serve its store: it started empty and has not caught up, or the survey
-    /// does not allow it to serve.
+    /// Whether the member must refuse requests for data. Either it started empty and has not caught
+    /// up, or the survey (the comparison of histories with its peers) does not allow it to serve.
     pub lacks_data: bool,
-    /// The member started with data or has caught up, whether or not it may serve.
+    /// Whether the member started with data or has caught up. It may still be barred from serving.
     pub is_intact: bool,
     /// A write has waited for the disk for too long.
     pub disk_stalled: bool,
-    /// The entry before which its state machine has halted, because this version does not
-    /// understand it.
+    /// The index of an entry that this version does not understand, if the state machine has halted
+    /// before such an entry.
     pub halted_before: Option<Index>,
     /// The member is stopping.
     pub shutting_down: bool,
@@ -98,19 +98,19 @@ pub struct MemberReport {
     pub role: String,
     /// The member's current term.
     pub term: Term,
-    /// The last index that it knows to be committed.
+    /// The last index that the member knows to be committed.
     pub commit_index: Index,
-    /// The last index that it has applied.
+    /// The last index that the member has applied.
     pub applied_index: Index,
-    /// The time since its start; zero if not reported.
+    /// The time since the member's start; zero if not reported.
     pub uptime: Duration,
-    /// The size of its log since its latest snapshot, in bytes; 0 if not reported.
+    /// The size of the member's log since its latest snapshot, in bytes; 0 if not reported.
     pub log_bytes: u64,
-    /// Its followers' match indexes. Empty unless it leads.
+    /// The match index of each follower. Empty unless the member leads.
     pub match_indexes: MatchIndexes,
-    /// The revision of its store.
+    /// The revision of the member's store.
     pub revision: i64,
-    /// The size of its data.
+    /// The size of the member's data.
     pub data_bytes: u64,
     /// The data size past which the member refuses writes; 0 if not reported.
     pub quota_bytes: u64,
@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_leader_is_urgent_and_a_new_index_is_not() {
+    fn status_change_is_urgent_for_a_leader_change_but_not_for_a_write() {
         let last = Status::leading(NodeId::new(1).expect("positive"));
         let written = Status { commit: Index(9), last_index: Index(9), ..last.clone() };
         assert!(!written.is_urgent_since(&last));

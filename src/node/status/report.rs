@@ -132,8 +132,8 @@ impl Reporter {
                 target: RAFT,
                 peer = follower.get(),
                 received,
-                "a follower needs another snapshot in a row, because it cannot keep up with the \
-                 writes: check its disk and network, or raise RAFT_LOG_CACHE_BYTES"
+                "a follower cannot keep up with the writes, and needs yet another snapshot: \
+                 check its disk and network, or raise RAFT_LOG_CACHE_BYTES"
             ),
             Notice::WritesPaced { follower } => {
                 let peer = follower.get();
@@ -149,7 +149,7 @@ impl Reporter {
                         silent,
                         silent_ms,
                         suppressed,
-                        "quorum lost: this leader did not hear from these voters, and steps down"
+                        "quorum lost: this leader steps down because too few voters answered it"
                     );
                 }
                 self.cause = Some(format!("quorum lost: no answer from {silent}"));
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn write_gap_spans_last_contact_to_first_commit() {
+    fn write_outage_is_measured_from_last_leader_contact_to_first_commit() {
         let timeline = Timeline::default();
         let start = Instant::now();
         let after = |ms| start + Duration::from_millis(ms);
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn write_gap_of_a_transfer_excludes_idle_time() {
+    fn reported_write_outage_excludes_idle_time_before_a_leadership_transfer() {
         let last = crate::raft::EntryId::default();
         let vote = |transfer| Body::RequestVote { last, pre_vote: false, transfer };
         for (body, gap_ms) in [(Body::TimeoutNow, 11), (vote(true), 11), (vote(false), 917)] {

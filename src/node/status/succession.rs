@@ -73,8 +73,9 @@ impl Succession {
                 self.ending = Some(Ending::Transfer(term));
             }
             Notice::Elected { term, .. } => self.own_term = Some(term),
-            // Record the lost quorum only if this member was the last leader to be logged. A leader
-            // that committed nothing is never logged, so the next line would blame its predecessor.
+            // Record the lost quorum only if this member is the leader that was last logged. A
+            // leader that committed nothing is never logged. Without this check, the next log
+            // message would blame the lost quorum on the leader before it.
             Notice::QuorumLost { .. } if self.own_term == self.announced.map(|(_, term)| term) => {
                 self.ending = Some(Ending::QuorumLost);
             }
@@ -152,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn new_leader_line_names_the_first_observed_cause() {
+    fn leader_change_is_logged_with_the_first_observed_cause() {
         let cause = |events: &dyn Fn(&mut Succession)| {
             let mut succession = under_first_leader();
             events(&mut succession);
@@ -186,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_member_that_lost_its_quorum_is_blamed() {
+    fn lost_quorum_is_logged_as_the_cause_only_for_the_leader_that_lost_it() {
         for (own_term, cause) in [(1, ": a lost its quorum"), (2, " in place of a")] {
             let (mut succession, term) = (under_first_leader(), Term(own_term));
             succession.notice(&Notice::Elected { term, granted: vec![], refused: vec![] });
@@ -206,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_and_unknown_names_stay_on_one_line() {
+    fn leader_change_is_logged_on_one_line_whatever_the_member_names() {
         let mut succession = under_first_leader();
         succession.line(id(3), Term(2), None);
         let line = succession.line(id(4), Term(3), None).unwrap();

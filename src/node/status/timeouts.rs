@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
-/// How far the timeouts exceed the configured ones.
+/// How far the current election timeouts exceed the configured ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Class {
     Configured,
@@ -21,14 +21,17 @@ enum Class {
 #[derive(Debug)]
 pub struct TimeoutReport {
     tick: Duration,
-    /// The configured minimum timeout, taken from the first report, which precedes any message.
+    /// The configured minimum election timeout. The first call of `report` sets it, before any
+    /// message can have lengthened the timeouts.
     configured_ticks: Option<u32>,
     class: Class,
-    /// For how many consecutive ticks the timeouts have been in a lower class than `class`.
+    /// For how many consecutive ticks the election timeouts have been below `class`, the range that
+    /// was last logged.
     below: u32,
 }
 
-/// Shorter timeouts are logged once they have lasted this many ticks: ten seconds by default.
+/// A drop in the election timeouts is logged once it has lasted this many ticks: ten seconds by
+/// default.
 const CALM_REPORTS: u32 = 2000;
 
 impl TimeoutReport {
@@ -37,8 +40,9 @@ impl TimeoutReport {
         Self { tick, configured_ticks: None, class: Class::Configured, below: 0 }
     }
 
-    /// Logs the current election timeouts if their class has changed. Called once per tick. Returns
-    /// the minimum timeout in seconds, for the metrics.
+    /// Logs the current election timeouts if they have moved to another range, such as "up to twice
+    /// the configured value". Called once per tick. Returns the minimum timeout in seconds, for the
+    /// metrics.
     pub fn report(&mut self, least_ticks: u32, longest_ticks: u32) -> f64 {
         let configured = *self.configured_ticks.get_or_insert(least_ticks);
         let (least, longest) = (self.tick * least_ticks, self.tick * longest_ticks);
@@ -85,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timeout_change_is_logged_once_and_resets_when_calm() {
+    fn shorter_election_timeout_is_logged_only_after_it_has_lasted() {
         let mut report = TimeoutReport::new(Duration::from_millis(5));
         assert!((report.report(30, 60) - 0.15).abs() < 1e-9);
         assert_eq!(report.class, Class::Configured);

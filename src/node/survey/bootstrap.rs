@@ -5,12 +5,12 @@ use crate::testpoints::mutate;
 
 use super::{LISTEN_MS, Survey};
 
-/// When empty initial members form a new cluster.
+/// The condition under which empty initial members form a new cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Formation {
-    /// When a majority of the initial members has found no member with data.
+    /// Form a cluster once a majority of the initial members has found no member with data.
     Majority,
-    /// When all initial members have answered that they are empty.
+    /// Form a cluster once all initial members have answered that they are empty.
     All,
     /// Empty members never form a cluster.
     Never,
@@ -35,7 +35,8 @@ impl Survey {
     /// It first waits for incoming surveys. Example: member 1 began alone, member 2 joined, and
     /// member 1 loses its volume. It knows no peer, so only member 2's call reveals the cluster.
     pub(super) fn may_form(&self, now_ms: u64) -> bool {
-        // Assume an empty majority here, because the election cannot succeed without one.
+        // Pass `true` for "a majority is empty" without checking: otherwise the election fails
+        // anyway.
         let is_allowed =
             self.settings.formation.allows(true, self.settings.initial.is_subset(&self.empty));
         mutate!(FormationIgnored => let is_allowed = true);

@@ -16,8 +16,8 @@ use super::report::{Answers, Report};
 pub(super) struct Clones {
     /// The process that answers at the address of each peer.
     answers: BTreeMap<NodeId, Answers>,
-    /// For each peer that reaches another process at this member's address: the peer's own process
-    /// id, and the answer count that it first reported.
+    /// The peers that reach a different process at this member's address. Each value holds the
+    /// peer's process id, and the peer's first count of answers from that different process.
     rivals: BTreeMap<NodeId, (u64, Answers)>,
 }
 
@@ -44,8 +44,9 @@ impl Clones {
             return false;
         };
         match self.rivals.get(&sender.id) {
-            // Require two more answers from the other process. One could be a late answer from this
-            // member's previous run, but two prove that both processes run at once.
+            // Report a clone only after the peer has had two more answers from the other process. A
+            // single answer could be a late one from this member's previous run, but two prove that
+            // both processes run at once.
             Some((peer, first)) if (*peer, first.process) == (sender.process, rival.process) => {
                 mutate!(RivalIgnored => return false);
                 rival.count.saturating_sub(first.count) >= 2

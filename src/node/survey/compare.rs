@@ -27,8 +27,8 @@ pub(super) fn reason_to_stop(member: &Report, reporter: &Report) -> Option<Fence
         // The reporter's cluster was forced from this one, so the old cluster stops.
         (!has_removed(member, reporter)).then_some(FenceReason::ClusterLeft)
     } else if member.has_left(reporter) {
-        // The forced cluster stops only if it was forced from a removed member, and the old cluster
-        // still serves.
+        // The cluster of `member` was forced from the reporter's. Stop `member` only if the old
+        // cluster still serves, and has removed the member that forced the new cluster.
         (has_removed(reporter, member) && reporter.has_quorum()).then_some(FenceReason::Cloned)
     } else if member.cluster_id == reporter.cluster_id {
         is_superseded(member, reporter).then_some(FenceReason::Superseded)
@@ -40,8 +40,8 @@ pub(super) fn reason_to_stop(member: &Report, reporter: &Report) -> Option<Fence
     }
 }
 
-/// Whether the cluster of `member` has removed the member that forced the cluster of `forced`. The
-/// forced cluster then counts as a copy, not as a successor.
+/// Whether the cluster in the report `forced` was created by a node that the cluster of `member`
+/// has removed. The forced cluster then counts as a copy, not as a successor.
 ///
 /// Example: member 3 is removed, and its old volume is forced into a new cluster. Members 1 and 2
 /// continue, and member 3 stops if they have a leader.
@@ -62,10 +62,10 @@ fn is_superseded(member: &Report, reporter: &Report) -> bool {
     let is_contested = contests(reporter, member);
     let contests = contests(member, reporter);
     let differ = differ_on_a_third(member, reporter);
-    // If only side A has recorded a different directory for side B, A is older, whatever the clocks
-    // say. Exception: if A may have joined a later history, the founding times decide. Example:
-    // member 4 joins a cluster that formed by accident, and records member 1's new directory. That
-    // record must not stop member 1 when it returns with its old volume.
+    // If A expects another directory for B but not vice versa, then A has the older history,
+    // whatever the clocks say. But if A may have joined a later history, compare the founding times
+    // instead. Example: member 4 joins a cluster that formed by accident, and records member 1's
+    // new directory. That record must not stop member 1 when it returns with its old volume.
     let (contested, other) = if is_contested { (member, reporter) } else { (reporter, member) };
     if is_contested != contests && (!differ || contested.may_list(other.id)) {
         return is_contested;
@@ -75,7 +75,8 @@ fn is_superseded(member: &Report, reporter: &Report) -> bool {
     (is_contested || contests || differ) && order.is_gt()
 }
 
-/// Why `member` has to stop if the cluster ids differ, and no force relates the two clusters.
+/// Why `member` has to stop, if at all, when the cluster ids differ and neither cluster was forced
+/// from the other.
 ///
 /// Within a cluster family, the cluster whose id equals the family id began empty. Any other began
 /// with data that the operator supplied.
@@ -88,8 +89,9 @@ fn across_a_restore(member: &Report, reporter: &Report) -> Option<FenceReason> {
         || (member.family.is_some() && member.family == reporter.family);
     mutate!(FamilyIgnored => let is_family = true);
     if !is_family {
-        // A reporter from another cluster family can stop only an empty member. A reporter without
-        // a family may be from this one: members that joined under an earlier release report none.
+        // A reporter from another cluster family can stop only an empty member. A reporter that
+        // states no family may still be related, because members that joined under an earlier
+        // release do not know their family.
         let is_possible =
             reporter.family.is_none() && member.is_initial_member && !member.has_history();
         return ((is_possible && contests(reporter, member))
@@ -100,9 +102,9 @@ fn across_a_restore(member: &Report, reporter: &Report) -> Option<FenceReason> {
     mutate!(RestoreYields if is_later && reporter.has_history() => {
         return Some(FenceReason::Superseded);
     });
-    // A cluster that began empty loses to a restored one if it is unused or was founded later.
-    // Example: members 1 and 2 of a restored cluster lose their volumes while member 3 is down, and
-    // form an empty cluster. They stop when member 3 returns.
+    // Stop `member` if its cluster began empty, and is either unused or younger than the reporter's
+    // restored cluster. Example: members 1 and 2 of a restored cluster lose their volumes while
+    // member 3 is down, and form an empty cluster. They stop when member 3 returns.
     if member_began_empty && (member.is_unused || (is_later && reporter.has_history())) {
         mutate!(AccidentStands => return None);
         return Some(FenceReason::Superseded);
@@ -118,14 +120,16 @@ fn across_a_restore(member: &Report, reporter: &Report) -> Option<FenceReason> {
         (is_restored && succession::is_majority_restored(member, reporter))
             .then_some(FenceReason::Replaced)
     } else {
-        // An empty member has lost its disk if a serving cluster lists it. Example: only member 1
-        // starts from a backup, while members 2 and 3 serve. They rebuild member 1.
+        // The member is empty. If a serving cluster lists it, treat it as having lost its disk.
+        // Example: only member 1 starts from a backup, while members 2 and 3 serve. They rebuild
+        // member 1.
         (!reporter.is_unused && reporter.may_list(member.id)).then_some(FenceReason::Emptied)
     }
 }
 
-/// Whether the empty `member` lists an initial member that serves in a restored cluster. A restore
-/// onto other machines changes the list of initial members, and so the family.
+/// Whether `member` is empty, while one of its initial peers already serves in a restored cluster.
+/// Their cluster families may differ, because a restore onto other machines changes the list of
+/// initial members.
 ///
 /// Example: members 1 and 2 are restored with a new member list. Member 3 starts empty with the old
 /// list, and finds member 1 serving. It is fenced, so that it forms no second cluster.
@@ -146,8 +150,8 @@ pub(super) fn is_emptied_initial_member(member: &Report, reporter: &Report) -> b
     is_alone && member.is_unused && contests(reporter, member)
 }
 
-/// Whether the history of `reporter` records a different directory for `member`, and no rebuild
-/// explains the difference.
+/// Whether `reporter` has data and expects `member` to use a different data directory. A directory
+/// that changed through a regular rebuild does not count.
 fn contests(reporter: &Report, member: &Report) -> bool {
     mutate!(ContestIgnored => return false);
     let has_history = reporter.has_history();
@@ -158,8 +162,9 @@ fn contests(reporter: &Report, member: &Report) -> bool {
     if let Some(known) = reporter.directories.get(&member.id) {
         return *known != member.directory && known.lost() >= member.directory.lost();
     }
-    // The reporter has recorded no directory, but its log may show that the member has run before.
-    // Example: member 4 joins while member 1 is down, and member 1 returns empty.
+    // The reporter knows no directory id for the member. But if its log shows that the member has
+    // run before, an empty member must have lost its directory. Example: member 4 joins while
+    // member 1 is down, and member 1 returns empty.
     let is_new = !member.has_history() && member.directory.lost() == 0;
     mutate!(StartedForgotten => return false);
     is_new && reporter.started.contains(&member.id)

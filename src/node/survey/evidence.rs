@@ -101,8 +101,8 @@ impl Survey {
         if !own.targets.is_empty() && succession::is_unrecorded_successor(own, sender) {
             return self.on_reason(FenceReason::ClusterLeft, own, sender, local.now_ms);
         }
-        // A sender that is not known to belong to this cluster can stop this member only if a force
-        // has split their common history.
+        // The sender is not known to belong to this cluster. It can stop this member only if the
+        // two clusters were one, until an operator forced a new cluster.
         if !is_heeded && !same_cluster::are_compared(caller, receiver) {
             let reason = FenceReason::ClusterLeft;
             let is_left = succession::are_parted_by_force(own, sender)
@@ -154,8 +154,8 @@ impl Survey {
         sender.has_leader == Some(true) && is_unexpected
     }
 
-    /// Evaluates a report with this member's own id, which may come from a clone. If the sender has
-    /// the same directory and `is_at_own_address`, this process is fenced.
+    /// Evaluates a report whose sender uses this member's id, and so may be a clone. This process
+    /// is fenced if the sender has the same directory id and answers at this member's address.
     fn on_own_id(
         &mut self,
         own: &Report,
@@ -177,7 +177,8 @@ impl Survey {
     }
 
     fn is_removed(&self, own: &Report, sender: &Report, is_listed: bool) -> bool {
-        // A sole initial member lists no peers, so it accepts its removal from an unlisted sender.
+        // Believe a reported removal only if the sender is a listed peer. The exception is a sole
+        // initial member, because it lists no peers.
         let is_peer = is_listed || self.settings.initial.len() == 1;
         let is_own_history = own.is_unused || own.shares_a_directory(sender);
         own.cluster_id == sender.cluster_id
@@ -193,10 +194,10 @@ impl Survey {
         now_ms: u64,
     ) -> Option<Finding> {
         let stop = if own.is_unused { FenceReason::Emptied } else { reason };
-        // Delay the fence unless the forced cluster answers at a member's address, because it may
-        // come from a copied volume. Example: a drill forces a copy of member 1 on another host.
-        // Members 2 and 3 continue if the real member 1 answers, and otherwise stop after
-        // `ORIGINAL_WAIT_MS`.
+        // A forced cluster may come from a mere copy of a volume. So delay fencing this member,
+        // unless that cluster answers at a member's address. Example: a drill forces a new cluster
+        // from a copy of member 1 on another host. Members 2 and 3 continue if the real member 1
+        // answers, and otherwise stop after `ORIGINAL_WAIT_MS`.
         let may_be_copy = own.has_history() && own.targets.is_empty();
         mutate!(ForcedCopyObeyed => let may_be_copy = false);
         if let Some(force) = sender.ancestry.force_from(own.cluster_id).filter(|_| may_be_copy) {
@@ -215,13 +216,15 @@ impl Survey {
         None
     }
 
-    /// Whether the member `original` still takes part in this cluster, so that the sender's cluster
-    /// was forced from a copy of it.
+    /// Whether the member `original`, which seems to have forced the sender's cluster, still takes
+    /// part in this cluster. If so, only a copy of its volume was forced.
     ///
-    /// If the sender is the copy itself and lists this member, `original` must be answering now:
-    /// such a copy stops by itself while the original runs. Any other sender may keep running, so
-    /// one past answer from `original` is enough. Example: a forced copy of member 1 has removed
-    /// member 2. A later restart of the real member 1 must not stop member 2.
+    /// Normally, one past answer from `original` is enough, because the sender may keep running.
+    /// Example: a forced copy of member 1 has removed member 2. A later restart of the real member
+    /// 1 must not stop member 2.
+    ///
+    /// A current answer is required only if the sender is the copy itself, and lists this member.
+    /// Such a copy stops by itself while the original runs.
     fn is_original_here(&self, original: NodeId, sender: &Report) -> bool {
         if original == self.settings.id {
             self.led_ms.is_some()
@@ -245,7 +248,8 @@ impl Survey {
         }
     }
 
-    /// Records the answer that a member of this history gave at its listed address.
+    /// Records the survey response of a peer that shares this member's history, and that answered
+    /// at its listed address.
     fn on_peer(&mut self, address: &str, own: &Report, sender: &Report) -> Option<Finding> {
         if !compare::logs_differ(own, sender) {
             self.peers.on_answer(address, sender);
@@ -293,7 +297,8 @@ impl Survey {
             && is_member
         {
             *confirmed = Some(local.now_ms);
-            // Discard the peers' earlier reports: the peers may have been rolled back since, too.
+            // This member's disk was rolled back. Discard the peers' earlier reports, because their
+            // disks may have been rolled back too.
             self.peers.forget_reports();
             return Some(Finding::Ahead);
         }

@@ -67,17 +67,18 @@ const SLOW_INTERVAL_MS: u64 = 5000;
 /// How long a member waits for incoming surveys before it forms a cluster, or holds an election
 /// after all members were stopped. Every peer that knows its address surveys it within this time.
 const LISTEN_MS: u64 = SURVEY_INTERVAL_MS + SURVEY_RETRY_MS;
-/// Within this time, every running and reachable member has sent a report.
+/// The time within which every running and reachable member sends at least one survey report.
 pub(crate) const SETTLE_MS: u64 = 4 * SURVEY_INTERVAL_MS;
-/// How long a member delays its fence after finding a forced cluster that may come from a copied
-/// volume. The real member with that volume may be restarting, and its answer cancels the fence.
+/// How long a member waits before it fences itself for a forced cluster that may come from a copied
+/// volume. The volume's real owner may just be restarting. If that owner answers in time, the
+/// member keeps running.
 const ORIGINAL_WAIT_MS: u64 = 5000;
 
 /// The survey results of this process.
 #[derive(Debug)]
 pub struct Survey {
     settings: Settings,
-    /// The addresses of the first round that have neither answered nor failed.
+    /// The addresses whose first survey has neither been answered nor failed yet.
     pending: BTreeSet<String>,
     /// The initial members that answered without data.
     empty: BTreeSet<NodeId>,
@@ -90,24 +91,26 @@ pub struct Survey {
     rejections: BTreeMap<NodeId, PeerRejection>,
     /// When this member last had a leader.
     led_ms: Option<u64>,
-    /// When another cluster last claimed this member's address, or held that of a peer.
+    /// When another cluster was last seen to list this member's address, or to answer at a peer's
+    /// address.
     displaced_ms: Option<u64>,
     /// The address of a serving cluster that does not expect this member ([`Stall::LeftOut`]).
     left_out_at: Option<String>,
     rollback: Option<Rollback>,
-    /// Set if a forced successor of this cluster was seen, but not at the address of a member.
+    /// Set if a new cluster was forced from this one, but runs at no member's address. Such a
+    /// cluster may come from a copied volume.
     forced: Option<Suspicion>,
     /// The founding time of the history that has superseded this member's history.
     superseded_by: Option<u64>,
     verdict: Option<Verdict>,
 }
 
-/// A delayed fence. A forced cluster was found, but it may come from a mere copy of a member's
-/// volume.
+/// A pending decision to fence this member because a forced cluster was found. The decision waits,
+/// because that cluster may come from a mere copy of a member's volume.
 #[derive(Debug)]
 struct Suspicion {
     /// The id of the member that forced the new cluster. If that member still answers in this
-    /// cluster, the force ran on a copy of its volume.
+    /// cluster, the new cluster was made from a copy of its volume.
     original: NodeId,
     fence: Fence,
     since_ms: u64,
@@ -118,7 +121,7 @@ struct Suspicion {
 #[derive(Debug)]
 struct Rollback {
     fence: Fence,
-    /// The reporter's last committed entry, which is at or after the lost entries.
+    /// The last committed entry of the peer that revealed the rollback. No lost entry is later.
     committed: EntryId,
     /// When a peer confirmed that this process answers at the member's address. The rebuild waits
     /// for this confirmation: a clone also looks rolled back, and must not replace the original.
@@ -255,7 +258,8 @@ impl Survey {
         self.peers.can_rebuild(self.settings.id, log).then(|| rollback.fence.clone())
     }
 
-    /// The verdict that follows from connections refused by peers without survey support.
+    /// Decides whether this member must exit because peers refuse its connections. Only peers that
+    /// are too old to support surveys count.
     fn refusal(&self, local: &Local) -> Option<Verdict> {
         let log = &local.log;
         let is_unused = local.is_unused();

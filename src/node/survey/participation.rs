@@ -1,4 +1,4 @@
-//! How far a member takes part in Raft, given what its surveys have shown.
+//! Decides to what extent a member takes part in Raft, given its peers' survey reports.
 
 use crate::raft::{EntryId, NodeId, is_quorum};
 use crate::testpoints::mutate;
@@ -13,7 +13,7 @@ use super::{Rollback, SETTLE_MS, Survey};
 const FIRST_ROUND_MS_MAX: u64 = 500;
 
 impl Survey {
-    /// How far the member may take part.
+    /// The extent to which the member may take part in Raft.
     pub fn participation(&self, local: &Local) -> Participation {
         let Local { now_ms, log, .. } = local;
         let has_asked = self.pending.is_empty();
@@ -21,21 +21,23 @@ impl Survey {
         if self.verdict.is_some() {
             Participation::Stopped
         } else if !(has_asked || *now_ms >= FIRST_ROUND_MS_MAX) || self.forced.is_some() {
-            // Wait for the first round of surveys, or while a fence for a forced cluster is
-            // pending.
+            // Take no part until the first round of surveys has ended. Also wait while it is
+            // unclear whether a forced cluster has replaced this one.
             Participation::Waiting
         } else if let Some(Rollback { confirmed_ms, .. }) = self.rollback {
-            // A rolled-back member waits for a rebuild, because it has also lost votes and request
-            // numbers. It replicates only if the quorum needs it. Example: member 2 is rolled back
-            // while member 3 is down. Member 2 replicates so that member 1 can serve.
+            // A member whose disk was rolled back waits for a rebuild, because it has also
+            // forgotten its votes and request numbers. It replicates only if there is no quorum
+            // without it. Example: member 2 is rolled back while member 3 is down. Member 2
+            // replicates so that member 1 can serve.
             let is_settled = confirmed_ms.is_some_and(|since| now_ms - since >= SETTLE_MS);
             let is_needed = is_settled && self.peers.need(self.settings.id, log);
             if is_needed { Participation::Replicating } else { Participation::Waiting }
         } else if self.is_displaced(log) {
             Participation::Replicating
         } else if log.has_history() && log.config.learners.contains(&self.settings.id) {
-            // A learner campaigns if starting voters lack its entries. Example: members 1 to 3
-            // restart from volume snapshots, and only learner 4 has the latest writes.
+            // As an exception, a learner campaigns if the voters have just started and lack its
+            // entries. Example: members 1 to 3 restart from volume snapshots, and only learner 4
+            // has the latest writes.
             let is_awaited = !log.has_leader && self.peers.have_starting_voter(log);
             let is_replica = log.config.is_replica(self.settings.id);
             let end = if is_replica { log.committed } else { log.last };

@@ -22,24 +22,26 @@ use crate::testpoints::mutate;
 use super::report::{LogView, Report};
 use super::{LISTEN_MS, SETTLE_MS};
 
-/// How long members that have all just started wait for the other members before they elect.
+/// How long freshly started members wait for the remaining members before they hold an election.
 const ASSEMBLY_MS: u64 = 3000;
-/// How long a starting member requires candidates to have the peers' uncommitted entries too. The
-/// time is limited, because the member with those entries may be unable to win.
+/// For this long after its start, a member votes only for candidates that have even the uncommitted
+/// entries of its peers. The rule expires because the member with those entries may be unable to
+/// win.
 const UNCOMMITTED_MS: u64 = 10_000;
 /// Maximum number of tracked members that the local log does not list. Any host can claim to be
 /// such a member.
 const NEWCOMERS_MAX: usize = 16;
-/// A vote floor that no log reaches, so that the member votes for nobody.
+/// An entry id that no log reaches. A member that requires it of candidates votes for nobody.
 const UNREACHED: EntryId = EntryId { term: Term(u64::MAX), index: Index(u64::MAX) };
 
-/// The latest answer at each peer's address, if it came from this member's history.
+/// The latest survey response from each peer that shares this member's history.
 #[derive(Debug, Default)]
 pub(super) struct Peers {
     reports: BTreeMap<String, Report>,
     /// The addresses of members of release 0.1.0, which answer no survey.
     unsurveyed: BTreeSet<String>,
-    /// The time and the report of the last call from each member that joined after this log ends.
+    /// The members that joined after the end of the local log, each with the time and the report of
+    /// its last survey request.
     newcomers: BTreeMap<NodeId, (u64, Report)>,
 }
 
@@ -111,8 +113,8 @@ impl Peers {
         self.voters(log).chain(self.reports.values().filter(is_learner)).chain(newcomers)
     }
 
-    /// The members that this log does not list yet, and whose log is newer. Empty if a peer has a
-    /// leader, because Raft itself then confirms new members.
+    /// The members that are missing from the local configuration and have a newer log. Empty if a
+    /// peer has a leader, because Raft itself then confirms new members.
     ///
     /// Example: members 1 to 3 are rolled back to before member 4 joined. They can still elect it.
     pub(super) fn newcomers(&self, log: &LogView) -> Vec<NodeId> {
@@ -120,14 +122,16 @@ impl Peers {
         newer.filter(|_| !self.have_leader()).map(|(id, _)| *id).collect()
     }
 
-    /// Whether to delay the election for members that may still be starting with a newer log. There
-    /// is no delay in a cluster of one. Nor is there if a peer has had a leader since its start,
-    /// because then not all volumes were restored.
+    /// Whether to delay the election, because a member with a newer log may still be starting.
+    ///
+    /// The delay matters only if all volumes were restored. So it is skipped if a peer has had a
+    /// leader since its start. A cluster of one skips it too.
     ///
     /// Example: members 1 and 2 start together, and wait up to `ASSEMBLY_MS` for member 3.
     pub(super) fn is_assembling(&self, log: &LogView, now_ms: u64) -> bool {
         mutate!(AssemblySkipped => return false);
-        // Do not wait for members that a force has left behind: they have no data of this cluster.
+        // Do not wait for the members that were lost when this cluster was forced. They have no
+        // data of this cluster.
         let directories = &log.config.directories;
         let is_vacant =
             |id: &NodeId| directories.get(id).is_some_and(|directory| directory.is_vacant());
@@ -158,13 +162,14 @@ impl Peers {
         self.candidates(log).map(end).max().unwrap_or_default()
     }
 
-    /// Whether the entry `end` of this member is beyond the log of every voter that answers.
+    /// Whether no peer has a leader, and the log of every answering voter ends before `end`.
     pub(super) fn are_behind(&self, log: &LogView, end: EntryId) -> bool {
         let newest = self.voters(log).map(|peer| peer.last).max();
         !self.have_leader() && newest.is_some_and(|newest| newest < end)
     }
 
-    /// Whether a voter has just started, and so waits for the newest log.
+    /// Whether any voter has just started. Such a voter votes only for the member with the newest
+    /// log.
     pub(super) fn have_starting_voter(&self, log: &LogView) -> bool {
         self.voters(log).any(|peer| peer.is_starting)
     }
@@ -173,8 +178,8 @@ impl Peers {
         self.reports.values().any(|peer| peer.leads || peer.has_leader == Some(true))
     }
 
-    /// Whether the quorum depends on the rolled-back member `own`. Rolled-back peers with lower ids
-    /// do not count towards the quorum, because they are rebuilt first.
+    /// Whether there is no quorum without the member `own`, whose disk was rolled back. Rolled-back
+    /// peers with lower ids do not count towards the quorum, because they are rebuilt first.
     pub(super) fn need(&self, own: NodeId, log: &LogView) -> bool {
         let counts = |id| self.get(id).is_some_and(|peer| !peer.is_rolled_back || id > own);
         !is_quorum(&log.config, |id| counts(id) || self.is_unsurveyed(log, id))

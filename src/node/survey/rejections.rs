@@ -13,7 +13,8 @@ use std::collections::BTreeMap;
 use crate::raft::peer_claim::PeerRejection;
 use crate::raft::{Configuration, NodeId, is_quorum};
 
-/// The refusal that makes the member exit, if any. `is_unused` says that it has no client data.
+/// The peer's refusal that makes this member exit, if any. `is_unused` says that this member has no
+/// client data.
 pub(super) fn reason_to_end(
     rejections: &BTreeMap<NodeId, PeerRejection>,
     membership: &Configuration,
@@ -25,7 +26,7 @@ pub(super) fn reason_to_end(
         // This refusal stops only an empty member. For a member with data, it means that the peer
         // belongs to another cluster.
         PeerRejection::ClusterHasData => is_unused,
-        // One refusal is enough after a force, because only the forced member can report it.
+        // A peer has forced a new cluster. One refusal is enough, because only that peer knows.
         PeerRejection::ClusterLeft => true,
     };
     rejections.iter().map(|(by, why)| (*why, *by)).filter(counts).min()
@@ -44,8 +45,8 @@ mod tests {
         raw.iter().map(|id| NodeId::new(*id).expect("positive")).collect()
     }
 
-    /// The reason to exit if the members `by` refuse with `why`, given the current `voters` and the
-    /// `outgoing` ones.
+    /// Why the member exits, if at all, when the peers in `by` reject it for the reason `why`.
+    /// `voters` and `outgoing` form its configuration.
     fn reason(
         [voters, outgoing]: [&[u64]; 2],
         by: &[u64],
@@ -82,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn one_rejection_stops_a_member_that_is_empty_or_was_left_behind_by_a_force() {
+    fn single_peer_rejection_stops_an_empty_or_abandoned_member() {
         let voters: [&[u64]; 2] = [&[1, 2, 3], &[]];
         let table = [
             (OtherDirectory, true, true),

@@ -21,7 +21,7 @@ pub struct LogView {
     pub last: EntryId,
     /// The last entry that is known to be committed.
     pub committed: EntryId,
-    /// The committed entry at the probed index, if it is in memory.
+    /// The committed entry that is to be compared with a peer's log, if it is still in memory.
     pub probe: Option<Probe>,
     /// Whether the whole log is applied.
     pub is_applied: bool,
@@ -31,13 +31,13 @@ pub struct LogView {
     pub has_leader: bool,
     /// Whether the member takes part in Raft, and its vote counts.
     pub is_counted: bool,
-    /// The leader that has sent entries which contradict committed ones.
+    /// The id of a leader whose entries contradicted this member's committed entries, if any.
     pub contradicted_by: Option<NodeId>,
     /// The configuration in force.
     pub config: Configuration,
     /// The configuration as of `committed`.
     pub committed_config: Configuration,
-    /// The addresses of the other members, without this member's overrides.
+    /// The addresses of the other members, ignoring any locally configured address overrides.
     pub members: BTreeMap<NodeId, String>,
     /// The addresses at which peers are dialled.
     pub peers: BTreeMap<NodeId, String>,
@@ -86,9 +86,9 @@ pub struct Report {
     pub cluster_id: u64,
     /// In a request: the members that the sender expects at the address that it calls.
     pub targets: BTreeSet<NodeId>,
-    /// The cluster family: the cluster id that the initial members' settings give a cluster that
-    /// begins empty. Restored and forced clusters have other ids, but the same family. A member
-    /// that joins learns it from its peers.
+    /// The cluster family: the id that the initial settings would give a new, empty cluster.
+    /// Restored and forced clusters get other cluster ids, but keep the family. A joining member
+    /// learns the family from its peers.
     pub family: Option<u64>,
     /// Whether the sender's settings list it as an initial member.
     pub is_initial_member: bool,
@@ -222,8 +222,8 @@ impl Report {
     pub(super) fn shares_a_directory(&self, other: &Self) -> bool {
         let ids = self.directories.keys().chain([&self.id]);
         let mut known = ids.filter_map(|id| Some((*id, self.directory_of(*id)?)));
-        // Ignore the placeholder ids of lost directories, which are the same in every forced
-        // cluster.
+        // Forcing a new cluster gives the lost members placeholder directory ids. Ignore those ids,
+        // because they are the same in every forced cluster.
         let is_real =
             |id, directory: DirectoryId| !directory.is_vacant() || id == self.id || id == other.id;
         known.any(|(id, directory)| {
@@ -231,7 +231,8 @@ impl Report {
         })
     }
 
-    /// Whether the cluster of this member was forced from that of `other`.
+    /// Whether an operator created this member's cluster by forcing a new cluster from the cluster
+    /// of `other`.
     pub(super) fn has_left(&self, other: &Self) -> bool {
         self.ancestry.force_from(other.cluster_id).is_some()
     }

@@ -11,13 +11,14 @@ use crate::testpoints::mutate;
 use super::report::Report;
 use super::{SETTLE_MS, SLOW_INTERVAL_MS, same_cluster};
 
-/// Maximum number of tracked rivals. Any host can claim to be one, and each is reported to all
-/// peers.
+/// Maximum number of tracked rivals (members of a second serving cluster). The limit is low because
+/// any host can claim to be a rival, and each is reported to all peers.
 const RIVALS_MAX: usize = 4;
-/// How long a rival is remembered: longer than the interval between two of its surveys.
+/// How long a member of a second serving cluster is remembered. This exceeds the interval between
+/// two of its surveys.
 const MEMORY_MS: u64 = SLOW_INTERVAL_MS + SETTLE_MS;
 
-/// When each rival was last met, by its address.
+/// When each rival (a member of a second serving cluster) was last seen, by its address.
 #[derive(Debug, Default)]
 pub(super) struct Rivals(BTreeMap<String, u64>);
 

@@ -12,9 +12,9 @@ use crate::testpoints::mutate;
 
 use super::report::Report;
 
-/// Whether the histories of the two sides of a survey may be compared. The receiver must be the
-/// member that the caller expects at that address. This misses no pair, because each member surveys
-/// all of its peers.
+/// Whether the histories of `caller` and `receiver` may be compared. The receiver must be the
+/// member that the caller expects at the called address. All members of a cluster are still
+/// compared, because each surveys all of its peers.
 pub(super) fn are_compared(caller: &Report, receiver: &Report) -> bool {
     let is_listed = caller.targets.contains(&receiver.id);
     mutate!(UnlistedCompared => let is_listed = true);
@@ -27,9 +27,10 @@ pub(super) fn are_compared(caller: &Report, receiver: &Report) -> bool {
             || (is_initial_member && !conflict(caller, receiver)))
 }
 
-/// Whether the two sides list the same member id at different addresses, which indicates unrelated
-/// clusters. One address in `RAFT_PEERS` may just be stale. So a difference counts only if both
-/// sides have met that member, or if they agree on no address but the receiver's.
+/// Whether the two member lists conflict, which indicates unrelated clusters. They conflict if they
+/// give one member different addresses. But an address in `RAFT_PEERS` may just be stale. So the
+/// difference is ignored if one side has never met that member, and the lists agree on some address
+/// besides the receiver's.
 ///
 /// Example: member 1 starts empty with an old address for member 3, and member 2 calls it. They
 /// agree on member 2's address, so there is no conflict.
@@ -47,7 +48,8 @@ fn conflict(caller: &Report, receiver: &Report) -> bool {
     ids().any(|id| agree(id) == Some(false) && (have_met(*id) || !agree_on_another))
 }
 
-/// Whether the two members belong to different clusters or histories. That alone stops neither.
+/// Whether the two members belong to different clusters or histories. This alone is no reason to
+/// stop either member.
 pub(super) fn are_apart(first: &Report, second: &Report) -> bool {
     let have_histories = first.has_history() && second.has_history();
     first.cluster_id != second.cluster_id || (have_histories && !first.shares_a_directory(second))

@@ -1,5 +1,5 @@
-//! When each address is surveyed: often while anything changes, and rarely while nothing does.
-//! `docs/internals/survey.md` explains why the slow pace misses nothing.
+//! Schedules the surveys of each address: frequent while the cluster changes, and rare while it
+//! does not. `docs/internals/survey.md` explains why rare surveys miss nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,10 +38,10 @@ pub(super) struct Schedule {
     /// The peers to which this member has dialled a control connection that is open.
     connected: BTreeSet<NodeId>,
     own: Option<Outline>,
-    /// Something has changed since the last update.
+    /// Whether this member or a peer has changed since the survey schedule was last updated.
     has_news: bool,
     news_ms: u64,
-    /// Whether nothing has changed for [`SETTLE_MS`].
+    /// Whether neither this member nor a peer has changed for [`SETTLE_MS`].
     is_calm: bool,
 }
 
@@ -151,8 +151,8 @@ impl Survey {
         let was_calm = schedule.is_calm;
         schedule.is_calm = *now_ms >= schedule.news_ms + SETTLE_MS;
         if was_calm && !schedule.is_calm {
-            // On leaving the slow interval, move old probe indexes up to the commit index, so that
-            // the next survey compares the latest entries.
+            // Surveys become frequent again. For addresses not surveyed recently, compare the logs
+            // at the current commit index, so that the next survey checks the latest entries.
             let is_old = |last: &&mut Target| last.asked_ms + SURVEY_INTERVAL_MS < *now_ms;
             for last in schedule.targets.values_mut().filter(is_old) {
                 last.probe = log.committed.index;

@@ -1,13 +1,14 @@
-//! Decides which of two clusters continues after a force or a restore has split them (ADR 56). A
-//! force or restore that is repeated by accident loses to the first. No rule stops both sides.
+//! Decides which of two clusters continues after a forced recovery or a restore has split them (ADR
+//! 56). If such an operation is repeated by accident, the cluster from the first one wins. No rule
+//! stops both sides.
 
 use crate::storage::Force;
 use crate::testpoints::mutate;
 
 use super::report::Report;
 
-/// Whether a force has split the two clusters. The founding time shows their common past even after
-/// each side has removed the members of the other.
+/// Whether the two clusters were one until an operator forced a new cluster. Their equal founding
+/// times show this even after each side has removed the members of the other.
 ///
 /// Example: member 1 is forced, and removes the lost members 2 and 3. If they return, they still
 /// stop when they reach member 1.
@@ -17,8 +18,8 @@ pub(super) fn are_parted_by_force(first: &Report, second: &Report) -> bool {
     first.was_founded_with(second) && is_recorded
 }
 
-/// Whether the cluster of `reporter` was forced from that of `member`, and has no record of it.
-/// Release 0.4.0 loses the record when it rebuilds the forced member.
+/// Whether `reporter` is in a cluster that was forced from the cluster of `member`, although its
+/// report does not say so. Release 0.4.0 loses that information when it rebuilds the forced member.
 ///
 /// Example: member 1 is forced, and later rebuilt under 0.4.0. Old member 2 returns, and finds its
 /// own founding time under another cluster id. Only a force explains that, so member 2 stops.
@@ -31,16 +32,17 @@ pub(super) fn is_unrecorded_successor(member: &Report, reporter: &Report) -> boo
         && reporter.ancestry.forces.is_empty()
 }
 
-/// Finds the latest cluster from which both clusters were forced, and returns the two forces.
+/// Finds the latest common ancestor from which both clusters were forced. Returns each side's
+/// record of that forced recovery.
 fn fork<'a>(first: &'a Report, second: &'a Report) -> Option<[&'a Force; 2]> {
     let mut forces = first.ancestry.forces.iter().rev();
     let found = forces.find_map(|force| Some([force, second.ancestry.force_from(force.left)?]));
     found.filter(|_| first.cluster_id != second.cluster_id && first.was_founded_with(second))
 }
 
-/// Whether `member` has to stop, given that both clusters were forced from one predecessor. `None`
-/// if they were not. Except after a repeated force, the loser stops only if the winner has a
-/// leader.
+/// Decides between two clusters that were both forced from the same old cluster. Returns whether
+/// `member` loses and has to stop, or `None` if the clusters are not related in this way. The loser
+/// stops only if the winner has a leader, except in the third case below.
 ///
 /// - A sole voter loses to several voters, because the operator has built on their cluster.
 ///   Example: member 1 is forced, and members 4 and 5 join it. If member 2 is forced later, it
@@ -61,8 +63,8 @@ pub(super) fn yields_to_sibling(member: &Report, reporter: &Report) -> Option<bo
     Some(yields && is_convincing)
 }
 
-/// Whether a leftover `RAFT_RESTORE` has restored `member` again, from the backup with which the
-/// cluster of `reporter` began.
+/// Whether `member` restored a backup again by accident, because `RAFT_RESTORE` was left set. The
+/// cluster of `reporter` must have begun with the same backup.
 ///
 /// Example: members 1 and 2 of a restored cluster lose their volumes while member 3 is down, and
 /// restore the old backup again. They stop when member 3 returns with the later writes.
@@ -84,8 +86,9 @@ pub(super) fn is_repeated_restore(member: &Report, reporter: &Report) -> bool {
         && (is_left_set || !member.has_history())
 }
 
-/// Whether most voters of `member` have run in the `restored` cluster. A restore of fewer voters is
-/// often an attempt to repair them, and must not stop the others.
+/// Whether a majority of the voters in the cluster of `member` have moved to the `restored`
+/// cluster. Restoring a minority is often an attempt to repair those voters, and must not stop the
+/// rest.
 ///
 /// Example: a restore of member 1 alone does not stop members 2 and 3. A restore of members 1 and 2
 /// stops member 3.

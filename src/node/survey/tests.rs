@@ -62,7 +62,7 @@ fn stops(first: &Report, second: &Report) -> [Option<FenceReason>; 2] {
 const FIRST_YIELDS: [Option<FenceReason>; 2] = [Some(FenceReason::Superseded), None];
 
 #[test]
-fn only_the_later_of_two_histories_stops() {
+fn younger_cluster_stops_when_two_histories_conflict() {
     let old = report(3, 100, [11, 12, 13]);
     for (new, case) in [
         (report(1, 200, [21, 22, 0]), "the new history has not met the old member"),
@@ -76,7 +76,7 @@ fn only_the_later_of_two_histories_stops() {
 }
 
 #[test]
-fn member_left_from_a_rolled_back_migration_does_not_stop_a_new_import() {
+fn new_import_ignores_a_leftover_member_of_an_earlier_migration() {
     for (imported_index, has_leader, is_stopped) in
         [(9, false, false), (8, false, true), (9, true, true)]
     {
@@ -90,7 +90,7 @@ fn member_left_from_a_rolled_back_migration_does_not_stop_a_new_import() {
 }
 
 #[test]
-fn rebuilt_member_or_stale_directory_record_stops_nobody() {
+fn harmless_directory_id_mismatch_stops_no_member() {
     let away = report(3, 100, [11, 12, 13]);
     let rebuilt = report(1, 200, [DirectoryId::new(1, 21).0, 12, 0]);
     let met_another = report(2, 150, [21, 12, 13]);
@@ -110,7 +110,7 @@ fn restored_cluster_stops_the_old_cluster_once_it_has_a_quorum() {
 }
 
 #[test]
-fn members_are_compared_only_at_their_listed_address() {
+fn survey_compares_histories_only_when_the_member_addresses_match() {
     let (old, new) = (report(3, 100, [11, 12, 13]), report(1, 200, [21, 22, 0]));
     let calls = |target| Report { targets: [id(target)].into(), ..old.clone() };
     assert!(same_cluster::are_compared(&calls(1), &new));
@@ -125,7 +125,7 @@ fn members_are_compared_only_at_their_listed_address() {
 }
 
 #[test]
-fn old_member_is_newer_if_it_has_entries_that_the_forced_cluster_lacks() {
+fn member_counts_as_newer_when_the_forced_cluster_lacks_its_entries() {
     let left = report(3, 100, [11, 12, 13]);
     for (index, newer) in [(9, Newer::Here), (10, Newer::There)] {
         let mut forced = forced(1, 500, 1);
@@ -135,7 +135,7 @@ fn old_member_is_newer_if_it_has_entries_that_the_forced_cluster_lacks() {
 }
 
 #[test]
-fn fence_names_the_side_with_newer_data_only_within_one_history() {
+fn fenced_member_knows_who_has_newer_data_only_when_the_histories_match() {
     let old = report(1, 100, [11, 12, 13]);
     let rebuilt = |random| DirectoryId::new(1, random).0;
     let at =
@@ -152,7 +152,7 @@ fn fence_names_the_side_with_newer_data_only_within_one_history() {
     }
 }
 
-/// The leader of a cluster that the member `by` has forced from cluster 7.
+/// The leader's report of a new cluster, which the member `by` created by force from cluster 7.
 fn forced(by: u64, at_ms: u64, voters: u64) -> Report {
     let forces = vec![Force { left: 7, by: id(by), first: EntryId::default(), at_ms }];
     Report {
@@ -184,7 +184,7 @@ fn exactly_one_of_two_forced_clusters_stops() {
 }
 
 #[test]
-fn unrecorded_force_stops_a_member_only_if_the_founding_times_match() {
+fn member_stops_when_another_cluster_id_has_the_same_founding_time() {
     for (origin_ms, is_left) in [(100, true), (50, false)] {
         let (mut survey, mut local) = survey(2, 100, [11, 12, 13]);
         local.log.peers = local.log.members.clone();
@@ -196,7 +196,7 @@ fn unrecorded_force_stops_a_member_only_if_the_founding_times_match() {
 }
 
 #[test]
-fn only_a_restore_of_most_voters_stops_the_old_cluster() {
+fn old_cluster_stops_only_when_most_of_its_voters_were_restored() {
     let old = report(3, 100, [11, 12, 13]);
     let restored =
         |directories| Report { cluster_id: 8, leads: true, ..report(1, 200, directories) };
@@ -205,7 +205,7 @@ fn only_a_restore_of_most_voters_stops_the_old_cluster() {
 }
 
 #[test]
-fn repeated_restore_stops_only_if_it_has_fewer_writes_and_raft_restore_was_left_set() {
+fn cluster_stops_when_it_restored_the_same_backup_again_by_accident() {
     let restored = |revision: i64, writes, report| {
         let ancestry =
             Ancestry { restore: Some(RestorePoint { hash: 1, revision }), forces: Vec::new() };

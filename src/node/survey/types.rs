@@ -8,7 +8,7 @@ use crate::storage::{self, Ancestry, Disk, Fence};
 use super::bootstrap::Formation;
 use super::report::LogView;
 
-/// Why a running member does not serve. The addresses are those of the voters that do not answer.
+/// Why a running member does not serve. Some variants list the voters that do not answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stall {
     /// The member is empty, and waits for the other initial members.
@@ -24,13 +24,13 @@ pub enum Stall {
     LeftOut(String),
     /// The member has no leader, and a different cluster uses the addresses of this cluster.
     Displaced,
-    /// This member was rolled back, and the other voters that answer are too few to rebuild it.
+    /// This member's disk was rolled back, and too few other voters answer to rebuild the member.
     RolledBack {
         own: NodeId,
         silent: Vec<NodeId>,
     },
-    /// This member was rolled back, and votes for nobody, because no member that answers has the
-    /// entries that it lost.
+    /// This member's disk was rolled back, and no reachable member has the lost entries. So this
+    /// member votes for nobody.
     LostEntries,
 }
 
@@ -47,7 +47,7 @@ pub struct Settings {
     /// See [`Report::is_initial_member`](super::Report::is_initial_member).
     pub is_initial_member: bool,
     /// Whether the member runs with etcd's flags. Its id is then derived from its name, and its
-    /// list of initial members may be as old as the cluster.
+    /// list of initial members may be out of date.
     pub is_launched: bool,
     /// See [`Report::names_backup`](super::Report::names_backup).
     pub names_backup: bool,
@@ -115,9 +115,9 @@ impl Local {
 /// How a report arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReportSource<'a> {
-    /// In response to a survey of this address.
+    /// The report is the response to this member's survey of the given address.
     Asked(&'a str),
-    /// In a survey request from its sender.
+    /// The report came in a survey request that the sender made to this member.
     Called,
 }
 
@@ -152,20 +152,22 @@ pub enum Verdict {
 pub enum Finding {
     /// The sender belongs to another cluster.
     Stranger,
-    /// The sender serves a second cluster that has a common past with this one.
+    /// The sender belongs to a second cluster that shares its origin with this one, and also serves
+    /// clients.
     Rival,
     /// The sender runs on a copy of this member's directory.
     Clone,
-    /// The sender is in a cluster forced from this one, but was not found at a member's address.
+    /// The sender's cluster was forced from this one. It runs at no member's address, so it may
+    /// come from a copied volume.
     Forced,
     /// The sender's directory differs from the one that this member's history records for it.
     OtherHistory,
-    /// The sender has a new directory, and this member has no history that depends on the old one.
-    /// The caller has to delete the record of the old directory.
+    /// The sender has a new data directory. That is harmless, because this member has no data yet.
+    /// The caller has to forget the sender's old directory id.
     Recreated,
     /// The sender lacks entries that it acknowledged.
     RolledBack,
-    /// This member lacks entries that it acknowledged to the sender.
+    /// The sender is ahead: this member has lost entries that it once acknowledged to the sender.
     Ahead,
     /// The sender has committed entries that differ from this leader's.
     Contradicts,

@@ -67,8 +67,8 @@ fn lease_expires_under_write_overload() {
     assert!(revocations(&cluster) > 0, "client writes must not crowd out the revocation");
 }
 
-/// A keep-alive at the previous leader has reset the lease's checkpoint. The new leader has that
-/// entry in its log, but is slow to apply it.
+/// The previous leader renewed a lease, and reset its checkpoint. The new leader is slow to apply
+/// that reset, and must not expire the lease meanwhile.
 #[test]
 fn no_lease_expires_before_earlier_terms_are_applied() {
     let (mut cluster, leader) = cluster();
@@ -81,7 +81,7 @@ fn no_lease_expires_before_earlier_terms_are_applied() {
 }
 
 #[test]
-fn keep_alive_skips_the_heartbeat_round_only_if_a_voter_in_the_same_term_sent_it() {
+fn keep_alive_needs_no_heartbeat_round_when_a_current_voter_forwards_it() {
     for (is_voter, term, is_applied, needs_round) in [
         (true, 1, true, false),
         (true, 0, true, true),

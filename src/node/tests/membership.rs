@@ -121,7 +121,7 @@ fn change_completed_by_the_next_leader_succeeds_without_resubmission() {
 }
 
 #[test]
-fn without_a_leader_a_change_fails_soon() {
+fn membership_change_fails_soon_without_a_leader() {
     let mut cluster = Cluster::new();
     let leader = cluster.elect();
     for member in [1, 2, 3] {
@@ -136,7 +136,7 @@ fn without_a_leader_a_change_fails_soon() {
 }
 
 #[test]
-fn self_removing_leader_transfers_and_reports_its_removal() {
+fn leader_gives_up_leadership_when_it_removes_itself() {
     let mut cluster = Cluster::new();
     let leader = cluster.elect();
     cluster.tick(11);
@@ -155,7 +155,7 @@ fn self_removing_leader_transfers_and_reports_its_removal() {
 /// The entry that ends joint consensus removes a member. Until it is committed, the others may need
 /// that member for a quorum, also after a restart.
 #[test]
-fn member_removed_by_an_uncommitted_change_is_reached_after_restart() {
+fn restarted_member_dials_a_peer_whose_removal_is_uncommitted() {
     let mut cluster = Cluster::new();
     let full = Configuration::of_voters([1, 2, 3].map(id));
     let left = Configuration::of_voters([1, 2].map(id));

@@ -30,7 +30,7 @@ enum Heard {
     Failed(RequestError),
 }
 
-/// Three members; every disk write and application succeeds at once.
+/// A test cluster of three members. Writing and applying entries succeed at once.
 struct Cluster {
     members: BTreeMap<NodeId, Engine<u32>>,
     network: VecDeque<Message>,
@@ -358,7 +358,7 @@ fn command_arriving_with_a_new_term_is_submitted_once() {
     cluster
         .give(1, says(2, 1, raft::Body::Heartbeat { commit: Index(0), round: 1, successor: None }));
     cluster.perform(id(1));
-    // In one iteration: a leader of a later term, and a client's command.
+    // A heartbeat of a later term and a client's command arrive in the same loop iteration.
     cluster
         .give(1, says(3, 2, raft::Body::Heartbeat { commit: Index(0), round: 1, successor: None }));
     cluster.propose(1, 1);
@@ -375,7 +375,7 @@ fn command_arriving_with_a_new_term_is_submitted_once() {
 }
 
 #[test]
-fn leaderless_requests_fail_after_a_grace_period_then_at_once() {
+fn requests_fail_at_once_after_a_grace_period_without_a_leader() {
     let mut cluster = Cluster::new();
     cluster.down.extend([id(2), id(3)]);
     cluster.propose(1, 1);
@@ -391,7 +391,7 @@ fn leaderless_requests_fail_after_a_grace_period_then_at_once() {
 }
 
 #[test]
-fn more_requests_than_the_bound_are_refused() {
+fn requests_are_refused_when_too_many_are_pending() {
     let mut cluster = Cluster::new();
     for reply in 0..10 {
         cluster.propose(1, reply);
@@ -436,7 +436,7 @@ fn leadership_moves_to_the_named_member() {
 }
 
 #[test]
-fn halted_leader_transfers_and_refuses_requests() {
+fn leader_gives_up_leadership_and_refuses_requests_when_apply_halts() {
     let mut cluster = Cluster::new();
     let leader = cluster.elect();
     cluster.propose(leader, 1);

@@ -3,8 +3,8 @@
 use super::*;
 use crate::raft::{Proposal, RequestId};
 
-/// A cluster whose `leader` accepts `room_bytes` of uncommitted proposals. The other members
-/// compute their share as if that limit were `share_of`.
+/// A cluster whose `leader` accepts `room_bytes` of uncommitted proposals. The followers assume
+/// that the leader accepts `share_of` bytes, and forward accordingly.
 fn cluster(leader: u64, room_bytes: usize, share_of: usize) -> Cluster {
     Cluster::with(|member| {
         let mut config = config(member);

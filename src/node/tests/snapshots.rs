@@ -54,7 +54,8 @@ fn message(from: u64, term: u64, body: Body) -> Event<u32> {
     Event::Message(Message { from: id(from), to: id(1), term: Term(term), body })
 }
 
-/// A deposed leader finishes sending its snapshot, and the follower's disk has space for only one.
+/// The follower's disk has space for only one snapshot. So a stale snapshot from a deposed leader
+/// must be deleted before the next can be stored.
 #[test]
 fn ignored_snapshot_is_removed_to_make_room_for_the_next() {
     let (disk, identity) = (SimDisk::new(1), Identity { cluster_id: 7, node_id: id(1) });

@@ -22,12 +22,12 @@ pub(crate) fn command_of(entry: &Entry) -> Result<Option<Envelope>, DecodeError>
     command.map(Some)
 }
 
-/// The position of an entry, as the state machine takes it.
+/// Converts an entry id to the state machine's `LogPosition`.
 pub(crate) fn position_of(id: EntryId) -> LogPosition {
     LogPosition { term: id.term.0, index: id.index.0 }
 }
 
-/// The position of an entry and the `revision` after it, as the archive takes them.
+/// Builds the archive's `Point` for the entry `id`. `revision` is the revision after that entry.
 pub(crate) fn point_of(id: EntryId, revision: i64) -> Point {
     Point { index: id.index.0, term: id.term.0, revision }
 }

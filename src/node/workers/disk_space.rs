@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn space_is_short_if_no_log_segment_can_be_created_despite_free_bytes() {
+    fn disk_counts_as_full_when_no_log_segment_can_be_created() {
         let space = DiskSpace::default();
         space.record_free_bytes(1 << 40);
         space.set_log_state(true, false);

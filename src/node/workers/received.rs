@@ -28,7 +28,8 @@ impl<D: Disk> Receiving<D> {
         Ok(Self { writer, loader: Loader::default(), last: meta.last, staging: None })
     }
 
-    /// Like [`begin`](Self::begin), and leaves the decoded state in `staging` if it fits.
+    /// Like [`begin`](Self::begin), but also keeps the decoded snapshot in `staging` if it fits in
+    /// memory.
     pub fn begin_staged(
         store: &SnapshotStore<D>,
         meta: &SnapshotMeta,

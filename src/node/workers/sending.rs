@@ -31,7 +31,7 @@ impl Sending {
         (meta, Self { machine: Arc::clone(&applier.machine), cursor, pending: BytesMut::new() })
     }
 
-    /// The next piece, of at most `bytes_max`. None after the last.
+    /// The next piece of the snapshot, of at most `bytes_max`. `None` after the last piece.
     ///
     /// # Errors
     ///

@@ -56,7 +56,7 @@ impl Loader {
         while let Some(head) = self.pending.first_chunk::<4>() {
             let length = u32::from_le_bytes(*head) as usize;
             if length > CHUNK_BYTES_MAX {
-                return Err(kv::SnapshotError::Invalid("a chunk is too long"));
+                return Err(kv::SnapshotError::Invalid("a chunk of the snapshot is too long"));
             }
             if self.pending.len() < 4 + length {
                 break;
@@ -72,7 +72,7 @@ impl Loader {
     /// piece.
     pub fn finish(self, applied: u64) -> Result<Machine, kv::SnapshotError> {
         if !self.pending.is_empty() {
-            return Err(kv::SnapshotError::Invalid("the content ends within a chunk"));
+            return Err(kv::SnapshotError::Invalid("the snapshot ends in the middle of a chunk"));
         }
         Ok(Machine::restore(self.chunks.finish()?, applied))
     }

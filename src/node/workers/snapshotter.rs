@@ -30,7 +30,7 @@ use super::{persister, snapshot_stream};
 pub struct Job {
     /// The snapshot's last entry and configuration.
     pub meta: SnapshotMeta,
-    /// Reads the state as of that entry, and pins it against compaction.
+    /// Reads the store as of the snapshot's last entry, and protects that state from compaction.
     pub cursor: SnapshotCursor,
 }
 

@@ -10,8 +10,8 @@ use crate::kv::{Machine, StoreFigures};
 use crate::os::sync::MutexExt;
 use crate::raft::EntryId;
 
-/// An old state of at most `bytes_max` divided by this is negligible: a new state of any size may
-/// be built beside it.
+/// A store of at most `bytes_max / NEGLIGIBLE_PART` counts as negligible. A snapshot of any size
+/// may be decoded while such a store is still in memory.
 const NEGLIGIBLE_PART: u64 = 16;
 
 /// A slot for one decoded snapshot. Clones share it. By default its size is not limited.
@@ -23,18 +23,19 @@ pub struct Staging {
 }
 
 impl Staging {
-    /// Creates a slot beside the current state `machine`. Both states together may take
-    /// `bytes_max`, measured in the same way as for the quota.
+    /// Creates an empty slot for a decoded snapshot. That snapshot and the current `machine` may
+    /// together take `bytes_max`, measured in the same way as for the quota.
     pub fn beside(machine: &Machine, bytes_max: Option<u64>) -> Self {
         Self { staged: Arc::default(), old: machine.figures(), bytes_max }
     }
 
-    /// Whether a state of any size may be built beside the old one.
+    /// Whether a decoded snapshot of any size may be kept in memory together with the current
+    /// store.
     pub(super) fn is_unlimited(&self) -> bool {
         self.bytes_max.is_none_or(|bytes_max| self.old.size_bytes() <= bytes_max / NEGLIGIBLE_PART)
     }
 
-    /// Whether a state of `bytes` may be built beside the old one.
+    /// Whether a decoded snapshot of `bytes` fits in memory together with the current store.
     pub(super) fn fits(&self, bytes: u64) -> bool {
         self.is_unlimited() || Some(self.old.size_bytes() + bytes) <= self.bytes_max
     }
@@ -47,7 +48,7 @@ impl Staging {
         self.swap(Some((last, machine)));
     }
 
-    /// The state as of `last`, if it is staged. Any other state is freed.
+    /// Takes the decoded snapshot if it ends at the entry `last`. Any other snapshot is freed.
     pub(super) fn take(&self, last: EntryId) -> Option<Machine> {
         self.swap(None).filter(|(staged, _)| *staged == last).map(|(_, machine)| machine)
     }
@@ -56,8 +57,8 @@ impl Staging {
         self.swap(None);
     }
 
-    /// Replaces the staged state. Returns the previous state, so that it is freed outside the lock
-    /// and does not stall the driver.
+    /// Replaces the decoded snapshot, and returns the previous one. The caller frees it outside the
+    /// lock, so that the driver does not stall.
     fn swap(&self, next: Option<(EntryId, Machine)>) -> Option<(EntryId, Machine)> {
         std::mem::replace(&mut *self.staged.locked(), next)
     }

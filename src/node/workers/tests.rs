@@ -13,7 +13,7 @@ use super::sending::Sending;
 use super::staging::Staging;
 
 const VALUE_BYTES: usize = 10_000;
-/// The staging limit, which is enough for 19 puts.
+/// The memory limit for the old store and a decoded snapshot together: enough for 19 puts.
 const LIMIT_BYTES: u64 = 20 * VALUE_BYTES as u64;
 
 fn put(applier: &mut Applier<SimDisk>) {
@@ -61,7 +61,7 @@ fn transfer(puts: usize, follower: &Applier<SimDisk>) -> (SnapshotMeta, StoreHas
 }
 
 #[test]
-fn state_is_staged_only_within_the_limit() {
+fn received_snapshot_stays_in_memory_only_when_it_fits_the_limit() {
     for (old, new, is_staged) in [(0, 30, true), (1, 30, true), (5, 10, true), (5, 16, false)] {
         let (mut follower, _) = member(old);
         let (meta, sent) = transfer(new, &follower);
@@ -74,7 +74,7 @@ fn state_is_staged_only_within_the_limit() {
 }
 
 #[test]
-fn restore_of_an_earlier_snapshot_ignores_the_staged_state() {
+fn two_received_snapshots_each_restore_their_own_data() {
     let (mut follower, _) = member(0);
     for (meta, sent) in [transfer(3, &follower), transfer(6, &follower)] {
         follower.restore(&meta, || true).expect("the disk works");
@@ -83,7 +83,7 @@ fn restore_of_an_earlier_snapshot_ignores_the_staged_state() {
 }
 
 #[test]
-fn staged_state_is_freed_when_an_entry_is_applied() {
+fn decoded_snapshot_is_freed_when_an_entry_is_applied() {
     let (mut follower, _) = member(0);
     transfer(3, &follower);
     let entry = Entry { id: EntryId { index: Index(1), term: Term(1) }, payload: Payload::Noop };
@@ -92,7 +92,7 @@ fn staged_state_is_freed_when_an_entry_is_applied() {
 }
 
 #[test]
-fn failed_load_never_exposes_the_freed_store() {
+fn store_stays_locked_after_a_snapshot_fails_to_load() {
     let (mut follower, disk) = member(5);
     let (meta, _) = transfer(16, &follower);
     let name = disk.list().expect("names").into_iter().find(|name| name.starts_with("snapshot-"));

@@ -16,29 +16,30 @@ use std::time::Duration;
 
 use crate::os::sync::MutexExt;
 
-/// The bytes that one step of throttled work moves.
+/// The bytes that throttled background work processes between two pauses.
 pub(crate) const STEP_BYTES: usize = 256 << 10;
 
-/// The longest pause after a step. A pause lasts as long as its step, which may have waited for a
-/// slow disk.
+/// The longest pause of throttled background work. A pause normally lasts as long as the preceding
+/// step, which could be very long on a slow disk.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
-/// For how much working time throttling continues after the last request. A step without a request
-/// does not show that clients are idle, because they may be waiting for responses.
+/// Background work stays throttled for this much working time after the last client request. A
+/// short gap between requests does not mean that clients are idle: they may be waiting for
+/// responses.
 const LINGER: Duration = Duration::from_millis(100);
 
-/// A step slower than this shortens the sync interval. It shows that the disk has a queue, which
-/// would delay log writes too.
+/// If one step of background work takes longer than this, its file is synced more often. Such a
+/// delay means that writes are queueing at the disk, which would slow the Raft log too.
 const SLOW_STEP: Duration = Duration::from_millis(40);
 
-/// The bounds of [`Throttle::sync_interval_bytes`], and its growth with each undisturbed step.
+/// The bounds of [`Throttle::sync_interval_bytes`], and the amount by which it grows at a time.
 const SYNC_BYTES_MIN: u64 = STEP_BYTES as u64;
 pub(crate) const SYNC_BYTES_MAX: u64 = 16 << 20;
 const SYNC_GROWTH_BYTES: u64 = SYNC_BYTES_MIN / 4;
 
-/// Background work is throttled only while it has processed at least this many times the bytes that
-/// clients have committed since it began. On a fast enough disk, the work then pins at most a
-/// quarter of the data as history.
+/// Background work must outpace client writes by this factor, or it is no longer throttled. Both
+/// are measured in bytes since the work began. On a fast enough disk, the old versions that the
+/// work keeps in memory then stay within a quarter of the data size.
 const LEAD_FACTOR: u64 = 4;
 
 /// Counts client requests and committed bytes, to throttle background work. Clones share the
@@ -48,10 +49,11 @@ pub struct Demand(Arc<Counts>);
 
 #[derive(Debug, Default)]
 struct Counts {
-    /// The requests that background work would delay.
+    /// Counts the client requests that background work would delay.
     requests: AtomicU64,
     committed_bytes: AtomicU64,
-    /// How much the store may grow before the applier must wait. `None` without an urgent snapshot.
+    /// How much the store may grow before the applier must wait for the snapshot to progress.
+    /// `None` unless an urgent snapshot, which takes priority over writes, is being written.
     credit_bytes: Mutex<Option<u64>>,
     credited: Condvar,
 }
@@ -94,7 +96,7 @@ impl Demand {
 #[derive(Debug)]
 pub(crate) struct Throttle {
     demand: Demand,
-    /// The count of requests at the end of the last step.
+    /// The count of client requests when the last step of the background work ended.
     requests: u64,
     /// What is left of [`LINGER`].
     linger: Duration,
@@ -116,7 +118,8 @@ impl Throttle {
         }
     }
 
-    /// Records a step that moved `bytes`. Returns how long to pause, or `None` if not throttled.
+    /// Records a step of background work that processed `bytes`. Returns how long the work must
+    /// pause, or `None` if it is not throttled.
     pub(crate) fn step(&mut self, bytes: usize, took: Duration) -> Option<Duration> {
         self.moved_bytes += bytes as u64;
         let requests = self.demand.requests();
@@ -155,8 +158,8 @@ impl Urgency {
         Self(demand.clone())
     }
 
-    /// Records that the snapshot has moved `bytes`, which lets the store grow by a fraction of
-    /// that.
+    /// Records that the snapshot has written `bytes`. In return, the applier may grow the store by
+    /// `bytes / LEAD_FACTOR`.
     pub(crate) fn step(&self, bytes: usize) {
         self.0.set_credit(|credit| credit.map(|credit| credit + bytes as u64 / LEAD_FACTOR));
     }
@@ -168,7 +171,7 @@ impl Drop for Urgency {
     }
 }
 
-/// The pause after a step of length `worked`.
+/// How long throttled work pauses after it has run for the duration `worked`.
 pub(crate) fn pause_after(worked: Duration) -> Duration {
     worked.min(PAUSE_MAX)
 }
@@ -187,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn work_is_throttled_only_while_requests_arrive() {
+    fn background_work_is_throttled_only_while_requests_arrive() {
         let demand = Demand::default();
         demand.note_request();
         let mut throttle = at_full_speed(&demand);
@@ -201,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn work_is_throttled_only_while_it_outpaces_the_writers() {
+    fn background_work_is_throttled_only_while_it_outpaces_client_writes() {
         let (demand, share_bytes) = (Demand::default(), STEP_BYTES as u64 / LEAD_FACTOR);
         demand.note_committed(1 << 30);
         let mut throttle = Throttle::new(&demand);
@@ -240,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn slow_steps_shorten_the_sync_interval_and_their_pause_is_capped() {
+    fn background_work_syncs_more_often_on_a_slow_disk() {
         let (demand, slow) = (Demand::default(), Duration::from_secs(5));
         let mut throttle = at_full_speed(&demand);
         assert!((0..10).all(|_| throttle.step(STEP_BYTES, slow).is_none()));

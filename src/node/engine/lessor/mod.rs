@@ -75,7 +75,7 @@ pub enum Renewal {
     Done(LeaseTime),
     /// There is no such lease, or it has expired for good.
     Missing,
-    /// The outcome is not known yet: see [`Lessor::settled`].
+    /// The outcome of the keep-alive is not known yet. [`Lessor::settled`] returns it later.
     Waits,
 }
 
@@ -163,12 +163,13 @@ impl Lease {
     }
 }
 
-/// The leases, and when each is due.
+/// Tracks all leases, and decides when each must expire or be checkpointed.
 #[derive(Debug)]
 pub struct Lessor {
     config: LessorConfig,
     leases: BTreeMap<LeaseId, Lease>,
-    /// The next tick at which each lease may need work. Empty unless this member leads.
+    /// The next tick at which each lease may need an expiry or a checkpoint. Empty unless this
+    /// member leads.
     queue: BTreeSet<(Tick, LeaseId)>,
     /// In which term this member leads, if it does.
     term: Option<Term>,
@@ -177,7 +178,8 @@ pub struct Lessor {
 }
 
 impl Lessor {
-    /// The lessor of a member that does not lead, whose state machine holds `leases`.
+    /// Creates the lessor of a member that does not lead yet. `leases` are the leases in its state
+    /// machine.
     pub fn new(config: LessorConfig, leases: impl IntoIterator<Item = LeaseState>) -> Self {
         let all = leases.into_iter().map(|state| (state.id, Lease::new(state, 0, 0)));
         let leases = all.collect();
@@ -270,7 +272,7 @@ impl Lessor {
         }
     }
 
-    /// The number of ticks until a lease needs work.
+    /// The number of ticks until the next lease expiry or checkpoint may be due.
     pub fn idle_ticks(&self, now: Tick) -> u32 {
         let next = self.queue.first().map_or(Tick::MAX, |(at, _)| *at);
         u32::try_from(next.saturating_sub(now + 1)).unwrap_or(u32::MAX)
@@ -374,7 +376,7 @@ impl Lessor {
         }
     }
 
-    /// Queues a lease at its next tick, while this member leads.
+    /// Schedules a lease for its next expiry or checkpoint. Does nothing unless this member leads.
     fn queue_again(&mut self, id: LeaseId) {
         let Some(lease) = self.leases.get_mut(&id).filter(|_| self.term.is_some()) else { return };
         self.queue.remove(&(lease.queued, id));

@@ -47,17 +47,18 @@ mod tests;
 /// Maximum number of entries applied under one hold of the store's lock.
 const SLICE_MAX: usize = 64;
 
-/// A slice also ends once its entries, or what they add to the store, reach this size.
+/// Maximum bytes applied under one hold of the store's lock. The limit applies to the size of the
+/// entries, and to the growth of the store.
 const SLICE_BYTES: usize = 1 << 20;
 
-/// The pause between two attempts at a compaction that a reader blocks.
+/// The retry interval of a compaction while a reader blocks it.
 const HELD_PAUSE: Duration = Duration::from_millis(100);
 
 /// Changes examined by one step of compaction while the thread is idle.
 const COMPACT_CHANGES: usize = 1000;
 
-/// The bounds on the changes that compaction examines after each slice of entries. It aims at twice
-/// the changes that the slice has added, so that it keeps up while a member catches up.
+/// The minimum and maximum number of changes that compaction examines after a slice is applied. The
+/// target is twice what the slice added, so that compaction keeps up while a member catches up.
 const COMPACT_WITH_SLICE_MIN: usize = 2 * SLICE_MAX;
 const COMPACT_WITH_SLICE_MAX: usize = 16 << 10;
 
@@ -95,11 +96,11 @@ pub struct Applier<D: Disk> {
     pub metrics: Arc<Metrics>,
     /// Announces each new revision of the store.
     pub revisions: watch::Sender<i64>,
-    /// The entry after `applied`, if this version does not understand it.
+    /// Set if the applier has halted because this version does not understand the next entry.
     pub halted: Option<UnknownCommand>,
     /// Changes of leases since the last [`report`](Self::report).
     pub leases: Vec<LeaseChange>,
-    /// Gets each applied entry, if the archive is on.
+    /// The queue that passes each applied entry to the archive. `None` if archiving is off.
     pub feed: Option<Arc<Feed>>,
     /// The state of the last received snapshot, if it is decoded already.
     pub staging: Staging,
@@ -125,7 +126,7 @@ pub struct Slice<T> {
     pub answers: Vec<(T, Applied)>,
     /// The callers whose entries were not applied here, so that the outcome is unknown.
     pub unanswered: Vec<T>,
-    /// The entry before which the applier halted, if it did so in this slice.
+    /// The unknown command that halted the applier, if this slice of entries contained one.
     pub halted: Option<UnknownCommand>,
 }
 
@@ -366,8 +367,9 @@ pub struct ApplierHandle<D: Disk, T: Replies = ReplyChannels> {
 }
 
 impl<D: Disk, T: Replies> ApplierHandle<D, T> {
-    /// A handle to the thread that [`run`]s with the same applier and takes these jobs. The replies
-    /// go to the [`reply_batcher`](crate::node::client::reply_batcher).
+    /// Creates a handle to the applier's thread, which must [`run`] with the same `applier` and
+    /// receive from `jobs`. Replies go to the
+    /// [`reply_batcher`](crate::node::client::reply_batcher).
     pub fn new(
         applier: Arc<Mutex<Applier<D>>>,
         jobs: Sender<Job<T::Proposal>>,
@@ -376,13 +378,13 @@ impl<D: Disk, T: Replies> ApplierHandle<D, T> {
         Self { applier, jobs, replies, unreported: 0 }
     }
 
-    /// The applier, for threads that may wait for its lock.
+    /// A shared reference to the applier, for threads that can afford to block on its lock.
     pub(crate) fn shared(&self) -> Arc<Mutex<Applier<D>>> {
         Arc::clone(&self.applier)
     }
 
-    /// Executes `job`. A quick job runs inline, and its report is returned. Otherwise the thread
-    /// runs it, and reports to the driver.
+    /// Executes `job`. A quick job runs inline, and its completion event is returned. Any other job
+    /// goes to the applier's thread, which sends that event to the driver.
     pub fn submit(&mut self, job: Job<T::Proposal>) -> Option<Event<T>> {
         let job = match job {
             Job::Apply(entries) => match self.apply_at_once(entries) {
@@ -402,7 +404,7 @@ impl<D: Disk, T: Replies> ApplierHandle<D, T> {
         None
     }
 
-    /// The thread has reported a job done.
+    /// Records that the applier's thread has finished a job.
     pub fn job_done(&mut self) {
         assert!(self.unreported > 0, "the applier reports only what it was given");
         self.unreported -= 1;
@@ -422,8 +424,8 @@ impl<D: Disk, T: Replies> ApplierHandle<D, T> {
             Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
             Err(TryLockError::WouldBlock) => return Err(entries),
         };
-        // Leave the entries to the thread if a reader holds the lock, or if a staged state must be
-        // freed, which is slow. A reader that arrives after this check reads only one chunk.
+        // Do not apply inline if a reader holds the lock, or if a decoded snapshot must be freed,
+        // which is slow. A reader that arrives after this check holds the lock for only one chunk.
         if applier.is_read() || applier.staging.is_occupied() {
             return Err(entries);
         }
@@ -544,8 +546,9 @@ fn lock<D: Disk>(applier: &Mutex<Applier<D>>) -> MutexGuard<'_, Applier<D>> {
     applier.locked()
 }
 
-/// Applies `batch` slice by slice, closing `gate` for each; only a batch applied inline may omit
-/// the gate. Returns the entry before which the applier halted, if it did.
+/// Applies `batch` in slices, and closes `gate` during each slice to keep readers out. `gate` may
+/// be `None` only for an inline batch. Returns the index of the entry that halted the applier, if
+/// any.
 fn apply<D: Disk, T>(
     applier: &mut Applier<D>,
     mut batch: Batch<T>,
@@ -574,7 +577,7 @@ fn apply<D: Disk, T>(
                 reason = %source,
                 "apply halted: a committed entry is not understood by this version. Start the \
                  release that wrote it, or a later one, on this member: it resumes at that entry. \
-                 Until then it serves no clients, and counts in quorums"
+                 Until then it serves no clients, but still counts in quorums"
             );
             halted_before = Some(id.index);
         }

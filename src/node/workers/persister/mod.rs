@@ -47,8 +47,8 @@ pub enum Job<D: Disk> {
     LogIdle,
     /// Free space is short: delete files that are kept for reuse, and try the held batches again.
     DiskSpaceShort,
-    /// Ends the thread. This thread and the preallocation thread hold each other's senders, so
-    /// neither would end by itself.
+    /// Ends the log writer's thread. A closed channel cannot signal this, because that thread and
+    /// the preallocation thread keep each other's channels open.
     End,
 }
 
@@ -96,7 +96,7 @@ pub struct Persister<D: Disk> {
     preallocation: Preallocation,
     /// How long the last sync took.
     last_sync: Duration,
-    /// The error of a write by the driver, which the thread reports.
+    /// The error of a failed inline write by the driver. The log writer's thread reports it later.
     failed: Option<storage::Error>,
 }
 
@@ -105,11 +105,11 @@ pub struct Persister<D: Disk> {
 struct Preallocation {
     /// There was no space for the next segment or the reserve, and one of them is still missing.
     lacks_segment: bool,
-    /// The last attempt has just failed.
+    /// Whether the last attempt to preallocate a segment has just failed.
     failed: bool,
-    /// A failure was logged, and no attempt has succeeded since.
+    /// Whether a failed preallocation was logged, and none has succeeded since.
     failure_logged: bool,
-    /// The earliest time of the next attempt.
+    /// The earliest time of the next attempt to preallocate a segment.
     due: Duration,
 }
 
@@ -119,7 +119,7 @@ struct Group {
     written: Option<PersistSeq>,
     jobs: usize,
     bytes: usize,
-    /// Received snapshots, at which the log restarts.
+    /// Snapshots received from a leader. Each replaces the log.
     received: Vec<SnapshotInfo>,
     /// Finished local snapshots, up to which the log can be discarded.
     released: VecDeque<SnapshotMeta>,
@@ -133,7 +133,8 @@ impl Group {
 }
 
 impl<D: Disk> Persister<D> {
-    /// The writer of `wal`, which also records the files of `snapshots` in it.
+    /// Creates the log writer for `wal`. The writer also records finished files of `snapshots` in
+    /// the log.
     pub fn new(wal: Wal<D>, snapshots: SnapshotStore<D>) -> Self {
         Self {
             wal,
@@ -170,7 +171,8 @@ impl<D: Disk> Persister<D> {
         self.group.is_full()
     }
 
-    /// A job that creates a blank segment, if one is needed. `now` counts from any fixed point.
+    /// Returns a job that preallocates a log segment, if one is needed. `now` is the time since any
+    /// fixed instant.
     pub fn spare_job(&mut self, now: Duration) -> Option<SpareJob<D>> {
         if std::mem::take(&mut self.preallocation.failed) {
             self.preallocation.due = now + SPARE_RETRY;
@@ -221,7 +223,7 @@ impl<D: Disk> Persister<D> {
         Ok(())
     }
 
-    /// Writes batches that waited for free space, if there may be some by now. To be called after
+    /// Retries the batches that wait for disk space, if space may have been freed. Call this after
     /// [`take`](Self::take).
     pub fn take_held(&mut self) -> Result<(), storage::Error> {
         if std::mem::take(&mut self.retry_held) {
@@ -290,8 +292,8 @@ impl<D: Disk> Persister<D> {
     pub fn release(&mut self) -> Result<Option<SnapshotMeta>, storage::Error> {
         let Some(meta) = self.group.released.pop_front() else { return Ok(None) };
         let written = match self.snapshots.finished(&meta) {
-            // Ignore the error if a later received snapshot has superseded this one, which may have
-            // removed its file.
+            // Ignore the error if a newer snapshot was received meanwhile. Installing that snapshot
+            // may have removed this snapshot's file.
             Err(_) if self.wal.base().last.index > meta.last.index => return Ok(Some(meta)),
             written => written?,
         };
@@ -317,15 +319,17 @@ impl<D: Disk> Persister<D> {
 pub struct WalHandle<D: Disk> {
     persister: Arc<Mutex<Persister<D>>>,
     jobs: Sender<Job<D>>,
-    /// The last batch passed to the thread, until the thread reports it as durable.
+    /// The last batch passed to the log writer's thread. Cleared once that batch is durable.
     given: Option<PersistSeq>,
-    /// Ticks since the driver last wrote to the log itself. None once the thread has work.
+    /// Ticks since the driver's last inline write to the log. `None` once the log writer's thread
+    /// has work.
     ticks_since_own_write: Option<u32>,
     metrics: Arc<Metrics>,
 }
 
 impl<D: Disk> WalHandle<D> {
-    /// A handle to the thread that [`run`]s with the same persister and takes these jobs.
+    /// Creates a handle to the log writer's thread. That thread must [`run`] with the same
+    /// `persister`, and receive from `jobs`.
     pub fn new(
         persister: Arc<Mutex<Persister<D>>>,
         jobs: Sender<Job<D>>,
@@ -371,14 +375,14 @@ impl<D: Disk> WalHandle<D> {
         }
     }
 
-    /// The thread has reported every batch up to `seq`.
+    /// Records that the log writer's thread has made every batch up to `seq` durable.
     pub fn done(&mut self, seq: PersistSeq) {
         self.given = self.given.filter(|given| *given > seq);
     }
 
-    /// Writes and syncs `persist` inline, if the last sync was quick and the thread is idle.
-    /// Returns `None` otherwise, and also on an error, which the thread reports when it gets the
-    /// batch.
+    /// Writes and syncs `persist` inline, if the last sync was quick and the log writer's thread is
+    /// idle. Returns `None` if the batch must go to that thread instead. After a write error it
+    /// also returns `None`, and the thread reports the error.
     fn write_at_once(&mut self, persist: &Persist) -> Option<PersistSeq> {
         let bytes: usize = persist.entries.iter().map(Entry::size_bytes).sum();
         let small = persist.entries.len() <= AT_ONCE_MAX && bytes <= AT_ONCE_BYTES_MAX;
