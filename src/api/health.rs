@@ -19,12 +19,12 @@ use crate::handlers::HealthMonitor;
 use crate::node::{self, Handle, NoStore};
 use crate::raft::NodeId;
 
-/// Maximum number of watches on the peer port. They run on the consensus thread, and any host may
-/// open them.
+/// Maximum number of health watches on the peer port. A limit is needed because they run on the
+/// consensus thread, and any host may open them.
 const PEER_WATCHES_MAX: usize = 256;
 
-/// A health service name that only a member with a raised leader priority knows. `Check` returns
-/// `SERVING` if that member is ready and is no longer waiting to become the leader.
+/// A health service name that exists only on a member with a raised leader priority. `Check`
+/// returns `SERVING` once that member is ready and is no longer waiting to become the leader.
 pub(super) const PREFERRED_LEADER: &str = "preferred-leader";
 
 /// The health service name with which the leader verifies a forwarded leadership transfer. This
@@ -50,7 +50,8 @@ enum Question {
 pub(super) struct HealthService {
     handle: Handle<NoStore>,
     services: &'static [&'static str],
-    /// The monitor that all watches share. `None` on the peer port, where each watch runs its own.
+    /// The health monitor that all health watches share. `None` on the peer port, where each watch
+    /// runs its own monitor.
     monitor: Option<HealthMonitor>,
     own_monitors: Arc<Semaphore>,
 }

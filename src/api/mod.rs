@@ -177,7 +177,7 @@ pub(crate) fn forwarding_service(
     ClientService::new(Multiplexer::new(context, rpcs, logs, services, forwarder, http), names)
 }
 
-/// The names of all calls of the client port, in the order in which they are counted.
+/// The names of all gRPC methods of the client port, in the order of their metric counters.
 pub fn rpc_names() -> impl Iterator<Item = RpcName> {
     methods::METHODS.iter().map(|method| RpcName {
         service: method.service,

@@ -33,7 +33,8 @@ struct Cluster {
     /// The sender's current time. Compare event times with this, since the browser's clock may be
     /// skewed.
     now_ms: u64,
-    /// The leader that the sender follows, even if the sender cannot fetch that leader's reports.
+    /// The leader known to the member that sends this event. It is set even if that member cannot
+    /// fetch the leader's reports.
     leader: Option<String>,
     compact_revision: i64,
     alarms: Vec<&'static str>,
@@ -61,7 +62,7 @@ struct MemberOfCluster {
     /// Earlier periods in which the member was unreachable.
     outages: Vec<OutageView>,
     report: Option<Report>,
-    /// The samples of client load since the previous event.
+    /// The samples of client load taken since the previous server-sent event.
     samples: Vec<LoadView>,
 }
 

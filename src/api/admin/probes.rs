@@ -19,9 +19,10 @@ use super::{Admin, query_values, text};
 enum Check {
     /// The event loop has run recently, and the disk is not stalled.
     EventLoop,
-    /// There is no CORRUPT alarm for this member. (Damage on disk stops the process.)
+    /// Checks that no CORRUPT alarm names this member. (Damage on disk stops the process instead.)
     DataCorruption,
-    /// The local store is readable. A member without data passes, since a restart would not help.
+    /// Checks that the local store is readable. A member without data passes this check, since a
+    /// restart would not help it.
     StoreRead,
     /// A client's serializable read succeeds.
     SerializableRead,

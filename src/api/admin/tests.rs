@@ -153,7 +153,7 @@ async fn without_a_leader_a_member_is_alive_and_not_ready() {
 }
 
 #[tokio::test]
-async fn a_member_too_old_for_the_log_is_alive_and_not_ready() {
+async fn member_halted_at_an_unknown_entry_is_alive_but_not_ready() {
     let routes = routes(|status| status.halted_before = Some(Index(7)));
     assert_eq!(get(&routes, "/livez").await, ok("ok\n"), "a restart would not help");
     let failed = "[-]apply failed: entry 7 is not understood: start a later release\n\n";
@@ -307,7 +307,7 @@ fn query_values_finds_bare_repeated_and_absent_parameters() {
 }
 
 #[tokio::test]
-async fn cluster_route_streams_reports_and_sends_each_sample_once() {
+async fn cluster_route_streams_member_reports_without_repeating_load_samples() {
     let request = Request::builder().uri("/cluster").body(Body::empty()).expect("a valid request");
     let response = routes(|_| {}).oneshot(request).await.expect("infallible");
     assert_eq!(response.headers()[header::CONTENT_TYPE], "text/event-stream");

@@ -56,7 +56,7 @@ pub(crate) struct Call {
     pub(super) requires_leader: bool,
     pub(super) traffic: Traffic,
     pub(super) client: Option<IpAddr>,
-    /// Receives the user name of a login. `None` unless the call is audited.
+    /// The slot in which a login handler stores the user name. `None` unless the call is audited.
     pub(super) login: Option<Login>,
 }
 

@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn comparison_ignores_values_of_other_targets() {
+    fn txn_comparison_ignores_an_operand_that_does_not_match_its_target() {
         let cases = [
             (CompareTarget::Mod, Some(TargetUnion::ModRevision(7)), kv::CompareTarget::Mod(7)),
             (CompareTarget::Mod, Some(TargetUnion::Version(7)), kv::CompareTarget::Mod(0)),
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn nested_headers_have_only_a_revision() {
+    fn headers_inside_a_txn_response_contain_only_a_revision() {
         let response = kv::TxnResponse {
             revision: 9,
             succeeded: true,

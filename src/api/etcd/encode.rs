@@ -210,7 +210,7 @@ impl Parts {
     }
 }
 
-/// Counts the keys whose encoded length was computed, and yields to other tasks at intervals.
+/// Makes the task yield regularly while it computes the encoded length of many keys.
 #[derive(Default)]
 struct Pace {
     keys: usize,

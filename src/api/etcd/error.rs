@@ -128,7 +128,7 @@ const fn request_row(error: RequestError) -> (Code, &'static str) {
 /// because etcd waits instead of refusing.
 const fn change_row(why: ChangeError) -> (Code, &'static str) {
     match why {
-        // Only members, not clients, can get `InTouch`.
+        // Clients never see `InTouch`: it only refuses a member's request to rejoin.
         ChangeError::InProgress
         | ChangeError::InTouch
         | ChangeError::LeaderNotReady

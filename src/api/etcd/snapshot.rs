@@ -24,7 +24,7 @@ use crate::proto::etcdserverpb::SnapshotResponse;
 
 use super::error::to_status;
 
-/// The size of the pieces that are sent, as in etcd.
+/// The size of the snapshot data in each message, as in etcd.
 const BLOB_BYTES: usize = 32 << 10;
 
 /// Maximum number of concurrent snapshots. Each takes a few MiB of memory.

@@ -10,8 +10,8 @@ use crate::kv;
 
 use super::error::to_status;
 
-/// Maximum number of comparisons and operations in a transaction, including nested ones. With one
-/// level of nesting, etcd's per-list limit keeps a transaction below this.
+/// Maximum number of comparisons and operations in a transaction, including nested ones. A
+/// transaction that etcd accepts stays below this limit if it is nested only one level deep.
 const OPS_MAX: usize = 32 << 10;
 
 /// Maximum nesting depth of transactions, counting the outermost. The protobuf decoder allows 100
@@ -64,7 +64,7 @@ fn next_field<'m>(message: &mut &'m [u8]) -> Result<Option<(u32, &'m [u8])>, Sta
             WireType::SixtyFourBit => Ok(8),
             WireType::ThirtyTwoBit => Ok(4),
             WireType::LengthDelimited => decode_varint(message),
-            // The fields of a group count as fields of the enclosing message.
+            // Skip protobuf group markers. A group's fields then count as fields of the message.
             WireType::StartGroup | WireType::EndGroup => Ok(0),
         };
         let length = length.ok().and_then(|length| usize::try_from(length).ok());

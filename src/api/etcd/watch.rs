@@ -71,7 +71,8 @@ struct Conversation {
     within_message: bool,
     /// The number of responses and requests handled since the last call of `wait`.
     handled: usize,
-    /// Whether to yield before the next frame: the previous frame was full, or replayed history.
+    /// Whether to yield to other tasks before building the next frame. True if the previous frame
+    /// was full, or contained events from history.
     is_busy: bool,
     /// An error from the request stream. It ends the call after the current frame has been sent.
     failure: Option<Status>,
@@ -110,7 +111,8 @@ impl Conversation {
         Ok(self.watches.counted(frame))
     }
 
-    /// Waits for a request or a response, and handles it. True if it was a request.
+    /// Waits for a client request or a watch response, and handles whichever comes first. Returns
+    /// true for a request.
     async fn wait(&mut self, frame: &mut Vec<u8>) -> Result<bool, Status> {
         let accepts_requests = self.requests.is_some() && self.watches.takes_requests();
         tokio::select! {
@@ -146,7 +148,7 @@ impl Conversation {
         }
     }
 
-    /// Handles a request, or the end of the requests.
+    /// Handles a watch request. `None` means that the client has closed its request stream.
     async fn take(&mut self, request: Option<pb::WatchRequest>) {
         let Some(request) = request else {
             self.requests = None;

@@ -30,7 +30,7 @@ const EVENTS: u32 = 11;
 const KV: u32 = 2;
 const PREV_KV: u32 = 3;
 
-/// The size of a frame, unless memory is short.
+/// The target size of an outgoing frame of watch responses. It is reduced if memory is short.
 pub(super) const FRAME_BYTES: usize = 32 << 10;
 
 /// An event of at least this size is written piece by piece, and its encoding is not shared.
@@ -40,7 +40,7 @@ const LARGE_BYTES: usize = 8 << 10;
 #[derive(Clone, Debug)]
 pub(crate) struct Events {
     all: Arc<[Arc<SharedEvent>]>,
-    /// The range of `all` that this value covers.
+    /// The indexes of the selected events within `all`.
     places: Range<usize>,
     /// Whether the events are encoded with their previous values.
     prev_kv: bool,
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn framed_response_equals_whole_encoding() {
+    fn watch_response_is_the_same_whether_encoded_in_frames_or_at_once() {
         let large = "v".repeat(3 * LARGE_BYTES);
         let events: Arc<[_]> = ["1", large.as_str(), "", "2", large.as_str()].map(event).into();
         for prev_kv in [false, true] {
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn only_small_events_share_their_encoding() {
+    fn encoding_is_cached_only_for_small_watch_events() {
         let (small, large) = (event("shared"), event(&"v".repeat(LARGE_BYTES)));
         let all = [&small, &large].map(Arc::clone);
         for prev_kv in [false, true] {
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_split_by_their_length() {
+    fn watch_events_are_split_into_parts_of_limited_size() {
         let long = "v".repeat(100);
         let long = long.as_str();
         let events: Arc<[_]> = [long, long, "short", long].map(event).into();

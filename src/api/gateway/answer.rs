@@ -26,7 +26,7 @@ use super::routes::Call;
 /// this much buffered.
 const HELD_BYTES_MAX: usize = 64 << 10;
 
-/// Waits for the response to `call`, and converts it. `fault` may end the call early.
+/// Waits for the gRPC response, and converts it to JSON. The call ends early if `fault` resolves.
 pub(super) async fn answer(
     in_flight: impl Future<Output = Result<http::Response<tonic::body::Body>, Infallible>>,
     call: &Call,

@@ -50,7 +50,8 @@ pub(super) fn no_fault() -> Fault {
     Box::pin(pending())
 }
 
-/// Wraps `fault` so that it also fires, with `DEADLINE_EXCEEDED`, when `timeout` expires.
+/// Adds a timeout to `fault`, the future that ends a call early. When `timeout` expires, the result
+/// yields `DEADLINE_EXCEEDED`.
 pub(super) fn or_timeout(fault: Fault, timeout: Option<Duration>) -> Fault {
     let Some(timeout) = timeout else { return fault };
     let limit = tokio::time::sleep(timeout.saturating_sub(TIMEOUT_MARGIN));
@@ -134,8 +135,8 @@ fn too_large(bytes: u64, bytes_max: usize) -> Status {
     Status::resource_exhausted(message)
 }
 
-/// Converts `json` to a message with its gRPC head. Empty JSON gives a message with default values.
-/// Anything after the object is ignored.
+/// Converts `json` to a protobuf message with a gRPC frame header. Empty JSON gives a message with
+/// default values. Anything after the JSON object is ignored.
 pub(super) fn message(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
     // Estimate the element count from delimiters. Those inside strings count too, but are rare.
     let elements = json.iter().filter(|byte| matches!(byte, b',' | b'{' | b'[')).count();
@@ -205,7 +206,7 @@ pub(super) fn stream(
     let fault = Box::pin(async {
         match found.await {
             Ok(status) => status,
-            // The sender was dropped without reporting an error, so the fault never fires.
+            // The request stream was dropped without an error, so this future never resolves.
             Err(_) => pending().await,
         }
     });

@@ -436,7 +436,7 @@ async fn client_timeout_ends_a_call() {
 }
 
 #[test]
-fn timeouts_and_metadata_pass_to_grpc() {
+fn gateway_passes_timeouts_and_metadata_to_the_grpc_call() {
     let mut headers = http::HeaderMap::new();
     for (text, expected) in [
         ("5S", Duration::from_secs(5)),

@@ -13,7 +13,7 @@ use crate::telemetry::times::{EntryTime, Interval};
 
 use super::leader;
 
-/// Maximum number of entries per call. No member asks for more.
+/// Maximum number of log entries whose timings one call may request. No member asks for more.
 const ENTRIES_MAX: usize = 4096;
 
 /// Implements `raft.v1.Diagnostics`.

@@ -13,7 +13,7 @@ const EMPTY_POD: &str = "raft-vacant";
 
 /// Builds the routes of the empty pod at `address`, which refuse every call.
 pub(crate) fn routes(address: &HostPort) -> Routes {
-    let mut status = Status::unavailable("this pod is empty, and is no member yet");
+    let mut status = Status::unavailable("this pod has no data, and is not a member yet");
     status.metadata_mut().insert(EMPTY_POD, address.as_str().parse().expect("an address is ASCII"));
     let answer = move || std::future::ready(status.clone().into_http::<axum::body::Body>());
     Routes::from(axum::Router::new().fallback(answer))

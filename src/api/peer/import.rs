@@ -93,7 +93,8 @@ fn encode(state: ImportState) -> wire::ImportState {
 }
 
 fn decode(state: wire::ImportState, store_checksum: Option<u32>) -> Result<ImportState, Status> {
-    let incomplete = || Status::invalid_argument("the response is incomplete");
+    let incomplete =
+        || Status::invalid_argument("the peer's report of its etcd import is incomplete");
     let successor = |member: wire::Successor| {
         let address: HostPort = parse_address(&member.address)?;
         Ok(Successor {

@@ -40,7 +40,9 @@ pub(crate) fn check(
             let address = || membership::address_of(handle, route.from);
             membership::check_caller(extensions, route.from, address)
         }
-        None => Err(Status::invalid_argument(format!("not meant for this member: {route:?}"))),
+        None => Err(Status::invalid_argument(format!(
+            "the request is addressed to another member or cluster: {route:?}"
+        ))),
     }
 }
 
@@ -54,7 +56,9 @@ impl Leader for LeaderService {
         let wire::LeaseTimesRequest { route, questions } = request;
         check(&self.handle, &extensions, route)?;
         if questions.len() > QUESTIONS_MAX {
-            return Err(Status::invalid_argument(format!("more than {QUESTIONS_MAX} questions")));
+            return Err(Status::invalid_argument(format!(
+                "the call contains more than {QUESTIONS_MAX} lease requests"
+            )));
         }
         let times = self.handle.lease_times(lease_requests(questions)).await;
         let times = lease_times(times.map_err(to_status)?);

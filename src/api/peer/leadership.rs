@@ -40,7 +40,8 @@ impl Leadership for LeadershipService {
         leader::check(&self.handle, &extensions, route)?;
         let from = route.unwrap_or_default().from;
         let caller = self.handle.members().into_iter().find(|member| member.id.get() == from);
-        let caller = caller.ok_or_else(|| Status::permission_denied("the caller is no member"))?;
+        let caller = caller
+            .ok_or_else(|| Status::permission_denied("the caller is not a cluster member"))?;
         let address = membership::parse_address(&caller.peer_addr)?;
         let chosen = metadata.get(TRANSFEREE_KEY);
         let chosen = chosen.and_then(|id| NodeId::new(id.to_str().ok()?.parse().ok()?));

@@ -51,21 +51,22 @@ fn status_of(error: NotRegistered) -> Status {
         }
         NotRegistered::AddressInUse(id) => {
             return Status::already_exists(format!(
-                "node {id} has this address. If this machine succeeds node {id}, start it with \
-                 RAFT_NODE_ID={id} and without RAFT_REPLACES: the cluster rebuilds the member. \
-                 Otherwise choose another address"
+                "node {id} has this address. If this machine takes over from node {id}, start it \
+                 with RAFT_NODE_ID={id} and without RAFT_REPLACES: the cluster rebuilds the \
+                 member. Otherwise choose another address"
             ));
         }
         NotRegistered::IdSpent(free) => {
             return Status::failed_precondition(format!(
-                "{}, or {REMOVED_MAX} members with higher ids were. Start the node with an empty \
-                 directory, with RAFT_JOIN instead of RAFT_PEERS, and with RAFT_NODE_ID={free}",
+                "{}, or the id counts as removed because {REMOVED_MAX} members with higher ids \
+                 were removed. Start the node with an empty directory, with RAFT_JOIN instead of \
+                 RAFT_PEERS, and with RAFT_NODE_ID={free}",
                 ChangeError::WasRemoved
             ));
         }
         NotRegistered::OtherCluster => {
             return Status::unavailable(
-                "its data are of another cluster, and may be the only copy",
+                "the node cannot rejoin: its data are of another cluster, and may be the only copy",
             );
         }
         NotRegistered::MembersEmptied(ids) => {
@@ -109,14 +110,15 @@ fn refusal_to_rejoin(error: NotRegistered) -> Status {
     match error {
         NotRegistered::IdInUse { id, address } => {
             let mut status = Status::unavailable(format!(
-                "node {id} is the member at {address}: set RAFT_PEER_ADVERTISE to that if this is \
-                 its machine, and otherwise give this one an id that was never used"
+                "node {id} is the member at {address}: set RAFT_PEER_ADVERTISE to that address if \
+                 this machine is node {id}. Otherwise give this machine an id that was never used"
             ));
             status.metadata_mut().insert(ID_TO_USE_KEY, id.get().into());
             status
         }
         NotRegistered::Request(RequestError::Change(ChangeError::NoQuorum)) => Status::unavailable(
-            "the other members have no quorum: this member may have held the only copy",
+            "the other members have no quorum: this member may have held the only copy of some \
+             writes",
         ),
         other => refusal(other),
     }
@@ -164,7 +166,7 @@ impl MembershipService {
             return Err(Status::unavailable("too many callers wait for DNS lookups"));
         };
         let found = self.dialer.resolve(address, LOOKUP_TIMEOUT).await.map_err(|error| {
-            Status::unavailable(format!("the address {address} is not found: {error}"))
+            Status::unavailable(format!("could not resolve the address {address}: {error}"))
         })?;
         let caller = connection.address.map(|caller| caller.ip().to_canonical());
         if found.iter().any(|found| Some(found.to_canonical()) == caller) {

@@ -155,9 +155,10 @@ fn encode(
 ) -> wire::DirectoryReport {
     let ancestry = encode_ancestry(&report).encode_to_vec();
     metadata.insert_bin(ANCESTRY, BinaryMetadataValue::from_bytes(&ancestry));
-    // In a request, list in `left` only the clusters that this member left by running
-    // `RAFT_FORCE_NEW_CLUSTER` itself. A peer on release 0.4.0 assumes that the caller did so. That
-    // peer then stops itself, unless the original member with the caller's id still responds.
+    // In a request, report only the forced clusters that this member created itself with
+    // `RAFT_FORCE_NEW_CLUSTER`. A peer on release 0.4.0 attributes every entry of `left` to the
+    // caller. That peer then shuts down, unless the original member with the caller's id still
+    // responds.
     let mut forces = report.ancestry.forces;
     forces.retain(|force| direction == Direction::Response || force.by == report.id);
     let member = |(id, address): (NodeId, String)| wire::Address { id: id.get(), address };
@@ -213,12 +214,13 @@ fn decode(report: wire::DirectoryReport, metadata: &MetadataMap) -> Result<Repor
     parse_address(&report.address)?;
     let details: Option<wire::ReportDetails> = attachment(metadata, DETAILS);
     let has_leader = details.as_ref().map(|details| details.has_leader);
-    // Earlier releases send no details. Infer whether such a sender is an initial member from the
-    // cluster family, which only initial members report in those releases.
+    // Earlier releases send no `ReportDetails`. Treat such a sender as an initial member if it
+    // reports a cluster family: in those releases, only initial members do.
     let details = details
         .unwrap_or(wire::ReportDetails { founder: report.family.is_some(), ..Default::default() });
-    // Earlier releases send no ancestry, so derive it from `left`. In those releases, the sender
-    // itself forced every new cluster that it reports.
+    // Earlier releases send no list of forced clusters (the ancestry). Derive it from `left`, the
+    // ids of the clusters that the sender has left. In those releases, the sender itself forced
+    // each new cluster.
     let ancestry = attachment(metadata, ANCESTRY).unwrap_or_else(|| {
         let force =
             |&left| wire::ClusterForce { left, by: report.id, first: details.forced_at, at_ms: 0 };
@@ -321,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn report_round_trips() {
+    fn survey_report_is_unchanged_by_encoding_and_decoding() {
         let mut metadata = MetadataMap::new();
         let sent = encode(report(), Direction::Request, &mut metadata);
         assert_eq!(decode(sent, &metadata).expect("valid"), report());
@@ -339,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn old_format_lists_clusters_forced_by_other_members_only_in_responses() {
+    fn legacy_survey_request_omits_clusters_that_other_members_forced() {
         for (direction, expected) in
             [(Direction::Request, &[9][..]), (Direction::Response, &[6, 9])]
         {

@@ -1,4 +1,5 @@
-//! A response in progress: its handler, its deadline and its observer.
+//! The future of a response. It runs the handler, enforces the deadline, and reports the outcome to
+//! the metrics and logs.
 
 use std::convert::Infallible;
 use std::pin::Pin;

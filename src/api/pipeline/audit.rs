@@ -90,7 +90,8 @@ impl Audited {
     }
 
     fn write(&self, code: Code, message: &str) {
-        // Retry a failed verification: this member may not have known the user when the call began.
+        // If the user could not be verified when the call began, try again now. This member may
+        // have learnt of the user since.
         let gate = self.server.handle().store_gate();
         let verify = || gate.if_open(|| self.server.verified_user(&self.caller)).flatten();
         let user = self.user.clone().or_else(verify);

@@ -33,14 +33,14 @@ mod tests {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn only_a_busy_connection_yields() {
+    async fn connection_yields_to_other_tasks_only_when_it_is_busy() {
         assert_eq!(batching(async { 7 }, || false).now_or_never(), Some(7));
         assert_eq!(batching(async { 7 }, || true).now_or_never(), None);
         assert_eq!(batching(async { 7 }, || true).await, 7);
     }
 
     #[tokio::test]
-    async fn no_connection_yields_on_a_single_thread() {
+    async fn busy_connection_does_not_yield_on_a_single_threaded_runtime() {
         assert_eq!(batching(async { 7 }, || true).now_or_never(), Some(7));
     }
 }

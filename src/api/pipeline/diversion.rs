@@ -21,11 +21,11 @@ pub(super) enum Destination {
     Nowhere(Error),
 }
 
-/// One call at a member that is not ready.
+/// The inputs for deciding where to serve a call that arrived while this member is not ready.
 pub(super) struct Diversion<'a> {
     pub(super) server: &'a Server,
-    /// `None` if the call cannot be forwarded: the Raft node has not started yet, or the call was
-    /// already forwarded once.
+    /// Forwards the call to a ready voter. `None` if the Raft node has not started yet, or if the
+    /// call was already forwarded once.
     pub(super) forwarder: Option<&'a Forwarder>,
     pub(super) method: &'static Method,
     pub(super) needs: Needs,

@@ -46,9 +46,9 @@ pub(super) enum Client {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Retry {
     ByStatus,
-    /// Send a `GOAWAY`, which removes this connection from the client's round robin. The Go
-    /// client's streams need this. Each of their attempts makes two calls, a login and the stream,
-    /// so the round robin could pick this connection every time.
+    /// Send a `GOAWAY`, so that the client's round-robin balancer stops using this connection. The
+    /// Go client needs this for streams. It makes two calls per attempt, a login and the stream, so
+    /// round robin could otherwise send the stream here every time.
     ByGoAway,
     Never,
 }
@@ -91,8 +91,9 @@ impl Failover {
         } else if self.has_deadline {
             Status::deadline_exceeded(reason.message())
         } else {
-            // Without a deadline, use the only `UNAVAILABLE` text that the Go client always
-            // retries. `DEADLINE_EXCEEDED` could end a watch, if this call is the watch's login.
+            // For a call without a deadline, use the only `UNAVAILABLE` text that the Go client
+            // always retries. `DEADLINE_EXCEEDED` is unsafe here: the call may be the login that
+            // precedes a watch, and that code could end the watch.
             Status::unavailable(NO_CONNECTION)
         }
     }
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn goaway_is_only_for_libraries_that_retry_after_it() {
+    fn goaway_is_sent_only_to_client_libraries_that_then_retry() {
         for (name, client, agent, expected) in [
             ("Put", Client::Go, "grpc-go/1.71.1", Retry::ByStatus),
             ("Watch", Client::OldGo, "grpc-go/1.33.3", Retry::ByGoAway),

@@ -44,8 +44,9 @@ use super::response_body::trailers;
 /// The header that carries a [`ForwardedClient`] as base64 JSON. It is ignored outside tunnels.
 const CLIENT_HEADER: &str = "raft-forwarded-client";
 
-/// Calls wait for a voter only during this first part of a search, which suffices for a dial and an
-/// election. So a partitioned member delays only its first calls.
+/// How long after the start of a search for a ready voter calls still wait for its result. This is
+/// enough for connecting and for an election. Later calls do not wait, so a partitioned member
+/// delays only its first calls.
 const SEARCH_WAIT: Duration = Duration::from_secs(2);
 
 /// How often the forwarder looks at this member's state, and at the list of peers.
@@ -103,7 +104,8 @@ impl Forwarder {
         self.upstream()
     }
 
-    /// Maintains a tunnel from the first `search` until this member has recovered. Never returns.
+    /// Runs the forwarder forever. Whenever `search` asks for a ready voter, this keeps a tunnel to
+    /// one open until the local member can serve calls again.
     pub(crate) async fn run(self, server: Server, tunnels: Arc<dyn Tunnels>) {
         let started = Instant::now();
         loop {
@@ -170,7 +172,9 @@ async fn redial(tunnels: &Arc<dyn Tunnels>, id: NodeId) -> ReadyVoter {
     loop {
         match dial_until_ready(Arc::clone(tunnels), id).await {
             Ok(voter) => return voter,
-            Err(error) => debug!(peer = id.get(), %error, "could not open a tunnel; retrying"),
+            Err(error) => {
+                debug!(peer = id.get(), %error, "could not open a tunnel; retrying")
+            }
         }
         sleep(backoff.wait()).await;
     }

@@ -33,11 +33,12 @@ const PING_TIMEOUT_NEVER: Duration = Duration::from_hours(365 * 24);
 /// moderately oversized headers get a gRPC error. Much larger headers close the connection.
 const HEADER_BYTES_MAX: u32 = 512 << 10;
 
-/// Maximum streams that h2 resets for errors of the client, before it closes the connection.
+/// The connection is closed after h2 has reset this many streams because of client errors.
 const ERROR_RESETS_MAX: usize = 4096;
 
-/// Maximum streams that the client has reset before hyper accepted them. Each takes 1 or 2 kB. The
-/// port's token bucket throttles a cancelling client before this limit is reached.
+/// Maximum number of HTTP/2 streams that a client has reset while they were still waiting for hyper
+/// to accept them. Each takes 1 or 2 kB. The port's rate limiter throttles such a client before it
+/// reaches this limit.
 const PENDING_RESETS_MAX: usize = 32 * 1024;
 
 /// The versions of HTTP that a port speaks.

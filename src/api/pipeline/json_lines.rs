@@ -29,9 +29,9 @@ const NO_MEMORY: &str = concat!(
 struct Lines {
     /// The gateway's response body. `None` once it has ended.
     pieces: Option<Body>,
-    /// The unconsumed rest of the latest piece.
+    /// The unprocessed rest of the latest data frame from the gateway.
     piece: Bytes,
-    /// The beginning of a line, from earlier pieces.
+    /// The incomplete line collected from earlier data frames.
     begun: Vec<u8>,
     memory: Held,
 }
@@ -48,14 +48,15 @@ impl AsRef<[u8]> for Line {
     }
 }
 
-/// Re-frames the body `pieces` so that each frame is one line. `memory` must be empty.
+/// Regroups the response body `pieces` so that each frame is one line of JSON. `memory` must be an
+/// empty reservation; it grows with the buffered line.
 pub(crate) fn whole_lines(pieces: Body, memory: Held) -> Body {
     let mut lines = Lines { pieces: Some(pieces), piece: Bytes::new(), begun: Vec::new(), memory };
     Body::new(StreamBody::new(stream::poll_fn(move |cx| lines.poll_line(cx))))
 }
 
 impl Lines {
-    /// The next line, if it ends in the latest piece.
+    /// The next complete line. `None` if the latest data frame contains no further line end.
     fn next_line(&mut self) -> Option<Bytes> {
         if self.piece.starts_with(ERROR_START) {
             // The call has failed: discard any partial line, so that the error line is valid JSON.
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_error_replaces_an_unfinished_line() {
+    async fn error_line_replaces_a_partly_buffered_json_line() {
         const ERROR: &str = "{\"error\":{\"code\":14}}\n";
         assert_eq!(frames(&["a\nb", ERROR]).await.0, ["a\n", ERROR]);
     }

@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn browsers_are_served_under_known_names_only() {
+    fn browser_request_to_an_unknown_host_name_is_refused() {
         let firefox = ("user-agent", "Mozilla/5.0 (X11; Linux x86_64) Firefox/140.0");
         for host in [
             "127.0.0.1:2379",
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn wildcard_allows_any_name() {
+    fn wildcard_in_the_allowlist_permits_any_host_name() {
         let names = Names::new("node1", &["*".to_owned()]);
         let request = Request::get("/status")
             .header("host", "evil.example.com")

@@ -16,10 +16,11 @@ use crate::os::sync::MutexExt;
 
 use super::methods::Method;
 
-/// The default pause, for calls that the client library retries at once.
+/// The default reconnection delay. It suits calls that the client library retries at once.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// The pause for a keep-alive stream, which etcd's Go client reopens only after 500 ms and a login.
+/// The reconnection delay after a refused keep-alive stream. It is longer than the default, because
+/// etcd's Go client waits 500 ms and logs in before it reopens the stream.
 const KEEP_ALIVE_PAUSE: Duration = Duration::from_millis(800);
 
 /// Maps each paused IP address to the end of its pause. The port's rate limit for new connections
@@ -52,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pause_applies_only_to_the_refused_host_and_the_longest_pause_wins() {
+    fn refused_host_must_wait_for_its_longest_pause_before_reconnecting() {
         let from = |address: &str| ClientConnection::default().with_address(address.parse().ok());
         let (reconnects, now) = (Reconnects::default(), Instant::now());
         for name in ["LeaseKeepAlive", "Put"] {

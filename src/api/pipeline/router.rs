@@ -36,7 +36,7 @@ pub(super) enum Route {
     /// The gRPC method at this index of [`METHODS`].
     Method(usize),
     UnknownMethod,
-    /// A page, a probe, or a call in JSON.
+    /// A plain HTTP request: a console page, a health probe, or a call to the JSON gateway.
     Http,
 }
 
@@ -49,8 +49,8 @@ impl Route {
     }
 }
 
-/// Dispatches the requests of the client port. The JSON gateway has its own instance, which serves
-/// only gRPC, and clones it for each request.
+/// Dispatches the requests of the client port. The JSON gateway sends its gRPC calls through a
+/// separate instance, which it clones for each request.
 #[derive(Clone)]
 pub struct Multiplexer {
     shared: Arc<Shared>,

@@ -33,7 +33,8 @@ use super::origin::{self, Names};
 use super::request_body::{Arriving, BodyDelivery, Memory, NO_MEMORY, RequestKind, UntilAnswered};
 use super::router::{Multiplexer, Route};
 
-/// The default budget for each kind of request: enough for all requests of one connection.
+/// The default memory budget for unary calls, and separately for streams. It is enough for all
+/// requests of one connection.
 const BUDGET_BYTES: usize = 256 << 20;
 
 /// The memory of a request without its headers and its message, as measured with idle streams.
@@ -63,8 +64,9 @@ fn json_call(path: &str) -> Option<&str> {
     path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))
 }
 
-/// Returns two kinds: the first says how the request's messages arrive, and the second selects its
-/// memory budget. Long unary calls use the stream budget, so that they cannot starve short calls.
+/// Classifies a request as unary or streaming for two purposes: first for receiving its messages,
+/// and second for choosing its memory budget. Long-lived unary calls use the budget of streams, so
+/// that they cannot starve short calls.
 fn kinds(route: Route, path: &str) -> (RequestKind, RequestKind) {
     let call = if route == Route::Http { json_call(path) } else { None };
     let (is_stream, is_long) = match (route, call) {
@@ -154,8 +156,8 @@ impl ClientService {
                 .map_err(|status| Box::new(status.into_http()))?;
             let budget = if kind == RequestKind::Single { &self.calls } else { &self.streams };
             check_metadata(header_bytes, budget).map_err(|status| Box::new(status.into_http()))?;
-            // Keep a compressed message reserved too, because a client can send it cheaply even if
-            // it is large once decompressed.
+            // Also keep a compressed message's memory reserved until the response. Such a message
+            // is cheap to send, but may be large once decompressed.
             keeps_message |= encoding == Encoding::Gzip;
             BodyDelivery::grpc(arrival, encoding, bytes_max)
         };
@@ -235,7 +237,7 @@ fn no_memory(route: Route) -> Response<Body> {
     Status::resource_exhausted(NO_MEMORY).into_http()
 }
 
-/// The tower adapter. The connection may be in the request's extensions.
+/// Lets tower call the service. The client's connection is taken from the request's extensions.
 impl Service<Request<Body>> for ClientService {
     type Response = Response<Body>;
     type Error = Infallible;
@@ -342,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn long_calls_use_the_stream_memory_budget() {
+    fn long_lived_calls_use_the_memory_budget_of_streams() {
         for (path, expected) in [
             ("/etcdserverpb.KV/Put", (Single, Single)),
             ("/etcdserverpb.Lease/LeaseGrant", (Single, Single)),

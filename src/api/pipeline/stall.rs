@@ -56,7 +56,7 @@ mod tests {
     use super::*;
     use crate::telemetry::metrics::PortMetrics;
 
-    /// How long a chunk may wait on a connection that delivers `bytes_per_s`.
+    /// How long a stalled response survives while its connection delivers `bytes_per_s`.
     async fn time_until_cancel(bytes_per_s: usize) -> Duration {
         let counts = PortMetrics::default();
         let traffic = Traffic::for_tests(&counts);

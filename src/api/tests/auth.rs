@@ -145,7 +145,7 @@ pub async fn enable(node: &TestServer) {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Needs {
     Nothing,
-    /// No credentials, but an invalid token is refused.
+    /// The call needs no credentials, but is refused if it carries an invalid token.
     NoInvalidToken,
     Identity,
     /// Permission for the keys between `k` and `m`.
@@ -244,7 +244,8 @@ fn table(number: usize) -> Vec<(&'static str, Bytes, Needs)> {
     ]
 }
 
-/// For one identity, maps a call's requirement to the expected error, or `None` if it is allowed.
+/// Given the permission that a call needs, returns the error that one test user should get. `None`
+/// means that the call is allowed.
 type ExpectedError = fn(Needs) -> Option<&'static str>;
 
 fn error_if_anonymous(needs: Needs) -> Option<&'static str> {
@@ -337,7 +338,7 @@ async fn every_call_checks_its_permission() {
 }
 
 #[tokio::test]
-async fn enabling_auth_invalidates_earlier_read_permits() {
+async fn read_authorized_earlier_is_refused_after_auth_is_enabled() {
     let node = member(true).await;
     with_users(&node).await;
     let range = RangeRequest { key: "k".into(), ..RangeRequest::default() };

@@ -104,7 +104,8 @@ async fn member(leads: bool) -> TestServer {
         replica: false,
     }];
     let (handle, ends) = Handle::for_tests(Arc::clone(&machine), members);
-    // The lag limit applies only to replicas. Their lag is unknown here, so they count as stale.
+    // Set a lag limit, so that the member counts as stale if a test makes it a replica: its lag is
+    // unknown here. Other roles ignore the limit.
     let handle = handle.with_lag_max(Some(Duration::from_secs(1)));
     let TestEnds { requests, status, .. } = ends;
     status.send_replace(Arc::new(node::Status {

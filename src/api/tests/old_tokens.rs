@@ -1,4 +1,4 @@
-//! Calls with a JSON Web Token from before a change of users or roles.
+//! Tests of calls with a JSON Web Token that was issued before a change of users or roles.
 
 use crate::handlers::{Caller, Consistency, Credentials, JwtOptions, Tokens};
 use crate::kv::{AuthRequest, Command, Envelope, Error, LeaseId, Principal, RangeRequest};
@@ -7,7 +7,7 @@ use super::auth::{TOKEN_TTL, enable, passwords, with_users};
 use super::member;
 
 #[tokio::test]
-async fn old_token_suffices_for_calls_without_key_permissions() {
+async fn jwt_issued_before_an_auth_change_still_works_for_calls_that_touch_no_keys() {
     let node = member(true).await;
     with_users(&node).await;
     enable(&node).await;

@@ -85,7 +85,7 @@ async fn range_stream_serves_a_range_that_exceeds_the_response_limit() {
 }
 
 #[tokio::test]
-async fn range_stream_keeps_its_revision_until_compaction() {
+async fn range_stream_reads_at_one_revision_until_that_revision_is_compacted() {
     let node = member(true).await;
     let mut kv = KvClient::new(node.client.clone());
     kilobytes(&mut kv, 100).await;

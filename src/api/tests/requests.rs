@@ -1,4 +1,4 @@
-//! Requests that are small on the wire, but large in memory or in their responses.
+//! Tests of requests that are small on the wire, but large in memory or in their responses.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -49,7 +49,7 @@ async fn compressed_messages_are_served_in_calls_and_in_streams() {
 }
 
 #[tokio::test]
-async fn lease_keys_count_as_response_memory_until_read() {
+async fn lease_key_list_holds_response_memory_while_the_response_is_unread() {
     let node = member(true).await;
     let memory = node.server.response_memory();
     let all_bytes = memory.available_bytes();

@@ -217,7 +217,7 @@ async fn malformed_request_ends_its_stream_with_a_status() {
 }
 
 #[tokio::test]
-async fn observe_reports_a_leader_elected_before_a_compaction_exactly_once() {
+async fn election_observer_reports_the_leader_once_after_a_compaction() {
     let node = member(true).await;
     let mut kv = KvClient::new(node.client.clone());
     for (key, value) in [("e/1", "old"), ("other", "1"), ("other", "2")] {

@@ -81,7 +81,8 @@ pub(super) const NOSPACE: Card = Card {
     manual: "docs/runbooks.md#raftdatanearquota",
 };
 
-/// `NOSPACE` for a store that is already fully compacted, where `etcdctl compact` would fail.
+/// The advice for `NOSPACE` if the store is already fully compacted, so that `etcdctl compact`
+/// would fail.
 pub(super) const NOSPACE_COMPACTED: Card = Card {
     remedy: ALREADY_COMPACTED,
     command: Some("etcdctl get '' --prefix --keys-only --limit 100"),
@@ -141,9 +142,10 @@ pub(super) const SECOND_CLUSTER: Card = Card {
     title: "A second cluster serves beside this one",
     effect: "A client that reaches both clusters sees two different stores, and each store lacks \
              the other's writes.",
-    remedy: "After a restore or a force, choose the cluster to keep. Stop the members of the other \
-             cluster, move their data directories away, and let them join. If the clusters are \
-             unrelated, correct the address, or remove the member that had it.",
+    remedy: "If a restore or RAFT_FORCE_NEW_CLUSTER split the cluster, choose the cluster to keep. \
+             Stop the members of the other cluster, move their data directories away, and let them \
+             join. If the clusters are unrelated, correct the peer address, or remove the member \
+             that had that address.",
     command: None,
     manual: "docs/recovery.md#two-clusters",
 };
@@ -165,10 +167,10 @@ pub(super) const ROLLED_BACK: Card = Card {
     severity: Severity::Critical,
     title: "A member's volume was rolled back",
     effect: "That member refuses its clients until it is rebuilt.",
-    remedy: "The other voters rebuild the member once they are a quorum without it, so start those \
-             that are down, or replace them. One voter of two is no quorum: add a third voter, or \
-             remove the rolled-back member while it runs, and let its machine join as a new \
-             member.",
+    remedy: "The other voters rebuild the member once they form a quorum without it, so start or \
+             replace any that are down. In a cluster of two, the other voter alone is not a \
+             quorum: add a third voter, or remove the rolled-back member while it runs, and let \
+             its machine join as a new member.",
     command: None,
     manual: "docs/recovery.md#a-rolled-back-volume",
 };
@@ -210,7 +212,8 @@ pub(super) const DISK_DAMAGED: Card = Card {
     kind: "disk-damaged",
     severity: Severity::Critical,
     title: "A data directory is damaged",
-    effect: "Nothing yet: the member serves from memory, but cannot restart from these files.",
+    effect: "No change in service yet. The member serves from memory, but cannot restart from the \
+             damaged files.",
     remedy: "Save a backup, and check the disk. Restart the member only while the others are \
              healthy: they rebuild it.",
     command: None,
@@ -279,8 +282,8 @@ pub(super) const DISK_FILLS: Card = Card {
     kind: "disk-fills",
     severity: Severity::Warning,
     title: "A disk is nearly full",
-    effect: "Nothing yet. Without room for the next snapshot, the log grows until the disk is \
-             full.",
+    effect: "No change in service yet. Without room for the next snapshot, the log grows until the \
+             disk is full.",
     remedy: "Free space or enlarge the disk. Never remove files from the data directory.",
     command: None,
     manual: "docs/runbooks.md#raftdiskfills",
@@ -290,7 +293,7 @@ pub(super) const NEAR_QUOTA: Card = Card {
     kind: "near-quota",
     severity: Severity::Warning,
     title: "The data is near the quota",
-    effect: "Nothing yet. At the quota, writes that add data fail.",
+    effect: "No change in service yet. Once the quota is reached, writes that add data fail.",
     remedy: "Delete what is not needed and then compact, or raise RAFT_QUOTA_BYTES. \
              RAFT_AUTO_COMPACTION_RETENTION compacts regularly.",
     command: Some("etcdctl compact $REVISION"),
@@ -319,7 +322,7 @@ pub(super) const BACKUP: Card = Card {
     kind: "backup",
     severity: Severity::Warning,
     title: "A scheduled backup has failed",
-    effect: "Nothing, but that member's newest backup gets older.",
+    effect: "No change in service, but that member's newest backup gets older.",
     remedy: "Check that RAFT_BACKUP_DIR is mounted, writable and not full. The member tries again \
              within a minute. Save a backup by hand meanwhile.",
     command: None,
@@ -330,8 +333,8 @@ pub(super) const VERSIONS: Card = Card {
     kind: "versions",
     severity: Severity::Warning,
     title: "The members run different versions",
-    effect: "Nothing. A member of an older version reports less, so advice about it may be \
-             missing.",
+    effect: "No change in service. A member of an older version reports fewer details, so advice \
+             about it may be missing.",
     remedy: "Finish the upgrade, one member at a time.",
     command: None,
     manual: "docs/operations.md#upgrades",
@@ -341,7 +344,7 @@ pub(super) const ARCHIVE: Card = Card {
     kind: "archive",
     severity: Severity::Warning,
     title: "The archive is failing",
-    effect: "Nothing, but some writes may not be restorable from the archive.",
+    effect: "No change in service, but some writes may not be restorable from the archive.",
     remedy: "Check the place that RAFT_ARCHIVE_URL names, its space and its credentials, and \
              that only this cluster writes there, with one key file on all members. The leader \
              tries again by itself. Save a backup by hand meanwhile. After the repair, run \

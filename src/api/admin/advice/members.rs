@@ -24,15 +24,15 @@ pub(crate) enum Health {
     NotServing,
     /// The member has announced its stop, and has not returned.
     Stopped,
-    /// The member that handles the request cannot reach this member.
+    /// The member cannot be reached from the member that produces this diagnosis.
     Unreachable,
     /// The member is reachable, but its report is late.
     #[serde(other)]
     Unknown,
 }
 
-/// Determines the health of every member. `readiness` must return `None` unless the member has
-/// reported since the request arrived, because a member may have frozen after an older report.
+/// Determines the health of every member. `readiness` says whether a member is ready. It must
+/// return `None` for a report that predates this request, since the member may have hung since.
 pub(super) fn health_of_all(
     facts: &Observations<'_>,
     readiness: impl Fn(&MemberView) -> Option<bool>,

@@ -69,7 +69,7 @@ pub(crate) struct Finding {
     pub(crate) percent: Option<u64>,
 }
 
-/// The advice for `view`, most severe first.
+/// The advice for the cluster state in `view`, most severe first.
 pub(super) fn of(admin: &Admin, view: &ClusterView) -> Vec<Advice> {
     rules::advise(&facts(admin, view))
 }
@@ -95,7 +95,7 @@ fn facts<'a>(admin: &Admin, view: &'a ClusterView) -> rules::Observations<'a> {
 pub(super) async fn show(State(admin): State<Admin>) -> Response {
     let asked_at = Instant::now();
     let mut views = admin.overview.subscribe();
-    // Wait for two updates of the view, because the first does not yet show unresponsive members.
+    // Wait for two updates of the cluster view. The first does not yet show unresponsive members.
     for _ in 0..2 {
         if views.changed().await.is_err() {
             return StatusCode::SERVICE_UNAVAILABLE.into_response();

@@ -103,7 +103,8 @@ struct Advisor<'a> {
 }
 
 impl Advisor<'_> {
-    /// Adds a finding to `card`. Its text is the name of `member`, followed by `predicate`.
+    /// Adds a finding to the advice for `card`. The finding's text is the name of `member` followed
+    /// by `predicate`, such as "has no data yet".
     fn find(&mut self, card: &Card, member: u64, predicate: &str) {
         let text = format!("{} {predicate}.", self.facts.name(member));
         self.add(card, member, Finding { text, percent: None });
@@ -163,7 +164,7 @@ impl Advisor<'_> {
                 self.find(
                     &cards::SECOND_CLUSTER,
                     id,
-                    "has a peer address at which a member of the second cluster responds",
+                    "has a peer address that a member of the second cluster now uses",
                 );
             } else if facts.left_behind.contains(&view.member.id)
                 && !facts.view.awaits_rebuild(view)
@@ -295,7 +296,11 @@ impl Advisor<'_> {
             self.find(&cards::ROLLED_BACK, id, "restarted without writes that it had acknowledged");
         }
         if conditions.is_restore_ignored {
-            self.find(&cards::RESTORE_IGNORED, id, "has RAFT_RESTORE, but its cluster began empty");
+            self.find(
+                &cards::RESTORE_IGNORED,
+                id,
+                "has RAFT_RESTORE set, but its cluster was created without the backup",
+            );
         }
     }
 
@@ -392,8 +397,8 @@ impl Advisor<'_> {
             None if !is_overdue(archive) => return,
             None if report.leader_confirmed => format!("has archived no write for {lag_s} s"),
             None if is_leader_unaware && report.ready && !view.lags => format!(
-                "has seen no upload for {lag_s} s: the leader's RAFT_ARCHIVE_URL is unset, or \
-                 names another place"
+                "has seen no upload to the archive for {lag_s} s: the leader's RAFT_ARCHIVE_URL is \
+                 unset, or names a different location"
             ),
             None => return,
         };

@@ -100,7 +100,7 @@ fn advice_appears_exactly_at_each_threshold() {
 }
 
 #[test]
-fn overdue_archive_at_a_ready_follower_produces_advice() {
+fn ready_follower_gets_advice_when_an_archive_upload_is_overdue() {
     let with_lag = |lag_ms, ready| {
         with_report(|report| {
             report.ready = ready;
@@ -113,7 +113,7 @@ fn overdue_archive_at_a_ready_follower_produces_advice() {
 }
 
 #[test]
-fn rollback_ignored_restore_and_second_cluster_each_produce_advice() {
+fn advice_reports_a_rollback_or_an_ignored_restore_or_a_second_cluster() {
     assert_eq!(with_report(|report| report.conditions.is_rolled_back = true), "rolled-back");
     assert_eq!(
         with_report(|report| report.conditions.is_restore_ignored = true),

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn every_card_links_to_a_section() {
+    fn every_advice_card_links_to_a_section_of_the_manual() {
         let links = quoted_after(include_str!("../advice/cards.rs"), "manual: \"docs/");
         assert!(links.len() > 20, "{links:?}");
         for link in links {

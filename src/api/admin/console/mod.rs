@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn policy_lists_only_well_formed_member_addresses() {
+    fn content_security_policy_lists_only_well_formed_member_addresses() {
         let member = |addr: &str| Member {
             id: NodeId::new(1).expect("positive"),
             name: String::new(),

@@ -42,7 +42,7 @@ pub(super) enum RequestKind {
     Stream,
 }
 
-/// Keeps the memory of a message until its request is answered.
+/// Holds the memory reservation of a request message until the request is answered.
 pub(super) type UntilAnswered = Arc<OnceLock<Held>>;
 
 /// Counts the memory of the messages of a request.
@@ -54,9 +54,9 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    /// Creates the counter from the empty reservation `held`, which grows up to
-    /// `message_bytes_max`. When the body ends, the reservation moves to `until_answered`, if that
-    /// is given.
+    /// Starts counting a request's memory in the empty reservation `held`, up to
+    /// `message_bytes_max`. If `until_answered` is given, it takes over the reservation when the
+    /// request body ends.
     pub(super) fn new(
         held: Held,
         message_bytes_max: usize,
@@ -111,17 +111,17 @@ pub(super) struct Assembly {
     kind: RequestKind,
     encoding: Encoding,
     message_bytes_max: usize,
-    /// The pending bytes, if they are one piece. That is the common case, and needs no copy.
+    /// The pending bytes, if they arrived in one data frame. This common case needs no copy.
     piece: Bytes,
-    /// The pending bytes, if they arrived in several pieces. They are copied, because even a small
-    /// piece would keep the connection's whole read buffer allocated.
+    /// The pending bytes, if they arrived in several data frames. They are copied, because even a
+    /// small frame would keep the connection's whole read buffer allocated.
     pieces: BytesMut,
-    /// The length of the largest message that was passed on.
+    /// The length of the largest message that was passed on to the service.
     largest_bytes: usize,
 }
 
 impl Assembly {
-    /// Creates an empty assembly that refuses messages longer than `message_bytes_max`.
+    /// Creates an empty message buffer that refuses messages longer than `message_bytes_max`.
     fn new(kind: RequestKind, encoding: Encoding, message_bytes_max: usize) -> Self {
         let (piece, pieces) = (Bytes::new(), BytesMut::new());
         Self { kind, encoding, message_bytes_max, piece, pieces, largest_bytes: 0 }
@@ -149,9 +149,9 @@ impl Assembly {
         self.pieces.extend_from_slice(&data);
     }
 
-    /// The next message for the service, uncompressed and with its head. A unary request yields its
-    /// message only once it `has_ended`. A truncated message is returned as it is, for the service
-    /// to refuse.
+    /// The next message for the service, decompressed and with its gRPC frame header. The message
+    /// of a unary request is returned only once the request `has_ended`. A truncated message is
+    /// returned unchanged, so that the service refuses it.
     fn next(&mut self, has_ended: bool) -> Result<Option<Bytes>, Status> {
         let (arrived_bytes, length) = (self.arrived().len(), self.length());
         frame::check_length(length.unwrap_or(0), self.message_bytes_max)?;
@@ -177,7 +177,7 @@ impl Assembly {
         self.largest_bytes.max(arriving_bytes)
     }
 
-    /// Whether everything that has arrived was passed on.
+    /// Whether all received bytes were passed on to the service.
     fn is_empty(&self) -> bool {
         self.arrived().is_empty()
     }
@@ -206,14 +206,14 @@ impl Assembly {
     }
 }
 
-/// Measures the gateway's buffer for a stream of JSON objects. That buffer grows until its first
-/// object is complete.
+/// Estimates how much memory the JSON gateway uses to buffer a request stream. The gateway buffers
+/// bytes until it has a complete JSON object.
 #[derive(Debug, Default)]
 pub(super) struct JsonObjects {
     /// How many bytes of the current object have arrived.
     bytes: usize,
     nesting: Nesting,
-    /// The peak size of the gateway's buffer, which may never shrink.
+    /// The peak size of the gateway's buffer. The peak counts, since the buffer might not shrink.
     most_bytes: usize,
 }
 
@@ -291,7 +291,8 @@ impl<B: HttpBody<Data = Bytes, Error: Into<BoxError>> + Unpin> Arriving<B> {
         let begin =
             || StallTimer::new(self.connection.progress(Direction::FromClient), silence_max);
         ready!(self.limit.get_or_insert_with(begin).poll_expired(cx));
-        std::mem::take(&mut self.connection).report_stalled_call("the request does not arrive");
+        std::mem::take(&mut self.connection)
+            .report_stalled_call("the client stopped sending the request body");
         Poll::Ready(Err(Status::deadline_exceeded("the request did not arrive in time")))
     }
 

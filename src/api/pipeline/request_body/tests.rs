@@ -137,7 +137,7 @@ async fn stalled_request_times_out() {
 }
 
 #[tokio::test]
-async fn a_single_message_is_passed_on_when_the_request_has_ended() {
+async fn unary_message_reaches_the_service_only_after_the_request_has_ended() {
     let counted = Counted::new();
     let message = plain(&[7; 10_000]);
     for encoding in [Encoding::Identity, Encoding::Gzip] {

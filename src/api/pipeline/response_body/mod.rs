@@ -131,7 +131,7 @@ struct Outgoing {
 struct State {
     /// Parts that are not encoded yet.
     parts: VecDeque<Part>,
-    /// How many keys of the first part are encoded.
+    /// How many keys of the first item in `parts` have been encoded so far.
     place: usize,
     /// Bytes that are encoded but not sent yet.
     ready: VecDeque<Bytes>,
@@ -279,7 +279,7 @@ fn charged(bytes: Bytes, reservation: Option<Reservation>) -> Bytes {
 
 struct LargeBody {
     outgoing: Arc<Outgoing>,
-    /// The messages after the one in `outgoing`.
+    /// The remaining messages of a streaming response. `outgoing` holds the current message.
     messages: Option<BoxStream<'static, Result<Reserved, Status>>>,
     /// Yields to other tasks between chunks. Otherwise hyper would keep polling this body for as
     /// long as the flow-control window is open.

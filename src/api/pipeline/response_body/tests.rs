@@ -93,7 +93,7 @@ async fn frame(body: &mut Body) -> Option<Frame<Bytes>> {
     next.map(|frame| frame.expect("no frame fails"))
 }
 
-/// The message, and the status in the trailers.
+/// Reads `body` to its end. Returns the message bytes, and the status code in the trailers.
 async fn received(mut body: Body) -> (Vec<u8>, Code) {
     let mut message = Vec::new();
     while let Some(frame) = frame(&mut body).await {
@@ -119,7 +119,7 @@ async fn message(memory: &ResponseMemory, parts: Parts) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn chunked_range_equals_whole_encoding() {
+async fn range_response_is_the_same_whether_encoded_in_chunks_or_at_once() {
     let (memory, machine) = (memory(), machine());
     for keys_only in [false, true] {
         let found = || machine.store().find(&range(keys_only)).expect("the range is readable");
@@ -130,7 +130,7 @@ async fn chunked_range_equals_whole_encoding() {
 }
 
 #[tokio::test]
-async fn chunked_txn_equals_whole_encoding() {
+async fn txn_response_is_the_same_whether_encoded_in_chunks_or_at_once() {
     let [listed, encoded] = txns();
     let sent = message(&memory(), Parts::txn(HEADER, encoded).await).await;
     let whole = convert::txn_response(HEADER, listed.listed());
