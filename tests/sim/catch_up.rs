@@ -273,7 +273,8 @@ impl World {
     }
 }
 
-/// One snapshot suffices, and the clients of members 1 and 2 are throttled equally.
+/// A lagging follower must catch up with one snapshot. Meanwhile, the clients of members 1 and 2
+/// must be throttled equally.
 pub fn one_snapshot() -> Result<(), Failed> {
     let mut world = World::with_transfers_of(10 * SECOND);
     world.pass(2 * SECOND);
@@ -297,7 +298,8 @@ fn second_snapshot() -> Result<(), Failed> {
     world.expect_caught_up(2)
 }
 
-/// The follower is silent for longer than an election timeout, as when it loads the snapshot.
+/// The leader must keep its log for a follower that is silent for longer than an election timeout,
+/// as when that follower loads its snapshot.
 pub fn silent_laggard() -> Result<(), Failed> {
     let mut world = World::with_transfers_of(SECOND / 10);
     world.pass_until_sent(1);
@@ -318,7 +320,7 @@ pub fn silent_laggard() -> Result<(), Failed> {
     world.expect_caught_up(1)
 }
 
-/// The leader began a snapshot file while the follower was away, and never completes it.
+/// A follower must catch up even if the leader never finishes writing its own snapshot file.
 fn unfinished_snapshot() -> Result<(), Failed> {
     let mut world = World::with_transfers_of(SECOND / 10);
     world.link = Link::Nothing;
@@ -329,7 +331,8 @@ fn unfinished_snapshot() -> Result<(), Failed> {
     world.expect_caught_up(1)
 }
 
-/// The follower installs the snapshot, but acknowledges no entry afterwards.
+/// Writes must return to full speed if a follower installs its snapshot, but then acknowledges no
+/// entry.
 pub fn stuck_laggard() -> Result<(), Failed> {
     let mut world = World::with_transfers_of(2 * SECOND);
     world.link = Link::NoEntries;
@@ -346,7 +349,8 @@ fn dead_laggard() -> Result<(), Failed> {
     world.expect_full_speed()
 }
 
-/// The transfers are so slow that throttling cannot help, so the leader stops throttling.
+/// The leader must stop throttling writes if snapshot transfers are so slow that the follower
+/// cannot catch up anyway.
 fn hopeless_laggard() -> Result<(), Failed> {
     let mut world = World::with_transfers_of(60 * SECOND);
     world.pass_until_sent(2);

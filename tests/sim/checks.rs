@@ -35,7 +35,7 @@ struct LogSummary {
     after: VecDeque<Term>,
     /// The membership as of `base`.
     first: Rc<Configuration>,
-    /// The later configurations, in ascending order.
+    /// The configurations that follow `first`, in order of log index.
     configs: VecDeque<(Index, Rc<Configuration>)>,
 }
 
@@ -113,7 +113,7 @@ impl Disk {
         self.hard_state = batch.hard_state;
     }
 
-    /// Whether this content matches `restored`.
+    /// Whether this expected disk content matches the state that the member `restored` at startup.
     fn explains(&self, restored: &Restored) -> bool {
         let found = restored.hard_state;
         let last = restored.entries.last().map_or(restored.base.last, |entry| entry.id);

@@ -21,7 +21,7 @@ pub struct Configurations {
 }
 
 impl Configurations {
-    /// Starts with the initial configuration `first`.
+    /// Creates the record of configurations, starting with the initial configuration `first`.
     pub fn new(first: Rc<Configuration>) -> Self {
         Self {
             written: HashMap::new(),

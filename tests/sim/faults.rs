@@ -35,13 +35,14 @@ pub enum Whom {
 /// The faults that can be injected. Times are in microseconds, and sets of members are bit masks.
 #[derive(Clone, Copy, Debug)]
 pub enum Fault {
-    /// No messages pass between the set and the rest.
+    /// No messages pass between the members in `set` and the other members.
     Partition { set: u64, for_us: u64 },
     /// No messages pass to or from one member.
     Isolate { whom: Whom, for_us: u64 },
-    /// No messages leave the set; messages into it arrive.
+    /// The members in `set` cannot send to the other members, but still receive from them.
     OneWay { set: u64, for_us: u64 },
-    /// The set is partitioned from the rest, but `whom` still reaches both sides.
+    /// The members in `set` are partitioned from the rest, but the member `whom` still reaches both
+    /// sides.
     Bridge { whom: Whom, set: u64, for_us: u64 },
     /// A link's latency grows by `by_us`.
     SlowLink { from: usize, to: usize, by_us: u64, for_us: u64 },

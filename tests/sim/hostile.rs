@@ -34,9 +34,9 @@ const SEEDS: u64 = 6;
 
 /// The warm-up time, which is ample for the first election.
 const BEGIN_US: u64 = 5_000_000;
-/// How long the host sends messages.
+/// How long the hostile host sends messages.
 const ATTACK_US: u64 = 30_000_000;
-/// The mean interval between the host's messages.
+/// The mean interval between the hostile host's messages.
 const EVERY_US: u64 = 5000;
 /// The time within which a cluster must recover from a single disruption.
 const RECOVERY_US: u64 = 10_000_000;
@@ -138,7 +138,8 @@ pub fn one_forged_message_does_no_lasting_harm() -> Result<(), Failed> {
     Ok(())
 }
 
-/// The host impersonates the leader, and sends a snapshot at the highest valid index.
+/// A forged snapshot must not use up the log indexes. A hostile host impersonates the leader, and
+/// sends a snapshot at the highest valid index.
 pub fn forged_snapshot_cannot_exhaust_indexes() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let mut simulator = simulator(seed);
@@ -158,8 +159,8 @@ pub fn forged_snapshot_cannot_exhaust_indexes() -> Result<(), Failed> {
     Ok(())
 }
 
-/// The host impersonates followers, and sends `TimeoutNow` and vote requests that claim a
-/// leadership transfer.
+/// Forged leadership transfers must have no effect. A hostile host impersonates followers, and
+/// sends `TimeoutNow` and vote requests that claim a transfer.
 pub fn forged_leader_transfer_has_no_effect() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let mut simulator = simulator(seed);
@@ -209,7 +210,7 @@ fn check_healthy(simulator: &Simulator, seed: u64) -> Result<(), Failed> {
 /// The hostile host.
 struct Host {
     rng: Rng,
-    /// The directory ids that members have revealed to the host.
+    /// The directory ids that members have revealed to the hostile host.
     revealed: BTreeMap<NodeId, DirectoryId>,
 }
 

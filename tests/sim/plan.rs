@@ -16,27 +16,28 @@ use crate::workloads::watches::Watching;
 
 /// The independent random streams of a seed.
 pub mod stream {
-    /// The stream for the parameters of the plan.
+    /// The id of the random number stream for the parameters of the plan.
     pub const PLAN: u64 = 1;
-    /// The stream for the planned faults.
+    /// The id of the random number stream for the planned faults.
     pub const FAULTS: u64 = 2;
-    /// The stream for the network and for all delays.
+    /// The id of the random number stream for the network and for all delays.
     pub const SIMULATOR: u64 = 3;
-    /// The stream for the key-value clients.
+    /// The id of the random number stream for the key-value clients.
     pub const CLIENTS: u64 = 4;
-    /// The stream for membership changes.
+    /// The id of the random number stream for membership changes.
     pub const MEMBERSHIP: u64 = 5;
-    /// The stream that decides whether the links have a high latency.
+    /// The id of the random number stream that decides whether the links have a high latency.
     pub const DISTANCE: u64 = 6;
-    /// The first of two streams for the lease clients.
+    /// The first of two random number streams for the lease clients.
     pub const LEASES: u64 = 7;
-    /// The first of two streams for the watchers.
+    /// The first of two random number streams for the watchers.
     pub const WATCHES: u64 = 9;
-    /// The first of three streams for users and their administrators.
+    /// The first of three random number streams for users and their administrators.
     pub const USERS: u64 = 11;
-    /// The stream for replicas and leader priorities.
+    /// The id of the random number stream for replicas and leader priorities.
     pub const SITES: u64 = 14;
-    /// The stream for the first disk. Each further disk uses the next number.
+    /// The id of the random number stream for the first disk. Each further disk uses the next
+    /// number.
     pub const DISK: u64 = 100;
 }
 
@@ -170,7 +171,7 @@ pub struct Workload {
 pub enum Length {
     /// For a test: about a minute.
     Short,
-    /// For a sweep: five to ten minutes.
+    /// Five to ten minutes, for a sweep over many seeds.
     Long,
 }
 

@@ -466,7 +466,8 @@ impl Simulator {
         }
     }
 
-    /// Delivers an event to a running member, which flushes now or together with later events.
+    /// Delivers an event to a running member. Its effects are performed now, or batched with those
+    /// of later events.
     pub fn give(&mut self, at: usize, event: Event<CallId>) {
         let process = self.process(at);
         process.take(event);

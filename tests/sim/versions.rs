@@ -154,7 +154,7 @@ pub fn unknown_command_halts_apply_on_outdated_members() -> Result<(), Failed> {
     Ok(())
 }
 
-/// The log has a command of a later release, and no member runs that release.
+/// If no member understands a command in the log, all must stay up but acknowledge no write.
 pub fn outdated_cluster_stays_up_and_acknowledges_nothing() -> Result<(), Failed> {
     for seed in 0..SEEDS {
         let (mut simulator, leader, _) = begin(seed)?;

@@ -26,8 +26,8 @@ struct Known {
     later: BTreeMap<NodeId, DirectoryId>,
 }
 
-/// Sends random claims of members and non-members to one member, with restarts in between, and
-/// compares the results with the model.
+/// Lets members and non-members present random identities to one member, which sometimes restarts.
+/// Compares that member's decisions with the model.
 pub fn check(seed: u64) -> Result<(), String> {
     let mut rng = Rng::new(seed);
     let disk = SimDisk::new(seed);

@@ -55,15 +55,15 @@ pub const DISK: &[Mutant] = &[
     Mutant::StaleSnapshotAdopted,
 ];
 
-/// Bugs in the leader's checks before it changes the voters. They show only if crashed members stay
-/// down, whereas the full simulation restarts them.
+/// Bugs in the leader's checks before it changes the voters. The full simulation misses these bugs,
+/// because they show only if crashed members are never restarted.
 pub const QUORUM: &[Mutant] = &[Mutant::QuorumGivenUp, Mutant::MovedCounted];
 
 /// Bugs in the handling of undecodable commands and snapshots.
 pub const POISON: &[Mutant] = &[Mutant::PoisonProposed, Mutant::SnapshotUnread];
 
-/// Bugs in lease expiry. The full simulation misses them, because there no leader proposes an
-/// expiry that another leader decided.
+/// Bugs in lease expiry. They show only if one leader proposes an expiry that another leader
+/// decided, which never happens in the full simulation.
 pub const LEASES: &[Mutant] = &[Mutant::StaleExpiryTaken];
 
 /// Bugs in how a member recognises a peer.

@@ -72,7 +72,7 @@ pub struct Process {
     pub service: Service,
     /// The watch hub of this member.
     pub hub: Hub,
-    /// Whether a notification of the hub is scheduled.
+    /// Whether a notification of the watch hub is scheduled.
     pub announced: bool,
     /// The log writer's queue.
     pub writes: VecDeque<persister::Job<SimDisk>>,

@@ -133,8 +133,8 @@ impl Simulator {
     fn check_lost_writes(&mut self, at: usize, acknowledged: &str, replayed: &Replayed<SimDisk>) {
         let member = &self.members[at];
         let unnoticeable = member.damage.is_some_and(|damage| {
-            // If the fault hit after the last counted write group (for example during the start),
-            // use the current group count.
+            // Determine how many group commits preceded the disk fault. If none has followed the
+            // fault (for example, it hit during the start), that is the current count.
             let since =
                 damage.operation.is_some_and(|operation| member.disk.operations() > operation);
             let then = damage.groups_then.or(since.then_some(member.groups));

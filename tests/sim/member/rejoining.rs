@@ -40,7 +40,8 @@ impl Simulator {
         let members = self.checker.configurations.current().members();
         members.into_iter().filter(|other| *other != id).all(|other| {
             let process = self.members[Self::place(other)].process.as_mut();
-            // Probe with a claim without a directory id. Only a peer that knows the id refuses it.
+            // Present the member's id without a directory id. The peer refuses this only if it
+            // already knows the member's directory id.
             process.is_some_and(|process| {
                 let claim = Claim { id, directory: None, is_member: false, is_proven: false };
                 matches!(process.directories.verify(&claim), Ok(ClaimCheck::Other))
@@ -95,7 +96,7 @@ impl Simulator {
         member.disk.clear_faults();
         let disk = member.disk.for_process();
         let rejoined = Rejoined { cluster_id: CLUSTER, term };
-        // An error is only traced, because the next start handles a partly reset directory.
+        // Only log an error, because the next start handles a partly reset directory.
         let begun = storage::begin_again(&disk, directory, rejoined);
         let life = member.life;
         self.print_trace(|| format!("member {at} resets its directory in term {term}: {begun:?}"));

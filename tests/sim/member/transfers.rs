@@ -11,10 +11,10 @@ use raft_node::storage::testing::SimDisk;
 
 use crate::simulator::{SimEvent, Simulator};
 
-/// A transfer times out if either end stalls for this long.
+/// A snapshot transfer times out if its sender or receiver stalls for this long.
 const STALL_US: u64 = 5_000_000;
 
-/// The interval at which a stalled transfer is retried.
+/// The interval at which a stalled snapshot transfer is retried.
 const POLL_US: u64 = 100_000;
 
 /// A snapshot transfer in progress.
@@ -36,7 +36,7 @@ pub struct Transfer {
 enum Piece {
     /// More pieces follow.
     More,
-    /// No progress, because a member is paused or unreachable.
+    /// The snapshot transfer makes no progress, because a member is paused or unreachable.
     Stalled,
     /// The receiver has the whole snapshot.
     Whole,
@@ -92,7 +92,7 @@ impl Simulator {
         self.queue.push(self.now_us + took_us, SimEvent::Piece { transfer });
     }
 
-    /// Delivers the next piece of a transfer.
+    /// Delivers the next piece of a snapshot transfer.
     pub fn piece(&mut self, id: u64) {
         let Some(mut transfer) = self.transfers.remove(&id) else { return };
         let (from, to) = (transfer.from, transfer.to);
@@ -180,7 +180,7 @@ impl Simulator {
         }
     }
 
-    /// Aborts a transfer after a disk error at the receiver. The receiver keeps running.
+    /// Aborts a snapshot transfer after a disk error at the receiver. The receiver keeps running.
     fn broken(&self, at: usize, error: &storage::Error) -> Piece {
         self.print_trace(|| format!("member {at} failed to receive a snapshot: {error}"));
         Piece::Broken

@@ -103,7 +103,7 @@ impl StateOwner {
         done
     }
 
-    /// Notifies the handle that a job is done.
+    /// Notifies the driver's handle that the applier has finished a job.
     pub fn done(&mut self) {
         self.handle.job_done();
     }

@@ -60,7 +60,7 @@ counts! {
     watch_responses,
     /// Watches that ended since their history was compacted.
     watches_compacted,
-    /// Events that were compared with the log.
+    /// Watch events that were compared with the log.
     events_checked,
     /// Operations in the histories that were checked.
     operations_checked,
@@ -172,9 +172,9 @@ counts! {
     changing_seeds,
     /// Membership changes requested.
     changes_asked,
-    /// Changes that were reported as done.
+    /// Membership changes that were reported as done.
     changes_done,
-    /// Changes that were definitely refused.
+    /// Membership changes that were definitely refused.
     changes_refused,
     /// Changes with an unknown outcome.
     changes_open,

@@ -41,7 +41,7 @@ pub struct Figures {
     pub model_seconds: f64,
     /// Invariant violations in the simulation or the model.
     pub violations: u64,
-    /// How often each marked path was taken.
+    /// How often each coverage mark was hit.
     pub marks: BTreeMap<String, u64>,
     /// Each detected mutant, with all checks that detected it.
     pub kills: BTreeMap<Mutant, Vec<Kill>>,
@@ -164,7 +164,7 @@ impl Figures {
         faults
     }
 
-    /// The marks that the long runs did not reach.
+    /// Describes each coverage mark that the long runs never hit.
     pub fn coverage_gaps(&self) -> Vec<String> {
         let mut faults = Vec::new();
         if self.hours == 0.0 || self.states == 0 {

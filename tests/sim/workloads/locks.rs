@@ -35,7 +35,7 @@ const HOLD_US: u64 = 100_000;
 /// The mean duration of a stall of a member's tasks.
 const STALL_US: u64 = 300_000;
 
-/// The random stream of these clients, which is separate from the plan's streams.
+/// The id of the lock clients' random number stream. It differs from all ids in `plan::stream`.
 const STREAM: u64 = 50;
 
 const NAME: &str = "job";

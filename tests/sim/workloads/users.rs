@@ -97,7 +97,7 @@ impl Simulator {
                 AuthRequest::RoleGrantPermission { name: ROLES[0].to_owned(), permission }
             }
             7 => enable(),
-            // The random changes include the setup requests, which may have been lost.
+            // Later requests are random. Some repeat a setup request, in case the first was lost.
             _ => match rng.below(24) {
                 0 => add(ROOT),
                 1 => grant(ROOT, ROOT),

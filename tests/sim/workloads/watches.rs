@@ -41,7 +41,7 @@ pub struct Watching {
     pub watchers: usize,
     /// The mean pause between two polls of a watcher's stream.
     pub pause_us: u64,
-    /// The mean delay until the hub is notified of new changes.
+    /// The mean delay until the watch hub is notified of new changes.
     pub notice_us: u64,
     /// The maximum number of responses read per poll.
     pub taken: u64,
@@ -63,7 +63,7 @@ impl Watching {
                 queue_bytes: rng.pick(&[200, 1 << 20]),
                 step_changes: rng.pick(&[1, 5, 1024]),
                 step_bytes: rng.pick(&[100, 256 << 10]),
-                // The hub must not pause, because its timers do not run in simulated time.
+                // The watch hub must not pause, because its timers do not run in simulated time.
                 pause: Duration::ZERO,
                 ..WatchLimits::default()
             },
@@ -166,7 +166,7 @@ impl Simulator {
         }
     }
 
-    /// Schedules a notification of a member's hub.
+    /// Schedules the event that notifies a member's watch hub of new changes.
     pub fn announce(&mut self, at: usize) {
         if std::mem::replace(&mut self.process(at).announced, true) {
             return;
@@ -354,8 +354,8 @@ impl Simulator {
             }
             assert!(self.now_us < deadline_us, "liveness: a watch did not reach revision {upto}");
             self.run_until(self.now_us + 100_000);
-            // A reopened watch may randomly get a future start revision. Reopen its session at
-            // `upto`.
+            // A reopened watch may randomly start at a future revision, which blocks progress
+            // notifications. Reopen such a session again, starting at revision `upto`.
             let later =
                 |session: &Session| session.watches.values().any(|watch| watch.start > upto + 1);
             for watcher in 0..self.watchers.len() {
@@ -425,8 +425,8 @@ impl Session {
                 let watch = self.watches.get_mut(&id).expect("the watch was requested");
                 assert_eq!(watch.first, None, "the watch was created twice");
                 watch.first = Some(if watch.start == 0 { revision + 1 } else { watch.start });
-                // Ignore this header for a watch that starts in the past: its events are still to
-                // come.
+                // The header's revision counts as progress, unless the watch starts in the past.
+                // Such a watch has yet to receive the events up to that revision.
                 if watch.start == 0 || watch.start > revision {
                     watch.note_header(revision);
                 }
